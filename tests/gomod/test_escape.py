@@ -1,3 +1,5 @@
+"""Tests for escaping module paths and versions, against Go's own results."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -37,13 +39,13 @@ def test_paths_and_versions_are_escaped_and_unescaped_as_in_go() -> None:
         assert answer(unescape_version, text) == unescaped_version, text
 
 
-def test_a_file_key_has_one_place_below_every_proxy() -> None:
+def test_file_key_has_an_escaped_url_path() -> None:
     key = FileKey(ModuleVersion("github.com/Azure/go", "v1.0.0-RC1"), FileKind.ZIP)
     assert key.url_path == "github.com/!azure/go/@v/v1.0.0-!r!c1.zip"
 
 
 @given(st.from_regex(r"[a-z]{1,5}\.[a-z]{1,3}(/[A-Za-z0-9_.~-]{1,8}){0,3}", fullmatch=True))
-def test_a_path_comes_back_and_its_escaped_form_has_no_case(path: str) -> None:
+def test_path_round_trips_and_escapes_to_lowercase(path: str) -> None:
     escaped = answer(escape_path, path)
     if escaped is not None:
         assert escaped == escaped.lower()
@@ -51,7 +53,7 @@ def test_a_path_comes_back_and_its_escaped_form_has_no_case(path: str) -> None:
 
 
 @given(st.text(st.characters(max_codepoint=0x7F), max_size=20) | st.text(max_size=20))
-def test_a_version_comes_back(version: str) -> None:
+def test_version_round_trips(version: str) -> None:
     escaped = answer(escape_version, version)
     if escaped is not None:
         assert "/" not in escaped
@@ -59,7 +61,7 @@ def test_a_version_comes_back(version: str) -> None:
 
 
 @given(st.text("aB!1/.é", max_size=12))
-def test_two_escaped_paths_never_mean_the_same(text: str) -> None:
+def test_path_has_only_one_escaped_form(text: str) -> None:
     path = answer(unescape_path, text)
     assert path is None or escape_path(path) == text
 
@@ -67,8 +69,8 @@ def test_two_escaped_paths_never_mean_the_same(text: str) -> None:
 @pytest.mark.parametrize(
     "bad", ["!", "a!", "!!a", "!A", "A", "..", ".", "a/b", "a\\b", "con", "a\x00", "a\n", "\udcff", "%2e%2e"]
 )
-def test_a_version_that_could_leave_its_directory_or_differ_only_in_case_is_refused(bad: str) -> None:
-    if bad == "%2e%2e":  # an ordinary file name once percent-decoding is done, and exactly once
+def test_version_that_could_escape_its_directory_or_differ_only_in_case_is_rejected(bad: str) -> None:
+    if bad == "%2e%2e":  # This is an ordinary file name, because percent-decoding happens earlier and only once.
         assert unescape_version(bad) == bad
     else:
         with pytest.raises(InvalidVersion):

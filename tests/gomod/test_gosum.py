@@ -1,3 +1,5 @@
+"""Tests for parsing go.sum files."""
+
 from __future__ import annotations
 
 import pytest
@@ -20,7 +22,7 @@ def test_a_module_has_a_hash_for_its_zip_and_one_for_its_go_mod() -> None:
     assert list(sums.modules) == [(QUOTE, True)]
 
 
-def test_what_is_not_listed_has_no_hash() -> None:
+def test_unlisted_file_has_no_hash() -> None:
     sums = parse_go_sum(LINES.splitlines()[1])
     assert sums.zip_h1(QUOTE) is None
     assert sums.mod_h1(ModuleVersion("rsc.io/quote", "v1.5.3")) is None
@@ -43,17 +45,17 @@ def test_two_different_hashes_of_one_file_are_an_error() -> None:
         parse_go_sum(LINES + f"rsc.io/quote v1.5.2 {MOD}\n".encode())
 
 
-def test_other_algorithms_and_the_hash_that_an_old_go_wrote_by_mistake_are_passed_over() -> None:
+def test_other_algorithms_and_the_empty_go_mod_hash_are_skipped() -> None:
     odd = b"a.b/c v1.0.0 h2:xyz\na.b/c v1.0.0/go.mod h1:G7mAYYxgmS0lVkHyy2hEOLQCFB0DlQFTMLWggykrydY=\n"
     assert list(parse_go_sum(odd).modules) == []
 
 
-def test_lines_that_name_no_module_are_kept_out_of_the_modules() -> None:
+def test_lines_with_an_invalid_module_are_not_listed_as_modules() -> None:
     odd = f"nodot v1.0.0 {ZIP}\na.b/c v2.0.0 {ZIP}\na.b/c v1.0 {ZIP}\n\xff v1.0.0 {ZIP}\n".encode("latin-1")
     assert list(parse_go_sum(odd + LINES).modules) == [(QUOTE, True)]
 
 
-def test_a_file_too_large_to_be_a_go_sum_is_not_read() -> None:
+def test_oversize_file_is_rejected() -> None:
     with pytest.raises(MalformedData, match="more than"):
         parse_go_sum(b"\n" * (MAX_GO_SUM + 1))
 
@@ -62,7 +64,7 @@ def test_a_file_too_large_to_be_a_go_sum_is_not_read() -> None:
     st.binary(max_size=200)
     | st.lists(st.sampled_from([b"a.b/c", b"v1.0.0", b"h1:x", b" ", b"\n", b"/go.mod"])).map(b"".join)
 )
-def test_no_bytes_break_the_reader(data: bytes) -> None:
+def test_parser_survives_any_bytes(data: bytes) -> None:
     try:
         sums = parse_go_sum(data)
     except MalformedData:

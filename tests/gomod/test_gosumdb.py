@@ -1,3 +1,5 @@
+"""Tests for parsing GOSUMDB."""
+
 from __future__ import annotations
 
 import base64
@@ -12,8 +14,8 @@ from p2pmods.gomod.gosumdb import PUBLIC_KEY, SumdbSetting, format_gosumdb, pars
 from tests.gomod.vectors import rows
 
 OTHER_KEY = "db.example/a/b+f1f6765b+ATtqJ7zOtqQtYqOo0CpvDXNlMhV3HeJDpjrASKGLWdop"
-# What go takes and we do not: a URL without scheme (go then fails at the first request), an escape in a name that is
-# also a place on disk.
+# Values that the `go` command accepts and we reject: a URL without a scheme, which fails there at the first request,
+# and an escape in a name that is also used as a path on disk.
 STRICTER = {"sum.golang.org  x", "db.example/a%20b+3365d0b7+ATtqJ7zOtqQtYqOo0CpvDXNlMhV3HeJDpjrASKGLWdop"}
 
 
@@ -25,7 +27,7 @@ def accepts(text: str) -> bool:
     return True
 
 
-def test_a_setting_is_taken_or_refused_as_the_go_command_does() -> None:
+def test_setting_is_accepted_or_rejected_as_by_the_go_command() -> None:
     for text, accepted in rows("gosumdb"):
         assert accepts(text) == (accepted and text not in STRICTER), text
 
@@ -58,19 +60,19 @@ def test_another_key_under_the_public_name_is_not_the_public_database() -> None:
     assert parse_gosumdb(format_gosumdb(setting)) == setting
 
 
-def test_off_is_no_database() -> None:
+def test_off_parses_to_none() -> None:
     assert parse_gosumdb("off") is None
 
 
 @pytest.mark.parametrize(
     "name", ["../x", "a/../b", "a/./b", "a//b", ".", "..", "a..b", "-", "a b", "a\\b", "a/" + "b" * 300]
 )
-def test_a_name_that_is_no_host_and_path_is_refused(name: str) -> None:
+def test_name_that_is_not_a_host_and_path_is_rejected(name: str) -> None:
     with pytest.raises(MalformedData):
         SumdbSetting(name, f"{name}+00000000+{'A' * 44}")
 
 
-def test_a_key_for_another_name_is_refused() -> None:
+def test_key_for_another_name_is_rejected() -> None:
     with pytest.raises(MalformedData, match="different database name"):
         SumdbSetting("db.example", PUBLIC_KEY)
 
@@ -78,11 +80,11 @@ def test_a_key_for_another_name_is_refused() -> None:
 @pytest.mark.parametrize(
     "text", ["off", "sum.golang.org", "sum.golang.google.cn", OTHER_KEY, f"{OTHER_KEY}  file:///srv/db"]
 )
-def test_a_formatted_setting_reads_as_the_same(text: str) -> None:
+def test_formatted_setting_round_trips(text: str) -> None:
     setting = parse_gosumdb(text)
     assert parse_gosumdb(format_gosumdb(setting)) == setting
 
 
 @given(st.text(max_size=60) | st.text("a.+/ 0fA=", max_size=70))
-def test_no_text_breaks_the_reader(text: str) -> None:
+def test_parser_survives_any_text(text: str) -> None:
     assert accepts(text) in (True, False)

@@ -1,3 +1,5 @@
+"""Checks that the saved test vectors still match what Go produces."""
+
 from __future__ import annotations
 
 import os
@@ -14,9 +16,9 @@ if TYPE_CHECKING:
 
 @pytest.mark.go
 @pytest.mark.live
-def test_the_vectors_are_what_go_answers_today(tmp_path: Path) -> None:
+def test_vectors_match_the_current_go(tmp_path: Path) -> None:
     environment = os.environ | {"GOFLAGS": "-mod=mod", "GOWORK": "off"}
     subprocess.run(["go", "run", ".", str(tmp_path)], cwd=DIRECTORY.parent / "govectors", env=environment, check=True)
     for file in DIRECTORY.glob("*.json"):
-        if file.name != "unicode.json":  # another Go may know another version of Unicode
+        if file.name != "unicode.json":  # Another Go version may use another Unicode version.
             assert (tmp_path / file.name).read_bytes() == file.read_bytes(), file.name

@@ -1,3 +1,5 @@
+"""Tests for the `h1:` hash."""
+
 from __future__ import annotations
 
 import base64
@@ -12,8 +14,8 @@ def digest(content: bytes) -> bytes:
     return hashlib.sha256(content).digest()
 
 
-def test_the_hash_of_a_go_mod_is_the_one_of_go_sum() -> None:
-    # rsc.io/sampler v1.3.0's, and its line of go.sum.
+def test_go_mod_hash_matches_go_sum() -> None:
+    # The go.mod of rsc.io/sampler v1.3.0, and its hash in go.sum.
     go_mod = b'module "rsc.io/sampler"\n\nrequire "golang.org/x/text" v0.0.0-20170915032832-14c0d48ead0c\n'
     assert hash_go_mod(go_mod) == "h1:T1hPZKmBbMNahiBKFy5HrXp6adAjACjK9JXDnKaTXpA="
 
@@ -26,7 +28,7 @@ def test_names_are_sorted_by_bytes_and_not_as_text() -> None:
     assert lines.index(b"Z\n") < lines.index("\uffee".encode()) < lines.index("\U0001f600".encode())
 
 
-def test_nothing_hashes_to_the_hash_of_nothing() -> None:
+def test_empty_file_list_has_the_empty_hash() -> None:
     assert hash1([]) == "h1:47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU="
 
 

@@ -1,3 +1,5 @@
+"""Tests for parsing and formatting `.info` files."""
+
 from __future__ import annotations
 
 import json
@@ -24,23 +26,23 @@ def answer(data: bytes) -> Info | None:
         return None
 
 
-def test_what_we_read_go_reads_and_reads_the_same() -> None:
+def test_every_accepted_info_is_read_the_same_by_go() -> None:
     for text, accepted, version, time in rows("infos"):
         info = answer(text.encode())
         if info is None:
             continue
         assert accepted, text
         assert info.version == version, text
-        stated = info.time and parse_time(info.time)
-        absent = stated in (None, datetime(1, 1, 1, tzinfo=UTC))
-        assert (None if absent else stated) == (time and datetime.fromisoformat(time)), text
+        parsed_time = info.time and parse_time(info.time)
+        absent = parsed_time in (None, datetime(1, 1, 1, tzinfo=UTC))
+        assert (None if absent else parsed_time) == (time and datetime.fromisoformat(time)), text
 
 
-def test_what_go_reads_and_we_refuse_is_ambiguous_or_not_what_the_standard_says() -> None:
-    refused = {
+def test_only_ambiguous_or_nonstandard_infos_are_rejected_here_but_accepted_by_go() -> None:
+    rejected = {
         text for text, accepted, version, _ in rows("infos") if accepted and version and answer(text.encode()) is None
     }
-    assert {text[:60] for text in refused} == {
+    assert {text[:60] for text in rejected} == {
         '{"Version":"v1.0.0","Version":"v2.0.0"}',
         '{"Version":"v1.0.0","version":"v2.0.0"}',
         '{"Version":"v1.0.0","Other":1e999}',
@@ -74,7 +76,7 @@ def test_a_missing_time_stays_missing() -> None:
     assert format_info(parse_info(b'{"Version": "v1.0.0", "Time": null}')) == b'{"Version":"v1.0.0"}'
 
 
-def test_names_are_read_without_regard_to_case_as_go_does() -> None:
+def test_field_names_are_case_insensitive() -> None:
     assert parse_info(f'{{"version":"v1.0.0","TIME":"{AT}"}}'.encode()) == Info("v1.0.0", AT)
 
 
@@ -102,12 +104,12 @@ def test_names_are_read_without_regard_to_case_as_go_does() -> None:
         b'{"Version":"v1.0.0"}'.ljust(MAX_INFO + 1),
     ],
 )
-def test_nonsense_is_refused_in_one_way(data: bytes) -> None:
+def test_invalid_info_raises_malformed_data(data: bytes) -> None:
     with pytest.raises(MalformedData):
         parse_info(data)
 
 
-def test_when_nobody_holds_it_the_version_is_said_and_for_a_pseudo_version_its_time() -> None:
+def test_synthesized_info_has_the_version_and_a_pseudo_versions_time() -> None:
     assert synthesise_info(ModuleVersion("a.b/c", "v1.0.0")) == Info("v1.0.0")
     assert synthesise_info(ModuleVersion("a.b/c", PSEUDO)) == Info(PSEUDO, AT)
     undated = "v0.0.0-20191309021931-daa7c04131f5"
@@ -116,12 +118,12 @@ def test_when_nobody_holds_it_the_version_is_said_and_for_a_pseudo_version_its_t
     assert synthesise_info(ModuleVersion("a.b/c", early)) == Info(early, "0001-01-01T00:00:00Z")
 
 
-def test_of_a_strangers_info_only_version_and_time_go_on() -> None:
+def test_version_and_time_drops_the_origin() -> None:
     assert version_and_time(Info("v1.0.0", AT, {"URL": "https://evil.example"})) == Info("v1.0.0", AT)
     assert version_and_time(Info(PSEUDO)) == Info(PSEUDO)
 
 
-def test_a_pseudo_versions_time_is_held_to_its_name() -> None:
+def test_pseudo_versions_time_must_match_its_name() -> None:
     assert version_and_time(Info(PSEUDO, "2019-11-09T03:19:31+01:00")) == Info(PSEUDO, "2019-11-09T03:19:31+01:00")
     with pytest.raises(MalformedData, match="does not match"):
         version_and_time(Info(PSEUDO, "2019-11-09T02:19:32Z"))
@@ -129,7 +131,7 @@ def test_a_pseudo_versions_time_is_held_to_its_name() -> None:
         version_and_time(Info("v0.0.0-20191309021931-daa7c04131f5", AT))
 
 
-def test_an_info_with_a_bad_time_cannot_be_made() -> None:
+def test_info_with_an_invalid_time_cannot_be_created() -> None:
     with pytest.raises(MalformedData):
         Info("v1.0.0", "2019-02-29T00:00:00Z")
 
@@ -139,7 +141,7 @@ def test_an_info_with_a_bad_time_cannot_be_made() -> None:
     st.none() | st.datetimes().map(lambda t: t.isoformat() + "Z"),
     st.none() | st.dictionaries(texts, texts, max_size=3),
 )
-def test_what_is_written_reads_the_same(version: str, time: str | None, origin: dict[str, str] | None) -> None:
+def test_formatted_info_round_trips(version: str, time: str | None, origin: dict[str, str] | None) -> None:
     if origin is not None and len({name.casefold() for name in origin}) != len(origin):
         return
     info = Info(version, time, origin)
@@ -157,7 +159,7 @@ json_values = st.recursive(
 
 
 @given(st.binary(max_size=100) | json_values.map(lambda value: json.dumps(value).encode()))
-def test_no_bytes_break_the_reader(data: bytes) -> None:
+def test_parser_survives_any_bytes(data: bytes) -> None:
     info = answer(data)
     if info is not None:
         assert answer(format_info(info)) == info

@@ -1,4 +1,4 @@
-"""`get X@latest` takes the version that `go get X@latest` would take."""
+"""`p2pmods get X@latest` picks the version that `go get X@latest` would pick."""
 
 from __future__ import annotations
 
@@ -35,18 +35,16 @@ async def taken(versions: str, mods: dict[str, str]) -> str:
     [
         ("v1.0.0 v1.1.0", {}, "v1.1.0"),
         ("v1.0.0 v1.1.0-rc.1", {}, "v1.0.0"),
-        ("v1.14.0 v2.0.3+incompatible", {}, "v1.14.0"),  # a go.mod: the author means v1
+        ("v1.14.0 v2.0.3+incompatible", {}, "v1.14.0"),  # v1.14.0 has a go.mod, so the author means v1.
         ("v1.14.0 v2.0.3+incompatible", {"v1.14.0": NONE}, "v2.0.3+incompatible"),
         ("v2.0.3+incompatible v3.0.0+incompatible", {}, "v3.0.0+incompatible"),
         ("v1.1.0 v1.2.0", {"v1.2.0": RETRACTS}, "v1.1.0"),
-        ("v1.1.0 v1.2.0 v1.2.1", {"v1.2.0": RETRACTS}, "v1.2.1"),  # what the highest one says counts
+        ("v1.1.0 v1.2.0 v1.2.1", {"v1.2.0": RETRACTS}, "v1.2.1"),  # Only the highest version's retractions count.
         ("v1.1.0 v1.2.0 v1.4.0 v1.9.0", {"v1.9.0": RETRACTS}, "v1.1.0"),
         ("v0.0.0-20240101000000-aaaaaaaaaaaa", {}, "v0.0.0-20240101000000-aaaaaaaaaaaa"),
     ],
 )
-async def test_the_latest_of_a_list_is_the_one_that_go_takes(
-    versions: str, mods: dict[str, str], newest: str
-) -> None:
+async def test_latest_is_the_version_that_go_picks(versions: str, mods: dict[str, str], newest: str) -> None:
     assert await taken(versions, mods) == newest
 
 
@@ -54,13 +52,13 @@ async def test_the_latest_of_a_list_is_the_one_that_go_takes(
     ("query", "chosen"),
     [
         ("v1", "v1.9.0"),
-        ("v1.2", "v1.2.4"),  # v1.2.5 is retracted
-        ("v1.3", None),  # v1.3.0-rc.1 is below v1.3.0
+        ("v1.2", "v1.2.4"),  # v1.2.5 is retracted.
+        ("v1.3", None),  # v1.3.0-rc.1 is below v1.3.0.
         ("v2", "v2.0.0+incompatible"),
         ("<v1.2.4", "v1.2.0"),
         ("<=v1.2.4", "v1.2.4"),
         (">=v1.2.1", "v1.2.4"),
-        (">v1.2.4", "v1.9.0"),  # a release goes before v1.3.0-rc.1
+        (">v1.2.4", "v1.9.0"),  # A release is preferred over v1.3.0-rc.1.
         ("<v3", "v2.0.0+incompatible"),
         (">=v2", "v2.0.0+incompatible"),
         ("v1.4", None),
@@ -68,7 +66,7 @@ async def test_the_latest_of_a_list_is_the_one_that_go_takes(
         (">v2.0.0", None),
     ],
 )
-async def test_a_range_or_prefix_is_the_version_that_go_takes(query: str, chosen: str | None) -> None:
+async def test_range_or_prefix_resolves_to_the_version_that_go_picks(query: str, chosen: str | None) -> None:
     listed = b"v1.2.0 v1.2.4 v1.2.5 v1.3.0-rc.1 v1.9.0 v2.0.0+incompatible".replace(b" ", b"\n")
 
     async def read_mod(module: ModuleVersion) -> bytes:
@@ -83,7 +81,7 @@ async def test_a_range_or_prefix_is_the_version_that_go_takes(query: str, chosen
 
 
 @pytest.mark.parametrize("query", ["<", ">=main", "<=v1.2", ">v1", "<>v1.0.0", "< v1.0.0"])
-async def test_an_unclear_range_is_refused_as_go_does(query: str) -> None:
+async def test_invalid_or_ambiguous_range_is_rejected(query: str) -> None:
     async def read_mod(module: ModuleVersion) -> bytes:
         raise AssertionError(module)
 
@@ -91,7 +89,7 @@ async def test_an_unclear_range_is_refused_as_go_does(query: str) -> None:
         await chosen_of_list(PATH, b"v1.0.0", read_mod, query)
 
 
-async def test_no_go_mod_is_read_that_decides_nothing() -> None:
+async def test_only_the_deciding_go_mod_is_read() -> None:
     read: list[str] = []
 
     async def read_mod(module: ModuleVersion) -> bytes:
@@ -102,7 +100,7 @@ async def test_no_go_mod_is_read_that_decides_nothing() -> None:
     assert read == ["v1.0.0"]
 
 
-async def test_a_list_of_which_nothing_may_be_taken_is_no_answer() -> None:
+async def test_empty_or_fully_retracted_list_is_an_error() -> None:
     with pytest.raises(MalformedData, match="no version"):
         await taken("", {})
     with pytest.raises(MalformedData, match=r"v1\.2\.0 retracts every version"):
@@ -116,7 +114,7 @@ NEWER = "v0.0.0-20250101000000-bbbbbbbbbbbb"
 @pytest.mark.parametrize(
     ("listed", "info", "found"),
     [
-        ("v1.0.0", "v9.9.9", "v1.0.0"),  # tags go before what `@latest` says
+        ("v1.0.0", "v9.9.9", "v1.0.0"),  # Tags take precedence over `@latest`.
         (PSEUDO, NEWER, NEWER),
         (PSEUDO, None, PSEUDO),
         ("", NEWER, NEWER),
@@ -125,18 +123,18 @@ NEWER = "v0.0.0-20250101000000-bbbbbbbbbbbb"
         (None, None, None),
     ],
 )
-async def test_the_list_is_asked_first_and_a_commit_counts_only_where_no_tag_is(
+async def test_latest_endpoint_is_used_only_when_the_list_has_no_tag(
     listed: str | None, info: str | None, found: str | None
 ) -> None:
     files = {f"/{PATH}/@v/list": listed, f"/{PATH}/@latest": info and f'{{"Version":"{info}"}}'}
     files |= {f"/{PATH}/@v/{version}.mod": NONE for version in ("v1.0.0", PSEUDO)}
 
-    def answer(request: httpx.Request) -> httpx.Response:
+    def respond(request: httpx.Request) -> httpx.Response:
         body = files.get(request.url.path)
         status, text = (404, "p2pmods: x: not found") if body is None else (200, body)
         return httpx.Response(status, stream=httpx.ByteStream(text.encode()))
 
-    async with httpx.AsyncClient(transport=httpx.MockTransport(answer)) as client:
+    async with httpx.AsyncClient(transport=httpx.MockTransport(respond)) as client:
         download = GetRun(client, ProxySession(cast("RunningNode", None), "run-x", "http://node"))
         module = await download.resolve(Query(PATH, "latest"))
     assert (module and module.version) == found

@@ -1,3 +1,5 @@
+"""Tests for parsing and formatting version lists."""
+
 from __future__ import annotations
 
 import pytest
@@ -16,11 +18,11 @@ def versions(data: bytes, path: str = "a.b/c") -> list[str]:
     return [listed.version for listed in parse_list(data, path)]
 
 
-def test_versions_come_in_their_order_each_once() -> None:
+def test_versions_are_sorted_and_deduplicated() -> None:
     assert versions(b"v1.10.0\nv1.9.0\nv1.10.0\nv1.10.0-rc.1\n") == ["v1.9.0", "v1.10.0-rc.1", "v1.10.0"]
 
 
-def test_a_time_is_kept_when_it_is_one() -> None:
+def test_only_valid_times_are_kept() -> None:
     data = b"v1.0.0 2019-01-01T00:00:00Z\nv1.1.0 yesterday\nv1.2.0 2019-01-01T00:00:00Z more\r\n"
     assert parse_list(data, "a.b/c") == [
         Listed("v1.0.0", "2019-01-01T00:00:00Z"),
@@ -42,7 +44,7 @@ def test_a_version_too_long_for_any_file_name_is_dropped_whole() -> None:
     assert versions(b"v1.1.0-" + b"a" * (MAX_VERSION - 6)) == []
 
 
-def test_an_empty_list_says_that_there_are_no_tags() -> None:
+def test_empty_list_has_no_versions() -> None:
     assert versions(b"") == versions(b"\n") == []
 
 
@@ -50,17 +52,17 @@ def test_an_empty_list_says_that_there_are_no_tags() -> None:
     "page",
     [b"<html>please log in</html>", b"\n  <!DOCTYPE html>\n", b"v1.0.0\n" * (MAX_LINES + 1), b" " * (MAX_LIST + 1)],
 )
-def test_a_login_page_or_a_flood_is_no_list(page: bytes) -> None:
+def test_login_page_or_oversize_list_is_rejected(page: bytes) -> None:
     with pytest.raises(MalformedData):
         parse_list(page, "a.b/c")
 
 
-def test_the_list_of_no_module_is_refused() -> None:
+def test_invalid_module_path_is_rejected() -> None:
     with pytest.raises(InvalidPath):
         parse_list(b"v1.0.0\n", "no-dot")
 
 
-def test_our_own_list_has_pseudo_versions_only_when_there_is_no_tag() -> None:
+def test_formatted_list_has_pseudo_versions_only_when_there_is_no_tag() -> None:
     assert format_list(["v1.10.0", NEWER, "v1.9.0"]) == b"v1.9.0\nv1.10.0\n"
     assert format_list([NEWER, OLDER]) == f"{OLDER}\n{NEWER}\n".encode()
     assert format_list([]) == b""
@@ -74,14 +76,14 @@ def test_latest_is_the_highest_release_then_pre_release_then_the_newest_commit()
     assert latest([]) is None
 
 
-def test_among_commits_time_counts_and_not_precedence() -> None:
+def test_pseudo_versions_are_compared_by_time_for_latest() -> None:
     after_a_tag = "v1.0.1-0.20180101000000-daa7c04131f5"
     assert latest([after_a_tag, NEWER]) == NEWER
-    assert latest(["v0.0.0-20191309000000-daa7c04131f5", OLDER]) == OLDER  # a time that does not exist is none
+    assert latest(["v0.0.0-20191309000000-daa7c04131f5", OLDER]) == OLDER  # An invalid time sorts first.
 
 
 @given(st.binary(max_size=200) | st.text("v012.-+\n \x0b", max_size=60).map(str.encode))
-def test_no_bytes_break_the_reader(data: bytes) -> None:
+def test_parser_survives_any_bytes(data: bytes) -> None:
     try:
         found = versions(data)
     except MalformedData:

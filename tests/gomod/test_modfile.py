@@ -1,3 +1,5 @@
+"""Tests for parsing go.mod files."""
+
 from __future__ import annotations
 
 from dataclasses import replace
@@ -48,18 +50,20 @@ def answer(text: str) -> ModFile | None:
         return None
 
 
-def test_a_go_mod_is_read_or_refused_as_go_reads_that_of_a_dependency() -> None:
+def test_go_mod_is_parsed_or_rejected_as_go_does_for_a_dependency() -> None:
     for text, path, go, requires in rows("modfiles"):
-        ours = answer(text)
-        assert (ours is not None) == (requires is not None), text
-        if ours is not None:
-            assert ours.module_path == (path or ""), text
-            assert ours.go == go, text
-            listed = [f"{m.path} {m.version}" for m in ours.requires] + [" ".join(other) for other in ours.nameless]
+        parsed = answer(text)
+        assert (parsed is not None) == (requires is not None), text
+        if parsed is not None:
+            assert parsed.module_path == (path or ""), text
+            assert parsed.go == go, text
+            listed = [f"{m.path} {m.version}" for m in parsed.requires] + [
+                " ".join(other) for other in parsed.nameless
+            ]
             assert sorted(listed) == sorted(requires), text
 
 
-def test_what_is_retracted_is_found() -> None:
+def test_retractions_are_parsed() -> None:
     block = "retract (\n[v2.0.0, v2.0.0-rc.1]\n[v1.9.9,\n'x'\n)\n"
     mod = parse_go_mod(f'retract v1.0.0 // once\nretract [v1.2.0, "v1.3.0"]\n{block}'.encode())
     assert mod.retracts == (
@@ -72,7 +76,7 @@ def test_what_is_retracted_is_found() -> None:
     assert retracted == ["v1.0.0", "v1.2.0", "v1.2.1-rc.1", "v1.3.0"]
 
 
-def test_everything_that_get_and_check_need_is_found() -> None:
+def test_all_supported_directives_are_parsed() -> None:
     assert parse_go_mod(MAIN) == ModFile(
         module_path="example.com/main",
         go="1.23.4",
@@ -92,14 +96,14 @@ def test_everything_that_get_and_check_need_is_found() -> None:
     )
 
 
-def test_a_replace_of_the_version_goes_before_one_of_every_version() -> None:
-    asked = DIRECT, ModuleVersion("example.com/direct", "v1.2.4"), ModuleVersion("gopkg.in/yaml.v3", "v3.0.1")
-    file = replace(parse_go_mod(MAIN), requires=asked)
+def test_replace_of_one_version_takes_precedence_over_all_versions() -> None:
+    requires = DIRECT, ModuleVersion("example.com/direct", "v1.2.4"), ModuleVersion("gopkg.in/yaml.v3", "v3.0.1")
+    file = replace(parse_go_mod(MAIN), requires=requires)
     assert [module.path for module in file.required] == ["example.com/fork", "gopkg.in/yaml.v3"]
 
 
 @pytest.mark.parametrize("target", ["./x", "../x", ".", "..", "/x", "C:\\x", ".\\x", "\\x", '"./with space"'])
-def test_every_systems_directories_are_local(target: str) -> None:
+def test_directory_replacements_of_every_platform_are_recognized(target: str) -> None:
     [replace] = parse_go_mod(f"replace a.b/c => {target}\n".encode()).replaces
     assert replace.new_version is None
 
@@ -116,7 +120,7 @@ def test_every_systems_directories_are_local(target: str) -> None:
         "a.b/c => 'x'",
     ],
 )
-def test_a_replace_that_go_would_not_take_replaces_nothing(line: str) -> None:
+def test_malformed_replace_is_ignored(line: str) -> None:
     assert parse_go_mod(f"replace {line}\n".encode()).replaces == ()
 
 
@@ -135,14 +139,14 @@ def test_an_error_names_its_line(text: str, line: int) -> None:
         parse_go_mod(text.encode())
 
 
-def test_a_login_page_or_a_flood_is_no_go_mod() -> None:
+def test_login_page_or_oversize_file_is_rejected() -> None:
     for data in (b"<html>\n<body>(\n</body>", b"\n" * (MAX_GO_MOD + 1), b"require (\n" * 3):
         with pytest.raises(MalformedData):
             parse_go_mod(data)
 
 
 @given(st.binary(max_size=120) | st.text("require(\n)\t \"\\/x v1.0a'`,=>", max_size=60).map(str.encode))
-def test_no_bytes_break_the_reader(data: bytes) -> None:
+def test_parser_survives_any_bytes(data: bytes) -> None:
     try:
         file = parse_go_mod(data)
     except MalformedData:

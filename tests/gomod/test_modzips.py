@@ -1,3 +1,5 @@
+"""The zips that tests create are the same as those that Go creates."""
+
 from __future__ import annotations
 
 from pathlib import Path
@@ -8,7 +10,7 @@ from p2pmods.testing.modzips import Crafted, craft_zip, make_module_zip
 from tests.gomod.zipcorpus import MODULE
 
 CREATED = (Path(__file__).parent / "gozip" / "created.zip").read_bytes()
-FILES = {  # as gozip's create has them
+FILES = {  # The same files as in gozip's `create`.
     "go.mod": b"module example.com/m\n",
     "sub/a.go": b"package sub\n" * 100,
     "empty": b"",
@@ -22,7 +24,7 @@ def h1_of(data: bytes) -> str:
 
 
 def deflated_by_go() -> dict[bytes, bytes]:
-    """Name → the deflated bytes in Go's zip."""
+    """Return the compressed bytes of each entry in Go's zip, by name."""
     directory = read_directory(len(CREATED), lambda offset, length: CREATED[offset : offset + length])
     names, headers, _ = parse_entries(directory)
     starts = [
@@ -32,7 +34,7 @@ def deflated_by_go() -> dict[bytes, bytes]:
     return {name: CREATED[at : at + size] for name, at, size in zip(names, starts, sizes, strict=True)}
 
 
-def test_a_made_zip_is_go_s_own_byte_for_byte_but_for_what_deflate_is_free_to_choose() -> None:
+def test_created_zip_equals_gos_apart_from_the_deflate_streams() -> None:
     raw = deflated_by_go()
     entries = [Crafted(f"{MODULE}/{name}".encode(), content) for name, content in FILES.items()]
     same = [Crafted(entry.name, entry.content, raw=raw[entry.name]) for entry in entries]
@@ -40,5 +42,5 @@ def test_a_made_zip_is_go_s_own_byte_for_byte_but_for_what_deflate_is_free_to_ch
     assert craft_zip(entries) == make_module_zip(MODULE, FILES)
 
 
-def test_a_made_zip_has_the_h1_of_go_s_own() -> None:
+def test_created_zip_has_the_same_h1_as_gos() -> None:
     assert h1_of(make_module_zip(MODULE, FILES)) == h1_of(CREATED)

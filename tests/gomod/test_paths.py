@@ -1,3 +1,5 @@
+"""Tests for the rules for module paths and file paths, against Go's own results."""
+
 from __future__ import annotations
 
 import sys
@@ -25,7 +27,7 @@ def passes(check: Callable[..., object], *arguments: str) -> bool:
     return True
 
 
-def test_module_and_file_paths_are_judged_as_go_judges_them() -> None:
+def test_module_and_file_paths_are_validated_as_in_go() -> None:
     for path, is_module, _, is_file, *_ in rows("paths"):
         assert passes(paths.check_path, path) == is_module, path
         assert passes(paths.check_file_path, path) == is_file, path
@@ -37,8 +39,8 @@ def test_the_major_version_in_a_path_is_the_one_that_go_finds() -> None:
 
 
 def test_path_and_version_fit_exactly_where_go_says_so() -> None:
-    [versions], *judged = rows("checks")
-    for path, checks, majors in judged:
+    [versions], *results = rows("checks")
+    for path, checks, majors in results:
         for version, fits, major_fits in zip(versions, checks, majors, strict=True):
             assert passes(paths.check_module, path, version) == (fits == "1"), (path, version)
             if paths.split_path_version(path):
@@ -52,7 +54,7 @@ def test_incompatible_survives_in_a_canonical_version_and_other_builds_do_not() 
         assert paths.canonical_version(version) == rest[6], version
 
 
-def test_letters_are_those_of_go_but_for_what_one_unicode_version_knows_more() -> None:
+def test_letters_match_gos_except_for_unicode_version_differences() -> None:
     [go_unicode], edges, _, _ = rows("unicode")
     older = min(_numbers(go_unicode), _numbers(unicodedata.unidata_version))
     starts, ends = edges[::2], edges[1::2]
@@ -60,10 +62,10 @@ def test_letters_are_those_of_go_but_for_what_one_unicode_version_knows_more() -
     differ = [code for code in range(0x80, sys.maxunicode + 1) if (code in go_letters) != chr(code).isalpha()]
     if _numbers(go_unicode) == _numbers(unicodedata.unidata_version):
         assert not differ
-    # Only what the older of the two does not know at all is judged differently.
-    ours_is_older = older == _numbers(unicodedata.unidata_version)
-    assert all(unicodedata.category(chr(code)) == "Cn" for code in differ if ours_is_older)
-    assert not any(code in go_letters for code in differ if not ours_is_older)
+    # They may differ only on code points that the older Unicode version has not assigned.
+    python_is_older = older == _numbers(unicodedata.unidata_version)
+    assert all(unicodedata.category(chr(code)) == "Cn" for code in differ if python_is_older)
+    assert not any(code in go_letters for code in differ if not python_is_older)
 
 
 def _numbers(version: str) -> tuple[int, ...]:
@@ -71,13 +73,13 @@ def _numbers(version: str) -> tuple[int, ...]:
 
 
 def test_no_letter_outside_ascii_folds_into_a_name_that_windows_reserves() -> None:
-    # check_file_path compares those names in ASCII alone, Go by folding.
+    # check_file_path compares those names in ASCII only, whereas Go uses case folding.
     *_, folds = rows("unicode")
     assert {letter for _, letter in folds} == {"k", "s"}
 
 
 @pytest.mark.parametrize("bad", ["example.com/\udcff", "\ud800.com/x", "example.com/a\udc00b"])
-def test_what_was_no_utf_8_is_refused(bad: str) -> None:
+def test_invalid_utf_8_is_rejected(bad: str) -> None:
     for check in (paths.check_path, paths.check_file_path):
         assert not passes(check, bad)
 
@@ -93,7 +95,7 @@ def test_only_gos_own_toolchains_are_toolchains() -> None:
 
 
 @given(st.text(max_size=40))
-def test_a_module_path_is_a_file_path_unless_short_names(text: str) -> None:
+def test_valid_module_path_is_a_safe_ascii_file_path(text: str) -> None:
     if passes(paths.check_path, text):
         assert passes(paths.check_file_path, text)
         assert text.isascii()
@@ -115,5 +117,5 @@ def test_a_split_path_can_be_put_together_again(text: str) -> None:
         ("example.org", []),
     ],
 )
-def test_only_module_paths_may_contain_a_package(package: str, above: list[str]) -> None:
+def test_module_path_prefixes_are_valid_module_paths(package: str, above: list[str]) -> None:
     assert list(paths.paths_above(package)) == above

@@ -1,3 +1,5 @@
+"""Tests for GOPRIVATE-style path patterns, against Go's own results."""
+
 from __future__ import annotations
 
 import pytest
@@ -9,14 +11,14 @@ from tests.gomod.vectors import rows
 
 
 def test_every_list_of_patterns_matches_what_it_matches_in_go() -> None:
-    [targets], *judged = rows("patterns")
-    for globs, matched in judged:
+    [targets], *results = rows("patterns")
+    for globs, matched in results:
         patterns = Patterns(globs)
-        ours = "".join("01"[patterns.matches(target)] for target in targets)
-        assert ours == matched, (globs, [t for t, a, b in zip(targets, ours, matched, strict=True) if a != b])
+        actual = "".join("01"[patterns.matches(target)] for target in targets)
+        assert actual == matched, (globs, [t for t, a, b in zip(targets, actual, matched, strict=True) if a != b])
 
 
-def test_a_private_prefix_covers_what_is_below_it_and_not_its_neighbours() -> None:
+def test_pattern_matches_whole_path_elements() -> None:
     private = Patterns("*.corp.example.com,rsc.io/private")
     assert private.matches("git.corp.example.com/team/tool/v2")
     assert private.matches("rsc.io/private")
@@ -24,14 +26,14 @@ def test_a_private_prefix_covers_what_is_below_it_and_not_its_neighbours() -> No
     assert not private.matches("rsc.io/privateer")
 
 
-def test_a_pattern_that_never_matches_is_known_so_that_the_user_can_be_warned() -> None:
+def test_malformed_patterns_are_listed() -> None:
     patterns = Patterns("github.com/[acme,a\\,ok.com")
     assert patterns.malformed == ("github.com/[acme", "a\\")
     assert patterns.matches("ok.com/x")
 
 
 @pytest.mark.parametrize("text", ["", ",", "/", ",,/"])
-def test_no_pattern_is_false(text: str) -> None:
+def test_empty_pattern_list_is_false(text: str) -> None:
     assert not Patterns(text)
     assert not Patterns(text).matches("example.com/m")
 
@@ -44,10 +46,10 @@ def test_text_equality_and_repr_are_those_of_the_list() -> None:
     assert patterns
 
 
-def test_a_hostile_pattern_takes_no_time() -> None:
+def test_hostile_pattern_does_not_backtrack() -> None:
     assert not Patterns("*a" * 2000 + "b").matches("a" * 4000)
 
 
 @given(st.text("ab/*?[]^-\\é,", max_size=12), st.text("ab/é", max_size=8))
-def test_no_pattern_breaks_the_reader(text: str, path: str) -> None:
+def test_matcher_survives_any_pattern(text: str, path: str) -> None:
     assert Patterns(text).matches(path) in (True, False)

@@ -1,3 +1,5 @@
+"""Tests for pseudo-versions, against Go's own results."""
+
 from __future__ import annotations
 
 from datetime import UTC, datetime
@@ -16,7 +18,7 @@ def test_the_time_of_every_pseudo_version_is_the_one_that_go_finds() -> None:
         assert is_pseudo_version(version) == (revision is not None), version
         if revision is None:
             continue
-        if time is None or time.startswith("0000"):  # Go has a year 0, Python does not
+        if time is None or time.startswith("0000"):  # Go has a year 0, but Python does not.
             with pytest.raises(InvalidVersion):
                 pseudo_version_time(version)
         else:
@@ -41,5 +43,5 @@ def test_an_ordinary_version_has_no_time(version: str) -> None:
 
 
 @given(st.text(max_size=60))
-def test_any_text_is_answered_with_a_bool(text: str) -> None:
+def test_is_pseudo_version_survives_any_text(text: str) -> None:
     assert is_pseudo_version(text) in (True, False)

@@ -1,3 +1,5 @@
+"""Tests for semantic versions, against Go's own results."""
+
 from __future__ import annotations
 
 import functools
@@ -26,21 +28,21 @@ def test_every_part_of_a_version_is_read_as_go_reads_it() -> None:
 
 
 def test_any_two_versions_compare_as_in_go() -> None:
-    [in_order_of_go], *comparisons = rows("order")
-    assert in_order(reversed(in_order_of_go)) == in_order_of_go
+    [go_order], *comparisons = rows("order")
+    assert in_order(reversed(go_order)) == go_order
     for version, signs in comparisons:
-        ours = "".join("-0+"[semver.compare(version, other) + 1] for other in in_order_of_go)
-        assert ours == signs, version
+        actual = "".join("-0+"[semver.compare(version, other) + 1] for other in go_order)
+        assert actual == signs, version
 
 
 def test_numbers_of_any_length_are_compared() -> None:
     long = "9" * 100_000
     assert semver.compare(f"v1.{long}.0", f"v1.{long}0.0") == -1
-    assert semver.compare(f"v1.0.0-{long}", f"v1.0.0-{long}a") == -1  # a number is below a word
+    assert semver.compare(f"v1.0.0-{long}", f"v1.0.0-{long}a") == -1  # A number sorts before text.
 
 
 @given(any_versions, any_versions)
-def test_comparing_the_other_way_round_gives_the_opposite(a: str, b: str) -> None:
+def test_comparison_is_antisymmetric(a: str, b: str) -> None:
     assert semver.compare(a, b) == -semver.compare(b, a)
 
 

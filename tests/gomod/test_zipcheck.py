@@ -1,3 +1,5 @@
+"""Tests for the strict zip reader."""
+
 from __future__ import annotations
 
 import hashlib
@@ -46,14 +48,14 @@ def check(
     )
 
 
-def test_the_summary_says_what_was_read() -> None:
+def test_summary_has_the_hash_entry_count_and_size() -> None:
     summary = check(ZIP)
     assert summary.sha256 == hashlib.sha256(ZIP).hexdigest()
     assert summary.files == len(FILES)
     assert summary.unpacked == sum(map(len, FILES.values()))
 
 
-def test_without_a_module_the_first_name_tells_it() -> None:
+def test_module_is_taken_from_the_first_name_by_default() -> None:
     assert check(ZIP, None) == check(ZIP)
     for name in (
         b"a.go",
@@ -66,14 +68,14 @@ def test_without_a_module_the_first_name_tells_it() -> None:
             check(craft_zip([Crafted(name)]), None)
 
 
-def test_another_module_is_refused() -> None:
+def test_zip_of_another_module_is_rejected() -> None:
     with pytest.raises(ZipRefused, match=r"does not start with example.com/m@v1\.0\.1/"):
         check(ZIP, ModuleVersion("example.com/m", "v1.0.1"))
 
 
 @pytest.mark.parametrize("inflater", [EXACT, FAST], ids=["exact", "fast"])
 @pytest.mark.parametrize(("step", "piece"), [(1, 1 << 18), (7, 1000), (100, 1), (1 << 16, 4096), (1 << 16, 1 << 16)])
-def test_the_size_of_the_steps_changes_nothing(inflater: Inflater, step: int, piece: int) -> None:
+def test_chunk_sizes_do_not_affect_the_result(inflater: Inflater, step: int, piece: int) -> None:
     data = make_module_zip(MODULE, {name: content[:20_000] for name, content in FILES.items()})
     whole = check(data)
     assert check(data, inflater=inflater, window=1 << 17, step=step, piece=piece) == whole
@@ -82,7 +84,7 @@ def test_the_size_of_the_steps_changes_nothing(inflater: Inflater, step: int, pi
 @pytest.mark.parametrize("inflater", [EXACT, FAST], ids=["exact", "fast"])
 @pytest.mark.parametrize("step", [5, 1 << 16])
 @pytest.mark.parametrize("name", [case.name for case in contents() if case.reason])
-def test_lies_about_content_are_found_in_large_files_too(name: str, step: int, inflater: Inflater) -> None:
+def test_corrupt_content_is_detected_when_inflating_in_chunks(name: str, step: int, inflater: Inflater) -> None:
     if name == "deflate-incomplete-codes" and inflater is FAST:
         pytest.skip("what FAST is known not to see")
     with pytest.raises(ZipRefused, match=corpus()[name].reason):
@@ -112,7 +114,7 @@ def test_lies_about_content_are_found_in_large_files_too(name: str, step: int, i
         (10, b"\xff\xff\xff\xff\0\0\0\0", "does not match"),
     ],
 )
-def test_no_field_of_the_end_records_may_say_something_else(from_end: int, replacement: bytes, reason: str) -> None:
+def test_inconsistent_end_record_fields_are_rejected(from_end: int, replacement: bytes, reason: str) -> None:
     data = bytearray(corpus()["zip64-from-65535-entries"].data)
     at = len(data) - from_end
     data[at : at + len(replacement)] = replacement
@@ -148,7 +150,7 @@ def test_memory_does_not_grow_with_the_zip() -> None:
     head, directory = framed[:start], framed[start:-6] + (start + size).to_bytes(4, "little") + bytes(2)
 
     def pread(offset: int, length: int) -> bytes:
-        """A zip of one stored file of zeros, that was never made."""
+        """Read from a virtual zip that contains one stored file of zeros."""
         if offset >= start + size:
             return directory[offset - start - size :][:length]
         return head[offset : offset + length].ljust(min(length, start + size - offset), b"\0")
@@ -163,7 +165,7 @@ def test_memory_does_not_grow_with_the_zip() -> None:
 
 
 @pytest.mark.parametrize("inflater", [EXACT, FAST], ids=["exact", "fast"])
-def test_memory_does_not_grow_with_a_file_that_deflate_made_small(inflater: Inflater) -> None:
+def test_memory_does_not_grow_with_a_highly_compressed_file(inflater: Inflater) -> None:
     data = make_module_zip(MODULE, {"zeros": bytes(64 << 20)})
     assert len(data) < ZipLimits().window
     tracemalloc.start()
@@ -175,7 +177,7 @@ def test_memory_does_not_grow_with_a_file_that_deflate_made_small(inflater: Infl
     assert peak < 4 << 20
 
 
-def test_a_descriptor_that_no_flag_announces_is_refused() -> None:
+def test_descriptor_without_its_flag_is_rejected() -> None:
     content = b"package m\n"
     zeroed: dict[str, int | bytes] = {"crc": 0, "packed": 0, "size": 0}
     descriptor = pack("<4s3I", b"PK\x07\x08", zlib.crc32(content), len(deflate(content)), len(content))
@@ -185,7 +187,7 @@ def test_a_descriptor_that_no_flag_announces_is_refused() -> None:
         check(craft_zip([entry]))
 
 
-def test_a_bomb_is_not_inflated_beyond_what_its_header_says() -> None:
+def test_zip_bomb_is_not_inflated_beyond_its_declared_size() -> None:
     data = corpus()["bomb-behind-a-small-size"].data
     tracemalloc.start()
     try:
@@ -198,7 +200,7 @@ def test_a_bomb_is_not_inflated_beyond_what_its_header_says() -> None:
 
 
 @pytest.mark.parametrize("intact", [0, 1, 2], ids=["end record", "directory", "contents"])
-def test_a_file_that_is_cut_while_it_is_read_is_refused(intact: int) -> None:
+def test_file_truncated_during_reading_is_rejected(intact: int) -> None:
     reads = 0
 
     def pread(offset: int, length: int) -> bytes:
@@ -210,7 +212,7 @@ def test_a_file_that_is_cut_while_it_is_read_is_refused(intact: int) -> None:
         check_module_zip(MODULE, len(ZIP), pread)
 
 
-def test_errors_of_the_disk_pass_through() -> None:
+def test_disk_errors_propagate() -> None:
     def pread(offset: int, length: int) -> bytes:
         raise OSError(5, "Input/output error")
 
@@ -218,7 +220,7 @@ def test_errors_of_the_disk_pass_through() -> None:
         check_module_zip(MODULE, len(ZIP), pread)
 
 
-def test_sizes_are_refused_before_anything_is_read() -> None:
+def test_oversize_zip_is_rejected_before_anything_is_read() -> None:
     def pread(offset: int, length: int) -> bytes:
         raise AssertionError
 
@@ -226,13 +228,13 @@ def test_sizes_are_refused_before_anything_is_read() -> None:
         check_module_zip(MODULE, (500 << 20) + 1, pread)
 
 
-FOOTER = pack("<II", zlib.crc32(b"package m\n"), 10)  # as gzip ends
+FOOTER = pack("<II", zlib.crc32(b"package m\n"), 10)  # A gzip footer.
 OTHER_FOOTER = pack("<II", zlib.crc32(b"package n\n"), 10)
 
 
 @pytest.mark.parametrize("inflater", [EXACT, FAST], ids=["exact", "fast"])
 @pytest.mark.parametrize("behind", [b"x", FOOTER[:1], FOOTER, FOOTER + b"x", b"x" + FOOTER, FOOTER[:4], FOOTER * 2])
-def test_nothing_may_follow_a_stream_not_even_the_footer_that_libdeflate_looks_for(
+def test_data_after_a_deflate_stream_is_rejected_even_if_it_is_a_gzip_footer(
     behind: bytes, inflater: Inflater
 ) -> None:
     entry = Crafted(f"{MODULE}/a.go".encode(), b"package m\n")
@@ -241,18 +243,18 @@ def test_nothing_may_follow_a_stream_not_even_the_footer_that_libdeflate_looks_f
         check(craft_zip([replace(entry, raw=deflate(entry.content) + behind)]), inflater=inflater)
 
 
-def test_a_footer_of_other_content_does_not_stand_for_the_crc() -> None:
+def test_embedded_footer_cannot_substitute_for_the_crc() -> None:
     entry = Crafted(f"{MODULE}/a.go".encode(), b"package m\n", raw=deflate(b"package n\n") + OTHER_FOOTER)
     with pytest.raises(ZipRefused, match="deflate data length"):
         check(craft_zip([entry]), inflater=FAST)
 
 
-def test_whole_streams_come_out_as_they_are_or_not_at_all() -> None:
+def test_whole_stream_fast_path_returns_exact_content_or_nothing() -> None:
     packed = deflate(NOISE[:9000])
     crc = zlib.crc32(NOISE[:9000])
     pytest.importorskip("deflate")
     assert FAST.whole(packed, crc, 9000) == NOISE[:9000]
-    for data, stated, size in (
+    for data, expected_crc, size in (
         (packed, crc ^ 1, 9000),
         (packed, crc, 8999),
         (packed, crc, 9001),
@@ -261,10 +263,10 @@ def test_whole_streams_come_out_as_they_are_or_not_at_all() -> None:
         (packed + pack("<II", crc, 9000), crc, 9001),
         (deflate(b""), 0, 0),
     ):
-        assert not FAST.whole(data, stated, size)
+        assert not FAST.whole(data, expected_crc, size)
 
 
-def test_more_entries_or_a_longer_directory_than_we_hold_are_refused() -> None:
+def test_entry_count_and_directory_size_are_limited() -> None:
     with pytest.raises(ZipTooLarge, match="5 entries exceed the p2pmods limit of 4"):
         check(ZIP, entries=4)
     assert check(ZIP, entries=5).files == 5
@@ -272,7 +274,7 @@ def test_more_entries_or_a_longer_directory_than_we_hold_are_refused() -> None:
         check(ZIP, directory=100)
 
 
-def test_a_zip_may_be_as_large_as_go_allows_and_no_byte_more() -> None:
+def test_zip_size_limit_is_exactly_gos() -> None:
     def directory(size: int) -> zipdirectory.Directory:
         end = pack("<4s4H2IH", b"PK\x05\x06", 0, 0, 0, 0, 0, size - 22, 0)
         return zipdirectory.read_directory(size, lambda _offset, length: end.rjust(length, b"\0"))
@@ -287,7 +289,7 @@ SMALL = make_module_zip(MODULE, {"go.mod": b"module example.com/m\n", "b/a.go": 
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(st.integers(0, len(SMALL) - 1), st.integers(1, 255)), min_size=1, max_size=4))
-def test_flipped_bits_are_refused_or_change_nothing_that_counts(flips: list[tuple[int, int]]) -> None:
+def test_flipped_bits_are_rejected_or_leave_the_hash_unchanged(flips: list[tuple[int, int]]) -> None:
     data = bytearray(SMALL)
     for at, mask in flips:
         data[at] ^= mask
@@ -301,7 +303,7 @@ def test_flipped_bits_are_refused_or_change_nothing_that_counts(flips: list[tupl
 
 @settings(max_examples=100, deadline=None)
 @given(st.integers(0, len(SMALL)), st.integers(0, len(SMALL)), st.binary(max_size=60))
-def test_cut_and_spliced_zips_are_refused_but_for_bytes_behind_the_end(start: int, end: int, between: bytes) -> None:
+def test_spliced_zips_are_rejected_except_for_trailing_bytes(start: int, end: int, between: bytes) -> None:
     data = SMALL[:start] + between + SMALL[end:]
     if data.startswith(SMALL) and b"PK" not in data[len(SMALL) :]:
         assert check(data).h1 == check(SMALL).h1
@@ -311,22 +313,24 @@ def test_cut_and_spliced_zips_are_refused_but_for_bytes_behind_the_end(start: in
 
 
 @given(st.binary(max_size=200))
-def test_nonsense_is_refused(data: bytes) -> None:
+def test_random_bytes_are_rejected(data: bytes) -> None:
     for whole in (data, data + SMALL[-22:], SMALL[:-22] + data + SMALL[-22:] if data else b""):
         with pytest.raises(ZipRefused):
             check(whole)
 
 
 @pytest.mark.parametrize("missing", [["isal"], ["deflate"], ["isal", "deflate"]])
-def test_without_a_faster_library_the_others_do_its_part(missing: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fast_inflater_falls_back_when_a_library_is_missing(
+    missing: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     for library in missing:
         monkeypatch.setitem(sys.modules, library, None)
     try:
-        left = importlib.reload(inflate)
-        monkeypatch.setattr(zipcontent, "crc32", left.crc32)
-        assert check(ZIP, inflater=left.FAST) == check(ZIP)
-        assert bool(left.FAST.whole(deflate(b"a"), zlib.crc32(b"a"), 1)) is ("deflate" not in missing)
-        assert (left.FAST.error is zlib.error) is ("isal" in missing)
+        reloaded = importlib.reload(inflate)
+        monkeypatch.setattr(zipcontent, "crc32", reloaded.crc32)
+        assert check(ZIP, inflater=reloaded.FAST) == check(ZIP)
+        assert bool(reloaded.FAST.whole(deflate(b"a"), zlib.crc32(b"a"), 1)) is ("deflate" not in missing)
+        assert (reloaded.FAST.error is zlib.error) is ("isal" in missing)
     finally:
         monkeypatch.undo()
         importlib.reload(inflate)

@@ -1,3 +1,5 @@
+"""Compares the strict zip reader with Go on the corpus in `zipcorpus`."""
+
 from __future__ import annotations
 
 import hashlib
@@ -35,13 +37,13 @@ def check(data: bytes) -> ZipSummary:
 
 
 def tree_of(case: Case) -> str:
-    """The tree that the case is meant to hold, as gozip writes it down."""
+    """Return the hash of the tree that the case should contain, as gozip computes it."""
     lines = sorted(b"%b  %b\n" % (hashlib.sha256(data).hexdigest().encode(), name) for name, data in case.files)
     return hashlib.sha256(b"".join(lines)).hexdigest()
 
 
 @pytest.mark.parametrize("name", verdicts())
-def test_what_we_accept_go_reads_alike_and_what_go_refuses_we_refuse(name: str) -> None:
+def test_accepted_zips_match_go_and_invalid_ones_are_rejected(name: str) -> None:
     go, case = verdicts()[name], corpus()[name]
     if case.reason:
         with pytest.raises(ZipRefused, match=case.reason):
@@ -54,37 +56,37 @@ def test_what_we_accept_go_reads_alike_and_what_go_refuses_we_refuse(name: str) 
     assert summary.unpacked == sum(len(data) for _, data in case.files)
 
 
-def test_go_was_asked_about_every_case() -> None:
+def test_every_case_has_a_go_verdict() -> None:
     assert set(corpus()) == set(verdicts())
     assert len(corpus()) >= 40
 
 
-def test_what_go_would_extract_is_refused_all_the_same_when_others_would_read_it_otherwise() -> None:
+def test_ambiguous_zips_are_rejected_although_go_extracts_them() -> None:
     for name in ("prefix", "comment-with-whole-zip", "local-name-differs", "extra-unicode-path", "crc-zero"):
         assert verdicts()[name]["tree"], name
         assert corpus()[name].reason, name
 
 
-# Since Go 1.27, whose tables are of a newer Unicode; refused here whatever Go says.
-FOLDED_BY_NEWER_GO = ("pair-\u00ef_ac_85-\u00ef_ac_86",)  # U+FB05 and U+FB06
+# Go 1.27 and later reject these, because of their newer Unicode tables. We always do.
+FOLDED_BY_NEWER_GO = ("pair-\u00ef_ac_85-\u00ef_ac_86",)  # U+FB05 and U+FB06.
 
 
 @pytest.mark.go
 @pytest.mark.live
-def test_the_verdicts_are_what_go_says_today(tmp_path: Path) -> None:
+def test_verdicts_match_the_current_go(tmp_path: Path) -> None:
     for case in corpus().values():
         (tmp_path / f"{case.name}.zip").write_bytes(case.data)
     command = ["go", "run", ".", str(tmp_path), MODULE.path, MODULE.version]
     environment = os.environ | {"GOWORK": "off"}
-    ran = subprocess.run(command, cwd=GOZIP, env=environment, capture_output=True, check=True)
-    said, known = _without_reasons(json.loads(ran.stdout)), _without_reasons(verdicts())
+    result = subprocess.run(command, cwd=GOZIP, env=environment, capture_output=True, check=True)
+    current, saved = _without_reasons(json.loads(result.stdout)), _without_reasons(verdicts())
     for name in FOLDED_BY_NEWER_GO:
-        assert said[name] in (known[name], (known[name][0], ""))
+        assert current[name] in (saved[name], (saved[name][0], ""))
         assert corpus()[name].reason, name
-        said[name] = known[name]
-    assert said == known
+        current[name] = saved[name]
+    assert current == saved
 
 
 def _without_reasons(said: dict[str, Verdict]) -> dict[str, tuple[str, str]]:
-    """Reasons are worded for people; whether there is one shows in the empty hashes."""
+    """Drop the error messages, whose wording may change. An empty hash already shows a rejection."""
     return {name: (verdict["h1"], verdict["tree"]) for name, verdict in said.items()}

@@ -1,4 +1,4 @@
-"""Which files of a source tree go into its module zip. `tests/live` asks x/mod/zip itself."""
+"""Tests for which files of a source tree go into its module zip. `tests/live` compares with x/mod/zip itself."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def chosen(*names: str, go: str | None = "1.25") -> list[str]:
     return [file.name.decode() for file in choose_files([SourceFile(name.encode(), 1) for name in names], go)]
 
 
-def test_other_modules_and_the_line_of_hg_stay_out() -> None:
+def test_nested_modules_and_hg_archival_are_excluded() -> None:
     assert chosen("go.mod", "a/b.go", "sub/go.mod", "sub/x/y.go", "odd/GO.MOD", "odd/z.go", ".hg_archival.txt") == [
         "go.mod",
         "a/b.go",
@@ -30,12 +30,12 @@ def test_other_modules_and_the_line_of_hg_stay_out() -> None:
         (None, ["vendor/v.go", "vendor/modules.txt"]),
     ],
 )
-def test_vendored_packages_stay_out_as_the_modules_go_sees_them(go: str | None, kept: list[str]) -> None:
+def test_vendored_packages_are_excluded_according_to_the_go_version(go: str | None, kept: list[str]) -> None:
     names = ("vendor/v.go", "vendor/modules.txt", "vendor/a/a.go", "pkg/vendor/v.go", "pkg/vendor/a/a.go")
     assert chosen(*names, go=go) == kept
 
 
-def test_links_stay_out_and_a_link_makes_no_other_module() -> None:
+def test_links_are_excluded_and_do_not_start_a_nested_module() -> None:
     link = [SourceFile(name, 6, is_regular=False) for name in (b"link.go", b"sub/go.mod")]
     assert choose_files([*link, SourceFile(b"sub/a.go", 1)], None) == [SourceFile(b"sub/a.go", 1)]
 
@@ -51,18 +51,18 @@ def test_links_stay_out_and_a_link_makes_no_other_module() -> None:
         (("end.",), "trailing dot"),
     ],
 )
-def test_a_name_that_go_refuses_is_named(names: tuple[str, ...], reason: str) -> None:
+def test_error_names_the_invalid_file(names: tuple[str, ...], reason: str) -> None:
     with pytest.raises(ZipRefused, match=reason) as refused:
         chosen(*names)
     assert names[-1] in str(refused.value) or names[-1][0] in str(refused.value)
 
 
-def test_a_name_that_is_no_text_is_refused() -> None:
+def test_name_that_is_not_utf_8_is_rejected() -> None:
     with pytest.raises(ZipRefused, match="not valid UTF-8"):
         choose_files([SourceFile(b"\xff.go", 1)], None)
 
 
 @pytest.mark.parametrize("sizes", [{b"a": 501 * MB}, {b"a": 250 * MB, b"b": 251 * MB}, {b"LICENSE": 17 * MB}])
-def test_files_over_gos_limits_are_refused_by_their_sizes(sizes: dict[bytes, int]) -> None:
+def test_files_over_gos_size_limits_are_rejected(sizes: dict[bytes, int]) -> None:
     with pytest.raises(ZipTooLarge, match="exceeds Go's limit"):
         choose_files([SourceFile(name, size) for name, size in sizes.items()], None)

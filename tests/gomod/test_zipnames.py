@@ -1,3 +1,5 @@
+"""Tests for checking the entry names of a zip, including case folding."""
+
 from __future__ import annotations
 
 import json
@@ -13,12 +15,13 @@ from p2pmods.gomod.paths import check_file_path
 from p2pmods.gomod.zipcheck import NameChecker, fold
 from p2pmods.gomod.ziplimits import ZipLimits
 
-# What a newer Unicode than that of the Go which made folds.json folds together: refused for the sake of newer Go.
+# Code points that fold together only in a newer Unicode version than that of folds.json. We treat them as colliding,
+# as newer versions of Go do.
 LATELY = {0xFB05, 0xFB06, 0x1FD3, 0x0390, 0x1FE3, 0x03B0}
 
 
 def go_folds() -> dict[int, int]:
-    """Code point → the smallest of those that Go's unicode.SimpleFold joins it with."""
+    """Map each code point to the smallest one that Go's unicode.SimpleFold joins it with."""
     flat: list[int] = json.loads((Path(__file__).parent / "gozip" / "folds.json").read_text("utf-8"))
     return dict(zip(flat[::2], flat[1::2], strict=True))
 
@@ -57,8 +60,8 @@ elements = st.text("aAzZ09.-_~+ @[]{}ConuxNULlpt1è\u0301*:\\\"'", min_size=0, m
 
 
 @given(st.lists(elements, min_size=1, max_size=4).map("/".join))
-def test_the_quick_way_through_accepts_nothing_that_the_rules_refuse(name: str) -> None:
-    assume(name and not name.endswith("/"))  # the module's root, and directories
+def test_fast_path_accepts_nothing_that_check_file_path_rejects(name: str) -> None:
+    assume(name and not name.endswith("/"))  # Skip the module root and directories.
     try:
         check_file_path(name)
     except InvalidPath:
@@ -69,10 +72,10 @@ def test_the_quick_way_through_accepts_nothing_that_the_rules_refuse(name: str) 
             NameChecker().add(name.encode())
 
 
-def test_very_deep_names_are_refused_before_their_directories_fill_the_memory() -> None:
+def test_very_deep_names_hit_the_memory_limit() -> None:
     with pytest.raises(ZipRefused, match="names exceed the memory limit"):
         NameChecker(ZipLimits(names=1 << 20)).add(b"a/" * 30_000 + b"a")
 
 
-def test_names_as_long_as_the_format_allows_are_no_recursion() -> None:
+def test_deep_names_do_not_overflow_the_stack() -> None:
     NameChecker().add(b"a/" * 1000 + b"a")

@@ -1,4 +1,4 @@
-"""A log so long that its tiles have three levels, made when a test first asks for it."""
+"""A log that is long enough for three levels of tiles, built on first use."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ VERIFIER: Final = parse_verifier(ForkableLog().verifier_key)
 
 @cache
 def long_log() -> ForkableLog:
-    """The same one for all tests of a process, who leave it as it is."""
+    """Return the log that all tests in a process share. They must not modify it."""
     log = ForkableLog()
     log.grow(SIZE)
     return log

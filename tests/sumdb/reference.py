@@ -1,7 +1,7 @@
-"""What Go's own client does with a checksum database, written again, sharing nothing with the product.
+"""An independent implementation of the `go` command's checksum database client. It shares no code with the product.
 
-Follows cmd/go's `modfetch` and x/mod's `sumdb.Client`: a head in GOPATH that outlives everything, a cache of
-tiles and lookup answers that `go clean -modcache` empties, the tiles it asks for and the widths it asks them in.
+It follows cmd/go's `modfetch` and x/mod's `sumdb.Client`: a persistent head in GOPATH, a cache of tiles and lookup
+responses that `go clean -modcache` empties, and the same tile requests at the same widths.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ TileName = tuple[int, int, int]  # (tile level, index, width)
 
 
 class BuildFails(Exception):
-    """go would end with an error."""
+    """The `go` command would fail with an error."""
 
 
 class SecurityError(BuildFails):
-    """go would end with SECURITY ERROR."""
+    """The `go` command would fail with SECURITY ERROR."""
 
 
 def leaf(text: bytes) -> bytes:
@@ -37,7 +37,7 @@ def node(left: bytes, right: bytes) -> bytes:
 
 
 def root(leaves: list[bytes]) -> bytes:
-    """RFC 6962's Merkle tree hash, by its definition."""
+    """Return the Merkle tree hash, computed directly from the definition in RFC 6962."""
     if not leaves:
         return hashlib.sha256(b"").digest()
     if len(leaves) == 1:
@@ -56,7 +56,10 @@ def tile_name(tile: TileName) -> str:
 
 @dataclass
 class GoClient:
-    """One user's go command: `latest` is GOPATH/pkg/sumdb/<name>/latest, `cache` is GOMODCACHE's sumdb directory."""
+    """One user's `go` command.
+
+    `latest` is the content of GOPATH/pkg/sumdb/<name>/latest, and `cache` that of GOMODCACHE's sumdb directory.
+    """
 
     key: str
     remote: Callable[[str], Awaitable[bytes]]
@@ -66,21 +69,22 @@ class GoClient:
     started: bool = False
 
     def restart(self) -> None:
-        """A new process: only GOPATH and GOMODCACHE are left."""
+        """Simulate a new process, which keeps only GOPATH and GOMODCACHE."""
         self.started = False
         self.trusted = (0, hashlib.sha256(b"").digest())
 
     async def lookup(self, name: str) -> list[str]:
-        """The go.sum lines of `<escaped path>@<escaped version>`. Raises BuildFails."""
+        """Return the go.sum lines of `<escaped path>@<escaped version>`. Raises BuildFails."""
         if not self.started:
             await self.remote("supported")
             if self.latest:
                 await self._merge(self.latest)
-                await self._check(self.trusted, self.trusted)  # it reads the file again before it would write it
+                # The `go` command reads the file again before it writes it.
+                await self._check(self.trusted, self.trusted)
             self.started = True
         path = f"lookup/{name}"
-        answer = self.cache.get(path) or await self.remote(path)
-        number, _, rest = answer.partition(b"\n")
+        response = self.cache.get(path) or await self.remote(path)
+        number, _, rest = response.partition(b"\n")
         text, separator, note = rest.partition(b"\n\n")
         if not separator:
             raise BuildFails("malformed record data")
@@ -90,7 +94,7 @@ class GoClient:
             raise BuildFails(f"cannot validate record {int(number)} in tree of size {size}")
         if (await self._hashes(self.trusted, [(0, int(number))]))[0] != leaf(text + b"\n"):
             raise BuildFails("cannot authenticate record data in server response")
-        self.cache[path] = answer
+        self.cache[path] = response
         return (text + b"\n").decode().splitlines()
 
     async def _merge(self, note: bytes) -> None:
@@ -118,7 +122,8 @@ class GoClient:
         for line in signatures.decode().splitlines():
             dash, signer, encoded = line.split()
             raw = base64.b64decode(encoded)
-            if (dash, signer, raw[:4].hex()) == ("—", name, hash16):  # go passes over those of other keys
+            # The `go` command ignores other keys' signatures.
+            if (dash, signer, raw[:4].hex()) == ("—", name, hash16):
                 break
         else:
             raise BuildFails("note has no verifiable signatures")
@@ -127,7 +132,7 @@ class GoClient:
         return int(size), base64.b64decode(root64)
 
     async def _hashes(self, tree: tuple[int, bytes], wanted: list[Coordinate]) -> list[bytes]:
-        """The hashes at `wanted`, from tiles authenticated up to the root of `tree`."""
+        """Return the hashes at `wanted`, from tiles that are verified up to the root of `tree`."""
         size, tree_root = tree
         blocks = list(_subtrees(size))
         order: list[TileName] = list(dict.fromkeys(_tile_of(block, size) for block in blocks))
@@ -141,8 +146,8 @@ class GoClient:
         data = {tile: await self._read(tile) for tile in order}
         total = b""
         for block in reversed(blocks):
-            one = _hash_in(data[_tile_of(block, size)], block)
-            total = node(one, total) if total else one
+            subtree = _hash_in(data[_tile_of(block, size)], block)
+            total = node(subtree, total) if total else subtree
         if total != tree_root:
             raise BuildFails("downloaded inconsistent tile")
         for tile in order:
@@ -169,7 +174,7 @@ class GoClient:
             try:
                 data = (await self.remote(full))[: 32 * width]
             except BuildFails:
-                raise first from None  # go tells the error of the tile that it wanted
+                raise first from None  # The `go` command reports the error for the tile that it first requested.
         if len(data) != 32 * width:
             raise BuildFails("TileReader returned bad result slice")
         return data

@@ -1,4 +1,4 @@
-"""What travels with a record is what its receiver's own plans ask for."""
+"""A bundle contains the tiles that its receiver needs to verify it."""
 
 from __future__ import annotations
 
@@ -16,48 +16,48 @@ SIZES = st.sampled_from([1, 255, 256, 257, 600, 65_535, 65_536, 65_537, 66_000])
 
 
 def setup_module() -> None:
-    long_log()  # before hypothesis looks at its clock
+    long_log()  # Build it now, so that it does not count against Hypothesis's deadline.
 
 
 @given(SIZES, SIZES)
-def test_a_head_brings_what_the_step_to_it_needs(one: int, other: int) -> None:
+def test_head_bundle_has_the_tiles_for_the_advance(one: int, other: int) -> None:
     old, new = sorted((one, other))
     heads = [open_head(long_log().head(size), VERIFIER) for size in (old, new)]
-    brought = {tile: long_log().tile(tile) for tile in tiles_for_head(new, old)}
+    bundled = {tile: long_log().tile(tile) for tile in tiles_for_head(new, old)}
     if old < new:
-        assert set(Advance("db", heads[0], heads[1]).tiles) == set(brought)
-        Advance("db", heads[0], heads[1]).check(brought)
+        assert set(Advance("db", heads[0], heads[1]).tiles) == set(bundled)
+        Advance("db", heads[0], heads[1]).check(bundled)
     else:
-        assert not brought
+        assert not bundled
     first = {tile: long_log().tile(tile) for tile in tiles_for_head(new, 0)}
     Advance("db", None, heads[1]).check(first)
 
 
 @given(st.data(), SIZES, SIZES)
-def test_a_record_brings_its_chain_as_the_receiver_needs_it(data: st.DataObject, size: int, asker: int) -> None:
+def test_record_bundle_has_the_chain_at_the_receivers_widths(data: st.DataObject, size: int, asker: int) -> None:
     record = data.draw(st.integers(0, size - 1))
-    brought = tiles_for_record(record, size, asker)
+    bundled = tiles_for_record(record, size, asker)
     if record >= asker:
-        assert set(brought) >= {*chain(record, size), *chain(asker, size), *chain(size, size)}
+        assert set(bundled) >= {*chain(record, size), *chain(asker, size), *chain(size, size)}
     elif asker <= size:
-        assert brought == chain(record, asker)
+        assert bundled == chain(record, asker)
     else:
         wanted = chain(record, asker)
-        assert set(brought) == {tile for tile in wanted if width_in(tile.position, size) >= tile.width}
-    assert len(brought) == len({tile.position for tile in brought}) <= 3 * MAX_LEVELS
+        assert set(bundled) == {tile for tile in wanted if width_in(tile.position, size) >= tile.width}
+    assert len(bundled) == len({tile.position for tile in bundled}) <= 3 * MAX_LEVELS
 
 
 @pytest.mark.parametrize("levels", range(4))
-def test_only_the_lowest_tiles_that_may_be_missing_travel(levels: int) -> None:
+def test_only_the_lowest_levels_are_sent(levels: int) -> None:
     assert tiles_for_record(300, 66_000, 66_000, levels) == chain(300, 66_000)[:levels]
 
 
-def test_who_has_to_come_along_gets_all_levels() -> None:
+def test_peer_that_must_advance_gets_all_levels() -> None:
     assert Tile(1, 0, 4) in tiles_for_record(900, 1100, 600, 1)
 
 
 @pytest.mark.parametrize("huge", [1 << 62, (1 << 63) - 1])
-def test_huge_numbers_cost_nothing(huge: int) -> None:
+def test_huge_tree_sizes_yield_few_tiles(huge: int) -> None:
     assert tiles_for_head(601, huge) == ()
     assert len(tiles_for_record(300, 601, huge)) <= MAX_LEVELS
     assert len(tiles_for_record(huge - 1, huge, 601)) <= 3 * MAX_LEVELS

@@ -1,4 +1,6 @@
-"""No head, tile or record is believed that the signed tree does not prove; a contradiction is told from a lie."""
+"""Only heads, tiles and records that the signed tree proves are accepted, and a fork is distinguished from bad
+data.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,7 @@ SIZES = (0, 1, 2, 255, 256, 257, 511, 512, 65_535, 65_536, 65_537, 66_000)
 
 
 def setup_module() -> None:
-    long_log()  # before hypothesis looks at its clock
+    long_log()  # Build it now, so that it does not count against Hypothesis's deadline.
 
 
 def head(size: int, log: ForkableLog | None = None) -> TreeHead:
@@ -34,7 +36,7 @@ def advance(old: int | None, new: int, log: ForkableLog | None = None) -> tuple[
 
 
 @pytest.mark.parametrize("old", SIZES)
-def test_a_log_that_only_grows_is_followed(old: int) -> None:
+def test_advance_succeeds_for_an_append_only_log(old: int) -> None:
     for new in SIZES:
         if new >= old:
             step, tiles = advance(old, new)
@@ -43,21 +45,21 @@ def test_a_log_that_only_grows_is_followed(old: int) -> None:
 
 @given(st.lists(st.integers(0, 66_000), min_size=2, max_size=6))
 @settings(max_examples=40)
-def test_after_any_growth_all_that_a_client_may_need_was_fetched(sizes: list[int]) -> None:
-    """The invariant: chain(x, S) is held at its width in S for every head x that S went through."""
+def test_advances_fetch_every_tile_that_a_client_may_need(sizes: list[int]) -> None:
+    """The invariant: for every head x that S has passed through, chain(x, S) is stored at its width in S."""
     sizes.sort()
-    held: dict[tuple[int, int], int] = {}
+    stored: dict[tuple[int, int], int] = {}
     steps: list[tuple[int | None, int]] = [(None, sizes[0]), *pairwise(sizes)]
     for old, new in steps:
         for tile in advance(old, new)[0].tiles:
-            held[tile.position] = max(tile.width, held.get(tile.position, 0))
+            stored[tile.position] = max(tile.width, stored.get(tile.position, 0))
     for size in sizes:
         for tile in chain(size, sizes[-1]):
-            assert not size or held[tile.position] >= tile.width
+            assert not size or stored[tile.position] >= tile.width
 
 
 @pytest.mark.parametrize(("old", "new"), [(None, 66_000), (255, 256), (300, 66_000), (65_537, 66_000)])
-def test_one_wrong_bit_in_any_tile_is_noticed(old: int | None, new: int) -> None:
+def test_one_wrong_bit_in_any_tile_is_detected(old: int | None, new: int) -> None:
     step, tiles = advance(old, new)
     for tile, data in tiles.items():
         for at in (0, len(data) // 2, len(data) - 1):
@@ -80,7 +82,7 @@ def test_a_fork_is_a_security_error_with_both_notes(shared: int) -> None:
     assert (caught.value.ours, caught.value.theirs) == (long_log().head(500), fork.head(1000))
 
 
-def test_a_fork_before_the_old_head_is_found_by_the_older_head_too() -> None:
+def test_forked_older_head_is_detected() -> None:
     fork = long_log().fork(10)
     fork.grow(500)
     tiles = {tile.position: long_log().tile(tile) for tile in chain(300, 66_000)}
@@ -89,12 +91,12 @@ def test_a_fork_before_the_old_head_is_found_by_the_older_head_too() -> None:
         check_contains("db", head(66_000), head(300, fork), tiles)
 
 
-def test_going_back_is_no_advance() -> None:
+def test_advance_to_a_smaller_tree_is_rejected() -> None:
     with pytest.raises(ValueError, match="smaller"):
         Advance("db", head(300), head(299))
 
 
-def test_a_full_tile_is_proven_by_its_entry_above() -> None:
+def test_full_tile_is_verified_by_its_parent() -> None:
     above = long_log().tile(Tile(1, 0, 256))
     check_full_tile((0, 3), long_log().tile(Tile(0, 3, 256)), above)
     for position, data in [
@@ -106,12 +108,12 @@ def test_a_full_tile_is_proven_by_its_entry_above() -> None:
             check_full_tile(position, data, above)
 
 
-def test_a_tile_whose_entry_is_missing_above_is_not_proven() -> None:
+def test_tile_missing_from_its_parent_is_rejected() -> None:
     with pytest.raises(MalformedData):
         check_full_tile((0, 3), long_log().tile(Tile(0, 3, 256)), long_log().tile(Tile(1, 0, 3)))
 
 
-def test_a_record_must_be_the_text_at_its_number() -> None:
+def test_record_must_match_the_leaf_at_its_number() -> None:
     log = ForkableLog(seed="records")
     for number in range(3):
         log.add_text(ModuleVersion("example.com/m", f"v0.{number}.0"), f"text {number}\n".encode())
@@ -122,6 +124,6 @@ def test_a_record_must_be_the_text_at_its_number() -> None:
             check_record(record, tile)
 
 
-def test_a_proven_head_is_made_by_nothing_but_the_check() -> None:
+def test_proven_head_cannot_be_constructed_directly() -> None:
     with pytest.raises(TypeError):
         ProvenHead(head(3), {}, None)

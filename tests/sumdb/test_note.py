@@ -33,10 +33,10 @@ def test_signatures_by_other_keys_and_further_lines_do_no_harm() -> None:
     assert open_head(note, parse_verifier(GO["witness"])).size == GO["size"]
 
 
-def test_a_trimmed_note_has_the_one_signature_that_counts() -> None:
-    stranger = make_signer("example.com/witness", b"\x07" * 32).sign(format_tree(TREE)).rpartition(b"\n\n")[2]
+def test_trimmed_note_has_only_the_verifiers_signature() -> None:
+    witness = make_signer("example.com/witness", b"\x07" * 32).sign(format_tree(TREE)).rpartition(b"\n\n")[2]
     text, _, signature = NOTE.rpartition(b"\n\n")
-    for note in (NOTE, NOTE + stranger, text + b"\n\n" + stranger + signature + signature):
+    for note in (NOTE, NOTE + witness, text + b"\n\n" + witness + signature + signature):
         assert trim_note(note, SIGNER.verifier) == NOTE
     with pytest.raises(MalformedData):
         trim_note(NOTE[:-5], SIGNER.verifier)
@@ -48,7 +48,7 @@ def test_a_head_carries_no_signature_but_the_databases() -> None:
     assert open_head(cosigned, SIGNER.verifier).note == NOTE
 
 
-def test_a_hundred_signatures_of_a_post_quantum_key_are_read() -> None:
+def test_note_with_a_hundred_post_quantum_signatures_is_accepted() -> None:
     line = "— witness ".encode() + base64.b64encode(b"\1" * 2432) + b"\n"
     assert open_head(NOTE + line * 99, SIGNER.verifier).tree == TREE
 
@@ -58,12 +58,12 @@ def test_the_key_built_into_go_is_read() -> None:
     assert str(parse_verifier(key)) == key
 
 
-def test_what_a_signer_signs_its_verifier_accepts() -> None:
+def test_verifier_accepts_its_signers_note() -> None:
     assert open_head(NOTE, SIGNER.verifier).tree == TREE
 
 
 @pytest.mark.parametrize("bit", range(0, len(NOTE) * 8, 7))
-def test_no_bit_of_a_note_may_change(bit: int) -> None:
+def test_any_flipped_bit_is_rejected(bit: int) -> None:
     changed = bytearray(NOTE)
     changed[bit // 8] ^= 1 << bit % 8
     with pytest.raises(MalformedData):
@@ -87,17 +87,17 @@ def test_no_bit_of_a_note_may_change(bit: int) -> None:
         ("too many signatures", NOTE + "— other AAAAAAA=\n".encode() * 101),
     ],
 )
-def test_a_malformed_note_is_refused(what: str, note: bytes) -> None:
+def test_malformed_note_is_rejected(what: str, note: bytes) -> None:
     with pytest.raises(MalformedData):
         trim_note(note, SIGNER.verifier)
 
 
-def test_another_key_of_the_same_name_signs_nothing() -> None:
+def test_signature_by_another_key_of_the_same_name_is_rejected() -> None:
     with pytest.raises(MalformedData, match="not signed by"):
         trim_note(make_signer("sum.example.org", b"\x06" * 32).sign(format_tree(TREE)), SIGNER.verifier)
 
 
-def test_a_wrong_signature_is_not_made_good_by_a_right_one_after_it() -> None:
+def test_invalid_signature_is_rejected_even_if_a_valid_one_follows() -> None:
     forged = base64.b64encode(SIGNER.verifier.key_hash + b"\0" * 64)
     text, _, signature = NOTE.partition(b"\n\n")
     note = text + b"\n\n" + "— sum.example.org ".encode() + forged + b"\n" + signature
@@ -119,7 +119,7 @@ def test_a_wrong_signature_is_not_made_good_by_a_right_one_after_it() -> None:
         "+" + GO["key"].split("+", 1)[1],
     ],
 )
-def test_a_malformed_verifier_key_is_refused(key: str) -> None:
+def test_malformed_verifier_key_is_rejected(key: str) -> None:
     with pytest.raises(MalformedData):
         parse_verifier(key)
 
@@ -138,18 +138,18 @@ def test_a_malformed_verifier_key_is_refused(key: str) -> None:
         b"go.sum database tree\n3\nnot base64\n",
     ],
 )
-def test_a_malformed_tree_head_is_refused(text: bytes) -> None:
+def test_malformed_tree_head_is_rejected(text: bytes) -> None:
     with pytest.raises(MalformedData):
         parse_tree(text)
 
 
 @given(st.binary(max_size=300))
-def test_any_bytes_are_refused_with_the_same_error(data: bytes) -> None:
+def test_random_bytes_raise_malformed_data(data: bytes) -> None:
     for read in (lambda: trim_note(data, SIGNER.verifier), lambda: parse_tree(data)):
         with pytest.raises(MalformedData):
             read()
 
 
-def test_a_head_is_made_by_nothing_but_its_signature() -> None:
+def test_tree_head_cannot_be_constructed_directly() -> None:
     with pytest.raises(TypeError):
         TreeHead(TREE, NOTE, None)

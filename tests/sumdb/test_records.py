@@ -1,4 +1,4 @@
-"""Only text that states hashes of the very module version that was asked for proves anything (CVE-2026-42501)."""
+"""A record is accepted only if it lists hashes of exactly the requested module version (CVE-2026-42501)."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_a_record_is_written_as_go_writes_it() -> None:
     assert format_lookup(Record(12, b"a v1 h1:x\n"), b"").decode() == GO["record"]
 
 
-def test_a_lookup_answer_reads_back() -> None:
+def test_lookup_response_round_trips() -> None:
     record = Record(7, (ZIP + MOD).encode())
     assert parse_lookup(format_lookup(record, b"note\n")) == (record, b"note\n")
 
@@ -44,12 +44,12 @@ def test_both_hashes_are_read_whatever_their_order() -> None:
     assert hashes_of(ZIP + MOD) == hashes_of(MOD + ZIP) == (H1, H2)
 
 
-def test_a_record_may_state_one_hash_only() -> None:
+def test_record_may_have_only_one_hash() -> None:
     assert hashes_of(MOD) == (None, H2)
     assert hashes_of(ZIP) == (H1, None)
 
 
-def test_other_algorithms_are_passed_over() -> None:
+def test_other_algorithms_are_skipped() -> None:
     assert hashes_of(ZIP + ZIP.replace("h1:", "h2:") + MOD) == (H1, H2)
 
 
@@ -77,7 +77,7 @@ def test_other_algorithms_are_passed_over() -> None:
         ("a comment", "# hello\n" + ZIP),
     ],
 )
-def test_a_record_about_anything_else_proves_nothing(what: str, text: str) -> None:
+def test_record_with_any_other_content_is_rejected(what: str, text: str) -> None:
     with pytest.raises(MalformedData):
         hashes_of(text)
 
@@ -96,13 +96,13 @@ def test_a_record_about_anything_else_proves_nothing(what: str, text: str) -> No
         ("too long", format_lookup(Record(7, ZIP.encode()), b"x" * MAX_LOOKUP)),
     ],
 )
-def test_a_malformed_lookup_answer_is_refused(what: str, answer: bytes) -> None:
+def test_malformed_lookup_response_is_rejected(what: str, answer: bytes) -> None:
     with pytest.raises(MalformedData):
         parse_lookup(answer)
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_read_or_refused(data: bytes) -> None:
+def test_parser_survives_any_bytes(data: bytes) -> None:
     try:
         record, note = parse_lookup(data)
     except MalformedData:

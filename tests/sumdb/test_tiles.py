@@ -1,4 +1,4 @@
-"""Tiles are named, measured and joined as x/mod's tlog does it."""
+"""Tiles have the same paths, widths and hashes as in x/mod's tlog."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ GO = json.loads((Path(__file__).parent / "vectors" / "tlog.json").read_text())
 
 
 def records(count: int) -> ForkableLog:
-    """The log that the Go program made: record i says so."""
+    """Return the log that the Go program built, in which record i is the text "record i"."""
     log = ForkableLog()
     for number in range(count):
         log.add_text(ModuleVersion("example.com/m", f"v0.0.{number}"), f"record {number}\n".encode())
@@ -53,7 +53,7 @@ def test_tile_paths_are_written_as_go_writes_them(path: str) -> None:
 
 
 @given(st.integers(0, 7), st.integers(0, 10**18), st.integers(1, 256))
-def test_every_tile_path_leads_back_to_its_tile(level: int, index: int, width: int) -> None:
+def test_tile_path_round_trips(level: int, index: int, width: int) -> None:
     tile = Tile(level, index, width)
     assert parse_tile_path(tile.path) == tile
     assert f"tile/{tile.path}" == reference.tile_name((level, index, width))
@@ -89,7 +89,7 @@ def test_every_tile_path_leads_back_to_its_tile(level: int, index: int, width: i
         "8/0/" + "x001/" * 7 + "001",
     ],
 )
-def test_a_path_that_go_would_not_write_is_refused(path: str) -> None:
+def test_noncanonical_tile_path_is_rejected(path: str) -> None:
     with pytest.raises(MalformedData):
         parse_tile_path(path)
 
@@ -102,7 +102,7 @@ def test_a_subtree_hashes_as_the_rfc_defines_it(hashes: list[bytes]) -> None:
 
 
 @given(st.integers(0, 1 << 40), st.integers(0, 1 << 40), st.integers(0, 1 << 20))
-def test_growing_never_takes_a_tile_from_a_chain(record: int, size: int, growth: int) -> None:
+def test_growth_never_removes_a_tile_from_a_chain(record: int, size: int, growth: int) -> None:
     record = min(record, size)
     before = {tile.position: tile.width for tile in chain(record, size)}
     after = {tile.position: tile.width for tile in chain(record, size + growth)}
@@ -115,7 +115,7 @@ def test_an_advance_touches_only_what_was_on_the_right_edge(record: int, size: i
     covered = {tile.position for tile in chain(record, size)} | {tile.position for tile in chain(size, size + growth)}
     for tile in chain(record, size + growth):
         if tile.position not in covered:
-            # Only levels that the smaller tree did not have, where all chains share tile 0.
+            # This happens only on levels that the smaller tree lacked, where all chains share tile 0.
             assert not size >> 8 * tile.level
     for tile in chain(record, size):
         if width_in(tile.position, size + growth) != tile.width:

@@ -35,7 +35,7 @@ func modfileRows() (rows [][]any) {
 	return rows
 }
 
-// ask runs the go command with these settings in a directory where a file:// proxy answers, and returns what it says.
+// ask runs the go command with these settings against a file:// proxy, and returns its output.
 func ask(environment []string, arguments ...string) string {
 	dir, err := os.MkdirTemp("", "govectors")
 	if err != nil {
@@ -53,7 +53,7 @@ func ask(environment []string, arguments ...string) string {
 	}
 	cmd := exec.Command("go", arguments...)
 	cmd.Dir = dir
-	// Nothing leaves this machine: what is not answered by the file:// proxy goes to a port where nobody listens.
+	// Nothing leaves this machine: requests that the file:// proxy cannot serve go to a closed port.
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "GOENV=off", "GOTOOLCHAIN=local", "GOFLAGS=-modcacherw", "GOTELEMETRY=off",
 		"HTTPS_PROXY=http://127.0.0.1:1", "HTTP_PROXY=http://127.0.0.1:1", "GOSUMDB=off"}, environment...)
 	for i, e := range cmd.Env {
@@ -63,7 +63,7 @@ func ask(environment []string, arguments ...string) string {
 	return string(out)
 }
 
-// goproxyRows: whether the go command takes the list. A first entry that has the answer keeps it from asking others.
+// goproxyRows reports whether the go command accepts each list. The first entry has the module, so no other is used.
 func goproxyRows() (rows [][]any) {
 	for _, text := range goproxies {
 		if strings.ContainsAny(text, "\x00") {
@@ -75,7 +75,7 @@ func goproxyRows() (rows [][]any) {
 	return rows
 }
 
-// gosumdbRows: the setting, and whether the go command takes it. It then fails to reach the database.
+// gosumdbRows returns each setting and whether the go command accepts it, and so fails only to reach the database.
 func gosumdbRows() (rows [][]any) {
 	for _, text := range gosumdbs {
 		if rest, ok := strings.CutPrefix(text, "KEY:"); ok {
@@ -88,7 +88,7 @@ func gosumdbRows() (rows [][]any) {
 			text = key(rest, 2)
 		}
 		if text == "" {
-			continue // go then takes its default
+			continue // the go command would use its default
 		}
 		out := ask([]string{"GOPROXY=file://DIR/proxy", "GOSUMDB=" + text}, "mod", "download", "example.com/m@v1.0.0")
 		refused := strings.Contains(out, "GOSUMDB") || strings.Contains(out, "invalid sumdb name")

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// cross returns every concatenation of one text of each list.
+// cross returns every concatenation of one string from each list.
 func cross(lists ...[]string) []string {
 	out := []string{""}
 	for _, list := range lists {

@@ -1,4 +1,4 @@
-// Govectors asks Go's own packages how they read thousands of good and bad inputs, and writes the answers as JSON for
+// Govectors runs thousands of valid and invalid inputs through Go's own packages, and writes the results as JSON for
 // the tests in the directory above. Run it as
 //
 //	go run . ../vectors
@@ -33,7 +33,7 @@ func main() {
 	}
 }
 
-// write puts one row on each line, so that a changed answer is one changed line.
+// write puts one row on each line, so that a changed result is one changed line.
 func write(name string, rows [][]any) {
 	var out bytes.Buffer
 	encoder := json.NewEncoder(&out)

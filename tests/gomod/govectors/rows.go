@@ -29,7 +29,7 @@ func versionRows() (rows [][]any) {
 	return rows
 }
 
-// orderRows has the sorted versions in its first row, then a row for some of them: how it compares with all of those.
+// orderRows returns the sorted versions in its first row. Each further row compares one version with all of them.
 func orderRows() (rows [][]any) {
 	r := rand.New(rand.NewSource(3))
 	some := make([]string, 250)
@@ -57,7 +57,7 @@ func pathRows() (rows [][]any) {
 	return rows
 }
 
-// checkRows has the versions in its first row, then for each path whether module.Check and CheckPathMajor take each.
+// checkRows returns the versions, then one row per path with the versions that module.Check and CheckPathMajor accept.
 func checkRows() (rows [][]any) {
 	rows = append(rows, []any{versions})
 	for _, path := range modulePaths {
@@ -122,7 +122,7 @@ func patternRows() (rows [][]any) {
 	return append([][]any{{targets}}, rows...)
 }
 
-// unicodeRows: the version of Unicode, the ranges of letters [low, high, …], the spaces, what folds to ASCII letters.
+// unicodeRows returns the Unicode version, the letter ranges [low, high, …], the spaces, and the folds to ASCII.
 func unicodeRows() [][]any {
 	var letters, spaces, folds []any
 	inside := false

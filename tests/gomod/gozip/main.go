@@ -1,17 +1,17 @@
-// Gozip says what Go makes of module zips: for each file NAME.zip of the directory given, the h1 that
-// dirhash.HashZip computes, and the tree that x/mod/zip.Unzip extracts, or why they refuse it.
+// Gozip reports how Go reads module zips. For each file NAME.zip in the given directory, it prints the h1 that
+// dirhash.HashZip computes, and the tree that x/mod/zip.Unzip extracts, or why they reject it.
 //
 //	go run . DIRECTORY MODULE VERSION >verdicts.json
 //
-// With "folds" alone: every code point that folds to others, and the smallest of those, as pairs in one list.
+// With "folds", it prints a flat list of pairs: each code point that folds to others, and the smallest of those.
 //
 //	go run . folds >folds.json
 //
-// With "create" alone: a small module zip as x/mod/zip.Create writes it.
+// With "create", it prints a small module zip as x/mod/zip.Create writes it.
 //
 //	go run . create >created.zip
 //
-// With "pack" first: the h1 of the zip that x/mod/zip.CreateFromDir makes of a directory.
+// With "pack", it prints the h1 of the zip that x/mod/zip.CreateFromDir makes from a directory.
 //
 //	go run . pack DIRECTORY MODULE VERSION
 package main

@@ -1,6 +1,7 @@
-"""Zips with one thing wrong each, and what our reader says of them. Go's verdicts are in gozip/verdicts.json.
+"""A corpus of zips with one defect or oddity each, and the strict reader's expected result for each.
 
-A case is a zip and either the reason of our refusal or the files that it holds. All are of one module.
+A case is a zip with either the reason why it is rejected or the files that it contains. All are of the same module.
+Go's verdicts are in gozip/verdicts.json. Start with `case.py`.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ __all__ = ["MODULE", "Case", "corpus"]
 
 @cache
 def corpus() -> dict[str, Case]:
-    """The whole corpus by name, always the same."""
+    """Return all cases by name."""
     groups = (
         written_by_tools,
         accepted,

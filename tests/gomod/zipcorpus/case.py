@@ -1,4 +1,4 @@
-"""What a case is, and what most cases are made of."""
+"""The Case class, and the building blocks of most cases."""
 
 from __future__ import annotations
 
@@ -15,13 +15,15 @@ EVIL = b"package m // evil\n"
 A_GO = Crafted(PREFIX + b"a.go", GOOD)
 EVIL_GO = Crafted(PREFIX + b"a.go", EVIL)
 MIB = 1 << 20
-LIKE_A_SIGNATURE = b"package m // 51 PaZ5"  # its CRC is the signature of a data descriptor
-ELSEWHERE = 0xFFFFFFFF  # for a size or an offset: look at the zip64 field
+LIKE_A_SIGNATURE = b"package m // 51 PaZ5"  # Its CRC equals the signature of a data descriptor.
+ELSEWHERE = 0xFFFFFFFF  # Replaces a size or offset whose value is in the zip64 field.
 
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """`reason` is a part of our refusal; an accepted zip holds `files`, names without the prefix."""
+    """One zip. `reason` matches the error if it is rejected. Otherwise it contains `files`, named without the
+    prefix.
+    """
 
     name: str
     data: bytes

@@ -1,4 +1,4 @@
-"""Local headers, descriptors and contents that are not what the directory says; sizes."""
+"""Cases whose local headers, descriptors or content contradict the central directory, and size limits."""
 
 from __future__ import annotations
 
@@ -74,8 +74,8 @@ def contents() -> Iterator[Case]:
     packed = deflate(GOOD)
     yield raw("crc-wrong", deflate(EVIL), "CRC mismatch")
     yield raw("crc-zero-unchecked-by-go", deflate(EVIL), "data descriptor|CRC mismatch|CRC or size", crc=0)
-    silent = Crafted(PREFIX + b"a.go", GOOD, streamed=False, local={"crc": 0}, central={"crc": 0})
-    yield Case("crc-zero", craft_zip([silent]), "CRC mismatch")
+    zero_crc = Crafted(PREFIX + b"a.go", GOOD, streamed=False, local={"crc": 0}, central={"crc": 0})
+    yield Case("crc-zero", craft_zip([zero_crc]), "CRC mismatch")
     yield raw("deflate-cut", packed[:-1], length)
     yield raw("deflate-followed-by-bytes", packed + b"hidden", length)
     yield raw("deflate-followed-by-another-stream", packed + deflate(EVIL), length)
@@ -85,11 +85,11 @@ def contents() -> Iterator[Case]:
     yield raw("deflate-distance-too-far", b"\x03\xf2\x01" + bytes(4), "malformed deflate|deflate data length")
     yield raw("size-smaller-than-content", packed, "descriptor|deflate data length|CRC or size", size=5)
     yield raw("size-larger-than-content", packed, "descriptor|deflate data length|CRC or size", size=50)
-    lies = [Crafted(PREFIX + b"a.go", GOOD, raw=deflate(GOOD + EVIL))]
-    yield Case("content-longer-than-size", craft_zip(lies), length)
-    lies = [Crafted(PREFIX + b"a.go", GOOD + EVIL, raw=packed)]
-    yield Case("content-shorter-than-size", craft_zip(lies), length)
-    # A set of Huffman codes with codes left over: some inflaters take it and read "uuu", Go and zlib do not.
+    entries = [Crafted(PREFIX + b"a.go", GOOD, raw=deflate(GOOD + EVIL))]
+    yield Case("content-longer-than-size", craft_zip(entries), length)
+    entries = [Crafted(PREFIX + b"a.go", GOOD + EVIL, raw=packed)]
+    yield Case("content-shorter-than-size", craft_zip(entries), length)
+    # An incomplete set of Huffman codes. Some inflaters accept it and produce "uuu", but Go and zlib do not.
     incomplete = bytes.fromhex("0d000104000004") + bytes(14) + b"\x04" + bytes(15) + bytes.fromhex("200080")
     yield Case(
         "deflate-incomplete-codes", craft_zip([Crafted(PREFIX + b"a.go", b"uuu", raw=incomplete)]), "malformed"
@@ -121,7 +121,7 @@ def sizes() -> Iterator[Case]:
 
 
 def _zeros_entry(name: bytes, size: int) -> Crafted:
-    """A file of zeros, never held as a whole."""
+    """Return an entry of `size` zeros, compressed without holding them all in memory."""
     stream, crc, raw = zlib.compressobj(wbits=-zlib.MAX_WBITS), 0, b""
     for at in range(0, size, MIB):
         piece = bytes(min(MIB, size - at))

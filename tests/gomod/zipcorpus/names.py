@@ -1,4 +1,4 @@
-"""Names that no module zip may hold."""
+"""Cases with names that no module zip may contain."""
 
 from __future__ import annotations
 

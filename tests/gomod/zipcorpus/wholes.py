@@ -1,4 +1,4 @@
-"""Wrong as a whole: end records, gaps, counts, and what the directory says."""
+"""Cases with an invalid overall structure: end records, gaps, counts and the central directory."""
 
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ def endings() -> Iterator[Case]:
     yield Case("count-modulo-65536", craft_zip(both, Ending(count=2 + 65536, zip64=True)), "shorter than its entries")
     deferring = craft_zip(both, Ending(zip64=True))
     count, length, offset = (2, 2), deferring.index(b"PK\6\6") - len(whole_entries), len(whole_entries)
-    for name, said, reason in (
+    for name, fields, reason in (
         ("count-differs", (1, 1, ELSEWHERE, ELSEWHERE), "does not match the zip64 end record"),
         ("length-differs", (*count, 7, ELSEWHERE), "does not match the zip64 end record"),
         ("offset-differs", (*count, length, 7), "does not match the zip64 end record"),
         ("for-the-length-alone", (*count, ELSEWHERE, offset), "for the directory size only"),
     ):
-        yield Case(f"zip64-{name}", deferring[:-14] + pack("<2H2IH", *said, 0), reason)
+        yield Case(f"zip64-{name}", deferring[:-14] + pack("<2H2IH", *fields, 0), reason)
     yield Case("zip64-locator-elsewhere", craft_zip(both, Ending(zip64=True, locator=0)), "zip64 locator")
     yield Case("several-disks", whole[:-18] + b"\1" + whole[-17:], "multi-disk")
     hidden = craft_zip([replace(EVIL_GO, before=whole[:-22])], Ending(before_directory=b""))

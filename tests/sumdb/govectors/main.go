@@ -1,4 +1,4 @@
-// Makes tests/sumdb/vectors/tlog.json: what golang.org/x/mod says about notes, tile paths and tree roots.
+// Generates tests/sumdb/vectors/tlog.json: notes, tile paths and tree roots as golang.org/x/mod computes them.
 // Run in an empty module: go mod init vectors && go get golang.org/x/mod && go run . > tlog.json
 package main
 
