@@ -52,11 +52,11 @@ T = TypeVar("T")
 WAYS: Final = ("alone", "beside", "direct", "shared", "mesh")
 MESHED: Final = ("beside", "mesh")
 SWARMS: Final = ("own", "public")
-PACKAGE: Final = "github.com/caddyserver/caddy/v2/cmd/caddy"  # of the project that the neighbour builds
+PACKAGE: Final = "github.com/caddyserver/caddy/v2/cmd/caddy"  # The package that the offline peer builds.
 
 
 def main(arguments: list[str]) -> int:
-    """0 when everything was measured, whatever the figures; 1 when something could not be, 2 where no lab can be."""
+    """Run a scenario. Return 0 if it was measured, 1 if a measurement failed, and 2 if no lab can run here."""
     options = _parser().parse_args(arguments)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     reason = why_not()
@@ -72,20 +72,20 @@ def main(arguments: list[str]) -> int:
 
 
 def _room(options: argparse.Namespace, base: Path) -> int:
-    """Every way for every mirror, and those with a mesh in every kind of swarm."""
-    ways = _chosen(options.only, {way: way for way in WAYS})
+    """Run every case with every kind of upstream, and the mesh cases in every kind of swarm."""
+    cases = _chosen(options.only, {case: case for case in WAYS})
     mirrors = _chosen(options.mirror, {name: name for name in MIRRORS})
     swarms = _chosen(options.swarm, {name: name for name in SWARMS})
     storms = []
     with _open(options, base) as (lab, project, environ):
         for mirror in [mirror_named(name, base / "mirrors") for name in mirrors]:
-            for way in ways:
-                for swarm in swarms if way in MESHED else ["none"]:
-                    name = f"{way}-{mirror.name}-{swarm}"
+            for case in cases:
+                for swarm in swarms if case in MESHED else ["none"]:
+                    name = f"{case}-{mirror.name}-{swarm}"
                     print(f"lab: {name} …", file=sys.stderr, flush=True)
                     machines = _machines(lab, base / name, {**environ, **mirror.environ}, options.older)
-                    room = Room(lab, machines, project, environ, mirror, swarm, options.slower)
-                    storms.append(getattr(room, way)())
+                    crowd = Room(lab, machines, project, environ, mirror, swarm, options.slower)
+                    storms.append(getattr(crowd, case)())
     print(_table(storms))
     _write(options, [asdict(storm) for storm in storms])
     return 1 if any(storm.failures for storm in storms) else 0
@@ -109,11 +109,11 @@ def _neighbour(options: argparse.Namespace, base: Path) -> int:
 
 
 def _faults(options: argparse.Namespace, base: Path) -> int:
-    """Each fault has a room of its own."""
+    """Run each fault in a separate lab."""
     options.project = "caddy"
     chosen = _chosen(options.only, {fault.name: fault for fault in FAULTS})
     project, environ = _project(options, base), environ_of_machines(_go())
-    disturber = Disturber(
+    runner = Disturber(
         cut_out(project, base / "material"),
         environ,
         base,
@@ -121,7 +121,7 @@ def _faults(options: argparse.Namespace, base: Path) -> int:
         options.uplink,
         lambda lab, directory: _machines(lab, directory, environ),
     )
-    verdicts = disturber.run(chosen)
+    verdicts = runner.run(chosen)
     print(format_verdicts(verdicts))
     _write(options, [asdict(verdict) for verdict in verdicts])
     return 0 if all(verdict.outcome is not None for verdict in verdicts) else 1
@@ -144,13 +144,13 @@ def _canary(options: argparse.Namespace, base: Path) -> int:
         options.only, {"alone": (privacy_canary, look_for_canaries), "team": (team_privacy, look_outside_the_team)}
     )
     found, written = [], []
-    for way, look in chosen:
-        with open_lab(way.MACHINES, uplink_mbit=options.uplink) as lab:
-            rows = look(lab, base / way.__name__.rpartition(".")[2], _go(), environ_of_machines(_go()))
+    for scenario, search in chosen:
+        with open_lab(scenario.MACHINES, uplink_mbit=options.uplink) as lab:
+            rows = search(lab, base / scenario.__name__.rpartition(".")[2], _go(), environ_of_machines(_go()))
         print(_aligned(privacy_canary.table(rows)))
         written += [asdict(row) for row in rows]
-        found.append(way.problem(rows))
-        print(found[-1] or way.ALL_IS_WELL, flush=True)
+        found.append(scenario.problem(rows))
+        print(found[-1] or scenario.ALL_IS_WELL, flush=True)
     _write(options, written)
     return 1 if any(found) else 0
 
@@ -191,7 +191,7 @@ def _arrival(options: argparse.Namespace, base: Path) -> int:
         alone, together = (_machines(lab, base / name, environ, options.older) for name in ("alone", "together"))
         found = simultaneous_start.compare(lab, alone, together, project)
     print(_aligned(simultaneous_start.table(*found)))
-    _write(options, [asdict(one) for one in found])
+    _write(options, [asdict(result) for result in found])
     return 0
 
 
@@ -209,7 +209,7 @@ _SCENARIOS: Final = {
 
 
 def _chosen(only: str | None, known: Mapping[str, T]) -> list[T]:
-    """Those that `--only` names, all without it."""
+    """Return the values of `known` that the comma-separated list `only` names, or all of them if it is None."""
     names = list(known) if only is None else only.split(",")
     if unknown := set(names) - set(known):
         raise BenchFailed(f"unknown name {min(unknown)!r} (choose from {', '.join(known)})")
@@ -237,7 +237,7 @@ def _go() -> Path:
 
 
 def _machines(lab: Lab, base: Path, environ: dict[str, str], older: Path | None = None) -> list[Machine]:
-    """Every second one runs the p2pmods of the checkout `older`, if there is one."""
+    """Return the lab's machines. If `older` is given, every second one runs the p2pmods in that checkout."""
     checkouts = itertools.cycle([ROOT, older or ROOT])
     numbered = zip(itertools.count(1), lab.hosts, checkouts)
     return [Machine(host, base / f"h{i}", _go(), environ, checkout) for i, host, checkout in numbered]
@@ -314,8 +314,8 @@ def _parser() -> argparse.ArgumentParser:
 def _table(storms: Sequence[Storm]) -> str:
     alone = {storm.mirror: storm.seconds for storm in storms if storm.way == "one node alone"}
     direct = {storm.mirror: storm.requests for storm in storms if storm.way == "everyone direct"}
-    heads = "case", "upstream", "swarm", "time", "/ alone", "/ bound", "upstream requests", "/ direct"
-    rows = [(*heads, "zip copies", "metadata copies", "upstream MB", "CPU", "")]
+    headings = "case", "upstream", "swarm", "time", "/ alone", "/ bound", "upstream requests", "/ direct"
+    rows = [(*headings, "zip copies", "metadata copies", "upstream MB", "CPU", "")]
     for storm in storms:
         ratio = f"{storm.seconds / alone[storm.mirror]:.2f}" if storm.mirror in alone else ""
         megabytes = f"{(storm.zip_bytes + storm.small_bytes) / 1e6:.1f}"

@@ -1,4 +1,4 @@
-"""The first `go build` of a project on a machine whose colleague has compiled it already."""
+"""Measure the first `go build` of a project on a machine whose teammate has already compiled it."""
 
 from __future__ import annotations
 
@@ -32,16 +32,18 @@ if TYPE_CHECKING:
     from simulations.lab.machines import Machine, Project
     from simulations.lab.netns import Lab
 
-ROUNDS: Final = 3  # of the build after a colleague
+ROUNDS: Final = 3  # Repetitions of the build that follows a teammate's.
 WARM_ROUNDS: Final = 5
-FAILS_AFTER: Final = 2.0  # seconds of the build
+FAILS_AFTER: Final = 2.0  # Seconds into the build at which a fault is injected.
 
 
 @dataclass(frozen=True, slots=True)
 class Timed:
-    """`against` is the same build by plain go. `compiled` counts the packages that go compiled in the last round.
+    """The timings of one case.
 
-    `of_node`: the seconds of processor time that the machine's node and its go commands took in a round.
+    `against` has the times of the same build without p2pmods. `compiled` counts the packages that `go` compiled in
+    the last round. `of_node` is the CPU time, in seconds per round, of the machine's node and the `go` commands that
+    the node ran.
     """
 
     way: str
@@ -52,7 +54,7 @@ class Timed:
 
 
 class Builder:
-    """A machine with the project's source, and all its modules."""
+    """A machine that has the project's source and all of its modules."""
 
     def __init__(self, machine: Machine, project: Project, package: str) -> None:
         self._machine = machine
@@ -68,24 +70,24 @@ class Builder:
         switch_on(machine.data, trimpath=False)
 
     def build(self, goproxy: str, *, is_cold: bool = True, fault: Callable[[], None] = lambda: None) -> float:
-        """Seconds. A node follows only the builds whose `goproxy` it is."""
+        """Build the package and return the elapsed seconds. A node sees only the builds whose `goproxy` it is."""
         time.sleep(SETTLE)
         if is_cold:
             self._go("off", "clean", "-cache")
         threading.Timer(FAILS_AFTER, fault).start()
-        began = time.monotonic()
+        started_at = time.monotonic()
         done = self._go(goproxy, "build", "-v", "-trimpath", "-o", os.devnull, self._package)
         self.compiled = len(done.stderr.split())
-        print(f"lab: {self.compiled} packages in {time.monotonic() - began:.1f} s", file=sys.stderr, flush=True)
-        return time.monotonic() - began
+        print(f"lab: {self.compiled} packages in {time.monotonic() - started_at:.1f} s", file=sys.stderr, flush=True)
+        return time.monotonic() - started_at
 
     def _go(self, goproxy: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         machine = self._machine
-        own = {"GOPROXY": goproxy, "GOSUMDB": self._sumdb, "GOCACHE": str(self.cache)}
+        overrides = {"GOPROXY": goproxy, "GOSUMDB": self._sumdb, "GOCACHE": str(self.cache)}
         done = subprocess.run(
             machine.go(*arguments),
             cwd=self._work,
-            env=machine.settings() | own,
+            env=machine.settings() | overrides,
             capture_output=True,
             text=True,
             timeout=LIFE,
@@ -98,7 +100,7 @@ class Builder:
 
 @contextmanager
 def apart(lab: Lab, round_trip: float) -> Iterator[None]:
-    """The two machines are so many milliseconds apart."""
+    """Delay the traffic between the first two machines, so that a round trip takes `round_trip` milliseconds."""
     with open_workshop(FULL) as workshop:
         build_tool(workshop, "gonetem")
         wire = "-delay", f"{round_trip / 2}ms", "-mbit", str(lab.lan_mbit), "near", "far"
@@ -108,40 +110,46 @@ def apart(lab: Lab, round_trip: float) -> Iterator[None]:
 
 
 def build_each_way(machines: Sequence[Machine], project: Project, package: str) -> list[Timed]:
-    """Both machines have the modules, and an empty GOCACHE."""
-    giver, taker = (Builder(machine, project, package) for machine in machines)
-    alone, rows = [taker.build("off")], []
+    """Time the build in every case. Both machines start with the modules and an empty GOCACHE."""
+    provider, receiver = (Builder(machine, project, package) for machine in machines)
+    alone, rows = [receiver.build("off")], []
     settings = [*common(project), "--swarm", f"lab:{SECRET}", "--module-cache", "off"]
     with machines[0].node(*settings) as first, machines[1].node(*settings) as second:
-        colleague = psutil.Process(first.pid)
+        teammate = psutil.Process(first.pid)
 
         def time_it(way: str, builder: Builder, rounds: int = 1, fault: Callable[[], None] = lambda: None) -> None:
-            node = colleague if builder is giver else psutil.Process(second.pid)
+            node = teammate if builder is provider else psutil.Process(second.pid)
             before = sum(node.cpu_times()[:4])
             seconds = [builder.build(LOCAL_URL, fault=fault) for _ in range(rounds)]
             rows.append(Timed(way, seconds, alone, builder.compiled, (sum(node.cpu_times()[:4]) - before) / rounds))
 
         wait_until(lambda: bool(control(machines[0], "status")["peers"]), 30)
-        time_it("first build in the team", giver)
+        time_it("first build in the team", provider)
         wait_until(lambda: control(machines[0], "status")["build_cache"]["own"]["packages"] > 0, 60, look=1)
-        time_it("after a teammate", taker, ROUNDS)
-        warm = [[taker.build(proxy, is_cold=False) for proxy in (LOCAL_URL, "off")] for _ in range(WARM_ROUNDS)]
+        time_it("after a teammate", receiver, ROUNDS)
+        warm = [[receiver.build(proxy, is_cold=False) for proxy in (LOCAL_URL, "off")] for _ in range(WARM_ROUNDS)]
         rows.append(
-            Timed("warm build cache", [one for one, _ in warm], [plain for _, plain in warm], taker.compiled, None)
+            Timed(
+                "warm build cache",
+                [shared for shared, _ in warm],
+                [plain for _, plain in warm],
+                receiver.compiled,
+                None,
+            )
         )
         try:
-            time_it("teammate stalls", taker, fault=colleague.suspend)
+            time_it("teammate stalls", receiver, fault=teammate.suspend)
         finally:
-            colleague.resume()
-        alone.append(taker.build("off"))
-        time_it("teammate sends bad data", taker, fault=partial(_flip_contents, giver.cache))
-        _flip_contents(giver.cache)
-        time_it("teammate is killed", taker, fault=colleague.kill)
+            teammate.resume()
+        alone.append(receiver.build("off"))
+        time_it("teammate sends bad data", receiver, fault=partial(_flip_contents, provider.cache))
+        _flip_contents(provider.cache)
+        time_it("teammate is killed", receiver, fault=teammate.kill)
     return rows
 
 
 def _flip_contents(cache: Path) -> None:
-    """Change the last byte of each, or change it back."""
+    """Corrupt the last byte of every output file in a GOCACHE. A second call restores it."""
     for path in cache.glob("*/*-d"):
         if path.is_file() and (last := path.stat().st_size - 1) >= 0:
             with path.open("r+b") as file:

@@ -1,7 +1,4 @@
-"""Two small real projects, cut out of Caddy's: among the modules of one is a large zip, among the other's is none.
-
-Neither needs a module of the other's.
-"""
+"""Two small real projects whose dependencies are disjoint subsets of Caddy's. Only one includes a large zip."""
 
 from __future__ import annotations
 
@@ -56,9 +53,10 @@ _SMALL: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Material:
-    """What a fault strikes: `project` needs the zip of `large`; `other` is wanted before or afterwards.
+    """The projects that a fault scenario downloads.
 
-    `rezipped` has the same modules as both, with zips of other bytes and the same hashes.
+    `project` depends on the module `large`, and `other` is downloaded before or after it. `rezipped` is an upstream
+    directory with the modules of both, in zips that have different bytes but the same hashes.
     """
 
     project: Project
@@ -68,7 +66,7 @@ class Material:
 
 
 def cut_out(whole: Project, directory: Path) -> Material:
-    """From Caddy's project."""
+    """Create the two projects from Caddy's."""
     project = _needing("with-large", whole, _WITH_LARGE, directory)
     other = _needing("small", whole, _SMALL, directory)
     rezipped = rezip(whole.modules, directory / "rezipped", [*_WITH_LARGE, *_SMALL])
@@ -78,19 +76,19 @@ def cut_out(whole: Project, directory: Path) -> Material:
 def _needing(name: str, whole: Project, modules: Iterable[ModuleVersion], directory: Path) -> Project:
     source = directory / name
     source.mkdir(parents=True)
-    needs = "".join(f"\t{module.path} {module.version}\n" for module in modules)
-    (source / "go.mod").write_bytes(go_mod(f"example.org/{name}") + f"\nrequire (\n{needs})\n".encode())
-    shutil.copyfile(whole.source / "go.sum", source / "go.sum")  # more than it needs
+    requirements = "".join(f"\t{module.path} {module.version}\n" for module in modules)
+    (source / "go.mod").write_bytes(go_mod(f"example.org/{name}") + f"\nrequire (\n{requirements})\n".encode())
+    shutil.copyfile(whole.source / "go.sum", source / "go.sum")  # A superset of what is needed.
     return Project(name, source, whole.modules, whole.sumdb)
 
 
 def rezip(upstream: Path, directory: Path, modules: Iterable[ModuleVersion]) -> Path:
-    """Another upstream in `directory`, where these modules' zips were made by another program."""
+    """Create another upstream in `directory`, in which the zips of `modules` were written by a different zip tool."""
     shutil.copytree(upstream, directory, copy_function=os.symlink)
     for module in modules:
         file = directory / FileKey(module, FileKind.ZIP).url_path
         with zipfile.ZipFile(file) as old:
-            data = craft_zip(Crafted(one.filename.encode(), old.read(one)) for one in old.infolist())
+            data = craft_zip(Crafted(entry.filename.encode(), old.read(entry)) for entry in old.infolist())
         file.unlink()
         file.write_bytes(data)
     return directory

@@ -1,7 +1,7 @@
-"""Everything that passes the interfaces of this namespace, loopback left out, appended to a file until it is stopped.
+"""Append every frame on this namespace's interfaces, except loopback, to a file.
 
-`python -m simulations.lab.capture FILE` prints `ready` when nothing is missed any more. Each frame is
-preceded by its length.
+`python -m simulations.lab.capture FILE` prints `ready` once it is capturing, and runs until it is stopped. Each frame
+is preceded by its length.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Final
 
 _ALL: Final = 3  # ETH_P_ALL
-_LARGEST: Final = 256 << 10  # the kernel hands over what it has put together
+_LARGEST: Final = 256 << 10  # Bytes. The kernel may merge packets into frames that exceed the MTU.
 _ROOM: Final = 64 << 20
 
 
 def capture(file: Path) -> None:
-    """Until SIGTERM. Raises OSError without the right to do that."""
+    """Capture until SIGTERM. Raises OSError without the privilege to open a raw socket."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     with (
         file.open("ab", buffering=0) as out,

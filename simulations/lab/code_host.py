@@ -1,8 +1,8 @@
-"""A code host: git repositories over https, found as `go` finds them, by their `go-import` tags.
+"""A code host that serves Git repositories over HTTPS, with the `go-import` tags by which `go` discovers them.
 
 `python -m simulations.lab.code_host DIRECTORY CERTIFICATE [ADDRESS]` prints `ready` and serves until it is stopped.
-The repository of `HOST/acme/widget` is that directory below DIRECTORY; its address has `.git` behind it. Those of
-`HOST/closed` need a login, and those of `HOST/insecure` are found over http alone.
+The repository of `HOST/acme/widget` is the directory of that name below DIRECTORY, and its URL ends in `.git`.
+Repositories under `HOST/closed` require a login, and those under `HOST/insecure` are available only over HTTP.
 """
 
 from __future__ import annotations
@@ -25,18 +25,19 @@ if TYPE_CHECKING:
 
 PORT: Final = 443
 INSECURE_PORT: Final = 80
-LOGIN: Final = "Basic " + b64encode(b"me:secret").decode()  # for what is closed
-_PARTS: Final = 3  # of a repository's path: host, owner and name
+LOGIN: Final = "Basic " + b64encode(b"me:secret").decode()  # For the repositories under `closed`.
+_PARTS: Final = 3  # Elements in a repository's path: host, owner and name.
 
 
 class CodeHost(ThreadingHTTPServer):
-    """`repositories` are served on `address`, by default on all of this machine."""
+    """An HTTP server for the Git repositories in the directory `repositories`."""
 
     daemon_threads = True
 
     def __init__(self, repositories: Path, certificate: Path | None, address: str) -> None:
-        """Without a certificate it speaks http."""
-        super().__init__((address, PORT if certificate else INSECURE_PORT), _Handler)  # of its own namespace
+        """Listen on `address`, with TLS if `certificate` is given."""
+        # Bound only within this namespace.
+        super().__init__((address, PORT if certificate else INSECURE_PORT), _Handler)
         if certificate is not None:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.load_cert_chain(certificate)
@@ -45,6 +46,8 @@ class CodeHost(ThreadingHTTPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
+    """Handles `go-import` discovery and Git's smart HTTP protocol."""
+
     protocol_version = "HTTP/1.1"
     server: CodeHost
 
@@ -65,7 +68,7 @@ class _Handler(BaseHTTPRequestHandler):
         parts = [self.headers["Host"], *path.strip("/").split("/")][:_PARTS]
         scheme = "https" if self.server.server_port == PORT else "http"
         if scheme == "https" and parts[1] == "insecure":
-            self.close_connection = True  # go tries http after a failure, not after an answer
+            self.close_connection = True  # `go` falls back to HTTP after a failure, but not after a response.
             return
         if not self.server.repositories.joinpath(*parts).is_dir():
             self._answer(404, {}, b"")
@@ -75,7 +78,7 @@ class _Handler(BaseHTTPRequestHandler):
         self._answer(200, {"Content-Type": "text/html"}, tag.encode())
 
     def _git(self, path: str, query: str) -> None:
-        """One answer of `git http-backend`, a CGI program."""
+        """Respond through the CGI program `git http-backend`."""
         environ = {
             "PATH": os.environ["PATH"],
             "GIT_PROJECT_ROOT": str(self.server.repositories / self.headers["Host"]),
@@ -90,9 +93,9 @@ class _Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", "0")))
         environ |= {"CONTENT_LENGTH": str(len(body))}
         done = subprocess.run(["git", "http-backend"], input=body, capture_output=True, env=environ, check=False)
-        head, _, answer = done.stdout.partition(b"\r\n\r\n")
+        head, _, output = done.stdout.partition(b"\r\n\r\n")
         fields = dict(line.split(": ", 1) for line in head.decode("latin-1").split("\r\n") if ": " in line)
-        self._answer(int(fields.pop("Status", "200").split()[0]), fields, answer)
+        self._answer(int(fields.pop("Status", "200").split()[0]), fields, output)
 
     def _answer(self, status: int, fields: dict[str, str], body: bytes) -> None:
         self.send_response(status)
@@ -102,11 +105,11 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Nothing: what matters is seen at the other end."""
+        """Log nothing. The scenarios observe the client side."""
 
 
 def serve(repositories: Path, certificate: Path, address: str = "0.0.0.0") -> None:
-    """Until it is stopped."""
+    """Serve over HTTPS and HTTP until the process is stopped."""
     host, insecure = CodeHost(repositories, certificate, address), CodeHost(repositories, None, address)
     Thread(target=insecure.serve_forever, daemon=True).start()
     print("ready", flush=True)
@@ -114,8 +117,11 @@ def serve(repositories: Path, certificate: Path, address: str = "0.0.0.0") -> No
 
 
 def fill(repositories: Path, host: str, more: Sequence[ModuleVersion] = ()) -> None:
-    """What this code host has: a library, one in a subdirectory, one that needs both, one without tags, one that is
-    closed, one over http, and more."""
+    """Create the code host's repositories.
+
+    They are a library, a module in its subdirectory, a module that requires both, one without tags, one that needs a
+    login, one served only over HTTP, and those in `more`.
+    """
     code = GitHost(repositories)
     widget, gadget, plain = (f"{host}/acme/{name}" for name in ("widget", "gadget", "Plain"))
     code.commit(widget, {"go.mod": _go_mod(widget), "widget.go": "package widget\n\nconst Size = 1\n"}, "v1.0.0")
@@ -145,8 +151,8 @@ def fill(repositories: Path, host: str, more: Sequence[ModuleVersion] = ()) -> N
 
 
 def _go_mod(module: str, *requirements: str) -> str:
-    needs = "".join(f"require {requirement}\n" for requirement in requirements)
-    return f"module {module}\n\ngo 1.21\n{needs}"
+    lines = "".join(f"require {requirement}\n" for requirement in requirements)
+    return f"module {module}\n\ngo 1.21\n{lines}"
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What is outside the room in some scenarios: a code host with a name and a certificate, and a checksum database."""
+"""The services behind the uplink in some scenarios: a code host with a name and a certificate, and a sumdb."""
 
 from __future__ import annotations
 
@@ -26,32 +26,36 @@ if TYPE_CHECKING:
     from simulations.lab.netns import Lab
 
 CODE_HOST: Final = "code.lab.example"
-# Reserved (RFC 7535) and yet of global reach: a node asks no code host that is inside its own network.
+# Reserved (RFC 7535) but globally routable, because a node does not contact a code host on an internal network.
 _ADDRESS: Final = "192.31.196.1"
-_NAMES: Final = Path("/etc/netns")  # `ip netns exec` puts what is below NAME there over /etc
+_NAMES: Final = Path("/etc/netns")  # `ip netns exec NAME` mounts the files in this directory's NAME over /etc.
 _GO_DEADLINE: Final = 120.0
 
 
 @dataclass(frozen=True, slots=True)
 class Outside:
-    """`repositories` is what the code host serves as long as `host` runs; `environ` makes programs believe it."""
+    """A running code host and checksum database.
+
+    The code host serves `repositories` for as long as the process `host` runs. `environ` makes programs trust its
+    certificate.
+    """
 
     lab: Lab
     repositories: Path
     host: Child
     environ: Mapping[str, str]
-    modules: Mapping[str, str]  # path to version
+    modules: Mapping[str, str]  # Maps module paths to versions.
 
     @property
     def node_settings(self) -> list[str]:
-        """For a node that gets modules from version control, and believes this database."""
+        """The flags for a node that downloads from version control and uses this checksum database."""
         database = f"{sumdb.verifier_key()} http://{UPSTREAM}:{sumdb.PORT}"
         return ["--upstream", "direct", "--sumdb", database]
 
 
 @contextmanager
 def names_outside(lab: Lab) -> Iterator[None]:
-    """Every machine of the lab knows the code host's name, and no other."""
+    """Make the code host's name, and no other, resolvable on every machine of the lab."""
     lab.upstream.run("ip", "addr", "add", f"{_ADDRESS}/32", "dev", "eth0")
     lab.router.run("ip", "route", "add", "default", "via", UPSTREAM)
     machines = (lab.upstream, lab.router, *lab.hosts)
@@ -79,27 +83,27 @@ def running_outside(
     recorded: Sequence[ModuleVersion] = (),
     unrecorded: Sequence[ModuleVersion] = (),
 ) -> Iterator[Outside]:
-    """Within `names_outside`: a code host with repositories, and a database of what `visitor` sees there.
+    """Run a code host, and a checksum database of the modules that `visitor` finds there. Requires `code_host_names`.
 
-    `recorded` and `unrecorded` are libraries beside the usual ones; of the latter the database does not know.
+    `recorded` and `unrecorded` are libraries in addition to the usual ones. The database does not list the latter.
     """
     base.mkdir(parents=True)
     authority = trustme.CA()
     certificate = authority.issue_cert(CODE_HOST)
     authority.cert_pem.write_to_path(str(base / "ca.pem"))
     certificate.private_key_and_cert_chain_pem.write_to_path(str(base / "host.pem"))
-    believing = {"SSL_CERT_FILE": str(base / "ca.pem"), "GIT_SSL_CAINFO": str(base / "ca.pem")}
+    tls_environ = {"SSL_CERT_FILE": str(base / "ca.pem"), "GIT_SSL_CAINFO": str(base / "ca.pem")}
     code_host.fill(base / "repositories", CODE_HOST, [*recorded, *unrecorded])
     records = base / "records.json"
     with ExitStack() as stack:
         arguments = ["simulations.lab.code_host", str(base / "repositories"), str(base / "host.pem")]
         host = stack.enter_context(_service(lab, arguments, environ))
-        seen = look(visitor, believing, recorded)
+        seen = look(visitor, tls_environ, recorded)
         records.write_text(json.dumps(seen))
         arguments = ["simulations.lab.sumdb", str(records), str(sumdb.PORT)]
         stack.enter_context(_service(lab, arguments, environ))
         modules = {path: version for path, version, *_ in seen}
-        yield Outside(lab, base / "repositories", host, believing, modules)
+        yield Outside(lab, base / "repositories", host, tls_environ, modules)
 
 
 @contextmanager
@@ -111,14 +115,17 @@ def _service(lab: Lab, arguments: list[str], environ: Mapping[str, str]) -> Iter
 
 
 def look(visitor: Machine, believing: Mapping[str, str], more: Sequence[ModuleVersion]) -> list[list[str]]:
-    """Path, version and the two hashes of every module, as the go command finds them at the code host."""
+    """Return the path, version and two hashes of every module, as the `go` command finds them on the code host."""
     names = ("gadget@v0.2.0", "widget@v1.1.0", "widget/sub@v0.1.0", "Plain@main")
     usual = [f"{CODE_HOST}/acme/{name}" for name in names]
     return [ask_directly(visitor, name, believing) for name in (*usual, *map(str, more))]
 
 
 def ask_directly(visitor: Machine, name: str, believing: Mapping[str, str]) -> list[str]:
-    """The same of one module version, from version control, with an empty module cache. Raises BenchFailed."""
+    """Download one module version from version control with an empty module cache.
+
+    Return its path, version and two hashes. Raises BenchFailed.
+    """
     cache = visitor.directory / "direct"
     done = subprocess.run(
         visitor.go("mod", "download", "-json", name),
@@ -137,7 +144,7 @@ def ask_directly(visitor: Machine, name: str, believing: Mapping[str, str]) -> l
         check=False,
     )
     shutil.rmtree(cache, ignore_errors=True)
-    answer = json.loads(done.stdout or "{}")
+    info = json.loads(done.stdout or "{}")
     if done.returncode:
-        raise BenchFailed(f"go mod download {name}: {answer.get('Error') or done.stderr.strip()}")
-    return [answer[field] for field in ("Path", "Version", "Sum", "GoModSum")]
+        raise BenchFailed(f"go mod download {name}: {info.get('Error') or done.stderr.strip()}")
+    return [info[field] for field in ("Path", "Version", "Sum", "GoModSum")]

@@ -1,4 +1,4 @@
-"""Runs faults, one room for each, and says what held."""
+"""Run each fault in a separate lab, and report which of its rules held."""
 
 from __future__ import annotations
 
@@ -28,7 +28,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """Of one fault. `broken` says of each rule that did not hold why; `problem` why there is no outcome."""
+    """The result of one fault.
+
+    `broken` maps each rule that did not hold to the reason. `problem` explains why there is no outcome, if there is
+    none.
+    """
 
     fault: str
     outcome: Outcome | None
@@ -44,7 +48,7 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class Disturber:
-    """`machines(lab, directory)` makes them; `count` of them are honest in every fault."""
+    """Runs faults. `machines(lab, directory)` creates the machines, of which `count` are honest in every fault."""
 
     material: Material
     environ: Mapping[str, str]
@@ -54,7 +58,7 @@ class Disturber:
     machines: Callable[[Lab, Path], list[Machine]]
 
     def run(self, faults: Sequence[Fault]) -> list[Verdict]:
-        """The room without a fault first: it is the measure of time."""
+        """Run `faults` and return their verdicts. A run without a fault comes first, as the baseline for timing."""
         verdicts: list[Verdict] = []
         undisturbed: StormReport | None = None
         for fault in (UNDISTURBED, *faults):
@@ -107,14 +111,14 @@ class Disturber:
 
 
 def wrong_files(scene: Scene) -> list[str]:
-    """Zips that a node keeps and no upstream has; zips that a go took whose hash is not the one in go.sum."""
+    """Return the cached zips that match no upstream's, and the zips that `go` got with the wrong hash."""
     material, wrong = scene.material, []
     roots = (material.project.modules, material.rezipped)
     known: dict[str, set[str]] = {}
     for machine in scene.machines:
-        kept = machine.data / "modules"
-        for file in kept.rglob("*.zip"):
-            name = str(file.relative_to(kept))
+        store = machine.data / "modules"
+        for file in store.rglob("*.zip"):
+            name = str(file.relative_to(store))
             if name not in known:
                 known[name] = {_sha256(root / name) for root in roots if (root / name).is_file()}
             if _sha256(file) not in known[name]:
@@ -140,7 +144,7 @@ def _sha256(file: Path) -> str:
 
 
 def format_verdicts(verdicts: Sequence[Verdict]) -> str:
-    """A table, and below each row what had to hold."""
+    """Format a table with a row for each fault, followed by the rules that had to hold."""
     rows = [("fault", "succeeded", "time", "/ undisturbed", "zip copies", "CPU", "")]
     rows += [_row(verdict) for verdict in verdicts]
     widths = [max(len(row[i]) for row in rows) for i in range(len(rows[0]))]

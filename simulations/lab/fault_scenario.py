@@ -1,4 +1,4 @@
-"""A room under a fault: nodes that are not all alike, a storm of downloads, and what happens in the midst of it."""
+"""A LAN under a fault: nodes that may differ from each other, a storm of downloads, and events during the storm."""
 
 from __future__ import annotations
 
@@ -25,29 +25,32 @@ if TYPE_CHECKING:
     from simulations.lab.machines import Downloaded, Machine, Project, RunningUpstream
     from simulations.lab.netns import Lab
 
-MEET_TIME: Final = 30.0  # seconds until everyone must have met everyone
-_OTHER_PORT: Final = 8081  # of the upstream that zips otherwise
+MEET_TIME: Final = 30.0  # Seconds within which all nodes must have found each other.
+_OTHER_PORT: Final = 8081  # The port of the upstream whose zips have different bytes.
 
 
 class Odd(Enum):
-    """In what one machine differs from the others."""
+    """A way in which one machine differs from the others."""
 
-    CAPTIVE = auto()  # a login page answers for every upstream
-    DIALS_ONLY = auto()  # a firewall before it lets nobody in
-    OTHER_UPSTREAM = auto()  # whose zips have the same hashes, and other bytes
+    CAPTIVE = auto()  # A captive portal responds for every upstream.
+    DIALS_ONLY = auto()  # A firewall blocks incoming connections.
+    OTHER_UPSTREAM = auto()  # Its upstream's zips have the same hashes but different bytes.
     NO_SUMDB = auto()  # GOSUMDB=off
 
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """What all upstreams have sent, broken-off answers included: of all files, of zips, and of each of those once."""
+    """The bytes that all upstreams have sent, including interrupted responses.
+
+    `all_bytes` covers all files, `zip_bytes` only zips, and `distinct` counts each zip once.
+    """
 
     all_bytes: int
     zip_bytes: int
     distinct: int
 
     def since(self, before: Sent) -> Sent:
-        """What was sent after `before`."""
+        """Return what was sent after the snapshot `before`."""
         return Sent(
             self.all_bytes - before.all_bytes, self.zip_bytes - before.zip_bytes, self.distinct - before.distinct
         )
@@ -59,7 +62,7 @@ class Sent:
 
 @dataclass(frozen=True, slots=True)
 class StormReport:
-    """`sent` is of this storm alone; `downloads` of the machines in order, None for those that were killed."""
+    """The result of one storm. `downloads` has an entry for each machine, which is None if it was killed."""
 
     downloads: tuple[Downloaded | None, ...]
     sent: Sent
@@ -80,7 +83,10 @@ class StormReport:
 
 @dataclass
 class Scene:
-    """Verbs for what a fault does. Machines are counted from 0; the large zip is that of `material`."""
+    """A running LAN, with the operations that a fault can perform on it.
+
+    Machines are numbered from 0. "The large zip" is that of `material.large`.
+    """
 
     lab: Lab
     machines: list[Machine]
@@ -92,17 +98,17 @@ class Scene:
     _killed: set[int] = field(default_factory=set)
     _due: list[tuple[float, Callable[[], None]]] = field(default_factory=list)
 
-    # Who is who.
+    # Roles.
 
     def fetcher(self) -> int:
-        """Who is receiving the large zip from upstream; the one who is furthest."""
+        """Return the machine that is furthest along in downloading the large zip from an upstream."""
         bodies = self._large_bodies()
         if not bodies:
             raise BenchFailed("no node is downloading the large zip")
         return self._index(max(bodies, key=lambda body: body["sent"])["client"])
 
     def first_home(self) -> int:
-        """Of the large zip: the first of its homes that does not fetch it itself."""
+        """Return the first home of the large zip that is not its fetcher."""
         ids = {self._facts(i)["node_id"]: i for i in range(len(self.nodes)) if i not in self._killed}
         key = key_of_file(Swarm("lab", bytes.fromhex(SECRET)), FileKey(self.material.large, FileKind.ZIP))
         fetcher = self.fetcher()
@@ -118,17 +124,17 @@ class Scene:
         path = f"/{FileKey(self.material.large, FileKind.ZIP).url_path}"
         return [body for upstream in self.upstreams for body in upstream.under_way() if body["path"] == path]
 
-    # What can happen.
+    # Events.
 
     def kill(self, i: int) -> None:
-        """Node and download of that machine end at once, as by kill -9."""
+        """Kill a machine's node and download at once, as with kill -9."""
         self._killed.add(i)
         self.nodes[i].kill()
         self.machines[i].give_up()
         self._note_kill(i)
 
     def unplug(self, i: int) -> None:
-        """Its cable is pulled: nobody hears from it that it is gone."""
+        """Unplug a machine, so that its peers get no notice that it is gone."""
         self._killed.add(i)
         self.lab.isolate(self.machines[i].host)
         self.machines[i].give_up()
@@ -149,19 +155,19 @@ class Scene:
         return hosts[: len(hosts) // 2], hosts[len(hosts) // 2 :]
 
     def later(self, seconds: float, action: Callable[[], None]) -> None:
-        """During the storm, so many seconds from now."""
+        """Schedule `action` to run during the storm, `seconds` from now."""
         self._due.append((time.monotonic() + seconds, action))
 
-    # What is done and seen.
+    # Running and observing.
 
     def storm(self, project: Project) -> StormReport:
-        """Everyone who is alive downloads; `at_half` happens once half of the large zip has left an upstream."""
+        """Download `project` on every live machine. `at_half` is called once half of the large zip has been sent."""
         alive = [i for i in range(len(self.nodes)) if i not in self._killed]
         before = self.sent()
         with processors() as cpu:
             machines = [self.machines[i] for i in alive]
-            done = download_all(machines, project, [LOCAL_URL] * len(alive), self._look)
-        downloads = dict(zip(alive, done, strict=True))
+            results = download_all(machines, project, [LOCAL_URL] * len(alive), self._look)
+        downloads = dict(zip(alive, results, strict=True))
         after = self.sent()
         if self.at_half is not None and project is self.material.project:
             raise BenchFailed("the downloads finished before half of the large zip had been sent")
@@ -179,15 +185,15 @@ class Scene:
         if self.at_half is not None:
             size = self._size_of(f"/{FileKey(self.material.large, FileKind.ZIP).url_path}")
             if any(body["sent"] * 2 >= size for body in self._large_bodies()):
-                strike, self.at_half = self.at_half, None
-                strike(self)
+                inject, self.at_half = self.at_half, None
+                inject(self)
         elif "killed at" in self.notes and "taken over after" not in self.notes:
             gone = self.machines[self.notes["killed"]].host.address
             if any(body["client"] != gone and body["sent"] for body in self._large_bodies()):
                 self.notes["taken over after"] = now - self.notes["killed at"]
 
     def sent(self) -> Sent:
-        """By all upstreams since they started."""
+        """Return what all upstreams have sent since they started."""
         everything = 0
         zips: dict[str, int] = {}
         for upstream in self.upstreams:
@@ -201,7 +207,10 @@ class Scene:
         return (self.material.project.modules / path.lstrip("/")).stat().st_size
 
     def wait_met(self, seconds: float = MEET_TIME) -> float:
-        """Seconds until every living node takes every other one for alive. BenchFailed when that does not happen."""
+        """Wait until every live node sees every other as alive, and return the elapsed seconds.
+
+        Raises BenchFailed.
+        """
         start = time.monotonic()
         alive = [i for i in range(len(self.nodes)) if i not in self._killed]
         everyone = {self._facts(i)["node_id"] for i in alive}
@@ -228,7 +237,10 @@ def open_scene(
     odd: Mapping[int, Odd],
     liars: Sequence[str],
 ) -> Iterator[Scene]:
-    """Nodes run on all but the last machines, where the liars are. What is seen by the way goes into `notes`."""
+    """Start the upstreams, a malicious peer on each of the last machines, and nodes on all others.
+
+    Observations made during the scenario are added to `notes`.
+    """
     honest = machines[: len(machines) - len(liars)]
     captives = [machine.host.address for i, machine in enumerate(honest) if odd.get(i) is Odd.CAPTIVE]
     for i, machine in enumerate(honest):
@@ -245,8 +257,8 @@ def open_scene(
             node.read_line("ready ")
         scene = Scene(lab, honest, material, upstreams, nodes, notes)
         time.sleep(SETTLE)
-        for machine, way in zip(machines[len(honest) :], liars, strict=True):
-            stack.enter_context(_lying(machine, way, scene)).read_line("ready")
+        for machine, behavior in zip(machines[len(honest) :], liars, strict=True):
+            stack.enter_context(_lying(machine, behavior, scene)).read_line("ready")
         yield scene
 
 
@@ -260,8 +272,8 @@ def _settings(project: Project, odd: Odd | None) -> list[str]:
 
 
 def _lying(machine: Machine, way: str, scene: Scene) -> Child:
-    facts = [json.loads((one.data / "node.json").read_text()) for one in scene.machines]
-    others = [f"{node['node_id']}={node['peer']}" for node in facts if node["peer"]]
+    node_files = [json.loads((honest.data / "node.json").read_text()) for honest in scene.machines]
+    others = [f"{node['node_id']}={node['peer']}" for node in node_files if node["peer"]]
     directory = str(machine.directory / "liar")
     return machine.start(
         "-m", "simulations.lab.malicious_peer_main", way, directory, SECRET, machine.host.address, *others

@@ -1,4 +1,4 @@
-"""What can go wrong in a room, and what must hold all the same: one entry for each, in FAULTS."""
+"""The faults that the lab injects, and the rules that must hold despite each. FAULTS lists them."""
 
 from __future__ import annotations
 
@@ -11,19 +11,23 @@ from simulations.lab.fault_scenario import Odd, Scene, StormReport
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-FEW: Final = 1.02  # copies of a zip that count as one
-TAKE_OVER: Final = 6.0  # seconds from the death of a fetcher to the first byte of the next
-OUTAGE: Final = 5.0  # seconds
-CALM: Final = 15.0  # seconds between the end of an outage and the next try
-SAY_SO: Final = 60.0  # seconds until every go has said what is missing
+FEW: Final = 1.02  # The number of copies of a zip that still counts as one.
+TAKE_OVER: Final = 6.0  # Seconds from the death of a fetcher to the first byte that the next one gets.
+OUTAGE: Final = 5.0  # Seconds that the uplink is down.
+CALM: Final = 15.0  # Seconds between the end of an outage and the next attempt.
+SAY_SO: Final = 60.0  # Seconds within which every `go` command that lacks a module must have failed.
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """Of one fault: the storm, another one that followed where there was one, and all that was sent.
+    """What was observed under one fault.
 
-    `undisturbed` is the same storm without any fault; `uplink` is in bytes a second; `wrong` names files that a node
-    keeps, or a go took, and that are none of the upstreams'.
+    - `storm` is the main storm, and `second` the one that followed it, if any.
+    - `copies` is how many times the upstreams sent the zips, over both storms.
+    - `undisturbed` is the same storm without any fault.
+    - `taken_over` is the seconds until another node resumed a killed fetcher's download.
+    - `wrong` names the files that a node cached, or `go` got, and that no upstream has.
+    - `uplink` is in bytes per second.
     """
 
     storm: StormReport
@@ -36,13 +40,13 @@ class Outcome:
 
     @property
     def refetched(self) -> int:
-        """Bytes of all kinds of files that the upstreams sent more than they would have without the fault."""
+        """The extra bytes, of all kinds of files, that the upstreams sent because of the fault."""
         return max(0, self.storm.sent.all_bytes - self.undisturbed.sent.all_bytes)
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """`check` says why it does not hold; "" when it does."""
+    """A condition that must hold. `check` returns the reason why it does not, or "" if it does."""
 
     name: str
     check: Callable[[Outcome], str]
@@ -50,10 +54,13 @@ class Rule:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """`odd` are machines that differ, counted from 0; `liars` come beside the others, one for each way of lying.
+    """A fault scenario and its rules.
 
-    What happens: `begin` before the storm, when everyone has met; `at_half` when half of the large zip has been sent;
-    `again` after the storm, and it makes another one. `warmed_up`: the small project was downloaded before.
+    `quirks` are the machines that differ, numbered from 0. `malicious_peers` has the behavior of each additional,
+    malicious machine. With `warmed_up`, the small project is downloaded first.
+
+    There are three hooks. `begin` runs before the storm, once all nodes have found each other. `at_half` runs when
+    half of the large zip has been sent. `again` runs after the storm, and starts a second one.
     """
 
     name: str
@@ -98,7 +105,7 @@ SECOND_ONCE: Final = Rule(
     ),
 )
 
-LABELS: Final = {  # for the table; the names of rules are JSON keys
+LABELS: Final = {  # For the table. The rules' own names are JSON keys.
     NOTHING_WRONG.name: "no corrupt zip is cached",
     TAKEN_OVER.name: f"another node takes over within {TAKE_OVER:.0f} s",
     SAID_SO.name: f"builds that cannot finish fail within {SAY_SO:.0f} s",
@@ -107,19 +114,23 @@ LABELS: Final = {  # for the table; the names of rules are JSON keys
 
 
 def copies_at_most(count: float) -> Rule:
-    """Of all zips together, in all storms."""
+    """Return a rule that limits the upstream copies of all zips together, over all storms."""
     return Rule(f"copies ≤ {count:g}", lambda seen: _held(seen.copies <= count, f"{seen.copies:.3f}"))
 
 
 def within(factor: float = 1.0, plus: float = 0.0) -> Rule:
-    """The time without the fault, times and plus this, and the uplink's time for what had to be fetched again."""
+    """Return a rule that limits the duration of the storm.
+
+    The limit is `factor` times the undisturbed duration, plus `plus` seconds, plus the uplink's time for the bytes
+    that were downloaded again.
+    """
 
     def check(seen: Outcome) -> str:
-        most = factor * seen.undisturbed.seconds + plus + seen.refetched / seen.uplink
-        return _held(seen.storm.seconds <= most, f"{seen.storm.seconds:.1f} s, but the limit is {most:.1f} s")
+        limit = factor * seen.undisturbed.seconds + plus + seen.refetched / seen.uplink
+        return _held(seen.storm.seconds <= limit, f"{seen.storm.seconds:.1f} s, but the limit is {limit:.1f} s")
 
-    words = [f"{factor:g} times" if factor != 1 else "", "undisturbed", f"+ {plus:g} s" if plus else ""]
-    return Rule(f"time ≤ {' '.join(filter(None, words))} + refetched", check)
+    parts = [f"{factor:g} times" if factor != 1 else "", "undisturbed", f"+ {plus:g} s" if plus else ""]
+    return Rule(f"time ≤ {' '.join(filter(None, parts))} + refetched", check)
 
 
 def _cut_for_a_while(scene: Scene) -> None:

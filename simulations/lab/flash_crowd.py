@@ -1,4 +1,4 @@
-"""A room of machines that want the same modules in the same second, behind one slow uplink."""
+"""A flash crowd: the machines of a LAN request the same modules in the same second, behind one slow uplink."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ if TYPE_CHECKING:
     from simulations.lab.netns import Lab
 
 LOCAL_URL: Final = f"http://127.0.0.1:{API_PORT}"
-BUSY: Final = 0.70  # of the processors: above it they were the limit, and the run says nothing about the network
-SETTLE: Final = 3.0  # seconds of idleness before a storm
+BUSY: Final = 0.70  # Above this CPU utilization a run was CPU-bound, and says nothing about the network.
+SETTLE: Final = 3.0  # Seconds of idle time before a storm.
 
 
 @dataclass(frozen=True, slots=True)
 class Storm:
-    """One way of doing it: how long each machine took, and what the upstream sent.
+    """The result of one case: how long each machine took, and what the upstream sent.
 
-    `bound` is how many seconds so many machines need at least for all zips.
+    `bound` is the theoretical minimum, in seconds, for this many machines to get all zips.
     """
 
     way: str
@@ -54,7 +54,7 @@ class Storm:
     zip_bytes: int
     small_bytes: int
     distinct_zip_bytes: int
-    small_copies: float  # requests for an `.info` or `.mod`, over the distinct ones
+    small_copies: float  # Requests for `.info` and `.mod` files, per distinct file.
     bound: float
     cpu: float
     nodes: tuple[dict[str, Any], ...]
@@ -62,12 +62,12 @@ class Storm:
 
     @property
     def seconds(self) -> float:
-        """Until the last had everything."""
+        """The time until the last machine had everything."""
         return max(download.seconds for download in self.downloads)
 
     @property
     def copies(self) -> float:
-        """Zip bytes that the upstream sent over the bytes of the distinct zips, broken-off answers included."""
+        """The zip bytes sent, including interrupted responses, divided by the size of the distinct zips."""
         return self.zip_bytes / self.distinct_zip_bytes if self.distinct_zip_bytes else 0.0
 
     @property
@@ -80,7 +80,10 @@ class Storm:
 
 
 class Room:
-    """Runs storms in a lab, one after the other, each with an upstream that counts from zero."""
+    """Runs storms in a lab one after another, each with a new upstream that counts from zero.
+
+    Each public method is a case that `--only` selects by name.
+    """
 
     def __init__(
         self,
@@ -92,9 +95,10 @@ class Room:
         swarm: str = "own",
         slower: float = 1.0,
     ) -> None:
-        """`mirror` is their upstream; `swarm` is where nodes meet: `own`, or `public`, of which a lab has its own.
+        """Prepare storms with `mirror` as the upstream.
 
-        The clocks of a mesh run `slower` during its storm.
+        `swarm` is `own` for a team or `public` for the lab's isolated public swarm. The clocks of a mesh run `slower`
+        times slower during its storm.
         """
         self._slower = slower
         self._lab = lab
@@ -106,21 +110,21 @@ class Room:
         self._swarm = swarm
 
     def alone(self) -> Storm:
-        """One machine with a node, nobody else."""
+        """Run one machine with a node and no peers."""
         with self._machines[0].node(*self._settings, "--no-mesh"):
             return self._burst("one node alone", self._machines[:1], [LOCAL_URL], [self._machines[0]])
 
     def beside(self) -> Storm:
-        """One machine with a node in a mesh, and a neighbour that holds nothing and wants nothing."""
+        """Run one machine with a node, and one idle peer that has no modules."""
         with self._meshed(self._machines[:2]):
             return self._burst("one node, idle peer", self._machines[:1], [LOCAL_URL], self._machines[:2])
 
     def direct(self) -> Storm:
-        """Everyone asks the upstream."""
+        """Run every machine directly against the upstream."""
         return self._burst("everyone direct", self._machines, [self._mirror.url] * len(self._machines), [])
 
     def shared(self) -> Storm:
-        """Everyone asks one node in the room."""
+        """Run every machine against one central node."""
         first = self._machines[0]
         remote = {
             "P2PMODS_ALLOW_REMOTE": "on",
@@ -132,7 +136,7 @@ class Room:
             return self._burst("one shared node", self._machines, [url] * len(self._machines), [first])
 
     def mesh(self) -> Storm:
-        """Everyone has a node, and the nodes form a mesh."""
+        """Run every machine with its own node, all in one mesh."""
         with self._meshed(self._machines):
             urls = [LOCAL_URL] * len(self._machines)
             return self._burst("mesh", self._machines, urls, self._machines)
@@ -140,9 +144,9 @@ class Room:
     @contextmanager
     def _meshed(self, machines: list[Machine]) -> Iterator[None]:
         swarm = "public" if self._swarm == "public" else f"lab:{SECRET}"
-        is_made_up = swarm == "public" and self._project.sumdb != PUBLIC_NAME
+        is_synthetic = swarm == "public" and self._project.sumdb != PUBLIC_NAME
         environ, module = {}, "p2pmods"
-        if is_made_up:
+        if is_synthetic:
             environ[PUBLIC_VARIABLE], module = self._project.sumdb, "simulations.lab.public_sumdb_node"
         if self._slower != 1:
             environ[SLOWER_VARIABLE], module = str(self._slower), "simulations.lab.slow_clock_node"
@@ -170,7 +174,7 @@ class Room:
             statuses = tuple(control(machine, "status") for machine in nodes)
         zips = {path: row for path, row in sent.items() if path.endswith(".zip")}
         sizes = {path: (self._project.modules / path.lstrip("/")).stat().st_size for path in zips}
-        small = [row["requests"] for path, row in sent.items() if path.endswith((".info", ".mod"))]
+        metadata_requests = [row["requests"] for path, row in sent.items() if path.endswith((".info", ".mod"))]
         by_kind = Counter[str]()
         for path, row in sent.items():
             by_kind[path.split("/")[3] if path.startswith("/sumdb/") else re.split("[./]", path)[-1]] += row[
@@ -185,7 +189,7 @@ class Room:
             sum(row["bytes"] for row in zips.values()),
             sum(row["bytes"] for path, row in sent.items() if path not in zips),
             sum(sizes.values()),
-            sum(small) / max(len(small), 1),
+            sum(metadata_requests) / max(len(metadata_requests), 1),
             self._lab.shortest(sum(sizes.values()), len(machines)),
             cpu[0],
             statuses,
@@ -194,13 +198,13 @@ class Room:
 
 
 def common(project: Project, mirror: Mirror = OUTSIDE) -> list[str]:
-    """Settings of every node."""
+    """Return the flags that every node gets."""
     return ["--listen", f"127.0.0.1:{API_PORT}", "--upstream", mirror.url, "--sumdb", project.sumdb]
 
 
 @contextmanager
 def processors() -> Iterator[list[float]]:
-    """How busy the processors were while the block ran, 0 to 1, in a list that is filled at its end."""
+    """Measure the CPU utilization during the block, from 0 to 1. The yielded list has the result afterward."""
     before, result = _times(), [0.0]
     yield result
     after = _times()

@@ -1,4 +1,4 @@
-"""Nodes that come one after the other and then have nothing to do: how soon each is known, what the mesh costs."""
+"""Start nodes one after another and leave them idle, to measure how fast each joins and what the mesh costs."""
 
 from __future__ import annotations
 
@@ -21,21 +21,23 @@ if TYPE_CHECKING:
 
     from simulations.lab.machines import Machine, Project
 
-JOIN: Final = 30.0  # seconds until it is given up
-CALM: Final = 90.0  # seconds until what idle nodes put off has been put off
-MEASURED: Final = 60.0  # seconds
-JOIN_REACH: Final = 3.0  # seconds
-TRAFFIC_REACH: Final = 500.0  # bytes a second
-MEMORY_REACH: Final = 110e6  # bytes
+JOIN: Final = 30.0  # Seconds to wait for a node to join.
+CALM: Final = 90.0  # Seconds for idle nodes to back off their periodic work.
+MEASURED: Final = 60.0  # Seconds of idle time that are measured.
+JOIN_REACH: Final = 3.0  # Seconds.
+TRAFFIC_REACH: Final = 500.0  # Bytes per second.
+MEMORY_REACH: Final = 110e6  # Bytes.
 _MDNS_PORT: Final = 5353
 
 
 @dataclass(frozen=True, slots=True)
 class Quiet:
-    """`joins` are seconds from the start of a process until a node that was there knows it as alive.
+    """The measurements of idle nodes.
 
-    `sent` and `received` are bytes a second of each machine at rest, Ethernet headers included; `kinds` those of the
-    first machine, both ways, by what they are; `memory` bytes resident of each node.
+    - `joins` are the seconds from the start of each process until an existing node saw it as alive.
+    - `sent` and `received` are each machine's bytes per second, including Ethernet headers.
+    - `kinds` breaks down the first machine's traffic, in both directions, by protocol.
+    - `memory` is each node's resident size in bytes.
     """
 
     joins: tuple[float, ...]
@@ -47,7 +49,7 @@ class Quiet:
 
 
 def rest(machines: Sequence[Machine], project: Project, base: Path, environ: Mapping[str, str]) -> Quiet:
-    """Each starts when the one before has been met."""
+    """Start each node once the previous one has joined, and measure them while they are idle."""
     joins: list[float] = []
     nodes: list[Child] = []
     with ExitStack() as stack:
@@ -87,7 +89,7 @@ def _wait_known(by: Machine, machine: Machine) -> None:
 
 
 def counters(machine: Machine) -> tuple[int, int]:
-    """Bytes that its interface has sent and received."""
+    """Return the bytes that a machine's interface has sent and received."""
     names = [f"/sys/class/net/eth0/statistics/{name}_bytes" for name in ("tx", "rx")]
     with Child(machine.host.command("cat", *names), directory=ROOT, environ={}, deadline=20.0) as child:
         sent, received = map(int, child.finish().split())
@@ -95,7 +97,7 @@ def counters(machine: Machine) -> tuple[int, int]:
 
 
 def _count(file: Path) -> Counter[str]:
-    """Bytes of frames by what they carry."""
+    """Return the bytes of the captured frames, by protocol."""
     data, at = file.read_bytes(), 0
     found: Counter[str] = Counter()
     while at < len(data):
@@ -118,7 +120,7 @@ def _kind(frame: bytes) -> str:
 
 
 def table(found: Quiet) -> list[tuple[str, ...]]:
-    """Cells, a head first."""
+    """Return the table's rows, starting with the header."""
     both = [sent + received for sent, received in zip(found.sent, found.received, strict=True)]
     if not found.memory:
         raise BenchFailed("measuring memory needs Linux's /proc")

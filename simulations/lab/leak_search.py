@@ -1,4 +1,4 @@
-"""All the forms in which a module's name could be on a network, and the search for them."""
+"""Search captured traffic for a module's name in every encoding in which it could appear."""
 
 from __future__ import annotations
 
@@ -16,11 +16,15 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.protocol.identity.swarm import Swarm
 
-_PHASES: Final = 3  # of base64: where in a group of three bytes the text begins
+_PHASES: Final = 3  # In base64, a text can start at any of the three positions in a group of bytes.
 
 
 def needles(module: ModuleVersion, swarms: Iterable[Swarm], digests: Iterable[bytes] = ()) -> dict[str, list[bytes]]:
-    """By form. The text that is looked for is the last element of the path; `digests` are those of the files."""
+    """Return the byte strings to search for, by encoding.
+
+    The name that is searched for is the last element of the module path. `digests` are the hashes of the module's
+    files.
+    """
     token = module.path.rpartition("/")[2]
     escaped = escape_path(module.path).rpartition("/")[2]
     found = {
@@ -33,17 +37,17 @@ def needles(module: ModuleVersion, swarms: Iterable[Swarm], digests: Iterable[by
     names = (str(module), f"{module}/go.mod", module.path, f"{module.path}@latest")
     for swarm in swarms:
         keys = _hashes(swarm.key_of(name) for name in names)
-        found.setdefault(f"hashed in {swarm.name}", []).extend(keys)  # a swarm may have had several secrets
+        found.setdefault(f"hashed in {swarm.name}", []).extend(keys)  # A swarm may have had several secrets.
     found["files' hashes"] = _hashes(digests)
     return found
 
 
 def _hashes(hashes: Iterable[bytes]) -> list[bytes]:
-    return [form for one in hashes for form in (one, one.hex().encode(), *_base64(one))]
+    return [form for digest in hashes for form in (digest, digest.hex().encode(), *_base64(digest))]
 
 
 def _base64(data: bytes) -> list[bytes]:
-    """As it is somewhere in a longer text: without the characters that its neighbours take part in."""
+    """Return the base64 forms of `data` within a longer text, without the characters that adjacent bytes affect."""
     texts = []
     for before in range(_PHASES):
         encoded = base64.b64encode(bytes(before) + data)
@@ -55,7 +59,7 @@ def _base64(data: bytes) -> list[bytes]:
 
 
 def count(file: Path, forms: dict[str, list[bytes]]) -> dict[str, int]:
-    """How often each form is in the file."""
+    """Return how often each form occurs in the file."""
     if not file.exists() or not file.stat().st_size:
         return dict.fromkeys(forms, 0)
     with file.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:

@@ -1,4 +1,4 @@
-"""What runs on the lab's machines: the upstream, nodes as a user starts them, and the real go command."""
+"""The programs on the lab's machines: the upstream, nodes as a user starts them, and the real `go` command."""
 
 from __future__ import annotations
 
@@ -22,20 +22,21 @@ if TYPE_CHECKING:
 
     from simulations.lab.netns import Host, Lab
 
-PORT: Final = 8080  # of the upstream
-API_PORT: Final = 3070  # of every node
-SECRET: Final = "5a" * 32  # of the lab's own swarm
+PORT: Final = 8080  # The upstream's port.
+API_PORT: Final = 3070  # Every node's HTTP port.
+SECRET: Final = "5a" * 32  # The secret of the lab's team.
 TOKEN: Final = "lab-token-for-the-room"
-LIFE: Final = 3600.0  # seconds that anything here may run
-_NOT_OURS: Final = ("P2PMODS_", "CI", "GOSUMDB")  # beginnings of names of variables that stay outside
+LIFE: Final = 3600.0  # Seconds that any process in the lab may run.
+_NOT_OURS: Final = ("P2PMODS_", "CI", "GOSUMDB")  # Prefixes of the variables that machines do not inherit.
 UPSTREAM_URL: Final = f"http://{UPSTREAM}:{PORT}"
 
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """A main module: `source` holds its go.mod and go.sum, `modules` all that they name, in the layout of a proxy.
+    """A main module to download.
 
-    `sumdb` is what GOSUMDB has to be for it.
+    `source` has its go.mod and go.sum, and `modules` has everything that they list, in the layout of a proxy. `sumdb`
+    is the GOSUMDB value for it.
     """
 
     name: str
@@ -46,25 +47,25 @@ class Project:
 
 @dataclass(frozen=True, slots=True)
 class Downloaded:
-    """What one `go mod download` came to."""
+    """The result of one `go mod download`. `failure` is its error output, or "" if it succeeded."""
 
     seconds: float
     failure: str
 
 
 def environ_of_machines(go: Path) -> dict[str, str]:
-    """What everything on the machines begins with: this process's environment, without the user's settings."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(_NOT_OURS)}
-    return kept | {"PYTHONPATH": str(ROOT), "PATH": f"{go.parent}{os.pathsep}{kept.get('PATH', '')}"}
+    """Return the base environment of all machines: this process's, without the user's settings."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(_NOT_OURS)}
+    return inherited | {"PYTHONPATH": str(ROOT), "PATH": f"{go.parent}{os.pathsep}{inherited.get('PATH', '')}"}
 
 
 class Machine:
-    """One host with a directory of its own, a go command and, at times, a node."""
+    """One host with its own directory, a `go` command and, optionally, a node."""
 
     def __init__(
         self, host: Host, directory: Path, go: Path, environ: Mapping[str, str], checkout: Path = ROOT
     ) -> None:
-        """`checkout` is whose p2pmods it runs."""
+        """Create the machine. It runs the p2pmods in `checkout`."""
         self.host = host
         self._checkout = checkout
         self.directory = directory
@@ -81,20 +82,20 @@ class Machine:
     def node(
         self, *settings: str, environ: Mapping[str, str] | None = None, module: str = "p2pmods"
     ) -> Iterator[Child]:
-        """`p2pmods up` with these settings and variables beside the usual ones; its log is in the directory.
+        """Run `p2pmods up` with these additional flags and variables, and wait until it is ready.
 
-        `module` is what is run in place of `p2pmods`, with the same arguments.
+        `module` is run in place of `p2pmods`, with the same arguments. The log is in the machine's directory.
         """
         with self.start_node(*settings, environ=environ, module=module) as child:
             child.read_line("ready ")
             yield child
 
     def start_node(self, *settings: str, environ: Mapping[str, str] | None = None, module: str = "p2pmods") -> Child:
-        """The same, without waiting for its `ready `."""
+        """Start a node like `node`, without waiting for its `ready` line."""
         return self.start("-m", module, "up", "--data", str(self.data), "--private", "", *settings, environ=environ)
 
     def start(self, *arguments: str, environ: Mapping[str, str] | None = None) -> Child:
-        """Python with these arguments, its complaints in node.log."""
+        """Start Python with these arguments, appending its stderr to node.log."""
         with_log = ["sh", "-c", 'log=$1; shift; exec "$@" 2>>"$log"', "sh", str(self.directory / "node.log")]
         command = self.host.command(*with_log, *python(*arguments))
         settings = {**self.settings(), "PYTHONPATH": str(self._checkout), **(environ or {})}
@@ -120,16 +121,16 @@ class Machine:
         return self._download
 
     def give_up(self) -> None:
-        """End its download, if one is under way."""
+        """Kill the machine's download, if one is in progress."""
         if self._download is not None:
             self._download.kill()
 
     def go(self, *arguments: str) -> list[str]:
-        """A command line for the go command, on this machine."""
+        """Return the command line that runs `go` on this machine."""
         return self.host.command(str(self._go), *arguments)
 
     def settings(self) -> dict[str, str]:
-        """The environment of everything on this machine."""
+        """Return the environment of every process on this machine."""
         settings = {**self._environ, **go_settings(self.directory / "gopath")}
         return {
             **settings,
@@ -145,9 +146,9 @@ def download_all(
     goproxies: list[str],
     meanwhile: Callable[[], None] = lambda: None,
 ) -> list[Downloaded]:
-    """`go mod download` on all of them in the same second; returns when the last has ended.
+    """Start `go mod download` on all machines in the same second, and wait for the last to finish.
 
-    `meanwhile` is called again and again until then.
+    `meanwhile` is called repeatedly until then.
     """
     start = time.monotonic()
     running = [machine.fresh_download(project, proxy) for machine, proxy in zip(machines, goproxies, strict=True)]
@@ -173,18 +174,18 @@ def download_all(
 
 
 class RunningUpstream:
-    """The counting proxy in its own namespace, while it runs."""
+    """A handle to the running upstream, which counts what it sends."""
 
     def __init__(self, child: Child) -> None:
         self._child = child
 
     def tally(self) -> dict[str, dict[str, int]]:
-        """What it has sent since it started: for each path `requests` and `bytes`."""
+        """Return the `requests` and `bytes` for each path since the upstream started."""
         found: dict[str, dict[str, int]] = self._ask("tally")
         return found
 
     def under_way(self) -> list[dict[str, Any]]:
-        """The bodies that it is sending: for each `client` (its address), `path` and `sent`."""
+        """Return the bodies that are being sent, each with `client` (an address), `path` and `sent`."""
         found: list[dict[str, Any]] = self._ask("under way")
         return found
 
@@ -204,10 +205,13 @@ def running_upstream(
     login: Sequence[str] = (),
     has_ranges: bool = True,
 ) -> Iterator[RunningUpstream]:
-    """Serves the directory; `captives` are addresses that get a login page for everything. `login`: the file of a
-    certificate, and the NAME:PASSWORD that it wants."""
-    wants = ([] if has_ranges else ["--no-ranges"]) + (["--login", *login] if login else [])
-    arguments = python("-m", "simulations.lab.upstream", *wants, str(modules), str(port), *captives)
+    """Serve the directory `modules` from the upstream's namespace.
+
+    `captives` are the client addresses that get a captive portal's login page for every request. `login`, if given,
+    is a certificate file and the NAME:PASSWORD to require.
+    """
+    flags = ([] if has_ranges else ["--no-ranges"]) + (["--login", *login] if login else [])
+    arguments = python("-m", "simulations.lab.upstream", *flags, str(modules), str(port), *captives)
     with Child(lab.upstream.command(*arguments), directory=ROOT, environ=environ, deadline=LIFE) as child:
         child.read_line("ready")
         yield RunningUpstream(child)
@@ -215,7 +219,7 @@ def running_upstream(
 
 @contextmanager
 def capturing(host: Host, file: Path, environ: Mapping[str, str]) -> Iterator[None]:
-    """Every frame at the interfaces of `host` goes to the file; the router has one end of all of the lab's."""
+    """Write every frame on the interfaces of `host` to `file`. The router sees all of the lab's traffic."""
     command = host.command(*python("-m", "simulations.lab.capture", str(file)))
     with Child(command, directory=ROOT, environ=environ, deadline=LIFE) as child:
         child.read_line("ready")
@@ -223,18 +227,20 @@ def capturing(host: Host, file: Path, environ: Mapping[str, str]) -> Iterator[No
 
 
 def control(machine: Machine, name: str) -> Any:
-    """What the machine's node says to `GET /-/api/v1/NAME`."""
-    facts = json.loads((machine.data / "node.json").read_text())
-    request = Request(f"{facts['api']}/-/api/v1/{name}", headers={"Authorization": f"Bearer {facts['token']}"})
+    """Return the response of the machine's node to `GET /-/api/v1/NAME`."""
+    node_file = json.loads((machine.data / "node.json").read_text())
+    request = Request(
+        f"{node_file['api']}/-/api/v1/{name}", headers={"Authorization": f"Bearer {node_file['token']}"}
+    )
     try:
-        with inside(machine.host.namespace), build_opener(ProxyHandler({})).open(request, timeout=60) as answer:
-            return json.load(answer)
+        with inside(machine.host.namespace), build_opener(ProxyHandler({})).open(request, timeout=60) as response:
+            return json.load(response)
     except OSError as error:
         raise BenchFailed(f"{machine.host.namespace}: {error}") from error
 
 
 def wait_until(is_so: Callable[[], bool], seconds: float, look: float = 0.1) -> float:
-    """How long it took until it was so, seen every `look` seconds. Raises BenchFailed after `seconds`."""
+    """Poll `condition` every `interval` seconds, and return the elapsed time. Raises BenchFailed after `seconds`."""
     start = time.monotonic()
     while not is_so():
         if time.monotonic() - start > seconds:

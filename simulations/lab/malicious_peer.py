@@ -1,4 +1,4 @@
-"""Eve: a member of the swarm who speaks the protocol, does what a director must, and answers as she is told."""
+"""Eve, a scriptable malicious peer. She speaks the protocol and acts as a director, but responds as she is told."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ NOTICES = (Renew, Release, Stop)
 
 
 class Named(Protocol):
-    """Whom she may talk to."""
+    """Anything with a node ID that Eve can send messages to."""
 
     @property
     def node_id(self) -> str: ...
@@ -57,9 +57,10 @@ class Named(Protocol):
 
 @dataclass
 class Eve:
-    """`answers` says how she answers requests of a class; without one she is honest and has nothing.
+    """A malicious peer.
 
-    `heard` is everything that reached her, but for membership.
+    `handlers` overrides her response to each type of request. By default she is honest and has no modules. `received`
+    has every message that reached her, except membership messages.
     """
 
     key: Ed25519PrivateKey
@@ -70,47 +71,47 @@ class Eve:
     answers: dict[type, Handler] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        for asked, answer in self._honest().items():
-            self.links.on(asked, self._recorded(asked, answer))
+        for message_type, handler in self._honest().items():
+            self.links.on(message_type, self._recorded(message_type, handler))
 
     @property
     def node_id(self) -> str:
         return self.links.node_id
 
     def count(self, kind: type) -> int:
-        """How many messages of this class reached her."""
+        """Return how many messages of this type she has received."""
         return sum(isinstance(message, kind) for message in self.heard)
 
     def bytes_heard(self) -> bytes:
         return b"\0".join(encode(message) for message in self.heard)
 
     async def meet(self, node_id: str, there: Endpoint) -> None:
-        """Make herself known to the node at that address. Raises PeerError."""
+        """Connect to the node at `endpoint` and join its swarm. Raises PeerError."""
         await self.links.dial(there, expect=node_id, deadline=trio.current_time() + 5)
         self.members.machine.met(node_id, now=trio.current_time())
         self.members.machine.join((there,), now=trio.current_time())
         self.members.settle()
 
     def publish(self, endpoints: tuple[Endpoint, ...], flags: int) -> bytes:
-        """Sign and spread a new record of hers."""
+        """Sign a new node record for herself, gossip it and return it."""
         self.record = self.members.machine.set_own_record(endpoints, flags, now=trio.current_time()).raw
         self.members.settle()
         return self.record
 
     async def ask(self, node: Named, message: object) -> PeerResponse:
-        """Raises PeerError."""
+        """Send a request to `node` and return the response. Raises PeerError."""
         return await self.links.request(node.node_id, message, deadline=trio.current_time() + 20)
 
     async def tell(self, node: Named, message: object) -> None:
         await self.links.notify(node.node_id, message)
 
-    # What she may pretend.
+    # False claims that she can make.
 
     def holder(self, data: bytes, sha256: bytes) -> Holder:
         return Holder(self.node_id, sha256, len(data), 0)
 
     def says_that_she_holds(self, data: bytes, sha256: bytes) -> None:
-        """A zip of these bytes."""
+        """Respond to every claim that she has a zip with these bytes."""
         self.answers[Claim] = replying(Providers((self.holder(data, sha256),), (self.record,)))
 
     def says_that_she_fetches(self) -> None:
@@ -134,10 +135,10 @@ class Eve:
             host = next(link.host for link in self.links.statistics().peers if link.node_id == call.peer)
             await call.reply(DialledBack(Endpoint(host.removeprefix("::ffff:"), call.message.port)))
 
-        async def named(call: PeerRequest) -> None:
+        async def directors(call: PeerRequest) -> None:
             await call.reply(Directors((self.record,)))
 
-        answers: dict[type, Handler] = {
+        handlers: dict[type, Handler] = {
             Claim: refusing(64),
             Lookup: found,
             Advert: advertised,
@@ -146,11 +147,11 @@ class Eve:
             GetPieces: refusing(NOT_HELD),
             GetSmall: replying(SmallHead(YOURSELF)),
             DialBack: dial_back,
-            WhoDirects: named,
+            WhoDirects: directors,
             **dict.fromkeys((AskRecord, AskTile, AskHead), replying(NotHeld())),
             **dict.fromkeys(NOTICES, ignoring),
         }
-        return answers
+        return handlers
 
 
 def replying(message: object) -> Handler:
@@ -168,7 +169,7 @@ def refusing(code: int) -> Handler:
 
 
 def sending(head: object, *pieces: bytes, length: int | None = None) -> Handler:
-    """This head, and then these bytes as its body."""
+    """Return a handler that responds with `head`, followed by `pieces` as the body."""
 
     async def handler(call: PeerRequest) -> None:
         await call.reply_stream(head, length)
@@ -180,18 +181,18 @@ def sending(head: object, *pieces: bytes, length: int | None = None) -> Handler:
 
 
 async def ignoring(call: PeerRequest) -> None:
-    """Hear it, and say nothing."""
+    """Accept a notification and do nothing."""
     await trio.lowlevel.checkpoint()
 
 
 async def silent(call: PeerRequest) -> None:
-    """Never answer."""
+    """Never respond."""
     await trio.sleep_forever()
 
 
 @asynccontextmanager
 async def being_eve(directory: Path, number: int, swarm: Swarm, here: Address) -> AsyncIterator[Eve]:
-    """She listens `here`, says that she is a director, and knows nobody yet. `number` makes her key."""
+    """Run Eve on `address` as a director that knows no peers yet. `number` determines her key."""
     key = Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32)
     directory.mkdir(parents=True)
     sockets = open_sockets(here, directory)

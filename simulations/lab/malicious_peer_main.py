@@ -1,8 +1,7 @@
-"""A member that speaks the protocol and does harm, on one of the lab's machines.
+"""Run a malicious peer on one of the lab's machines.
 
-`python -m simulations.lab.malicious_peer_main WAY DIRECTORY SECRET ADDRESS NODE=HOST:PORT …` meets those nodes,
-prints `ready` and
-lies until it is stopped. `ADDRESS` is its own, `WAY` one of WAYS.
+`python -m simulations.lab.malicious_peer_main BEHAVIOR DIRECTORY SECRET ADDRESS NODE=HOST:PORT …` connects to those
+nodes, prints `ready` and misbehaves until it is stopped. ADDRESS is its own, and BEHAVIOR is a key of BEHAVIORS.
 """
 
 from __future__ import annotations
@@ -37,11 +36,11 @@ if TYPE_CHECKING:
     from simulations.lab.malicious_peer import Eve
 
 _POISON: Final = b"PK\3\4" + bytes(300_000)
-_TIME: Final = 10.0  # seconds until all have been met
+_TIME: Final = 10.0  # Seconds to connect to all nodes.
 
 
 def give_wrong_bytes(eve: Eve) -> None:
-    """She holds everything, as she says, and what she gives is something else."""
+    """Make Eve claim to have every module, and send the wrong data for it."""
     sha256 = hashlib.sha256(_POISON).digest()
     holder = eve.holder(_POISON, sha256)
     location = Location((holder,), None)
@@ -49,21 +48,21 @@ def give_wrong_bytes(eve: Eve) -> None:
     async def found(call: PeerRequest) -> None:
         await call.reply(Found(tuple([location for _ in call.message.modules]), (eve.record,)))
 
-    small = pack_small(SmallFilesBody(SmallFiles(b'{"Version":"v9.9.9"}', b"module example.org/evil\n"), None))
+    metadata = pack_small(SmallFilesBody(SmallFiles(b'{"Version":"v9.9.9"}', b"module example.org/evil\n"), None))
     eve.says_that_she_holds(_POISON, sha256)
     eve.answers[Lookup] = found
     eve.answers[GetFile] = sending(FileHead(len(_POISON), sha256), _POISON, length=len(_POISON))
-    eve.answers[GetSmall] = sending(SmallHead(READY), small, length=len(small))
+    eve.answers[GetSmall] = sending(SmallHead(READY), metadata, length=len(metadata))
 
 
 def refuse(eve: Eve) -> None:
-    """She does nothing for anybody."""
-    for asked in (Claim, Lookup, GetFile, GetSmall):
-        eve.answers[asked] = refusing(64)
+    """Make Eve refuse every request."""
+    for message_type in (Claim, Lookup, GetFile, GetSmall):
+        eve.answers[message_type] = refusing(64)
 
 
 def stall(eve: Eve) -> None:
-    """She fetches everything, as she says, and sends heads without bodies."""
+    """Make Eve claim to be fetching every module, and send response heads without bodies."""
     wait = Wait(BeingFetched(eve.node_id, TOKEN, 0), limited=False, record=eve.record)
     eve.answers[Claim] = replying(wait)
     eve.answers[GetFile] = sending_no_end(FileHead(None, None))
@@ -71,9 +70,9 @@ def stall(eve: Eve) -> None:
 
 
 def say_nothing(eve: Eve) -> None:
-    """She takes every question, and answers none."""
-    for asked in (Claim, Lookup, GetFile, GetSmall):
-        eve.answers[asked] = silent
+    """Make Eve accept every request and never respond."""
+    for message_type in (Claim, Lookup, GetFile, GetSmall):
+        eve.answers[message_type] = silent
 
 
 def sending_no_end(head: object) -> Handler:
@@ -93,8 +92,8 @@ async def main(way: str, directory: str, secret: str, here: str, *others: str) -
         WAYS[way](eve)
         with trio.fail_after(_TIME):
             for other in others:
-                node, _, place = other.partition("=")
-                host, _, port = place.rpartition(":")
+                node, _, endpoint = other.partition("=")
+                host, _, port = endpoint.rpartition(":")
                 await eve.meet(node, Endpoint(host, int(port)))
         print("ready", flush=True)
         await trio.sleep_forever()

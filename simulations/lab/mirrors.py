@@ -1,4 +1,4 @@
-"""Where the upstream of a room is. That decides whether a zip may be read along while it arrives."""
+"""The kinds of upstream in the lab. The kind determines whether a zip may be streamed to peers as it arrives."""
 
 from __future__ import annotations
 
@@ -19,14 +19,16 @@ LOGIN: Final = "me:secret"
 
 @dataclass(frozen=True, slots=True)
 class Mirror:
-    """An upstream at `url`. With a `certificate` it speaks https, and demands LOGIN; `environ` makes programs trust
-    it."""
+    """An upstream at `url`.
+
+    With a `certificate`, it uses HTTPS and requires LOGIN, and `environ` makes programs trust it.
+    """
 
     name: str
     url: str
     certificate: Path | None = None
     environ: Mapping[str, str] = field(default_factory=dict)
-    has_ranges: bool = True  # False: it answers a range request with the whole file
+    has_ranges: bool = True  # If false, it responds to a range request with the whole file.
 
 
 OUTSIDE: Final = Mirror("outside", UPSTREAM_URL)
@@ -34,7 +36,7 @@ MIRRORS: Final = ("outside", "inside", "no-ranges", "password")
 
 
 def mirror_named(name: str, directory: Path) -> Mirror:
-    """One of MIRRORS; the certificate of the one with a password goes to the directory."""
+    """Return one of MIRRORS. The certificate of the one with a password is written to `directory`."""
     if name == "outside":
         return OUTSIDE
     if name in ("inside", "no-ranges"):

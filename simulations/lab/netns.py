@@ -1,8 +1,8 @@
-"""Machines on one machine: a network namespace each, a router with a slow uplink, and one upstream behind it.
+"""The lab's network: a namespace for each machine, a router with a slow uplink, and one upstream behind it.
 
     upstream 192.31.196.9, 10.78.0.9 ── tbf ── router ── bridge 10.77.0.1 ── eth0 of each host, 10.77.0.11 …
 
-Everything made here carries a prefix of its own, and goes when the block ends; nothing else is touched.
+Every namespace has a unique prefix and is removed when the block ends. Nothing else is touched.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from simulations.bench.children import BenchFailed
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-# Reserved (RFC 7535) and yet of global reach: what comes from inside a network is not read along.
+# Reserved (RFC 7535) but globally routable, because zips from an internal address are not streamed to peers.
 UPSTREAM: Final = "192.31.196.9"
 _ROUTER_OUTSIDE: Final = "192.31.196.10"
-# The same upstream behind the same line, as a company's mirror that others cannot reach.
+# The same upstream behind the same uplink, as a corporate proxy on an internal address.
 INSIDE: Final = "10.78.0.9"
 _ROUTER_TO_INSIDE: Final = "10.78.0.10"
 _ROUTER_INSIDE: Final = "10.77.0.1"
 _CLONE_NEWNET: Final = 0x40000000
-COMMAND_DEADLINE: Final = 20.0  # seconds for one `ip` or `tc`
+COMMAND_DEADLINE: Final = 20.0  # Seconds for one `ip` or `tc` command.
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,25 +40,25 @@ class Host:
     address: str
 
     def command(self, *arguments: str) -> list[str]:
-        """A command line that runs inside."""
+        """Return the command line that runs `arguments` in this namespace."""
         return ["ip", "netns", "exec", self.namespace, *arguments]
 
     def plug_in(self) -> None:
-        """Its interface is up again, with its way out, which went when it was down."""
+        """Bring the interface up again and restore the default route, which was lost when it went down."""
         self.run("ip", "link", "set", "eth0", "up")
         self.run("ip", "route", "replace", "default", "via", _ROUTER_INSIDE)
 
     def run(self, *arguments: str) -> None:
-        """Run it inside. Raises BenchFailed when it fails."""
+        """Run a command in this namespace. Raises BenchFailed if it fails."""
         _run(*self.command(*arguments))
 
 
 @dataclass(frozen=True, slots=True)
 class Lab:
-    """`upstream` is outside; `hosts` are in one room and reach it through the uplink.
+    """A LAN of `hosts` that reach `upstream` through the router's uplink.
 
-    Rates are in Mbit/s, the same both ways; `lan_mbit` is that of each host's own cable, infinite when nothing slows
-    it.
+    Rates are in Mbit/s and apply in both directions. `lan_mbit` is the rate of each host's own port, which is
+    infinite if it is not limited.
     """
 
     prefix: str
@@ -69,22 +69,23 @@ class Lab:
     hosts: tuple[Host, ...]
 
     def shortest(self, size: int, machines: int) -> float:
-        """Seconds until so many machines can have `size` bytes each, at best: the fluid bound."""
+        """Return the minimum time, in seconds, for `machines` machines to get `size` bytes each: the fluid bound."""
         uplink, lan = self.uplink_mbit * 1e6 / 8, self.lan_mbit * 1e6 / 8
         together = machines * size / (uplink + machines * lan) if machines > 1 else 0.0
         return max(size / uplink, size / lan, together)
 
     def cut_uplink(self) -> None:
-        """Nothing outside can be reached from now on."""
+        """Take the uplink down."""
         _run(*self.router.command("ip", "link", "set", "outside", "down"))
 
     def restore_uplink(self) -> None:
         _run(*self.router.command("ip", "link", "set", "outside", "up"))
 
     def admit_replies_only(self, host: Host) -> None:
-        """A firewall before this host: nobody can dial it or send it datagrams, but for multicast DNS.
+        """Put a firewall in front of `host` that blocks incoming connections and all datagrams except mDNS.
 
-        What matches is sent to a bridge without ports: not every kernel has a filter action that drops.
+        Matching packets are redirected to a bridge without ports, because not every kernel has a filter action that
+        drops them.
         """
         port = f"port{self.hosts.index(host) + 1}"
         tc = ("tc", "-n", self.router.namespace)
@@ -102,7 +103,7 @@ class Lab:
             _run(*tc, "filter", "add", "dev", port, "egress", "protocol", *rule.split())
 
     def separate(self, some: Sequence[Host], others: Sequence[Host]) -> None:
-        """Nothing but multicast gets from any of `some` to any of `others`, or back."""
+        """Block all traffic except multicast between `some` and `others`."""
         self._between(some, others, "add")
 
     def rejoin(self, some: Sequence[Host], others: Sequence[Host]) -> None:
@@ -110,11 +111,11 @@ class Lab:
         self._between(some, others, "del")
 
     def _between(self, some: Sequence[Host], others: Sequence[Host], verb: str) -> None:
-        for host, there in [(a, b) for a in some for b in others] + [(b, a) for a in some for b in others]:
-            _run("ip", "-n", host.namespace, "route", verb, "blackhole", there.address)
+        for host, other in [(a, b) for a in some for b in others] + [(b, a) for a in some for b in others]:
+            _run("ip", "-n", host.namespace, "route", verb, "blackhole", other.address)
 
     def lead_through(self, ends: Sequence[str]) -> None:
-        """The first two hosts reach each other over a wire whose two `ends` are interfaces of the router."""
+        """Route the traffic between the first two hosts over a link whose two `ends` are interfaces of the router."""
         for host, other, end, table in zip(self.hosts, self.hosts[1::-1], ends, ("101", "102"), strict=False):
             self.router.run("ip", "link", "set", end, "up")
             self.router.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=0", f"net.ipv4.conf.{end}.rp_filter=0")
@@ -124,24 +125,24 @@ class Lab:
             host.run("ip", "route", "add", other.address, "via", _ROUTER_INSIDE)
 
     def keep_apart(self, *, are_apart: bool) -> None:
-        """Whether the bridge passes nothing from host to host, as an access point that isolates its clients."""
+        """Set whether the bridge blocks all traffic between hosts, like an access point with client isolation."""
         for number in range(1, len(self.hosts) + 1):
             self.router.run("bridge", "link", "set", "dev", f"port{number}", "isolated", "on" if are_apart else "off")
 
     def isolate(self, host: Host) -> None:
-        """Pull the plug of one machine."""
+        """Unplug one machine."""
         _run(*host.command("ip", "link", "set", "eth0", "down"))
 
 
 def _slow_down(namespace: str, device: str, mbit: float) -> None:
-    """What leaves there leaves at this rate."""
+    """Limit the outgoing rate of a device."""
     if mbit != math.inf:
         rate = ["rate", f"{mbit}mbit", "burst", "32kb", "latency", "100ms"]
         _run("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", "tbf", *rate)
 
 
 def why_not() -> str | None:
-    """Why no lab can be made here, or None."""
+    """Return the reason why no lab can run on this machine, or None if one can."""
     if os.name != "posix" or not hasattr(os, "geteuid") or os.geteuid() != 0:
         return "network namespaces need root"
     try:
@@ -155,24 +156,26 @@ def why_not() -> str | None:
 
 @contextmanager
 def open_lab(machines: int, *, uplink_mbit: float, lan_mbit: float = math.inf) -> Iterator[Lab]:
-    """The room with so many hosts. Raises BenchFailed when the system lacks something."""
+    """Create a lab with `machines` hosts. Raises BenchFailed if the system lacks something."""
     prefix = f"p2plab-{os.getpid()}-"
     names = [f"{prefix}{name}" for name in ("upstream", "router", *(f"h{i}" for i in range(1, machines + 1)))]
     with network_namespaces(names):
         upstream, router, *hosts = names
         _outside(upstream, router)
-        room = [_host(router, name, i) for i, name in enumerate(hosts, start=1)]
+        lan_hosts = [_host(router, name, i) for i, name in enumerate(hosts, start=1)]
         cables = [(upstream, "eth0", uplink_mbit), (router, "outside", uplink_mbit)]
         for i, name in enumerate(hosts, start=1):
             cables += [(name, "eth0", lan_mbit), (router, f"port{i}", lan_mbit)]
         for name, device, mbit in cables:
             _slow_down(name, device, mbit)
-        yield Lab(prefix, uplink_mbit, lan_mbit, Host(upstream, UPSTREAM), Host(router, _ROUTER_INSIDE), tuple(room))
+        yield Lab(
+            prefix, uplink_mbit, lan_mbit, Host(upstream, UPSTREAM), Host(router, _ROUTER_INSIDE), tuple(lan_hosts)
+        )
 
 
 @contextmanager
 def network_namespaces(names: Sequence[str]) -> Iterator[None]:
-    """Namespaces with nothing but loopback, for as long as the block lasts."""
+    """Create namespaces that have only a loopback interface, for the duration of the block."""
     try:
         for name in names:
             _run("ip", "netns", "add", name)
@@ -185,26 +188,26 @@ def network_namespaces(names: Sequence[str]) -> Iterator[None]:
 
 @contextmanager
 def inside(namespace: str) -> Iterator[None]:
-    """This thread, and what it starts, are in that network namespace."""
-    with Path("/proc/thread-self/ns/net").open() as home, Path("/run/netns", namespace).open() as there:
-        _enter(there.fileno())
+    """Move this thread, and whatever it starts, into a network namespace for the duration of the block."""
+    with Path("/proc/thread-self/ns/net").open() as original, Path("/run/netns", namespace).open() as target:
+        _enter(target.fileno())
         try:
             yield
         finally:
-            _enter(home.fileno())
+            _enter(original.fileno())
 
 
 def _enter(namespace: int) -> None:
-    """`os.setns`, which Python has since 3.12."""
+    """Call setns(2). Python has `os.setns` only since 3.12."""
     if ctypes.CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET) != 0:
         raise OSError(ctypes.get_errno(), "setns")
 
 
 def _outside(upstream: str, router: str) -> None:
     _run("ip", "link", "add", "eth0", "netns", upstream, "type", "veth", "peer", "outside", "netns", router)
-    for there, here in ((UPSTREAM, _ROUTER_OUTSIDE), (INSIDE, _ROUTER_TO_INSIDE)):
-        _configure(upstream, "eth0", f"{there}/24")
-        _configure(router, "outside", f"{here}/24")
+    for upstream_address, router_address in ((UPSTREAM, _ROUTER_OUTSIDE), (INSIDE, _ROUTER_TO_INSIDE)):
+        _configure(upstream, "eth0", f"{upstream_address}/24")
+        _configure(router, "outside", f"{router_address}/24")
     _run("ip", "-n", upstream, "route", "add", "default", "via", _ROUTER_OUTSIDE)
     _run("ip", "-n", router, "link", "add", "room", "type", "bridge", "mcast_snooping", "0")
     _configure(router, "room", f"{_ROUTER_INSIDE}/24")

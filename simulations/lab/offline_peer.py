@@ -1,4 +1,4 @@
-"""One machine has what plain go left in its module cache; the other has nothing, and no way out of the room."""
+"""Build offline from one peer, which has only what the `go` command left in its module cache."""
 
 from __future__ import annotations
 
@@ -20,13 +20,17 @@ if TYPE_CHECKING:
     from simulations.lab.machines import Machine, Project
     from simulations.lab.netns import Lab
 
-BUILD_TIME: Final = 900.0  # seconds for one build on a busy machine
+BUILD_TIME: Final = 900.0  # Seconds for one build on a busy machine.
 PROVEN: Final = 300.0
 
 
 @dataclass(frozen=True, slots=True)
 class Neighbour:
-    """`met` and `built` are seconds; `traffic` is what the empty machine's node says of where the bytes came from."""
+    """The result of the scenario.
+
+    `filled`, `proven`, `met` and `built` are the seconds that it took to fill the peer's module cache, verify it,
+    find the peer and build. `traffic` is the empty machine's report of where its files came from.
+    """
 
     filled: float
     proven: float
@@ -40,32 +44,34 @@ class Neighbour:
 def build_from_a_neighbour(
     lab: Lab, machines: list[Machine], project: Project, environ: Mapping[str, str], package: str
 ) -> Neighbour:
-    """`go install PACKAGE@VERSION` on a machine whose only source of anything is its neighbour; no go.sum is in play.
+    """Run `go install PACKAGE@VERSION`, without a go.sum, on a machine whose only source is one peer.
 
-    The neighbour's module cache was filled by the go command alone, and has been online until all of it was proven.
+    The peer's module cache is filled by the `go` command alone, and the peer stays online until all of it is
+    verified.
     """
-    giver, taker = machines[:2]  # and one more empty machine for each way of losing the giver
+    provider, receiver = machines[:2]  # The others are empty machines, one for each way of losing the provider.
     wanted = f"{package}@{project.name.rpartition('@')[2]}"
     with running_upstream(lab, project.modules, environ):
-        filled = _install(giver, wanted, UPSTREAM_URL)
+        filled = _install(provider, wanted, UPSTREAM_URL)
         imported = wanted.replace("/cmd/caddy@", "/cmd@")
-        _go(giver, make_program(giver, imported), UPSTREAM_URL, "build", "-o", os.devnull, ".")
+        _go(provider, make_program(provider, imported), UPSTREAM_URL, "build", "-o", os.devnull, ".")
         empty = [*common(project), "--swarm", f"lab:{SECRET}"]
-        settings = [*empty, "--module-cache", str(giver.directory / "modcache")]
-        with giver.node(*settings) as node:
-            proven = wait_until(lambda: control(giver, "status")["held"]["unproven"] == 0, PROVEN)
+        settings = [*empty, "--module-cache", str(provider.directory / "modcache")]
+        with provider.node(*settings) as node:
+            proven = wait_until(lambda: control(provider, "status")["held"]["unproven"] == 0, PROVEN)
             lab.cut_uplink()
             start = time.monotonic()
-            with taker.node(*empty):
-                wait_until(lambda: any(peer["state"] == "alive" for peer in control(taker, "status")["peers"]), 30)
+            with receiver.node(*empty):
+                wait_until(lambda: any(peer["state"] == "alive" for peer in control(receiver, "status")["peers"]), 30)
                 met = time.monotonic() - start
                 try:
-                    built, failure = _install(taker, wanted, LOCAL_URL), ""
+                    built, failure = _install(receiver, wanted, LOCAL_URL), ""
                 except BenchFailed as error:
                     built, failure = 0.0, str(error)
-                traffic = control(taker, "status")["traffic"]
+                traffic = control(receiver, "status")["traffic"]
             losses = [
-                lose(way, giver, node, other, empty, imported) for way, other in zip(WAYS, machines[2:], strict=True)
+                lose(way, provider, node, other, empty, imported)
+                for way, other in zip(WAYS, machines[2:], strict=True)
             ]
         lab.restore_uplink()
     return Neighbour(filled, proven, met, built, traffic, failure, tuple(losses))

@@ -1,4 +1,4 @@
-"""What modules come from breaks: a tag, a repository, its name, the whole code host. A neighbour built before."""
+"""Build from a peer after a module's origin has lost a tag, a repository or its name, or has gone down."""
 
 from __future__ import annotations
 
@@ -55,28 +55,28 @@ BREAKAGES: Final[Mapping[str, Callable[[Outside], None]]] = {
 
 @dataclass(frozen=True, slots=True)
 class Build:
-    """Exit statuses, seconds, and the files that the machine's node served by their `P2pmods-Source`."""
+    """The result of a build: the two exit statuses, the duration, and the files served by `P2pmods-Source`."""
 
     download: int
     build: int
     seconds: float
     sources: Mapping[str, int]
-    complaint: str  # empty when both were well
+    complaint: str  # Empty if both commands succeeded.
 
 
 @dataclass(frozen=True, slots=True)
 class BrokenRun:
-    """What the machine built that had the code host, and then the one that never had anything."""
+    """The builds around one failure: `before` on a machine with access to the code host, `after` on an empty one."""
 
     breakage: str
-    directly: str  # what go says that asks the code host itself, afterwards, from where it can be reached
-    met: float  # seconds until the second knew the first
+    directly: str  # The error of a `go` command that contacts the code host directly after the failure.
+    met: float  # Seconds until the second machine found the first.
     before: Build
     after: Build
 
 
 def build_after_each(lab: Lab, base: Path, go: Path, environ: Mapping[str, str]) -> list[BrokenRun]:
-    """One after the other, each in a world of its own. Raises BenchFailed when what should be broken is not."""
+    """Run each failure with its own code host. Raises BenchFailed if a failure has no effect."""
     with names_outside(lab):
         return [
             _build_after(lab, base / name.replace(" ", "-"), go, environ, name, breakage)
@@ -87,26 +87,28 @@ def build_after_each(lab: Lab, base: Path, go: Path, environ: Mapping[str, str])
 def _build_after(
     lab: Lab, base: Path, go: Path, environ: Mapping[str, str], name: str, breakage: Callable[[Outside], None]
 ) -> BrokenRun:
-    giver, taker = (Machine(host, base / f"h{i}", go, environ) for i, host in enumerate(lab.hosts[:2], start=1))
-    with running_outside(lab, base / "outside", giver, environ) as outside:
-        settings = ["--listen", f"127.0.0.1:{API_PORT}", *outside.node_settings, "--swarm", f"lab:{SECRET}"]
-        with giver.node(*settings, "--module-cache", "off", environ=outside.environ):
-            first = build(giver, outside.modules)
+    provider, receiver = (Machine(host, base / f"h{i}", go, environ) for i, host in enumerate(lab.hosts[:2], start=1))
+    with running_outside(lab, base / "outside", provider, environ) as services:
+        settings = ["--listen", f"127.0.0.1:{API_PORT}", *services.node_settings, "--swarm", f"lab:{SECRET}"]
+        with provider.node(*settings, "--module-cache", "off", environ=services.environ):
+            first = build(provider, services.modules)
             if first.complaint:
                 raise BenchFailed(f"the build on the first machine failed: {first.complaint}")
-            wait_until(lambda: control(giver, "status")["held"]["unproven"] == 0, PROVEN)
-            breakage(outside)
-            directly = _ask_in_vain(giver, outside)
-            taker.host.run("ip", "route", "del", "default")
-            with taker.node(*settings, environ=outside.environ):
-                met = wait_until(lambda: any(p["state"] == "alive" for p in control(taker, "status")["peers"]), MET)
-                built = build(taker, outside.modules)
-    taker.host.run("ip", "route", "add", "default", "via", lab.router.address)
+            wait_until(lambda: control(provider, "status")["held"]["unproven"] == 0, PROVEN)
+            breakage(services)
+            directly = _ask_in_vain(provider, services)
+            receiver.host.run("ip", "route", "del", "default")
+            with receiver.node(*settings, environ=services.environ):
+                met = wait_until(
+                    lambda: any(p["state"] == "alive" for p in control(receiver, "status")["peers"]), MET
+                )
+                built = build(receiver, services.modules)
+    receiver.host.run("ip", "route", "add", "default", "via", lab.router.address)
     return BrokenRun(name, directly, met, first, built)
 
 
 def _ask_in_vain(machine: Machine, outside: Outside) -> str:
-    """What go says that asks the code host itself. Raises BenchFailed when that brings the module."""
+    """Return the error of a `go` command that contacts the code host directly. Raises BenchFailed if it succeeds."""
     try:
         ask_directly(machine, f"{WIDGET}@v1.1.0", outside.environ)
     except BenchFailed as error:
@@ -115,7 +117,7 @@ def _ask_in_vain(machine: Machine, outside: Outside) -> str:
 
 
 def build(machine: Machine, modules: Mapping[str, str]) -> Build:
-    """`go mod download` and `go build ./...` of a small project, without go.sum, the checksum database on."""
+    """Run `go mod download` and `go build ./...` on a small project without a go.sum, with the sumdb enabled."""
     work = write_project(machine.directory / "work", modules)
     start = time.monotonic()
     download = _go(machine, work, "mod", "download")
@@ -128,10 +130,10 @@ def build(machine: Machine, modules: Mapping[str, str]) -> Build:
 
 
 def write_project(work: Path, modules: Mapping[str, str]) -> Path:
-    """A program that imports all of these, in a new directory."""
+    """Create a program that imports all of `modules` in the new directory `work`."""
     work.mkdir()
-    needs = "".join(f"require {path} {version}\n" for path, version in modules.items())
-    (work / "go.mod").write_text(f"module example.com/app\n\ngo 1.21\n\n{needs}")
+    requirements = "".join(f"require {path} {version}\n" for path, version in modules.items())
+    (work / "go.mod").write_text(f"module example.com/app\n\ngo 1.21\n\n{requirements}")
     imports = "".join(f'import _ "{path}"\n' for path in modules)
     (work / "main.go").write_text(f"package main\n\n{imports}\nfunc main() {{}}\n")
     return work
@@ -151,7 +153,7 @@ def _go(machine: Machine, work: Path, *arguments: str) -> subprocess.CompletedPr
 
 
 def table(rows: Sequence[BrokenRun]) -> list[tuple[str, ...]]:
-    """Cells, a head first."""
+    """Return the table's rows, starting with the header."""
     cells: list[tuple[str, ...]] = [
         ("failure", "go mod download", "go build ./...", "seconds", "peer found after", "sources", "sources before")
     ]

@@ -1,4 +1,4 @@
-"""A neighbour that is the only source of everything goes away in the middle of a download."""
+"""Lose the only peer, which is also the only source of modules, in the middle of a download."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ if TYPE_CHECKING:
 
     from simulations.bench.children import Child
 
-GONE_AFTER: Final = 100  # files, of about three hundred
-MAKING_GO_SUM: Final = "-modcacherw -mod=mod"  # GOFLAGS
-PATIENCE: Final = 300.0  # seconds until a command that does not end is given up
+GONE_AFTER: Final = 100  # Files served before the peer is lost, out of about three hundred.
+MAKING_GO_SUM: Final = "-modcacherw -mod=mod"  # GOFLAGS that let `go` write a go.sum.
+PATIENCE: Final = 300.0  # Seconds to wait for a command to finish.
 MET: Final = 30.0
-LOOK: Final = 0.5  # seconds between two looks, each of which costs a process
+LOOK: Final = 0.5  # Seconds between polls, each of which starts a process.
 
 
 @dataclass(frozen=True, slots=True)
 class Lost:
-    """What `p2pmods run` came to: its exit status, the seconds from the loss to its end, and its last line."""
+    """The result of `p2pmods run`: its exit status, the seconds from the loss to its exit, and its last line."""
 
     way: str
-    files: int  # that had been served when the neighbour went
+    files: int  # Files that had been served when the peer was lost.
     status: int
     seconds: float
     line: str
@@ -53,12 +53,12 @@ def killed(_giver: Machine, node: Child) -> Iterator[None]:
 
 WAYS: Final[Mapping[str, Callable[[Machine, Child], AbstractContextManager[None]]]] = {
     "unplugged": unplugged,
-    "killed": killed,  # the last: it is not there any more
+    "killed": killed,  # Must be last, because the node is gone afterward.
 }
 
 
 def lose(way: str, giver: Machine, node: Child, taker: Machine, settings: Sequence[str], package: str) -> Lost:
-    """`p2pmods run -- go build` of what imports `package`, on the empty taker; the giver, whose node it is, goes."""
+    """Run `p2pmods run -- go build` on the empty `receiver`, and lose `provider` and its `node` partway through."""
     with taker.node(*settings):
         wait_until(lambda: any(peer["state"] == "alive" for peer in control(taker, "status")["peers"]), MET)
         command = python("-m", "p2pmods", "run", "--data", str(taker.data), "--", "go", "build", ".")
@@ -72,17 +72,17 @@ def lose(way: str, giver: Machine, node: Child, taker: Machine, settings: Sequen
             try:
                 wait_until(lambda: _from_peers(taker) >= GONE_AFTER or running.poll() is not None, PATIENCE, LOOK)
                 with WAYS[way](giver, node):
-                    lost, served = time.monotonic(), _from_peers(taker)
-                    _, complaints = running.communicate(timeout=PATIENCE)
-                    seconds = time.monotonic() - lost
+                    lost_at, served = time.monotonic(), _from_peers(taker)
+                    _, stderr = running.communicate(timeout=PATIENCE)
+                    seconds = time.monotonic() - lost_at
             finally:
                 running.kill()
-        lines = [line for line in complaints.strip().splitlines() if not line.startswith("hint: ")]
+        lines = [line for line in stderr.strip().splitlines() if not line.startswith("hint: ")]
         return Lost(way, served, running.returncode, seconds, lines[-1])
 
 
 def make_program(machine: Machine, package: str) -> Path:
-    """The directory of a program that imports PACKAGE@VERSION, without a go.sum."""
+    """Create a program without a go.sum that imports PACKAGE@VERSION, and return its directory."""
     path, _, version = package.partition("@")
     directory = machine.directory / "program"
     directory.mkdir()

@@ -1,4 +1,8 @@
-"""Machines that learn in different ways that a module is private: what of its name is on the network, in any form."""
+"""Check that a private module's name never appears on the network, however a machine learns that it is private.
+
+Each private module is a canary: it has a unique name, which is searched for in all captured traffic. A public control
+module shows that the search works.
+"""
 
 from __future__ import annotations
 
@@ -41,13 +45,13 @@ PRIVATE: Final = ModuleVersion(f"{CODE_HOST}/secret/Nachtigall7c1e", "v1.4.0")
 SERVICE: Final = ModuleVersion(f"{CODE_HOST}/service/Rotkehlchen9a31", "v1.4.0")
 TYPED: Final = ModuleVersion(f"{CODE_HOST}/typed/Zaunkoenig4b72", "v1.4.0")
 SHELL: Final = ModuleVersion(f"{CODE_HOST}/shell/Goldammer8c53", "v1.4.0")
-CANARIES: Final = {  # by who says that they are private
+CANARIES: Final = {  # Keyed by how the node learns that each is private.
     "a setting": PRIVATE,
     "go's file, no go": SERVICE,
     "go env -w, later": TYPED,
     "a shell": SHELL,
 }
-_LABELS: Final = {  # for the table; the names themselves are JSON keys
+_LABELS: Final = {  # For the table. The names themselves are JSON keys.
     "a setting": "private by --private",
     "go's file, no go": "private by go env -w, before startup",
     "go env -w, later": "private by go env -w, while running",
@@ -60,23 +64,23 @@ SWARM: Final = Swarm("lab", bytes.fromhex(SECRET))
 GO_TIME: Final = 300.0
 MET: Final = 30.0
 PROVEN: Final = 60.0
-GOS_OWN_FILE: Final = {"GOENV": "", "XDG_CONFIG_HOME": ""}  # the one in the machine's home directory
+GOS_OWN_FILE: Final = {"GOENV": "", "XDG_CONFIG_HOME": ""}  # Use the env file in the machine's home directory.
 _PATH_WITHOUT_GO: Final = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 @dataclass(frozen=True, slots=True)
 class Sighted:
-    """How often each form of a name was seen in one place; of the private ones by who says that they are."""
+    """How often each form of each name was seen in one place. `private` is keyed by canary."""
 
     place: str
-    size: int  # bytes that were searched
+    size: int  # Bytes that were searched.
     private: Mapping[str, Mapping[str, int]]
     control: Mapping[str, int]
 
 
 @dataclass(frozen=True, slots=True)
 class Shell:
-    """Where commands are typed: in a directory of one machine, with these variables beside the machine's own."""
+    """A user's shell in the directory `place` of one machine, with `variables` added to its environment."""
 
     machine: Machine
     variables: Mapping[str, str]
@@ -103,46 +107,49 @@ class Shell:
 
 
 def look_for_canaries(lab: Lab, base: Path, go: Path, environ: Mapping[str, str]) -> list[Sighted]:
-    """The private ones may be nowhere; the public one is there in several forms, or the search is worth nothing."""
+    """Run the scenario and search its traffic.
+
+    The private names must appear nowhere. The public one must appear in several forms, or the search proves nothing.
+    """
     machines = [Machine(host, base / f"h{i}", go, environ) for i, host in enumerate(lab.hosts, start=1)]
-    packets, nothing = base / "packets", base / "nothing"
-    nothing.mkdir(parents=True)
+    packets, empty_proxy = base / "packets", base / "nothing"
+    empty_proxy.mkdir(parents=True)
     private = list(CANARIES.values())
     with (
         names_outside(lab),
         running_outside(
             lab, base / "outside", machines[0], environ, recorded=[CONTROL], unrecorded=private
-        ) as outside,
-        running_upstream(lab, nothing, environ),
+        ) as services,
+        running_upstream(lab, empty_proxy, environ),
         capturing(lab.router, packets, environ),
         ExitStack() as stack,
     ):
         shells = [Shell(machine, _ASKS_THE_NODE | {"GONOSUMDB": _pattern(PRIVATE)}) for machine in machines[:3]]
         for machine in machines[:3]:
             stack.enter_context(
-                running_node(machine, outside, "--private", _pattern(PRIVATE) * (machine is machines[0]))
+                running_node(machine, services, "--private", _pattern(PRIVATE) * (machine is machines[0]))
             )
         wait_until(lambda: all(knows(machine, 2) for machine in machines[:3]), MET)
-        _build(shells[0], {**outside.modules, PRIVATE.path: PRIVATE.version})
+        _build(shells[0], {**services.modules, PRIVATE.path: PRIVATE.version})
         wait_proven(machines[0])
         for shell in shells[1:]:
-            _build(shell, outside.modules)
-        _told_by_a_file(machines[3], outside, stack)
-        _told_while_it_runs(machines[4], outside, stack)
-        _told_by_a_shell(machines[5], outside, stack)
-        outside.host.stop()
+            _build(shell, services.modules)
+        _told_by_a_file(machines[3], services, stack)
+        _told_while_it_runs(machines[4], services, stack)
+        _told_by_a_shell(machines[5], services, stack)
+        services.host.stop()
         ask_in_every_way(shells[0], PRIVATE)
     nodes = {f"frames of {machine.directory.name}": frames(machine) / SWARM.name for machine in machines}
     places = {"packets": packets, **nodes}
     return [_search(place, file) for place, file in places.items()]
 
 
-# go asks the node for everything, the private modules among it, and says nothing of them.
+# Make `go` request everything from the node, including private modules, without marking any as private.
 _ASKS_THE_NODE: Final = {"GONOPROXY": "none", "GOSUMDB": sumdb.verifier_key()}
 
 
 def _told_by_a_file(machine: Machine, outside: Outside, stack: ExitStack) -> None:
-    """A service that has no go command finds what `go env -w` wrote before it started."""
+    """Test a service without a `go` command, which finds what `go env -w` wrote before it started."""
     shell = _shell_that_says_nothing(machine, SERVICE)
     go_env_w(machine, _pattern(SERVICE))
     no_go = {"PATH": _PATH_WITHOUT_GO, NO_GO_VARIABLE: "1"}
@@ -153,7 +160,7 @@ def _told_by_a_file(machine: Machine, outside: Outside, stack: ExitStack) -> Non
 
 
 def _told_while_it_runs(machine: Machine, outside: Outside, stack: ExitStack) -> None:
-    """The name is asked for as soon as `go env -w` has returned."""
+    """Test a request that arrives as soon as `go env -w` has returned."""
     shell = _shell_that_says_nothing(machine, TYPED)
     stack.enter_context(running_node(machine, outside, "--upstream", f"{UPSTREAM_URL},direct"))
     wait_until(lambda: knows(machine, 1), MET)
@@ -163,34 +170,34 @@ def _told_while_it_runs(machine: Machine, outside: Outside, stack: ExitStack) ->
 
 
 def _told_by_a_shell(machine: Machine, outside: Outside, stack: ExitStack) -> None:
-    """Only the commands know it. What they brought is still there when the node starts anew and has all proven."""
+    """Test a pattern that only the commands know. Their files must stay private after the node restarts."""
     _shell_that_says_nothing(machine, SHELL)
     upstream = ("--upstream", f"{UPSTREAM_URL},direct")
     variables = {**outside.environ, "GOPRIVATE": _pattern(SHELL), "GOSUMDB": sumdb.verifier_key()}
     with running_node(machine, outside, *upstream):
         wait_until(lambda: knows(machine, 1), MET)
-        past_the_node = Shell(machine, variables)
-        done = past_the_node.p2pmods("run", "--", "go", "mod", "download", str(SHELL))
+        bypassing_node = Shell(machine, variables)
+        done = bypassing_node.p2pmods("run", "--", "go", "mod", "download", str(SHELL))
         if done.returncode:
             raise BenchFailed(f"failed to download {SHELL}: {done.stderr.strip()[-600:]}")
         through_the_node = Shell(machine, variables | {"GONOPROXY": "none"})
-        for shell in (past_the_node, through_the_node):
+        for shell in (bypassing_node, through_the_node):
             _ask_through_p2pmods(shell, SHELL)
     stack.enter_context(running_node(machine, outside, *upstream))
     wait_until(lambda: knows(machine, 1), MET)
     Shell(machine, _ASKS_THE_NODE).go("mod", "download", str(CONTROL))
-    with suppress(BenchFailed):  # a node that takes the module for public waits for its proof in vain
+    with suppress(BenchFailed):  # A node that treats the module as public never verifies it.
         wait_proven(machine)
 
 
 def _shell_that_says_nothing(machine: Machine, module: ModuleVersion) -> Shell:
-    """In a project that needs the module; the client's own look into the database is off, the node's is not."""
+    """Return a shell in a project that requires `module`. Only the node consults the checksum database, not `go`."""
     write_project(machine.directory / "work", {module.path: module.version})
     return Shell(machine, _ASKS_THE_NODE | {"GOSUMDB": "off"})
 
 
 def go_env_w(machine: Machine, patterns: str) -> None:
-    """Into go's own file, as users do."""
+    """Set GOPRIVATE in Go's env file, as users do."""
     command = machine.go("env", "-w", f"GOPRIVATE={patterns}")
     subprocess.run(command, env={**machine.settings(), **GOS_OWN_FILE}, check=True, timeout=GO_TIME)
 
@@ -200,13 +207,13 @@ def _pattern(module: ModuleVersion) -> str:
 
 
 def frames(machine: Machine) -> Path:
-    """A directory with a file for each swarm that the machine's node is in."""
+    """Return the directory with the node's recorded frames, in one file for each swarm."""
     return machine.directory / "frames"
 
 
 @contextmanager
 def running_node(machine: Machine, outside: Outside, *settings: str, **variables: str) -> Iterator[None]:
-    """`p2pmods up` that writes down what it says to others, and follows go's settings unless told otherwise."""
+    """Run a node that records its peer traffic, and follows Go's settings unless `settings` override them."""
     place = ("--data", str(machine.data), "--listen", f"127.0.0.1:{API_PORT}", "--swarm", f"lab:{SECRET}")
     environ = {**outside.environ, **GOS_OWN_FILE, TAP_VARIABLE: str(frames(machine)), **variables}
     arguments = ("-m", "simulations.lab.recording_node", "up", *place, *outside.node_settings, *settings)
@@ -224,7 +231,7 @@ def wait_proven(machine: Machine) -> None:
 
 
 def _build(shell: Shell, modules: Mapping[str, str]) -> None:
-    """As a user whose company shares private modules through the node. Raises BenchFailed."""
+    """Build as a user whose company shares private modules through the node. Raises BenchFailed."""
     write_project(shell.machine.directory / "work", modules)
     for arguments in (("mod", "download"), ("build", "-o", "app", "./...")):
         done = shell.go(*arguments)
@@ -234,7 +241,7 @@ def _build(shell: Shell, modules: Mapping[str, str]) -> None:
 
 
 def ask_in_every_way(shell: Shell, module: ModuleVersion) -> None:
-    """Whoever may be asked for the module is; what comes of it does not matter here."""
+    """Request `module` with every command that could leak its name. The results do not matter."""
     shell.go("list", "-m", "-versions", module.path)
     shell.go("list", "-m", f"{module.path}@latest")
     shell.go("mod", "download", str(module))
@@ -253,35 +260,35 @@ def _ask_through_p2pmods(shell: Shell, module: ModuleVersion) -> None:
 
 
 def absent_version(module: ModuleVersion) -> ModuleVersion:
-    """A version that there is not: everyone who may be is asked for it."""
+    """Return a version that does not exist, which makes the node try every permitted source."""
     return ModuleVersion(module.path, "v1.9.0")
 
 
 def _search(place: str, file: Path) -> Sighted:
     swarms = (SWARM, PUBLIC)
-    forms = {teller: needles_of(module, swarms) for teller, module in CANARIES.items()}
+    forms = {canary: needles_of(module, swarms) for canary, module in CANARIES.items()}
     return search(place, file, forms, needles(CONTROL, swarms))
 
 
 def needles_of(
     module: ModuleVersion, swarms: Sequence[Swarm], digests: Sequence[bytes] = ()
 ) -> dict[str, list[bytes]]:
-    """Those of this version, and of the one that there is not."""
-    there, absent = needles(module, swarms, digests), needles(absent_version(module), swarms)
-    return {form: list(dict.fromkeys([*there[form], *absent[form]])) for form in there}
+    """Return the search strings for this version and for the absent one."""
+    present, absent = needles(module, swarms, digests), needles(absent_version(module), swarms)
+    return {form: list(dict.fromkeys([*present[form], *absent[form]])) for form in present}
 
 
 def search(
     place: str, file: Path, private: Mapping[str, dict[str, list[bytes]]], control: dict[str, list[bytes]]
 ) -> Sighted:
-    """Count the needles in the file."""
+    """Count the occurrences of the search strings in the file."""
     size = file.stat().st_size if file.exists() else 0
     found = {name: count(file, forms) for name, forms in private.items()}
     return Sighted(place, size, found, count(file, control))
 
 
 def table(rows: Sequence[Sighted]) -> list[tuple[str, ...]]:
-    """Cells, a head first."""
+    """Return the table's rows, starting with the header."""
     forms = list(rows[0].control)
     cells: list[tuple[str, ...]] = [("searched", "KiB", "module", *forms)]
     for row in rows:
@@ -292,11 +299,11 @@ def table(rows: Sequence[Sighted]) -> list[tuple[str, ...]]:
 
 
 def problem(rows: Sequence[Sighted]) -> str:
-    """What the search found that may not be, or did not find that must be there; empty when all is well."""
+    """Describe a leak, or a control that the search missed. Return "" if there is neither."""
     for row in rows:
-        for teller, counts in row.private.items():
+        for canary, counts in row.private.items():
             if any(counts.values()):
-                return f"leak in {row.place} ({_LABELS.get(teller, teller)}): {dict(counts)}"
+                return f"leak in {row.place} ({_LABELS.get(canary, canary)}): {dict(counts)}"
         if not row.control["raw"]:
             return f"the search is broken: it missed the public control module in {row.place}"
     if not any(row.control[f"hashed in {SWARM.name}"] for row in rows):

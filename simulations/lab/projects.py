@@ -1,4 +1,4 @@
-"""What the lab's machines want: a real project's module graph, downloaded once and kept with its proofs."""
+"""The real projects that the lab's machines download, cached once together with their checksum records."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-PROVEN: Final = 300.0  # seconds that the proofs of all of it may take
+PROVEN: Final = 300.0  # Seconds to wait until all modules are verified.
 _DONE: Final = "complete, with the project itself"
 
 
 def get_project(name: str, cache: Path, environ: Mapping[str, str], upstream: str | None) -> Project:
-    """The project of that name from the directory `cache`, filled from the user's upstream the first time."""
+    """Return the project `name` from `cache`, downloading it from the user's upstream the first time."""
     directory = cache / name
     project = Project(KNOWN.get(name, name), directory / "source", directory / "modules")
     if (directory / _DONE).exists():

@@ -1,7 +1,7 @@
-"""`python -m simulations.lab.public_sumdb_node …` is `p2pmods …` where the checksum database LAB_PUBLIC is the
-public one.
+"""Run p2pmods with the checksum database in LAB_PUBLIC treated as the public one.
 
-So a node can be in the public swarm with made-up modules. A lab has a public swarm of its own: no packet leaves it.
+`python -m simulations.lab.public_sumdb_node …` takes the arguments of `p2pmods`. This lets a node with synthetic
+modules join the public swarm. The lab's public swarm is isolated, because no packet leaves the lab.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ PUBLIC_VARIABLE: Final = "LAB_PUBLIC"
 
 
 def make_public(verifier_key: str) -> None:
-    """The database with this key is the public one from now on, in this process."""
+    """Make this process treat the checksum database with this key as the public one."""
     if not hasattr(gosumdb, "PUBLIC_KEY"):
         raise AttributeError("cannot patch PUBLIC_KEY: it no longer exists")
     gosumdb.PUBLIC_KEY = verifier_key  # type: ignore[misc]

@@ -1,9 +1,10 @@
-"""`python -m simulations.lab.recording_node …` is `p2pmods …` that writes down what it sends before that is sealed.
+"""Run p2pmods and record its peer traffic in plaintext, by wrapping the functions that encrypt and decrypt.
 
-Frames and datagrams, and those that come when they were opened, go to the directory that LAB_TAP names, into a file
-for each swarm that has its name. It is no part of the product: it wraps the functions that seal and open. With
-LAB_NO_GO it finds no go command but on its PATH. With LAB_PUBLIC the lab's checksum database is the public one, so
-that the node can be in the public swarm, of which a lab has its own: no packet leaves the lab.
+`python -m simulations.lab.recording_node …` takes the arguments of `p2pmods`. The frames and datagrams in both
+directions go to the directory in LAB_TAP, in one file named after each swarm.
+
+With LAB_NO_GO, the node finds a `go` command only on its PATH. With LAB_PUBLIC, the lab's checksum database counts as
+the public one, so that the node can join the lab's isolated public swarm.
 """
 
 from __future__ import annotations
@@ -34,35 +35,35 @@ NO_GO_VARIABLE = "LAB_NO_GO"
 
 
 def tap(directory: Path) -> None:
-    """From now on, in this process."""
+    """Record this process's peer traffic in `directory` from now on."""
     encrypt, receive = sockets.SecureSocket.encrypt, sockets.SecureSocket.receive
-    files: dict[bytes | ssl.SSLContext, IO[bytes]] = {}  # by what seals for the swarm: a key, or a context of TLS
+    files: dict[bytes | ssl.SSLContext, IO[bytes]] = {}  # Keyed by a swarm's datagram key or TLS context.
 
-    def note(sealer: bytes | ssl.SSLContext, text: bytes) -> None:
+    def record(sealer: bytes | ssl.SSLContext, text: bytes) -> None:
         files[sealer].write(text + b"\n")
 
     def tapped_contexts(swarm: Swarm, key: Ed25519PrivateKey, place: Path) -> Contexts:
-        made = contexts(swarm, key, place)
+        created = contexts(swarm, key, place)
         file = (directory / swarm.name).open("ab", buffering=0)
-        files.update(dict.fromkeys((swarm.datagram_key, made.server, made.client), file))
-        return made
+        files.update(dict.fromkeys((swarm.datagram_key, created.server, created.client), file))
+        return created
 
     def tapped_encrypt(self: sockets.SecureSocket, text: bytes) -> None:
-        note(self.tls.context, text)
+        record(self.tls.context, text)
         encrypt(self, text)
 
     async def tapped_receive(self: sockets.SecureSocket) -> bytes:
         text = await receive(self)
-        note(self.tls.context, text)
+        record(self.tls.context, text)
         return text
 
     def tapped_seal(key: bytes, plain: bytes, nonce: bytes) -> bytes:
-        note(key, plain)
+        record(key, plain)
         return seal(key, plain, nonce)
 
     def tapped_unseal(key: bytes, sealed: bytes) -> bytes:
         plain = unseal(key, sealed)
-        note(key, plain)
+        record(key, plain)
         return plain
 
     _put(pool, "contexts", tapped_contexts)

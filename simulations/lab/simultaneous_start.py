@@ -1,4 +1,4 @@
-"""A room whose nodes all start at once: what they spend on each other, for real and on the virtual network."""
+"""Measure what it costs when all nodes of a LAN start at once, and compare that with the simulator."""
 
 from __future__ import annotations
 
@@ -25,14 +25,17 @@ if TYPE_CHECKING:
     from simulations.lab.machines import Machine, Project
     from simulations.lab.netns import Lab
 
-GIVEN_UP: Final = 300.0  # seconds
-AFTER: Final = 10.0  # seconds in which the last gossip dies down
+GIVEN_UP: Final = 300.0  # Seconds to wait for convergence.
+AFTER: Final = 10.0  # Seconds for the last gossip to die down.
 
 
 @dataclass(frozen=True, slots=True)
 class Arrival:
-    """Seconds since the common start until the last node is `ready`, and until all know all as alive. Bytes that a
-    node has `sent`, and its `links`, on average. `spent`: each one's seconds of processor time on the others."""
+    """The cost of a simultaneous start.
+
+    `ready` and `settled` are the seconds until the last node is ready, and until all see each other as alive. `sent`
+    (bytes) and `links` are averages per node. `spent` is the CPU time in seconds that each node spent on its peers.
+    """
 
     ready: float
     settled: float
@@ -44,25 +47,28 @@ class Arrival:
 def compare(
     lab: Lab, alone: Sequence[Machine], together: Sequence[Machine], project: Project
 ) -> tuple[Arrival, Arrival]:
-    """Both are the lab's hosts, with other directories. Returns the real arrival, and the simulated one."""
-    began, before = time.time(), [counters(machine)[0] for machine in together]
+    """Return the real and the simulated result.
+
+    `alone` and `together` are the same hosts with different directories.
+    """
+    started_at, before = time.time(), [counters(machine)[0] for machine in together]
     with _started(together, project) as nodes:
         for machine in together:
             wait_until(partial(_knows_all, machine, len(together)), GIVEN_UP, 0.5)
-        settled = time.time() - began
+        settled = time.time() - started_at
         print(f"lab: converged after {settled:.0f} s; measuring isolated nodes …", file=sys.stderr, flush=True)
         time.sleep(AFTER)
         used = list(map(_used, nodes))
         sent = fmean(counters(machine)[0] - at_first for machine, at_first in zip(together, before, strict=True))
         links = fmean(sum(peer["linked"] for peer in control(machine, "peers")["peers"]) for machine in together)
-        ready = [(machine.data / "node.json").stat().st_mtime - began for machine in together]
+        ready = [(machine.data / "node.json").stat().st_mtime - started_at for machine in together]
     lab.keep_apart(are_apart=True)
     with _started(alone, project) as nodes:
         for machine in alone:
             control(machine, "peers")
         time.sleep(max(0.0, settled - max(ready)) + AFTER)
-        usual = fmean(map(_used, nodes))
-    real = Arrival(max(ready), settled, sent, links, tuple(one - usual for one in used))
+        baseline = fmean(map(_used, nodes))
+    real = Arrival(max(ready), settled, sent, links, tuple(seconds - baseline for seconds in used))
     return real, _simulated(ready, settled + AFTER)
 
 
@@ -70,12 +76,15 @@ def compare(
 def _started(machines: Sequence[Machine], project: Project) -> Iterator[list[psutil.Process]]:
     settings = *common(project), "--module-cache", "off", "--swarm", f"lab:{SECRET}"
     with ExitStack() as stack:
-        nodes = [stack.enter_context(one.start_node(*settings, environ={"P2PMODS_LOG": "info"})) for one in machines]
+        nodes = [
+            stack.enter_context(machine.start_node(*settings, environ={"P2PMODS_LOG": "info"}))
+            for machine in machines
+        ]
         for node in nodes:
             node.read_line("ready ")
         yield [psutil.Process(node.pid) for node in nodes]
         for node in nodes:
-            node.kill()  # or each would wait for the goodbyes of the one before
+            node.kill()  # Otherwise each would wait for its peers during a graceful shutdown.
 
 
 def _used(node: psutil.Process) -> float:
@@ -101,14 +110,14 @@ def _simulated(starts: Sequence[float], until: float) -> Arrival:
 
 
 def table(real: Arrival, simulated: Arrival) -> list[tuple[str, ...]]:
-    """Cells, a head first."""
+    """Return the table's rows, starting with the header."""
     both = real, simulated
     return [
         ("", "real", "simulated"),
-        ("last node ready", *(f"{one.ready:.1f} s" for one in both)),
-        ("all nodes know each other", *(f"{one.settled:.1f} s" for one in both)),
-        ("data sent per node", *(f"{one.sent / 1e3:.0f} kB" for one in both)),
-        ("links per node", *(f"{one.links:.1f}" for one in both)),
+        ("last node ready", *(f"{result.ready:.1f} s" for result in both)),
+        ("all nodes know each other", *(f"{result.settled:.1f} s" for result in both)),
+        ("data sent per node", *(f"{result.sent / 1e3:.0f} kB" for result in both)),
+        ("links per node", *(f"{result.links:.1f}" for result in both)),
         ("CPU time spent on peers, mean", f"{fmean(real.spent):.2f} s", ""),
         ("CPU time spent on peers, max", f"{max(real.spent):.2f} s", ""),
     ]

@@ -1,8 +1,7 @@
-"""`python -m simulations.lab.slow_clock_node …` is `p2pmods …` with a clock LAB_SLOWER times slower, from
-SIGUSR1 to SIGUSR2.
+"""Run p2pmods with a clock that is LAB_SLOWER times slower between SIGUSR1 and SIGUSR2.
 
-To its time-outs the processors, and all lines, are so many times faster meanwhile: a hundred nodes on two cores
-behave as on a core each.
+`python -m simulations.lab.slow_clock_node …` takes the arguments of `p2pmods`. Relative to the node's timeouts, the
+CPUs and all links are that many times faster, so a hundred nodes on two cores behave as if each had its own core.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ SLOWER_VARIABLE: Final = "LAB_SLOWER"
 
 
 class SlowClock(trio.abc.Clock):
-    """Runs as the system's does at first."""
+    """A trio clock that can be slowed down. It starts at the speed of the system clock."""
 
     def __init__(self) -> None:
         self._since, self._shown, self._slower = 0.0, 0.0, 1.0

@@ -1,8 +1,8 @@
-"""A checksum database of the lab's own: the forkable log over http, with the records of one file.
+"""The lab's checksum database: a ForkableLog served over HTTP, with the records from one file.
 
-`python -m simulations.lab.sumdb RECORDS PORT` prints `ready` and serves until it is stopped. RECORDS is JSON: a
-list of `[path, version, h1 of the zip, h1 of the go.mod]`. What it is asked for goes to the file `asked` beside that,
-a path in each line.
+`python -m simulations.lab.sumdb RECORDS PORT` prints `ready` and serves until it is stopped. RECORDS is a JSON list
+of `[path, version, h1 of the zip, h1 of the go.mod]`. Request paths are logged, one per line, in the file `asked`
+next to it.
 """
 
 from __future__ import annotations
@@ -18,16 +18,18 @@ from p2pmods.testing.sumdb import ForkableLog
 
 NAME: Final = "sum.lab.example"
 PORT: Final = 8090
-_OTHERS: Final = 300  # records of nobody's modules: more than one tile
+_OTHERS: Final = 300  # Records of unrelated modules, enough for more than one tile.
 _log: Final = ForkableLog(NAME, "lab")
 
 
 def verifier_key() -> str:
-    """As GOSUMDB takes it."""
+    """Return the database's verifier key, in the form that GOSUMDB takes."""
     return _log.verifier_key
 
 
 class _Handler(BaseHTTPRequestHandler):
+    """Serves the log and records each request path."""
+
     protocol_version = "HTTP/1.1"
     asked: Path
 
@@ -41,16 +43,16 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
-        """Nothing."""
+        """Log nothing."""
 
 
 def serve(records: Path, port: int) -> None:
-    """Until it is stopped."""
+    """Serve until the process is stopped."""
     _log.grow(_OTHERS)
     for path, version, zip_h1, mod_h1 in json.loads(records.read_text()):
         _log.add(ModuleVersion(path, version), zip_h1, mod_h1)
     _Handler.asked = records.with_name("asked")
-    server = ThreadingHTTPServer(("0.0.0.0", port), _Handler)  # of its own namespace
+    server = ThreadingHTTPServer(("0.0.0.0", port), _Handler)  # Bound only within this namespace.
     server.daemon_threads = True
     print("ready", flush=True)
     server.serve_forever()

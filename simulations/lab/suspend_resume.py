@@ -1,4 +1,4 @@
-"""A laptop that sleeps for an hour, or changes its network: how long until a peer serves it again."""
+"""Measure how soon a peer serves a laptop again after it sleeps for an hour or changes networks."""
 
 from __future__ import annotations
 
@@ -24,24 +24,24 @@ if TYPE_CHECKING:
     from simulations.bench.children import Child
     from simulations.lab.netns import Host, Lab
 
-ENOUGH: Final = 5.0  # seconds
-PATIENCE: Final = 30.0  # seconds until it is given up
-PAUSE: Final = 4.0  # seconds without a network, or of quiet before the next change
+ENOUGH: Final = 5.0  # Seconds within which the laptop should recover.
+PATIENCE: Final = 30.0  # Seconds to wait for a recovery.
+PAUSE: Final = 4.0  # Seconds without a network, and of idle time before the next change.
 MET: Final = 30.0
 PROVEN: Final = 60.0
-OTHER: Final = "10.78.0"  # the other network
+OTHER: Final = "10.78.0"  # The address prefix of the second network.
 
 
 @dataclass(frozen=True, slots=True)
 class ServedCount:
-    """Seconds from the moment that there is a network again, or that the machine woke, to a peer's zip."""
+    """The seconds from when the network was back, or the machine woke, until it got a zip from a peer."""
 
     change: str
     seconds: float
 
 
 class Laptop:
-    """What happens to the machine at `host`, whose node runs as `node`."""
+    """Applies network changes and sleep to the machine at `host`, whose node is the process `node`."""
 
     def __init__(self, lab: Lab, host: Host, node: Child, is_forgotten: Callable[[], bool]) -> None:
         self._lab = lab
@@ -51,7 +51,7 @@ class Laptop:
         self._port = f"port{lab.hosts.index(host) + 1}"
 
     def change_address(self) -> None:
-        """In the same network."""
+        """Move to another address in the same network."""
         self._host.run("ip", "addr", "flush", "dev", "eth0")
         self._host.run("ip", "addr", "add", "10.77.0.99/24", "dev", "eth0")
         self._host.plug_in()
@@ -62,7 +62,7 @@ class Laptop:
         self._host.plug_in()
 
     def move_away(self) -> None:
-        """To another network, from which the first can be reached."""
+        """Move to the second network, from which the first is reachable."""
         self._move("other", f"{OTHER}.12", f"{OTHER}.1")
 
     def move_home(self) -> None:
@@ -83,7 +83,7 @@ class Laptop:
         self._host.run("ip", "route", "replace", "default", "via", gateway)
 
     def _sleep(self, carry: Callable[[], None]) -> None:
-        """Until the neighbours have given it up; then an hour is over."""
+        """Suspend until the peer declares the node dead, call `carry`, and resume an hour later by the clock."""
         self._host.run("ip", "link", "set", "eth0", "down")
         os.killpg(self._node.pid, signal.SIGSTOP)
         try:
@@ -108,23 +108,23 @@ _WANTED: Final = [ModuleVersion(f"{CODE_HOST}/acme/lib{i}", "v1.0.0") for i in r
 
 
 def serve_after_each(lab: Lab, base: Path, go: Path, environ: Mapping[str, str]) -> list[ServedCount]:
-    """One change after the other, the laptop's node never started anew; each time it wants a zip that it has not."""
-    giver, taker = (Machine(host, base / f"h{i}", go, environ) for i, host in enumerate(lab.hosts[:2], start=1))
+    """Apply each change in turn, without restarting the laptop's node, and then request a zip that it lacks."""
+    provider, receiver = (Machine(host, base / f"h{i}", go, environ) for i, host in enumerate(lab.hosts[:2], start=1))
     lab.router.run("ip", "link", "add", "other", "type", "bridge", "mcast_snooping", "0")
     lab.router.run("ip", "addr", "add", f"{OTHER}.1/24", "dev", "other")
     lab.router.run("ip", "link", "set", "other", "up")
-    with names_outside(lab), running_outside(lab, base / "outside", giver, environ, recorded=_WANTED) as outside:
-        settings = ["--listen", f"127.0.0.1:{API_PORT}", *outside.node_settings, "--swarm", f"lab:{SECRET}"]
-        with giver.node(*settings, environ=outside.environ):
-            if complaint := build(giver, outside.modules).complaint:
+    with names_outside(lab), running_outside(lab, base / "outside", provider, environ, recorded=_WANTED) as services:
+        settings = ["--listen", f"127.0.0.1:{API_PORT}", *services.node_settings, "--swarm", f"lab:{SECRET}"]
+        with provider.node(*settings, environ=services.environ):
+            if complaint := build(provider, services.modules).complaint:
                 raise BenchFailed(complaint)
-            wait_until(lambda: control(giver, "status")["held"]["unproven"] == 0, PROVEN)
+            wait_until(lambda: control(provider, "status")["held"]["unproven"] == 0, PROVEN)
             lab.cut_uplink()
-            with taker.node(*settings, environ=outside.environ, module="simulations.lab.suspending_node") as node:
-                wait_until(lambda: _knows_somebody(taker), MET)
-                laptop = Laptop(lab, taker.host, node, lambda: not _knows_somebody(giver))
+            with receiver.node(*settings, environ=services.environ, module="simulations.lab.suspending_node") as node:
+                wait_until(lambda: _knows_somebody(receiver), MET)
+                laptop = Laptop(lab, receiver.host, node, lambda: not _knows_somebody(provider))
                 return [
-                    _measure(taker, laptop, name, change, wanted)
+                    _measure(receiver, laptop, name, change, wanted)
                     for (name, change), wanted in zip(CHANGES.items(), _WANTED, strict=True)
                 ]
 
@@ -160,7 +160,7 @@ print(time.monotonic())
 
 
 def table(rows: Sequence[ServedCount]) -> list[tuple[str, ...]]:
-    """Cells, a head first."""
+    """Return the table's rows, starting with the header."""
     cells: list[tuple[str, ...]] = [("change", "recovery time", "")]
     for row in rows:
         remark = "" if row.seconds <= ENOUGH else f"more than {ENOUGH:.0f} s"

@@ -1,7 +1,7 @@
-"""`python -m simulations.lab.suspending_node …` is `p2pmods …` for which an hour passes at each SIGUSR1.
+"""Run p2pmods so that each SIGUSR1 looks like an hour of sleep.
 
-The clock that runs on while a machine sleeps is what is moved, and only the node's watch for sleep reads it. It is no
-part of the product.
+`python -m simulations.lab.suspending_node …` takes the arguments of `p2pmods`. The signal advances the clock that
+keeps running while a machine sleeps, which only the node's sleep detector reads.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ HOUR: Final = 3600.0
 
 
 def make_sleepy() -> None:
-    """From now on, in this process."""
+    """Patch this process's sleep detector and install the signal handler."""
     slept = 0.0
 
     def sleep(*_: object) -> None:

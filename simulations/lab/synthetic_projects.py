@@ -1,4 +1,4 @@
-"""Projects that exist nowhere: modules made here, with a checksum database of their own."""
+"""Synthetic projects: generated modules with their own checksum database."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ BIG: Final = ModuleVersion("example.org/lab/big", "v1.0.0")
 
 
 def make_bigzip(directory: Path) -> Project:
-    """One module, whose zip of 40 MB no compression makes smaller."""
+    """Create a project with one module, whose zip is 40 MB of incompressible data."""
     world = World()
     world.publish_large(BIG, BIG_MB)
     return write_project("bigzip", directory, world, [BIG])
@@ -29,17 +29,17 @@ MADE_UP: Final = {"bigzip": make_bigzip}
 
 
 def write_project(name: str, directory: Path, world: World, needed: Iterable[ModuleVersion]) -> Project:
-    """All that the world has published, as files below `directory`, and a main module that needs some of it."""
+    """Write everything that `world` has published to `directory`, with a main module that requires `needed`."""
     project = Project(name, directory / "source", directory / "modules", world.log.verifier_key)
     modules = list(needed)
-    needs = "".join(f"\t{module.path} {module.version}\n" for module in modules)
-    _write(project.source / "go.mod", go_mod(f"example.org/{name}") + f"\nrequire (\n{needs})\n".encode())
+    requirements = "".join(f"\t{module.path} {module.version}\n" for module in modules)
+    _write(project.source / "go.mod", go_mod(f"example.org/{name}") + f"\nrequire (\n{requirements})\n".encode())
     _write(project.source / "go.sum", "\n".join([*world.sums, ""]).encode())
     for path, data in world.upstream.files.items():
         _write(project.modules / path.lstrip("/"), data)
     database = project.modules / "sumdb" / world.log.name
     width = world.log.size
-    assert 0 < width < FULL  # one tile has all
+    assert 0 < width < FULL  # Everything fits in one tile.
     tile = Tile(0, 0, width)
     for path in ("supported", "latest", f"tile/{tile.path}", *(f"lookup/{lookup_path(one)}" for one in modules)):
         _write(database / path, world.log.answer(path)[1])

@@ -1,6 +1,7 @@
-"""Machines share private modules in a swarm of their own: what of a name gets out of that swarm, in any form.
+"""Check that the names of the private modules that a team shares never appear outside the team's own traffic.
 
-All are in the lab's public swarm too, where a stranger is; a proxy and a checksum database note what they are asked.
+All machines are also in the lab's public swarm, which includes a peer that is not a teammate. A proxy and a checksum
+database record the requests that they receive.
 """
 
 from __future__ import annotations
@@ -69,37 +70,37 @@ _DATABASE: Final = f"{sumdb.verifier_key()} http://{UPSTREAM}:{sumdb.PORT}"
 
 
 def look_outside_the_team(lab: Lab, base: Path, go: Path, environ: Mapping[str, str]) -> list[Sighted]:
-    """The private names may be in the team's own frames alone. Raises BenchFailed when a build fails that may not."""
+    """Run the scenario and search its traffic. Raises BenchFailed if a build that must succeed fails."""
     machines = [Machine(host, base / f"h{i}", go, environ) for i, host in enumerate(lab.hosts, start=1)]
-    packets, asked, nothing = base / "packets", base / "asked", base / "nothing"
-    nothing.mkdir(parents=True)
-    first, second, third, guest, stranger = machines
+    packets, proxy_requests, empty_proxy = base / "packets", base / "asked", base / "nothing"
+    empty_proxy.mkdir(parents=True)
+    first, second, third, guest, outsider = machines
     with (
         names_outside(lab),
         running_outside(
             lab, base / "outside", machines[0], environ, recorded=[CONTROL], unrecorded=[BUILT, MOVED, PLAIN]
-        ) as outside,
-        running_upstream(lab, nothing, environ) as proxy,
+        ) as services,
+        running_upstream(lab, empty_proxy, environ) as proxy,
         capturing(lab.router, packets, environ),
-        _node(first, outside),
-        _node(stranger, outside),
+        _node(first, services),
+        _node(outsider, services),
     ):
-        with _node(second, outside), _node(third, outside), _node(guest, outside):
+        with _node(second, services), _node(third, services), _node(guest, services):
             wait_until(lambda: all(knows(machine, 4) for machine in machines), MET)
-            secrets = _work_together([_shell(machine, outside) for machine in machines], outside)
+            secrets = _work_together([_shell(machine, services) for machine in machines], services)
             for machine in (second, guest):
-                _must(_shell(machine, outside).p2pmods("swarm", "leave", TEAM))
-        # They still have the files, and no pattern says any more that these are private.
-        with _node(second, outside), _node(guest, outside):
+                _must(_shell(machine, services).p2pmods("swarm", "leave", TEAM))
+        # These machines still have the files, but no pattern marks them as private any more.
+        with _node(second, services), _node(guest, services):
             for machine in (second, guest):
-                with suppress(BenchFailed):  # a node that takes them for public waits for their proofs in vain
+                with suppress(BenchFailed):  # A node that treats them as public never verifies them.
                     wait_proven(machine)
-        asked.write_text("\n".join(proxy.tally()))
+        proxy_requests.write_text("\n".join(proxy.tally()))
     swarms = [PUBLIC, *(Swarm(TEAM, secret) for secret in secrets)]
     forms = {name: needles_of(module, swarms, _digests(machines, module)) for name, module in CANARIES.items()}
     places = {
         "packets": packets,
-        "proxy requests": asked,
+        "proxy requests": proxy_requests,
         "checksum database requests": base / "outside" / "asked",
         **{
             f"{file.name} frames of {machine.directory.name}": file
@@ -115,20 +116,20 @@ def _node(machine: Machine, outside: Outside) -> AbstractContextManager[None]:
 
 
 def _shell(machine: Machine, outside: Outside) -> Shell:
-    """Of a user who has typed `p2pmods setup`, and keeps what is private in go's own settings."""
-    asks = {"GOPROXY": f"{LOCAL_URL}|{_PROXY}", "GOSUMDB": sumdb.verifier_key()}
-    return Shell(machine, {**outside.environ, **GOS_OWN_FILE, **asks}, ".")
+    """Return the shell of a user who has run `p2pmods setup` and keeps the private patterns in Go's env file."""
+    go_settings = {"GOPROXY": f"{LOCAL_URL}|{_PROXY}", "GOSUMDB": sumdb.verifier_key()}
+    return Shell(machine, {**outside.environ, **GOS_OWN_FILE, **go_settings}, ".")
 
 
 def _work_together(shells: Sequence[Shell], outside: Outside) -> list[bytes]:
-    """All that colleagues do; returns the secrets that their swarm had."""
-    first, second, third, guest, stranger = shells
+    """Run everything that teammates do with private modules, and return every secret that the team has had."""
+    first, second, third, guest, outsider = shells
     public = {**outside.modules}
-    _must(_project(stranger, "public", public).p2pmods("run", "--", "go", "build", "./..."))
+    _must(_project(outsider, "public", public).p2pmods("run", "--", "go", "build", "./..."))
     go_env_w(first.machine, PATTERN)
-    line = _must(first.p2pmods("swarm", "create", TEAM)).splitlines()[-1].split()[-1]
+    invite = _must(first.p2pmods("swarm", "create", TEAM)).splitlines()[-1].split()[-1]
     for shell in (second, third, guest):
-        _must(shell.p2pmods("swarm", "join", line))
+        _must(shell.p2pmods("swarm", "join", invite))
     team = [shell.machine for shell in (first, second, third, guest)]
     wait_until(lambda: all(_members(machine) == 3 for machine in team), MET)
     secrets = [_secret(first.machine)]
@@ -161,8 +162,8 @@ def _work_together(shells: Sequence[Shell], outside: Outside) -> list[bytes]:
     secrets.append(_secret(first.machine))
     wait_until(lambda: all(_secret(machine) == secrets[-1] and _members(machine) == 3 for machine in team), MET)
     _must(by_manifest.p2pmods("run", "--fresh", "--", "go", "build", "./..."))
-    out = json.loads((third.machine.data / "node.json").read_text())["node_id"]
-    _must(first.p2pmods("swarm", "rotate", TEAM, "--without", out))
+    revoked_id = json.loads((third.machine.data / "node.json").read_text())["node_id"]
+    _must(first.p2pmods("swarm", "rotate", TEAM, "--without", revoked_id))
     secrets.append(_secret(first.machine))
     for shell in (by_manifest, by_sum):
         ask_in_every_way(shell, BUILT)
@@ -170,16 +171,19 @@ def _work_together(shells: Sequence[Shell], outside: Outside) -> list[bytes]:
 
 
 def _build_by_plain_go(shell: Shell, public: Mapping[str, str]) -> None:
-    """With the node in go's list of proxies, and then past it, with an empty module cache."""
+    """Build with the node in GOPROXY, and then without the node and with an empty module cache."""
     project = _project(shell, "plain", {**public, PLAIN.path: PLAIN.version})
     _must(project.go("build", "./..."))
-    past_the_node = {"GOPROXY": _PROXY, "GOSUMDB": _DATABASE, "GOMODCACHE": str(shell.machine.directory / "past")}
+    without_node = {"GOPROXY": _PROXY, "GOSUMDB": _DATABASE, "GOMODCACHE": str(shell.machine.directory / "past")}
     (_directory(project) / "go.sum").unlink()
-    _must(replace(project, variables={**project.variables, **past_the_node}).go("build", "./..."))
+    _must(replace(project, variables={**project.variables, **without_node}).go("build", "./..."))
 
 
 def _sign_two_contents(second: Shell, third: Shell, outside: Outside) -> None:
-    """The first machine has what the tag was; go itself gets on the third what it is now. The second asks both."""
+    """Move a tag, so that two teammates sign different contents, and check that this raises an alarm.
+
+    The first machine has the old contents, the third downloads the new ones with `go`, and the second asks both.
+    """
     repository = outside.repositories / MOVED.path
     (repository / "library.go").write_text("package library\n\nconst Moved = true\n")
     git(repository, "commit", "-q", "-a", "-m", "change")
@@ -194,13 +198,13 @@ def _sign_two_contents(second: Shell, third: Shell, outside: Outside) -> None:
 
 
 def _project(shell: Shell, name: str, modules: Mapping[str, str]) -> Shell:
-    """The shell in a program of its own that imports all of these."""
+    """Create a program that imports all of `modules`, and return the shell in its directory."""
     write_project(shell.machine.directory / name, modules)
     return replace(shell, place=name)
 
 
 def _library(shell: Shell, module: ModuleVersion) -> Shell:
-    """The shell where the module is written."""
+    """Create the source of `module`, and return the shell in its directory."""
     directory = shell.machine.directory / "library"
     directory.mkdir()
     (directory / "go.mod").write_text(f"module {module.path}\n\ngo 1.21\n")
@@ -213,14 +217,14 @@ def _directory(shell: Shell) -> Path:
 
 
 def _must(done: subprocess.CompletedProcess[str]) -> str:
-    """Its output. Raises BenchFailed when it failed."""
+    """Return a command's output. Raises BenchFailed if it failed."""
     if done.returncode:
         raise BenchFailed(f"{' '.join(done.args[4:])[:200]}: {done.stderr.strip()[-600:]}")
     return done.stdout
 
 
 def _members(machine: Machine) -> int:
-    return sum(one["members"] for one in control(machine, "swarms")["swarms"] if one["name"] == TEAM)
+    return sum(swarm["members"] for swarm in control(machine, "swarms")["swarms"] if swarm["name"] == TEAM)
 
 
 def _secret(machine: Machine) -> bytes:
@@ -228,7 +232,7 @@ def _secret(machine: Machine) -> bytes:
 
 
 def _digests(machines: Sequence[Machine], module: ModuleVersion) -> list[bytes]:
-    """The hashes of the module's files: those of every go.sum, and the SHA-256 of every zip."""
+    """Return the hashes of the module's files: those in every go.sum, and the SHA-256 of every zip."""
     found = set()
     for machine in machines:
         for sums in machine.directory.glob("*/go.sum"):
@@ -241,15 +245,15 @@ def _digests(machines: Sequence[Machine], module: ModuleVersion) -> list[bytes]:
 
 
 def problem(rows: Sequence[Sighted]) -> str:
-    """What was found outside the team, or not found where it must be; empty when all is well."""
-    within = [row for row in rows if row.place.startswith(f"{TEAM} ")]
+    """Describe a leak outside the team, or a name that the search missed. Return "" if there is neither."""
+    team_rows = [row for row in rows if row.place.startswith(f"{TEAM} ")]
     for row in rows:
-        if not row.control["raw"] and not row.control["escaped"] and row not in within:
+        if not row.control["raw"] and not row.control["escaped"] and row not in team_rows:
             return f"the search is broken: it missed the public control module in {row.place}"
         leaks = {name: dict(counts) for name, counts in row.private.items() if any(counts.values())}
-        if leaks and row not in within:
+        if leaks and row not in team_rows:
             return f"leak in {row.place}: {leaks}"
     for name in CANARIES:
-        if not any(row.private[name]["raw"] for row in within):
+        if not any(row.private[name]["raw"] for row in team_rows):
             return f"the search is broken: it missed {name!r} in the team's own traffic"
     return ""

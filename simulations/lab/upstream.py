@@ -1,8 +1,9 @@
-"""The lab's upstream: a module proxy over a directory of files, checksum database included, that counts every byte.
+"""The lab's upstream: a module proxy and checksum database, served from a directory, that counts every byte.
 
 `python -m simulations.lab.upstream DIRECTORY PORT [CLIENT …]` prints `ready` and serves until it is stopped. The
-clients, by IP address, get the login page of a captive portal for everything. With `--login CERTIFICATE USER:WORD`
-in front it speaks https and requires that login. With `--no-ranges` as the first argument it ignores Range headers.
+clients, given by IP address, get the login page of a captive portal for every request. With a leading `--login
+CERTIFICATE USER:PASSWORD`, it uses HTTPS and requires that login. With `--no-ranges` as the first argument, it
+ignores Range headers.
 
 Each line on its standard input is a query, answered by one line of JSON. `tally` returns the number of requests for
 each path and the body bytes sent for them, including interrupted responses. `under way` lists the bodies that are
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
 
 _MAX_HEAD: Final = 16 << 10
 _PIECE: Final = 32 << 10
-_SEND_BUFFER: Final = 64 << 10  # small, so that what was broken off is counted about as far as it went
+_SEND_BUFFER: Final = 64 << 10  # Small, so that an interrupted response is counted about as far as it was delivered.
 _HASH: Final = 32
 _RANGE: Final = re.compile(rb"\r\nRange: bytes=([0-9]{1,15})-([0-9]{0,15})\r\n")
 _LOGIN: Final = b"<!DOCTYPE html><title>Welcome to the hotel</title><form><input name=room></form>\n"
@@ -41,7 +42,7 @@ _LOGIN: Final = b"<!DOCTYPE html><title>Welcome to the hotel</title><form><input
 
 @dataclass(slots=True)
 class Tally:
-    """Of one path."""
+    """The requests and body bytes for one path."""
 
     requests: int = 0
     bytes: int = 0
@@ -49,7 +50,7 @@ class Tally:
 
 @dataclass(slots=True, eq=False)
 class ServedBody:
-    """One that is being sent; `sent` bytes so far."""
+    """A response body that is being sent. `sent` is the number of bytes so far."""
 
     client: str
     path: str
@@ -57,10 +58,13 @@ class ServedBody:
 
 
 class LabUpstream:
-    """Serves the files below `root` as they lie; a tile is served at any width up to the one that is held."""
+    """Serves the files below `root`. A tile is served at any width up to that of the stored one."""
 
     def __init__(self, root: Path, captives: frozenset[str], login: str = "", *, has_ranges: bool = True) -> None:
-        """`captives` are the clients behind the portal; `login` is NAME:PASSWORD if it wants one."""
+        """Create the server.
+
+        `captives` are the clients behind the portal, and `login` is a NAME:PASSWORD to require.
+        """
         self._root = root
         self._captives = captives
         self._has_ranges = has_ranges
@@ -69,7 +73,8 @@ class LabUpstream:
         self._under_way: list[ServedBody] = []
 
     async def serve(self, port: int, certificate: str = "") -> None:
-        listeners: list[Any] = await trio.open_tcp_listeners(port, host="0.0.0.0")  # of its own namespace
+        # Bound only within this namespace.
+        listeners: list[Any] = await trio.open_tcp_listeners(port, host="0.0.0.0")
         if certificate:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.load_cert_chain(certificate)
@@ -80,12 +85,12 @@ class LabUpstream:
             nursery.start_soon(trio.serve_listeners, self._connection, listeners)
 
     async def _answer_questions(self) -> None:
-        async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as questions:
-            asked = b""
-            async for data in questions:
-                *whole, asked = (asked + data).split(b"\n")
-                for question in whole:
-                    print(json.dumps(self._say(question.decode())), flush=True)
+        async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as queries:
+            pending = b""
+            async for data in queries:
+                *whole, pending = (pending + data).split(b"\n")
+                for query in whole:
+                    print(json.dumps(self._say(query.decode())), flush=True)
 
     def _say(self, question: str) -> object:
         if question == "tally":
@@ -93,9 +98,9 @@ class LabUpstream:
         return [asdict(body) for body in self._under_way]
 
     async def _connection(self, stream: Stream) -> None:
-        below = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
-        below.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
-        client, buffer = below.socket.getpeername()[0], b""
+        transport = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
+        transport.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
+        client, buffer = transport.socket.getpeername()[0], b""
         try:
             while True:
                 while b"\r\n\r\n" not in buffer:
@@ -131,14 +136,14 @@ class LabUpstream:
         try:
             with self._sending(client, path) as body:
                 length = max(end - start, 0)
-                where = b"" if part is None else b"Content-Range: bytes %d-%d/%d\r\n" % (start, end - 1, size)
+                content_range = b"" if part is None else b"Content-Range: bytes %d-%d/%d\r\n" % (start, end - 1, size)
                 ranges = b"Accept-Ranges: bytes\r\n" * self._has_ranges
-                await stream.send_all(_head(200 if part is None else 206, length, more=ranges + where))
+                await stream.send_all(_head(200 if part is None else 206, length, more=ranges + content_range))
                 while has_body and body.sent < length:
-                    piece = os.pread(descriptor, min(_PIECE, length - body.sent), start + body.sent)
-                    await stream.send_all(piece)
-                    tally.bytes += len(piece)
-                    body.sent += len(piece)
+                    chunk = os.pread(descriptor, min(_PIECE, length - body.sent), start + body.sent)
+                    await stream.send_all(chunk)
+                    tally.bytes += len(chunk)
+                    body.sent += len(chunk)
         finally:
             os.close(descriptor)
 
@@ -152,7 +157,7 @@ class LabUpstream:
             self._under_way.remove(body)
 
     def _find(self, path: str) -> tuple[int, int] | None:
-        """An open file and how much of it is the answer."""
+        """Return an open descriptor for `path` and the number of bytes to send, or None if it does not exist."""
         if "/../" in path:
             return None
         file = self._root / path.lstrip("/")

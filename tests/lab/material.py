@@ -1,4 +1,4 @@
-"""Made-up modules for a lab: a project with a zip that takes seconds on its slow line, and one without."""
+"""Synthetic modules for the lab: one project with a zip that takes seconds on its slow uplink, and one without."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 
 LARGE: Final = ModuleVersion("example.org/lab/large", "v1.0.0")
 SMALL: Final = (ModuleVersion("example.org/lab/one", "v1.0.0"), ModuleVersion("example.org/lab/two/v2", "v2.1.0"))
-SIZE: Final = 1_500_000  # bytes
+SIZE: Final = 1_500_000  # Bytes in the large module.
 
 
 def made_up(directory: Path) -> Material:
-    """One world, one upstream, two projects."""
+    """Create both projects in `directory`."""
     world = World()
     for module in (LARGE, *SMALL):
         size = SIZE if module is LARGE else 20_000

@@ -1,4 +1,4 @@
-"""The search for names finds every form that it claims to find, wherever it stands in what was captured."""
+"""Tests that the leak search finds a name in every encoding, at any position in the captured data."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_name_is_found_in_each_form(form: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("before", range(6))
 @pytest.mark.parametrize("encode", [base64.b64encode, base64.urlsafe_b64encode])
-def test_base64_is_found_wherever_it_begins(before: int, encode: Callable[[bytes], bytes], tmp_path: Path) -> None:
+def test_base64_is_found_at_any_alignment(before: int, encode: Callable[[bytes], bytes], tmp_path: Path) -> None:
     file = tmp_path / "packets"
     file.write_bytes(encode(b"\xfb" * before + RAW + b"@v1.4.0 and more"))
     assert count(file, needles(MODULE, (SWARM,)))["base64"] == 1
@@ -46,7 +46,7 @@ def test_base64_is_found_wherever_it_begins(before: int, encode: Callable[[bytes
 
 @pytest.mark.parametrize("swarm", [SWARM, PUBLIC])
 @pytest.mark.parametrize("name", [str(MODULE), f"{MODULE}/go.mod", MODULE.path, f"{MODULE.path}@latest"])
-def test_its_keys_are_found_by_the_swarm_that_they_are_of(swarm: Swarm, name: str, tmp_path: Path) -> None:
+def test_directory_keys_are_found_and_attributed_to_their_swarm(swarm: Swarm, name: str, tmp_path: Path) -> None:
     file = tmp_path / "packets"
     file.write_bytes(b"\0" * 5 + swarm.key_of(name) + b"\0" * 5)
     found = count(file, needles(MODULE, (SWARM, PUBLIC)))
@@ -74,5 +74,5 @@ def test_other_names_are_not_found(tmp_path: Path) -> None:
     assert not any(count(file, needles(MODULE, (SWARM, PUBLIC))).values())
 
 
-def test_nothing_is_found_in_what_was_not_captured(tmp_path: Path) -> None:
+def test_missing_capture_file_has_no_matches(tmp_path: Path) -> None:
     assert set(count(tmp_path / "none", needles(MODULE, (SWARM,))).values()) == {0}

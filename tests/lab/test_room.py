@@ -1,4 +1,4 @@
-"""Real nodes and the real go command on three machines of the lab, with modules that are made up."""
+"""Tests with real nodes and the real `go` command on three machines of the lab, using synthetic modules."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
 GO = find_go(os.environ)
 MACHINES = 3
-TIMED = ("time ", "taken over ")  # rules that a busy machine may break
+TIMED = ("time ", "taken over ")  # Rules that may fail on a busy machine.
 
 
 def reason() -> str:
-    """Why there can be no lab here; "" when there can."""
+    """Return the reason why no lab can run here, or "" if one can."""
     if GO is None:
         return "no go command"
     if missing := [tool for tool in ("ip", "tc") if shutil.which(tool) is None]:
@@ -43,7 +43,7 @@ pytestmark = [pytest.mark.go, pytest.mark.skipif(bool(reason()), reason=reason()
 
 @pytest.fixture(scope="module")
 def verdicts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Verdict]:
-    """The room as it should be, and one whose fetcher is killed."""
+    """The verdicts of an undisturbed run, and of one whose fetcher is killed."""
     directory = tmp_path_factory.mktemp("lab")
     assert GO is not None
     environ = environ_of_machines(GO)
@@ -51,9 +51,9 @@ def verdicts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Verdict]:
     def machines(lab: Lab, place: Path) -> list[Machine]:
         return [Machine(host, place / f"h{i}", GO, environ) for i, host in enumerate(lab.hosts)]
 
-    disturber = Disturber(made_up(directory / "material"), environ, directory, MACHINES, 4.0, machines)
+    runner = Disturber(made_up(directory / "material"), environ, directory, MACHINES, 4.0, machines)
     killed = [fault for fault in FAULTS if fault.name == "fetcher-killed"]
-    return {verdict.fault: verdict for verdict in disturber.run(killed)}
+    return {verdict.fault: verdict for verdict in runner.run(killed)}
 
 
 def check(verdict: Verdict) -> None:
@@ -61,28 +61,28 @@ def check(verdict: Verdict) -> None:
     assert {rule: why for rule, why in verdict.broken.items() if not rule.startswith(TIMED)} == {}
 
 
-def test_a_room_gets_one_copy_of_every_zip(verdicts: dict[str, Verdict]) -> None:
+def test_cluster_downloads_one_copy_of_every_zip(verdicts: dict[str, Verdict]) -> None:
     check(verdicts[UNDISTURBED.name])
 
 
-def test_a_killed_fetcher_costs_a_second_copy_at_most_and_no_build(verdicts: dict[str, Verdict]) -> None:
+def test_killed_fetcher_costs_at_most_a_second_copy_and_fails_no_build(verdicts: dict[str, Verdict]) -> None:
     check(verdicts["fetcher-killed"])
     assert verdicts["fetcher-killed"].notes["killed"] in range(MACHINES)
 
 
 @pytest.mark.usefixtures("verdicts")
-def test_nothing_of_the_lab_is_left() -> None:
-    left = subprocess.run(["ip", "netns", "list"], capture_output=True, text=True, check=True).stdout
-    assert f"p2plab-{os.getpid()}-" not in left
+def test_lab_leaves_no_namespaces_behind() -> None:
+    namespaces = subprocess.run(["ip", "netns", "list"], capture_output=True, text=True, check=True).stdout
+    assert f"p2plab-{os.getpid()}-" not in namespaces
 
 
 @pytest.mark.parametrize(("mirror", "swarm"), [("inside", "own"), ("password", "public")])
-def test_a_room_gets_each_module_once_from_a_companys_mirror(tmp_path: Path, mirror: str, swarm: str) -> None:
+def test_cluster_downloads_each_module_once_from_a_corporate_proxy(tmp_path: Path, mirror: str, swarm: str) -> None:
     assert GO is not None
-    place = mirror_named(mirror, tmp_path / "mirror")
-    environ = {**environ_of_machines(GO), **place.environ}
+    upstream = mirror_named(mirror, tmp_path / "mirror")
+    environ = {**environ_of_machines(GO), **upstream.environ}
     with open_lab(MACHINES, uplink_mbit=2.0) as lab:
         machines = [Machine(host, tmp_path / f"h{i}", GO, environ) for i, host in enumerate(lab.hosts)]
-        storm = Room(lab, machines, made_up(tmp_path / "material").project, environ, place, swarm).mesh()
+        storm = Room(lab, machines, made_up(tmp_path / "material").project, environ, upstream, swarm).mesh()
     assert storm.failures == []
     assert storm.copies <= 1.05

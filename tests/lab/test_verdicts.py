@@ -1,4 +1,4 @@
-"""What a fault's rules say of what was seen, and how that is shown."""
+"""Tests for how a fault's rules judge an outcome, and how verdicts are formatted."""
 
 from __future__ import annotations
 
@@ -36,20 +36,20 @@ SEEN = Outcome(
 )
 
 
-def test_who_was_killed_is_neither_expected_nor_waited_for() -> None:
+def test_killed_machine_is_neither_expected_nor_waited_for() -> None:
     assert STORM.expected == 2
     assert STORM.seconds == 12.0
     assert STORM.failures == []
 
 
-def test_a_failed_build_is_told_by_its_last_line() -> None:
+def test_failed_build_is_reported_by_its_last_line() -> None:
     assert BUILDS.check(SEEN) == ""
     assert BUILDS.check(replace(SEEN, storm=FAILED)) == "1 failed: go: no such module"
     assert BUILDS.check(replace(SEEN, second=FAILED)) == "1 failed: go: no such module"
 
 
 @pytest.mark.parametrize(("plus", "holds"), [(1.0, True), (0.9, False)])
-def test_bytes_that_are_fetched_again_may_take_their_time_on_the_uplink(plus: float, holds: bool) -> None:
+def test_time_limit_allows_for_refetched_bytes(plus: float, holds: bool) -> None:
     assert (within(plus=plus).check(SEEN) == "") == holds
 
 
@@ -58,7 +58,7 @@ def test_the_bound_may_be_a_multiple_of_the_undisturbed_time() -> None:
     assert within(1.1).check(replace(SEEN, undisturbed=AS_MUCH)) == "12.0 s, but the limit is 11.0 s"
 
 
-def test_the_other_rules() -> None:
+def test_copy_takeover_and_corruption_rules() -> None:
     assert copies_at_most(2).check(SEEN) == ""
     assert copies_at_most(1.02).check(SEEN) == "2.000"
     assert TAKEN_OVER.check(SEEN) == ""
@@ -69,7 +69,7 @@ def test_the_other_rules() -> None:
     assert SECOND_ONCE.check(replace(SEEN, second=STORM)) == "2.000"
 
 
-def test_the_table_says_what_held_what_did_not_and_what_could_not_be_run() -> None:
+def test_table_shows_passed_failed_and_unrunnable_faults() -> None:
     rules = (BUILDS.name, TAKEN_OVER.name)
     shown = format_verdicts(
         [
@@ -85,5 +85,5 @@ def test_the_table_says_what_held_what_did_not_and_what_could_not_be_run() -> No
     assert len(shown) == 6
 
 
-def test_faults_have_names_of_their_own() -> None:
+def test_fault_names_are_unique() -> None:
     assert len({fault.name for fault in (UNDISTURBED, *FAULTS)}) == len(FAULTS) + 1
