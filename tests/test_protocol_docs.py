@@ -1,4 +1,4 @@
-"""The examples in docs/protocol are what nodes send: each decodes to what it claims to be, and encodes to itself."""
+"""Checks docs/protocol against the code: every message is documented, and every example round-trips."""
 
 from __future__ import annotations
 
@@ -30,11 +30,13 @@ class Example(NamedTuple):
 
 def examples() -> list[Example]:
     texts = [page.read_text("utf-8") for page in PAGES]
-    return [Example(what, name, bytes.fromhex(data)) for text in texts for name, what, data in FENCE.findall(text)]
+    return [
+        Example(language, name, bytes.fromhex(data)) for text in texts for name, language, data in FENCE.findall(text)
+    ]
 
 
 def messages() -> dict[str, type]:
-    """Every message of the product by name; those of tests and benchmarks are nobody's business."""
+    """Return the product's message classes by name, without those that tests and benchmarks define."""
     for module in pkgutil.walk_packages(p2pmods.__path__, "p2pmods."):
         if not module.name.endswith("__main__"):
             importlib.import_module(module.name)
@@ -46,7 +48,7 @@ MESSAGES = messages()
 
 
 @pytest.mark.parametrize("example", [e for e in EXAMPLES if e.what == "hex"], ids=lambda e: e.name)
-def test_a_message_in_the_documents_is_what_it_says(example: Example) -> None:
+def test_documented_message_round_trips(example: Example) -> None:
     message = decode(example.data)
     assert type(message) is MESSAGES[example.name]
     assert encode(message) == example.data
@@ -59,12 +61,12 @@ def test_every_message_has_an_example(name: str) -> None:
 
 def test_every_message_has_a_row_with_its_number() -> None:
     rows = [(int(number), name) for page in PAGES for number, name in ROW.findall(page.read_text("utf-8"))]
-    ours = [(number, cls.__name__) for number, cls in registered().items() if cls.__name__ in MESSAGES]
-    assert sorted(rows) == sorted(ours)
+    defined = [(number, cls.__name__) for number, cls in registered().items() if cls.__name__ in MESSAGES]
+    assert sorted(rows) == sorted(defined)
 
 
 @pytest.mark.parametrize("example", [e for e in EXAMPLES if e.what == "frame"], ids=lambda e: e.name)
-def test_a_frame_in_the_documents_is_what_it_says(example: Example) -> None:
+def test_documented_frame_round_trips(example: Example) -> None:
     (frame,) = FrameDecoder().receive(PREFACE + example.data)
     assert frame.kind is FrameKind[example.name]
     assert encode_frame(*frame) == example.data
@@ -76,13 +78,13 @@ def test_every_kind_of_frame_has_an_example(kind: FrameKind) -> None:
 
 
 def parts_of(cls: type) -> set[type]:
-    """`cls`, and what its fields hold that has fields itself."""
+    """Return `cls` and all the structures that are nested in its fields."""
     kinds = [kind for field in attrs.fields(attrs.resolve_types(cls)) for kind in kinds_of(field)]
     return {cls}.union(*(parts_of(kind) for kind in kinds if attrs.has(kind)))
 
 
 def kinds_of(kind: Any) -> list[type]:
-    """`X` and `tuple` for a field of type `tuple[X, ...] | None`."""
+    """Return the types in an annotation, such as `X` and `tuple` for `tuple[X, ...] | None`."""
     if isinstance(kind, attrs.Attribute):
         return kinds_of(kind.type)
     inner = [found for argument in get_args(kind) for found in kinds_of(argument)]
@@ -95,14 +97,14 @@ BEYOND = {int: [-1, 1 << 64], str: ["x" * MAX_MESSAGE], bytes: [bytes(MAX_MESSAG
 @pytest.mark.parametrize(
     "cls", sorted(parts_of(NodeRecord).union(*map(parts_of, MESSAGES.values())), key=lambda cls: cls.__name__)
 )
-def test_every_field_of_what_peers_say_has_a_bound(cls: type) -> None:
+def test_every_message_field_has_a_bound(cls: type) -> None:
     for field in attrs.fields(cls):
         for value in (value for kind in kinds_of(field) for value in BEYOND.get(kind, [])):
             with pytest.raises((ValueError, MalformedData)):
                 field.validator(None, field, value)
 
 
-def test_no_two_messages_have_one_name() -> None:
-    """The documents name them by class alone."""
+def test_message_names_are_unique() -> None:
+    """The documentation identifies messages by their class name alone."""
     names = [cls.__name__ for cls in registered().values() if cls.__module__.startswith("p2pmods.")]
     assert len(names) == len(set(names))

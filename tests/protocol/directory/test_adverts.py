@@ -52,7 +52,7 @@ class Town:
             if self.ann.next_timer() == float("inf"):
                 return
             self.step(max(self.ann.next_timer() - self.now, 0.01))
-        raise AssertionError("never told")
+        raise AssertionError("the advertiser never became idle")
 
     def keys_at(self, home: str) -> set[bytes]:
         return {

@@ -1,4 +1,4 @@
-"""Attacks by someone who knows the swarm's secret: lies, floods and malformed data."""
+"""Tests membership against an attacker who knows the swarm's secret: forgeries, floods and malformed data."""
 
 from __future__ import annotations
 
@@ -61,13 +61,13 @@ def sent(cluster: Cluster) -> int:
 
 def test_a_forged_record_is_ignored() -> None:
     cluster, attacker = besieged()
-    held = cluster["ann"].members()[cluster.id_of("bob")]
-    newer = attrs.evolve(held.record, incarnation=99, flags=0)  # type: ignore[misc]
+    known = cluster["ann"].members()[cluster.id_of("bob")]
+    newer = attrs.evolve(known.record, incarnation=99, flags=0)  # type: ignore[misc]
     forged = msgpack.packb([encode_part(newer), bytes(64)])
-    flipped = held.raw[:-1] + bytes([held.raw[-1] ^ 1])
-    attacker.tell("ann", forged, flipped, b"", b"\xc0", held.raw[:-1])
+    flipped = known.raw[:-1] + bytes([known.raw[-1] ^ 1])
+    attacker.tell("ann", forged, flipped, b"", b"\xc0", known.raw[:-1])
     cluster.run(1)
-    assert cluster["ann"].members()[cluster.id_of("bob")] == held
+    assert cluster["ann"].members()[cluster.id_of("bob")] == known
     assert cluster["ann"].statistics().counters.malformed == 5
 
 
@@ -84,7 +84,7 @@ def test_a_forged_suspicion_is_ignored() -> None:
     assert cluster.state(of="bob", at="ann") is MemberState.SUSPECT
 
 
-def test_in_a_swarm_of_strangers_a_forged_suspicion_is_ignored_too() -> None:
+def test_forged_suspicion_is_ignored_among_untrusted_peers() -> None:
     cluster, attacker = besieged()
     honest = attacker.accuse("bob", key=cluster.key("eve"))
     for name in ("ann", "bob"):
@@ -94,7 +94,7 @@ def test_in_a_swarm_of_strangers_a_forged_suspicion_is_ignored_too() -> None:
     assert cluster["bob"].statistics().counters.refutations == 0
 
 
-def test_strangers_cannot_degrade_a_nodes_local_health() -> None:
+def test_untrusted_peers_cannot_degrade_local_health() -> None:
     cluster, attacker = besieged()
     for number in range(20):
         attacker.tell("bob", accusations=(attacker.accuse("bob", key=key_number(number)),))
@@ -110,7 +110,7 @@ def test_an_accusation_by_a_non_member_is_ignored() -> None:
     assert cluster.events(Suspected) == []
 
 
-def test_in_a_swarm_of_strangers_an_accusation_only_causes_a_probe() -> None:
+def test_accusation_from_an_untrusted_peer_only_triggers_a_probe() -> None:
     cluster, attacker = besieged()
     cluster.run(120)
     attacker.tell("ann", accusations=(attacker.accuse("bob", key=cluster.key("eve")),))
@@ -161,7 +161,7 @@ def test_replayed_datagrams_change_nothing() -> None:
     assert cluster.is_settled()
 
 
-def test_an_ack_without_our_nonce_proves_no_address() -> None:
+def test_ack_with_an_unknown_nonce_is_ignored() -> None:
     cluster, attacker = besieged()
     attacker.send("ann", Ack(bytes(8), public_bytes(attacker.key), bytes(8), News((record_of(attacker.key).raw,))))
     attacker.send("ann", ProbeReport(bytes(8), answered=True))
@@ -169,27 +169,27 @@ def test_an_ack_without_our_nonce_proves_no_address() -> None:
     assert node_id(attacker.key) not in cluster["ann"].members()
 
 
-def test_an_answer_is_never_larger_than_the_question() -> None:
+def test_ack_to_an_unvalidated_address_is_no_larger_than_the_ping() -> None:
     cluster, attacker = besieged()
-    for number in range(1, 30):  # plenty to tell
+    for number in range(1, 30):  # so that there is plenty of news
         attacker.tell("ann", record_of(key_number(number), f"192.0.2.{number}").raw)
     for padding in (0, 50, 300, 1000):
         before = cluster.network.nodes["ann"].traffic
         datagrams, size = before.datagrams_out, before.datagram_bytes_out
-        asked = attacker.ping("ann", padding=bytes(padding))
+        ping_size = attacker.ping("ann", padding=bytes(padding))
         after = cluster.network.nodes["ann"].traffic
         assert after.datagrams_out == datagrams + 1
-        assert after.datagram_bytes_out - size - 28 <= asked
+        assert after.datagram_bytes_out - size - 28 <= ping_size
 
 
-def test_a_proved_address_gets_full_answers() -> None:
+def test_validated_address_gets_full_size_acks() -> None:
     cluster, attacker = besieged()
     for number in range(1, 30):
         attacker.tell("ann", record_of(key_number(number), f"192.0.2.{number}").raw)
     traffic = cluster.network.nodes["ann"].traffic
     before = traffic.datagram_bytes_out
-    asked = attacker.ping("ann", sender=cluster.network.nodes["bob"].address)
-    assert traffic.datagram_bytes_out - before > 3 * asked
+    ping_size = attacker.ping("ann", sender=cluster.network.nodes["bob"].address)
+    assert traffic.datagram_bytes_out - before > 3 * ping_size
 
 
 def test_an_address_known_only_from_a_record_gets_small_pings() -> None:
@@ -200,12 +200,12 @@ def test_an_address_known_only_from_a_record_gets_small_pings() -> None:
         attacker.tell("ann", record_of(key_number(number)).raw)
     cluster.run(30)
     assert sizes
-    assert max(sizes) <= 600  # the dead are asked with their record and the reason why they are held dead
+    assert max(sizes) <= 600  # a ping to a dead member carries its record and an accusation
     assert sum(sizes) / 30 < 5 * 400
 
 
 class Listener:
-    """Only receives."""
+    """A node that only records the sizes of the datagrams that it receives."""
 
     def __init__(self, sizes: list[int]) -> None:
         self.sizes = sizes
@@ -236,7 +236,7 @@ def test_a_flood_from_one_source_is_dropped() -> None:
     assert cluster.events(Died) == cluster.events(Suspected) == []
 
 
-def test_a_flood_from_many_sources_leaves_room_for_members() -> None:
+def test_flood_from_many_sources_does_not_starve_members() -> None:
     cluster, attacker = besieged()
     cluster.run(30)
     for second in range(10):
@@ -259,7 +259,7 @@ def test_a_thousand_invented_members_do_not_displace_honest_ones(is_public: bool
     assert {cluster.id_of(name) for name in FIVE} <= cluster["ann"].members().keys()
 
 
-def test_one_host_cannot_be_half_the_swarm() -> None:
+def test_members_per_host_are_limited() -> None:
     cluster, attacker = besieged()
     for number in range(MAX_PER_HOST + 20):
         attacker.tell("ann", record_of(key_number(number)).raw)
@@ -267,8 +267,8 @@ def test_one_host_cannot_be_half_the_swarm() -> None:
     elsewhere = key_number(5000)
     attacker.tell("ann", record_of(elsewhere, "192.0.2.1").raw)
     attacker.tell("ann", record_of(elsewhere, "192.0.2.66", incarnation=2).raw)
-    held = cluster["ann"].members()[node_id(elsewhere)].record
-    assert held.endpoints[0].host == "192.0.2.1"
+    known = cluster["ann"].members()[node_id(elsewhere)].record
+    assert known.endpoints[0].host == "192.0.2.1"
 
 
 def test_the_table_of_gone_nodes_is_bounded_and_drops_the_oldest() -> None:
@@ -300,7 +300,7 @@ def test_a_record_without_director_flag_or_address_adds_no_member() -> None:
     assert len(table) == 0
 
 
-def test_our_own_old_records_are_refuted_and_are_no_clone() -> None:
+def test_replayed_old_records_are_not_mistaken_for_a_clone() -> None:
     cluster, attacker = besieged()
     old = cluster["bob"].members()[cluster.id_of("bob")].raw
     cluster.network.crash("bob")
@@ -321,7 +321,7 @@ def test_relayed_probes_are_bounded_and_answered() -> None:
     before = traffic.datagrams_out
     for i in range(150):
         attacker.send("ann", ProbeRequest(i.to_bytes(8), bob))
-    assert traffic.datagrams_out - before == 150  # 64 pings to bob, the others refused
+    assert traffic.datagrams_out - before == 150  # 64 pings to Bob, and refusals for the rest
     cluster.run(2)
     assert traffic.datagrams_out - before <= 150 + 64 + 20
 
@@ -351,7 +351,7 @@ def test_a_msgpack_bomb_is_ignored(bomb: bytes) -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=1100))
-def test_any_bytes_are_survived(plain: bytes) -> None:
+def test_arbitrary_datagrams_are_harmless(plain: bytes) -> None:
     WORN.send_plain("ann", plain)
     WORN.cluster.network.inject(plain, WORN.cluster.network.nodes["ann"].address, sender=HERE)
     WORN.cluster.run(0.1)
@@ -391,8 +391,8 @@ def test_a_ping_over_a_link_must_name_the_links_peer() -> None:
 def test_repeated_requests_for_the_table_are_refused() -> None:
     cluster, attacker = besieged()
     ann, now = cluster["ann"], cluster.network.clock("ann")
-    question = TableDigests(bytes(8 * BUCKETS), 0)
-    answers = [ann.receive_request(node_id(attacker.key), question, now=now) for _ in range(100)]
+    request = TableDigests(bytes(8 * BUCKETS), 0)
+    answers = [ann.receive_request(node_id(attacker.key), request, now=now) for _ in range(100)]
     assert 0 < sum(answer is not None for answer in answers) <= 40
 
 
@@ -417,11 +417,12 @@ def test_a_full_table_is_sent_in_bounded_messages() -> None:
     assert raws == {record.raw for record in ann.members().values()}
 
 
-def test_a_real_director_is_let_in_where_invented_ones_are_kept_out() -> None:
+def test_real_director_is_admitted_while_invented_ones_are_rejected() -> None:
     cluster, attacker = besieged()
     for number in range(100):
         attacker.tell("ann", record_of(key_number(number), f"198.18.0.{number}").raw)
-    attacker.tell("ann", record_of(key_number(100), cluster.endpoint("bob").host).raw)  # Bob is another
+    # Bob's host, but not Bob's key
+    attacker.tell("ann", record_of(key_number(100), cluster.endpoint("bob").host).raw)
     cluster.add("new")
     cluster.run(5)
     assert cluster.id_of("new") in cluster["ann"].members()

@@ -1,4 +1,4 @@
-"""One machine by itself: every datagram is checked."""
+"""Unit tests of a single membership machine, which inspect every datagram that it sends."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ PLACES = {public_bytes(key): (f"192.0.2.{i}", 6666) for i, key in enumerate((BOB
 
 
 class Alone:
-    """Ann is a director, and knows bob, eve and kim."""
+    """Drives the machine of Ann, a director that knows Bob, Eve and Kim."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -51,19 +51,19 @@ class Alone:
         self.ann = Membership(self.key, SECRET, Random(1), now=0.0, hearsay_only=False)
         self.ann.set_own_record((Endpoint("192.0.2.100", 7000),), DIRECTOR, now=0.0)
         for key in (BOB, EVE, KIM):
-            place = PLACES[public_bytes(key)]
-            self.hear(Gossip(News((record_of(key, place[0]).raw,))), place)
+            address = PLACES[public_bytes(key)]
+            self.hear(Gossip(News((record_of(key, address[0]).raw,))), address)
         self.sent()
 
     def hear(self, message: object, sender: Address) -> None:
         self.ann.receive_datagram(seal(SECRET, encode(message), bytes(12)), sender, now=self.now)
 
     def sent(self) -> list[tuple[Any, Address]]:
-        """The messages sent since the last call, and their addresses."""
+        """Return the messages that were sent since the last call, with their destinations."""
         return [(decode(unseal(SECRET, d.data)), d.to) for d in self.ann.datagrams_to_send(now=self.now)]
 
     def until(self, kind: type) -> tuple[Any, Address]:
-        """The next message of this kind, whenever it is sent."""
+        """Run the timers until a message of this kind is sent, and return it with its destination."""
         for _ in range(200):
             for message, to in self.sent():
                 if isinstance(message, kind):
@@ -77,145 +77,145 @@ def ack(ping: Ping, sender: bytes) -> Ack:
     return Ack(ping.nonce, sender, ping.digest, News())
 
 
-def test_only_its_target_ends_a_probe() -> None:
-    alone = Alone()
-    ping, to = alone.until(Ping)
+def test_only_an_ack_from_the_target_ends_a_probe() -> None:
+    driver = Alone()
+    ping, to = driver.until(Ping)
     assert PLACES[ping.target] == to
     other = next(node for node in PLACES if node != ping.target)
-    alone.hear(ack(ping, other), to)
-    request, _ = alone.until(ProbeRequest)
+    driver.hear(ack(ping, other), to)
+    request, _ = driver.until(ProbeRequest)
     assert request.target == ping.target
-    alone.hear(ack(ping, ping.target), to)
-    assert alone.ann.statistics().counters.failed_probes == 0
-    alone.until(Ping)
-    assert alone.ann.statistics().counters.failed_probes == 0
+    driver.hear(ack(ping, ping.target), to)
+    assert driver.ann.statistics().counters.failed_probes == 0
+    driver.until(Ping)
+    assert driver.ann.statistics().counters.failed_probes == 0
 
 
 def test_an_unanswered_probe_tries_three_relays_and_fails() -> None:
-    alone = Alone()
-    ping, _ = alone.until(Ping)
-    began = alone.now
-    alone.until(ProbeRequest)
-    assert alone.now - began == pytest.approx(0.5)
-    assert [a.ping for a in alone.ann.actions() if isinstance(a, ProbeByLink)] == [ping]
-    while not alone.ann.statistics().counters.failed_probes:
-        alone.now = alone.ann.next_timer()
-        alone.ann.handle_timer(now=alone.now)
-    assert alone.now - began == pytest.approx(1)
-    assert alone.ann.statistics().suspects == 1
-    assert alone.ann.statistics().health == 3  # two relays did not report
+    driver = Alone()
+    ping, _ = driver.until(Ping)
+    started = driver.now
+    driver.until(ProbeRequest)
+    assert driver.now - started == pytest.approx(0.5)
+    assert [a.ping for a in driver.ann.actions() if isinstance(a, ProbeByLink)] == [ping]
+    while not driver.ann.statistics().counters.failed_probes:
+        driver.now = driver.ann.next_timer()
+        driver.ann.handle_timer(now=driver.now)
+    assert driver.now - started == pytest.approx(1)
+    assert driver.ann.statistics().suspects == 1
+    assert driver.ann.statistics().health == 3  # two relays did not report
 
 
 def test_a_report_counts_once_and_only_from_a_relay() -> None:
-    alone = Alone()
-    alone.until(Ping)
-    request, relay = alone.until(ProbeRequest)
-    alone.hear(ProbeReport(bytes(8), answered=True), relay)
+    driver = Alone()
+    driver.until(Ping)
+    request, relay = driver.until(ProbeRequest)
+    driver.hear(ProbeReport(bytes(8), answered=True), relay)
     for _ in range(3):
-        alone.hear(ProbeReport(request.nonce, answered=False), relay)
-    while not alone.ann.statistics().counters.failed_probes:
-        alone.now = alone.ann.next_timer()
-        alone.ann.handle_timer(now=alone.now)
-    assert alone.ann.statistics().health == 2
+        driver.hear(ProbeReport(request.nonce, answered=False), relay)
+    while not driver.ann.statistics().counters.failed_probes:
+        driver.now = driver.ann.next_timer()
+        driver.ann.handle_timer(now=driver.now)
+    assert driver.ann.statistics().health == 2
 
 
 @pytest.mark.parametrize("way", ["relay", "link"])
 def test_one_indirect_answer_is_enough(way: str) -> None:
-    alone = Alone()
-    ping, _ = alone.until(Ping)
-    request, relay = alone.until(ProbeRequest)
+    driver = Alone()
+    ping, _ = driver.until(Ping)
+    request, relay = driver.until(ProbeRequest)
     if way == "relay":
-        alone.hear(ProbeReport(request.nonce, answered=True), relay)
+        driver.hear(ProbeReport(request.nonce, answered=True), relay)
     else:
-        [probe] = [action for action in alone.ann.actions() if isinstance(action, ProbeByLink)]
+        [probe] = [action for action in driver.ann.actions() if isinstance(action, ProbeByLink)]
         other = next(node for node in PLACES if node != ping.target)
-        alone.ann.link_probe_succeeded(probe.node_id, ack(ping, other), now=alone.now)
-        alone.ann.link_probe_succeeded(probe.node_id, ack(ping, ping.target), now=alone.now)
-    alone.until(Ping)
-    assert alone.ann.statistics().counters.failed_probes == 0
+        driver.ann.link_probe_succeeded(probe.node_id, ack(ping, other), now=driver.now)
+        driver.ann.link_probe_succeeded(probe.node_id, ack(ping, ping.target), now=driver.now)
+    driver.until(Ping)
+    assert driver.ann.statistics().counters.failed_probes == 0
 
 
 def test_an_ack_over_a_link_must_name_the_links_peer() -> None:
-    alone = Alone()
-    ping, _ = alone.until(Ping)
-    alone.until(ProbeRequest)
-    alone.ann.link_probe_succeeded(node_id(alone.key), ack(ping, ping.target), now=alone.now)
-    alone.now += 0.5
-    alone.ann.handle_timer(now=alone.now)
-    assert alone.ann.statistics().counters.failed_probes == 1
+    driver = Alone()
+    ping, _ = driver.until(Ping)
+    driver.until(ProbeRequest)
+    driver.ann.link_probe_succeeded(node_id(driver.key), ack(ping, ping.target), now=driver.now)
+    driver.now += 0.5
+    driver.ann.handle_timer(now=driver.now)
+    assert driver.ann.statistics().counters.failed_probes == 1
 
 
-def test_a_relay_reports_the_answer_or_that_there_was_none() -> None:
-    alone = Alone()
-    asker = ("192.0.2.77", 7)
+def test_relay_reports_success_or_failure() -> None:
+    driver = Alone()
+    requester = ("192.0.2.77", 7)
     bob, eve = public_bytes(BOB), public_bytes(EVE)
-    alone.hear(ProbeRequest(b"question", bob), asker)
-    [(ping, to)] = alone.sent()
+    driver.hear(ProbeRequest(b"question", bob), requester)
+    [(ping, to)] = driver.sent()
     assert (ping.target, to) == (bob, PLACES[bob])
-    alone.hear(ack(ping, eve), to)
-    assert alone.sent() == []
-    alone.hear(ack(ping, bob), to)
-    assert alone.sent() == [(ProbeReport(b"question", answered=True), asker)]
-    alone.hear(ack(ping, bob), to)
-    assert alone.sent() == []
-    alone.hear(ProbeRequest(b"another1", bob), asker)
-    report, to = alone.until(ProbeReport)
-    assert (report, to) == (ProbeReport(b"another1", answered=False), asker)
-    alone.hear(ProbeRequest(b"another2", public_bytes(key_number(9))), asker)
-    assert (ProbeReport(b"another2", answered=False), asker) in alone.sent()
+    driver.hear(ack(ping, eve), to)
+    assert driver.sent() == []
+    driver.hear(ack(ping, bob), to)
+    assert driver.sent() == [(ProbeReport(b"question", answered=True), requester)]
+    driver.hear(ack(ping, bob), to)
+    assert driver.sent() == []
+    driver.hear(ProbeRequest(b"another1", bob), requester)
+    report, to = driver.until(ProbeReport)
+    assert (report, to) == (ProbeReport(b"another1", answered=False), requester)
+    driver.hear(ProbeRequest(b"another2", public_bytes(key_number(9))), requester)
+    assert (ProbeReport(b"another2", answered=False), requester) in driver.sent()
 
 
 def test_a_ping_for_another_node_gets_no_answer() -> None:
-    alone = Alone()
-    alone.hear(Ping(bytes(8), public_bytes(BOB), public_bytes(EVE), bytes(8), News()), ("192.0.2.1", 6666))
-    assert alone.sent() == []
+    driver = Alone()
+    driver.hear(Ping(bytes(8), public_bytes(BOB), public_bytes(EVE), bytes(8), News()), ("192.0.2.1", 6666))
+    assert driver.sent() == []
 
 
-def test_a_node_that_introduces_itself_with_an_old_record_learns_of_it() -> None:
-    alone = Alone()
+def test_node_that_introduces_itself_with_a_stale_record_gets_the_newer_one() -> None:
+    driver = Alone()
     bob = public_bytes(BOB)
     newer = record_of(BOB, "192.0.2.1", incarnation=7)
-    alone.hear(Gossip(News((newer.raw,))), PLACES[bob])
-    while alone.ann.statistics().gossip_queue:
-        alone.until(Gossip)
+    driver.hear(Gossip(News((newer.raw,))), PLACES[bob])
+    while driver.ann.statistics().gossip_queue:
+        driver.until(Gossip)
     older = record_of(BOB, "192.0.2.9", incarnation=3)
     ping = Ping(bytes(8), bob, b"", bytes(8), News((older.raw,)), bytes(600))
-    alone.hear(ping, PLACES[bob])
-    [answer] = [message for message, _ in alone.sent() if isinstance(message, Ack)]
+    driver.hear(ping, PLACES[bob])
+    [answer] = [message for message, _ in driver.sent() if isinstance(message, Ack)]
     assert newer.raw in answer.news.records
-    assert alone.ann.members()[node_id(BOB)] == newer
+    assert driver.ann.members()[node_id(BOB)] == newer
 
 
 @pytest.mark.parametrize("datagrams_pass", [False, True])
-def test_an_address_is_tried_five_times_and_by_link_unless_datagrams_pass(datagrams_pass: bool) -> None:
-    alone = Alone()
+def test_address_is_pinged_five_times_and_dialed_if_datagrams_are_blocked(datagrams_pass: bool) -> None:
+    driver = Alone()
     if datagrams_pass:
-        alone.ann._core.sources.prove(("198.18.0.2", 7000), alone.now)
-    alone.ann.join([Endpoint("198.18.0.1", port) for port in range(1, 100)], now=alone.now)
-    tries = [to for message, to in alone.sent() if isinstance(message, Ping)]
+        driver.ann._core.sources.prove(("198.18.0.2", 7000), driver.now)
+    driver.ann.join([Endpoint("198.18.0.1", port) for port in range(1, 100)], now=driver.now)
+    tries = [to for message, to in driver.sent() if isinstance(message, Ping)]
     assert len(tries) == len(set(tries)) == MAX_CONTACTS
     met = []
-    while alone.now < 20:
-        alone.now = alone.ann.next_timer()
-        alone.ann.handle_timer(now=alone.now)
-        tries += [to for _, to in alone.sent() if to[0] == "198.18.0.1"]
-        met += [action for action in alone.ann.actions() if isinstance(action, MeetByLink)]
+    while driver.now < 20:
+        driver.now = driver.ann.next_timer()
+        driver.ann.handle_timer(now=driver.now)
+        tries += [to for _, to in driver.sent() if to[0] == "198.18.0.1"]
+        met += [action for action in driver.ann.actions() if isinstance(action, MeetByLink)]
     assert len(tries) == 5 * MAX_CONTACTS
     assert len(met) == (0 if datagrams_pass else MAX_CONTACTS)
 
 
-def test_our_own_address_is_no_contact() -> None:
-    alone = Alone()
-    alone.ann.join([Endpoint("192.0.2.100", 7000)], now=alone.now)
-    assert alone.sent() == []
+def test_own_address_is_not_contacted() -> None:
+    driver = Alone()
+    driver.ann.join([Endpoint("192.0.2.100", 7000)], now=driver.now)
+    assert driver.sent() == []
 
 
 def test_bucket_contents_that_were_not_asked_for_are_ignored() -> None:
-    alone = Alone()
+    driver = Alone()
     new = record_of(key_number(9), "192.0.2.9")
-    alone.ann.link_answered(node_id(BOB), BucketContents(1, (new.raw,), ()), now=alone.now)
-    alone.ann.link_answered(node_id(EVE), BucketContents(1, (new.raw,), ()), now=alone.now)
-    assert node_id(key_number(9)) not in alone.ann.members()
+    driver.ann.link_answered(node_id(BOB), BucketContents(1, (new.raw,), ()), now=driver.now)
+    driver.ann.link_answered(node_id(EVE), BucketContents(1, (new.raw,), ()), now=driver.now)
+    assert node_id(key_number(9)) not in driver.ann.members()
 
 
 def test_a_leaf_neither_sends_nor_answers() -> None:
@@ -237,42 +237,42 @@ def test_a_leaf_neither_sends_nor_answers() -> None:
 
 
 def test_a_node_met_over_a_link_is_pinged_unless_it_is_a_member() -> None:
-    alone = Alone()
-    alone.ann.met(node_id(BOB), now=alone.now)
-    assert alone.ann.actions() == []
-    alone.ann.met(node_id(key_number(9)), now=alone.now)
-    [action] = alone.ann.actions()
+    driver = Alone()
+    driver.ann.met(node_id(BOB), now=driver.now)
+    assert driver.ann.actions() == []
+    driver.ann.met(node_id(key_number(9)), now=driver.now)
+    [action] = driver.ann.actions()
     assert isinstance(action, ProbeByLink)
     new = record_of(key_number(9), "192.0.2.9")
     answer = Ack(action.ping.nonce, public_bytes(key_number(9)), bytes(8), News((new.raw,)))
-    alone.ann.link_probe_succeeded(action.node_id, answer, now=alone.now)
-    assert action.node_id in alone.ann.members()
+    driver.ann.link_probe_succeeded(action.node_id, answer, now=driver.now)
+    assert action.node_id in driver.ann.members()
     with pytest.raises(MalformedData):
-        alone.ann.met("nobody", now=alone.now)
+        driver.ann.met("nobody", now=driver.now)
 
 
 def test_the_number_of_peers_that_may_send_missing_records_is_bounded() -> None:
-    alone = Alone()
+    driver = Alone()
     for number in range(100, 170):
-        alone.now += 1
-        alone.ann.receive_request(node_id(key_number(number)), TableDigests(bytes(512), 0), now=alone.now)
+        driver.now += 1
+        driver.ann.receive_request(node_id(key_number(number)), TableDigests(bytes(512), 0), now=driver.now)
     new = record_of(key_number(9), "192.0.2.9")
-    alone.ann.receive_notice(node_id(key_number(100)), Missing((new.raw,), ()), now=alone.now)
-    assert node_id(key_number(9)) not in alone.ann.members()
-    alone.ann.receive_notice(node_id(key_number(169)), Missing((new.raw,), ()), now=alone.now)
-    assert node_id(key_number(9)) in alone.ann.members()
+    driver.ann.receive_notice(node_id(key_number(100)), Missing((new.raw,), ()), now=driver.now)
+    assert node_id(key_number(9)) not in driver.ann.members()
+    driver.ann.receive_notice(node_id(key_number(169)), Missing((new.raw,), ()), now=driver.now)
+    assert node_id(key_number(9)) in driver.ann.members()
 
 
-def test_an_unanswered_question_does_not_block_the_next_for_ever() -> None:
-    alone = Alone()
+def test_unanswered_anti_entropy_request_does_not_block_later_ones() -> None:
+    driver = Alone()
     asked: list[AskByLink] = []
-    while alone.now < 90:
-        alone.now = alone.ann.next_timer()
-        alone.ann.handle_timer(now=alone.now)
-        for message, to in alone.sent():
+    while driver.now < 90:
+        driver.now = driver.ann.next_timer()
+        driver.ann.handle_timer(now=driver.now)
+        for message, to in driver.sent():
             if isinstance(message, Ping) and message.target:
-                alone.hear(Ack(message.nonce, message.target, b"differs!", News()), to)
-        asked += [action for action in alone.ann.actions() if isinstance(action, AskByLink)]
+                driver.hear(Ack(message.nonce, message.target, b"differs!", News()), to)
+        asked += [action for action in driver.ann.actions() if isinstance(action, AskByLink)]
     assert 2 <= len(asked) <= 4
 
 
@@ -281,18 +281,18 @@ def foreign(session: bytes, incarnation: int, flags: int = DIRECTOR) -> Any:
     return sign_record(record, BOB)
 
 
-def test_two_higher_incarnations_within_a_minute_are_a_clone() -> None:
-    for pause, is_cloned in ((CLONE_WINDOW - 1, True), (CLONE_WINDOW + 1, False)):
+def test_two_higher_incarnations_within_a_minute_indicate_a_clone() -> None:
+    for delay, is_cloned in ((CLONE_WINDOW - 1, True), (CLONE_WINDOW + 1, False)):
         own = OwnIncarnations(BOB, b"mine....", 0)
         own.publish((Endpoint("192.0.2.1", 1),), DIRECTOR)
         assert own.must_refute(foreign(b"other...", 5), 100)
         assert own.refute().record.incarnation == 6
         assert not own.must_refute(foreign(b"other...", 5), 101)
-        assert own.must_refute(foreign(b"other...", 7), 100 + pause)
+        assert own.must_refute(foreign(b"other...", 7), 100 + delay)
         assert own.is_cloned is is_cloned
 
 
-def test_an_equal_incarnation_or_a_farewell_is_no_clone() -> None:
+def test_equal_incarnation_or_departure_does_not_indicate_a_clone() -> None:
     own = OwnIncarnations(BOB, b"\0mine...", 0)
     own.publish((Endpoint("192.0.2.1", 1),), DIRECTOR)
     assert own.must_refute(foreign(b"\xffother..", 1), 1)
@@ -304,7 +304,7 @@ def test_an_equal_incarnation_or_a_farewell_is_no_clone() -> None:
     assert not own.is_cloned
 
 
-def test_only_as_many_accusers_are_kept_as_count() -> None:
+def test_redundant_accusations_are_not_stored() -> None:
     record = record_of(BOB).record
     suspicion = Suspicion(accuse(record, key_number(10)), 0)
     assert [suspicion.confirm(accuse(record, key_number(n))) for n in (10, 11, 12, 13, 14)] == [
@@ -317,7 +317,7 @@ def test_only_as_many_accusers_are_kept_as_count() -> None:
     assert suspicion.confirmations == 3
 
 
-def test_news_fits_its_room_and_its_number() -> None:
+def test_news_respects_its_size_and_count_limits() -> None:
     builder = NewsBuilder(100)
     assert builder.add(bytes(60))
     assert not builder.add(b"x" * 60)
@@ -344,66 +344,66 @@ def test_a_new_record_replaces_older_news_of_the_node() -> None:
 
 
 def test_news_does_not_shorten_a_probe() -> None:
-    alone = Alone()
-    alone.now = 200.0  # idle
-    alone.ann.handle_timer(now=alone.now)
-    alone.until(Ping)
-    began = alone.now
-    alone.hear(Gossip(News((record_of(key_number(9), "192.0.2.9").raw,))), ("192.0.2.9", 6666))
-    while not alone.ann.statistics().counters.failed_probes:
-        alone.now = alone.ann.next_timer()
-        alone.ann.handle_timer(now=alone.now)
-    assert alone.now - began == pytest.approx(2)  # it was late itself, so it takes twice the time
+    driver = Alone()
+    driver.now = 200.0  # idle
+    driver.ann.handle_timer(now=driver.now)
+    driver.until(Ping)
+    started = driver.now
+    driver.hear(Gossip(News((record_of(key_number(9), "192.0.2.9").raw,))), ("192.0.2.9", 6666))
+    while not driver.ann.statistics().counters.failed_probes:
+        driver.now = driver.ann.next_timer()
+        driver.ann.handle_timer(now=driver.now)
+    assert driver.now - started == pytest.approx(2)  # its own lateness has doubled its timeouts
 
 
 def test_a_stalled_machine_waits_once_more_before_it_suspects() -> None:
-    alone = Alone()
-    ping, to = alone.until(Ping)
-    alone.now += 60
-    alone.ann.handle_timer(now=alone.now)
-    alone.hear(ack(ping, ping.target), to)
-    assert alone.ann.statistics().suspects == 0
-    assert alone.ann.statistics().counters.failed_probes == 0
+    driver = Alone()
+    ping, to = driver.until(Ping)
+    driver.now += 60
+    driver.ann.handle_timer(now=driver.now)
+    driver.hear(ack(ping, ping.target), to)
+    assert driver.ann.statistics().suspects == 0
+    assert driver.ann.statistics().counters.failed_probes == 0
 
 
 def test_a_clock_that_goes_back_stops_no_timer() -> None:
-    alone = Alone()
-    alone.until(Ping)
-    due = alone.ann.next_timer() - alone.now
-    alone.now -= 1000
-    alone.ann.handle_timer(now=alone.now)
-    assert alone.ann.next_timer() - alone.now == pytest.approx(due)
+    driver = Alone()
+    driver.until(Ping)
+    due = driver.ann.next_timer() - driver.now
+    driver.now -= 1000
+    driver.ann.handle_timer(now=driver.now)
+    assert driver.ann.next_timer() - driver.now == pytest.approx(due)
 
 
 def test_old_first_contacts_are_forgotten() -> None:
-    alone = Alone()
-    alone.ann.join([Endpoint("198.18.0.1", 1)], now=alone.now)
-    [(first, to)] = alone.sent()
+    driver = Alone()
+    driver.ann.join([Endpoint("198.18.0.1", 1)], now=driver.now)
+    [(first, to)] = driver.sent()
     for number in range(100, 100 + 2 * MAX_CONTACTS):
-        alone.ann.join([Endpoint("198.18.1.1", number)], now=alone.now)
-        for message, place in alone.sent():
+        driver.ann.join([Endpoint("198.18.1.1", number)], now=driver.now)
+        for message, address in driver.sent():
             if number < 100 + MAX_CONTACTS - 1:
                 continue
-            alone.hear(ack(message, public_bytes(key_number(number))), place)
+            driver.hear(ack(message, public_bytes(key_number(number))), address)
     for _ in range(3):
-        alone.now += 1.2
-        alone.ann.handle_timer(now=alone.now)
-        alone.sent()
+        driver.now += 1.2
+        driver.ann.handle_timer(now=driver.now)
+        driver.sent()
     key = key_number(9)
     late = Ack(first.nonce, public_bytes(key), bytes(8), News((record_of(key, "198.18.0.1").raw,)))
-    alone.hear(late, to)
-    assert node_id(key) not in alone.ann.members()
+    driver.hear(late, to)
+    assert node_id(key) not in driver.ann.members()
 
 
 def test_large_records_are_sent_in_bounded_messages() -> None:
-    alone = Alone()
-    places = tuple(Endpoint(f"2001:db8:1111:2222:3333:4444:5555:{i:x}", 60000) for i in range(1, 9))
+    driver = Alone()
+    endpoints = tuple(Endpoint(f"2001:db8:1111:2222:3333:4444:5555:{i:x}", 60000) for i in range(1, 9))
     for number in range(100, 240):
         key = key_number(number)
-        record = NodeRecord(public_bytes(key), bytes(8), 1, places, DIRECTOR)
-        alone.now += 0.01
-        alone.hear(Gossip(News((sign_record(record, key).raw,))), ("198.18.0.1", 1))
-    answer = alone.ann.receive_request(node_id(BOB), TableDigests(bytes(512), 0), now=alone.now)
+        record = NodeRecord(public_bytes(key), bytes(8), 1, endpoints, DIRECTOR)
+        driver.now += 0.01
+        driver.hear(Gossip(News((sign_record(record, key).raw,))), ("198.18.0.1", 1))
+    answer = driver.ann.receive_request(node_id(BOB), TableDigests(bytes(512), 0), now=driver.now)
     assert answer is not None
     assert 16 << 10 < len(encode(answer)) <= 33 << 10
 
@@ -419,15 +419,15 @@ def test_a_stall_during_a_probe_does_not_keep_the_machine_busy(monkeypatch: pyte
         set_timer(self, name, when)
 
     monkeypatch.setattr(Timers, "set", counted)
-    alone = Alone()
+    driver = Alone()
     for stall in (0.0, 2.0, 0.0, 30.0) * 20:
         count = 0
-        alone.now = alone.ann.next_timer() + stall
-        alone.ann.handle_timer(now=alone.now)
-        assert alone.ann.next_timer() > alone.now
+        driver.now = driver.ann.next_timer() + stall
+        driver.ann.handle_timer(now=driver.now)
+        assert driver.ann.next_timer() > driver.now
 
 
-def test_a_former_director_gives_its_record_to_who_still_probes_it() -> None:
+def test_former_director_answers_probes_with_its_new_record() -> None:
     leaf = Membership(BOB, SECRET, Random(1), now=0, hearsay_only=True)
     own = leaf.set_own_record((Endpoint("192.0.2.1", 1),), 0, now=0)
     ack = leaf.receive_request(

@@ -1,4 +1,4 @@
-"""The messages of membership: each survives the wire, and invalid ones are refused."""
+"""Tests that the membership messages validate their fields, and that the documented example is correctly signed."""
 
 from __future__ import annotations
 

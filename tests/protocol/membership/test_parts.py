@@ -1,4 +1,4 @@
-"""Small parts of membership: timing, local health, round trips, probe order, timers, gossip, rate limits."""
+"""Unit tests of membership's building blocks: timing, local health, probe order, timers and rate limits."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ from p2pmods.protocol.wire.entropy import jitter, sample
 
 
 @pytest.mark.parametrize(("members", "seconds"), [(1, 4), (10, 4), (100, 8), (1000, 12)])
-def test_the_least_suspicion_grows_with_the_logarithm_of_the_swarm(members: int, seconds: float) -> None:
+def test_minimum_suspicion_timeout_grows_logarithmically(members: int, seconds: float) -> None:
     assert timing.least_suspicion(members) == pytest.approx(seconds)
 
 
-def test_a_suspicion_shrinks_with_each_confirmation() -> None:
+def test_suspicion_timeout_shrinks_with_each_confirmation() -> None:
     times = [timing.suspicion_timeout(100, confirmations) for confirmations in range(5)]
     assert times[0] == pytest.approx(6 * timing.least_suspicion(100))
     assert times[:4] == sorted(times, reverse=True)[:4]
@@ -38,14 +38,14 @@ def test_a_suspicion_shrinks_with_each_confirmation() -> None:
     assert times[3] == times[4] == timing.least_suspicion(100)
 
 
-def test_without_possible_confirmations_a_suspicion_is_short() -> None:
+def test_suspicion_timeout_is_minimal_if_nobody_can_confirm() -> None:
     assert timing.suspicion_timeout(2, 0) == timing.least_suspicion(2)
     assert timing.suspicion_timeout(3, 0) == 6 * timing.least_suspicion(3)
     assert timing.suspicion_timeout(3, 1) == timing.least_suspicion(3)
 
 
 @pytest.mark.parametrize(("members", "times"), [(1, 4), (9, 4), (12, 8), (99, 8), (100, 12), (200, 12)])
-def test_news_is_sent_four_times_the_logarithm(members: int, times: int) -> None:
+def test_retransmissions_grow_logarithmically(members: int, times: int) -> None:
     assert timing.transmissions(members) == times
 
 
@@ -91,7 +91,7 @@ def test_a_sample_has_no_duplicates(items: list[int], count: int, seed: int) -> 
     assert set(chosen) <= set(items)
 
 
-def test_jitter_is_a_tenth_either_way() -> None:
+def test_jitter_is_within_ten_percent() -> None:
     spread = [jitter(Random(seed), 10) for seed in range(200)]
     assert 9 <= min(spread) < 9.2
     assert 10.8 < max(spread) <= 11
@@ -105,7 +105,7 @@ def test_every_member_is_probed_once_per_round(members: int, seed: int) -> None:
         assert sorted([order.next(nodes) or b"" for _ in nodes]) == nodes
 
 
-def test_a_new_member_is_probed_in_the_present_round() -> None:
+def test_new_member_is_probed_in_the_current_round() -> None:
     nodes = [bytes([i]) for i in range(10)]
     order = ProbeOrder(Random(1))
     first = order.next(nodes)
@@ -134,12 +134,12 @@ def test_urgent_members_are_bounded() -> None:
         order.urge(node)
     turns = [order.next([b"a", *urgent[:20]]) for _ in range(60)]
     first = [node for node in turns if node in urgent[16:20]]
-    assert len(first) <= 3 * 4  # by their turn in the rounds alone
-    alone = ProbeOrder(Random(1))
+    assert len(first) <= 3 * 4  # they are probed only in their regular turns
+    reference = ProbeOrder(Random(1))
     for node in urgent[:16]:
-        alone.urge(node)
-    same = [alone.next([b"a", *urgent[:20]]) for _ in range(60)]
-    assert turns == same
+        reference.urge(node)
+    reference_turns = [reference.next([b"a", *urgent[:20]]) for _ in range(60)]
+    assert turns == reference_turns
 
 
 def test_a_member_that_is_gone_is_not_probed() -> None:
@@ -170,14 +170,14 @@ def test_a_shift_moves_every_timer() -> None:
     assert timers.next() == math.inf
 
 
-def test_a_host_has_one_rate_for_all_its_ports() -> None:
+def test_rate_limit_is_per_host_not_per_port() -> None:
     sources = SourceLimits(0)
     assert sum(sources.admit(("10.0.0.1", port), 0) for port in range(1000)) == BURST
     assert sum(sources.admit(("10.0.0.1", port), 1) for port in range(1000)) == RATE
     assert sources.admit(("10.0.0.2", 1), 0)
 
 
-def test_many_strangers_leave_proved_hosts_their_share() -> None:
+def test_unvalidated_hosts_do_not_use_the_quota_of_validated_ones() -> None:
     sources = SourceLimits(0)
     sources.prove(("10.0.0.1", 1), 0)
     crowd = sum(sources.admit((f"10.{i >> 8}.{i & 255}.9", 1), 0) for i in range(5000))
@@ -185,7 +185,7 @@ def test_many_strangers_leave_proved_hosts_their_share() -> None:
     assert sources.admit(("10.0.0.1", 1), 0)
 
 
-def test_an_address_is_proved_for_one_port_and_one_hour() -> None:
+def test_validation_applies_to_one_port_for_one_hour() -> None:
     sources = SourceLimits(0)
     sources.prove(("10.0.0.1", 1), 0)
     assert sources.has_proved(("10.0.0.1", 1), PROVED_FOR)

@@ -1,4 +1,4 @@
-"""Membership on the virtual network: joins, deaths, partitions, sleep and restarts."""
+"""Simulations of membership on a virtual network: joins, failures, partitions, sleep and restarts."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from simulations.virtual.membership_cluster import Cluster
 
 FIVE = ["ann", "bob", "eve", "kim", "max"]
 TWELVE = [f"n{i}" for i in range(12)]
-BOTH = pytest.mark.parametrize("hearsay_only", [False, True], ids=["members only", "strangers"])
+BOTH = pytest.mark.parametrize("hearsay_only", [False, True], ids=["trusted peers", "untrusted peers"])
 
 
 def settled(names: list[str], *, seed: int = 1, hearsay_only: bool = False, loss: float = 0) -> Cluster:
@@ -123,7 +123,7 @@ def test_five_percent_loss_kills_no_node(seed: int, *, links: bool) -> None:
 
 
 @BOTH
-def test_thirty_percent_loss_kills_no_node_for_good(*, hearsay_only: bool) -> None:
+def test_thirty_percent_loss_kills_no_live_node(*, hearsay_only: bool) -> None:
     cluster = settled(TWELVE, loss=0.3, hearsay_only=hearsay_only)
     cluster.run(60)
     cluster.network.crash("n5")
@@ -173,7 +173,7 @@ def test_sleep_clears_all_suspicions() -> None:
 
 
 @BOTH
-def test_a_restarted_node_is_believed(*, hearsay_only: bool) -> None:
+def test_record_of_a_restarted_node_is_accepted(*, hearsay_only: bool) -> None:
     cluster = settled(FIVE, hearsay_only=hearsay_only)
     cluster["bob"].set_own_record((cluster.endpoint("bob"),), 5, now=cluster.network.clock("bob"))
     cluster.run(5)
@@ -188,7 +188,7 @@ def test_a_restarted_node_is_believed(*, hearsay_only: bool) -> None:
     assert cluster.events(ClonedIdentity) == []
 
 
-def test_a_node_that_restarts_after_its_death_is_believed() -> None:
+def test_node_that_restarts_after_being_declared_dead_rejoins() -> None:
     cluster = settled(FIVE)
     cluster.network.crash("bob")
     cluster.run(120)
@@ -197,7 +197,7 @@ def test_a_node_that_restarts_after_its_death_is_believed() -> None:
     assert cluster.events(ClonedIdentity) == []
 
 
-def test_many_restarts_are_no_clone() -> None:
+def test_repeated_restarts_are_not_mistaken_for_a_clone() -> None:
     cluster = settled(FIVE)
     for _ in range(10):
         cluster.network.crash("bob")
@@ -217,7 +217,7 @@ def test_a_cloned_key_is_noticed() -> None:
     assert len(cluster.events(ClonedIdentity)) <= 2
 
 
-def test_clones_do_not_raise_their_incarnations_for_ever() -> None:
+def test_refutations_between_clones_are_rate_limited() -> None:
     cluster = settled(FIVE)
     cluster.add("copy", key_of="bob")
     cluster.run(200)
@@ -236,7 +236,7 @@ def test_a_node_that_leaves_is_gone_at_once_without_suspicion() -> None:
     cluster.settle(3)
 
 
-def test_a_director_that_steps_down_leaves_and_is_silent() -> None:
+def test_director_that_steps_down_leaves_and_stops_sending() -> None:
     cluster = settled(FIVE)
     cluster.announce("bob", flags=4)
     cluster.run(2)
@@ -287,7 +287,7 @@ def test_a_node_that_two_cannot_reach_stays_alive() -> None:
 def test_anti_entropy_delivers_a_missed_record() -> None:
     cluster = settled(TWELVE)
     cluster.network.partition({"n11"}, set(TWELVE) - {"n11"})
-    cluster.add("late")  # in no group: it reaches everyone, but n11 hears of it from nobody
+    cluster.add("late")  # It is in no partition group, so it reaches everyone, but nobody can tell n11 about it.
     cluster.network.reach.block("n11", "late")
     cluster.network.reach.block("late", "n11")
     cluster.run(4)
@@ -332,7 +332,7 @@ def test_the_same_seed_gives_the_same_history() -> None:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_two_dead_nodes_that_restart_together_are_seen_alive(seed: int) -> None:
-    """The second asks only the first, which does not know its earlier session; the others hold it dead."""
+    """The second node contacts only the first, which does not know its old session. The rest consider it dead."""
     cluster = Cluster(seed, ["a", "b", "c", "d"])
     cluster.run(10)
     for name in ("a", "b"):

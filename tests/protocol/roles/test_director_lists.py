@@ -1,4 +1,4 @@
-"""A list of directors gets from one node to another, and what a liar can do with that."""
+"""Tests of the exchange of director lists, including with a malicious peer."""
 
 from __future__ import annotations
 
@@ -13,33 +13,33 @@ OWN = b"the own record"
 
 
 def exchange(reader, listed):
-    """The bytes that it took."""
+    """Run one exchange to completion, and return the number of bytes that it took."""
     size, is_done = 0, False
     while not is_done:
-        question = encode(reader.question(OWN))
-        answer = encode(listed.answer(decode(question)))
-        size, is_done = size + len(question) + len(answer), reader.take(decode(answer), reader.list.records)
+        request = encode(reader.question(OWN))
+        answer = encode(listed.answer(decode(request)))
+        size, is_done = size + len(request) + len(answer), reader.take(decode(answer), reader.list.records)
     assert reader.list.records == listed.records
     return size
 
 
-def test_only_what_has_changed_travels():
+def test_only_changes_are_transferred():
     reader = ListReader(is_older=False)
     assert exchange(reader, DirectorList(RECORDS[:128])) > 128 * len(RECORDS[0].raw)
     assert exchange(reader, DirectorList(RECORDS[:128])) < 20
     assert exchange(reader, DirectorList(RECORDS[1:129])) < 1300
 
 
-def test_the_longest_list_arrives_whole_and_older_nodes_get_what_they_take():
+def test_longest_list_arrives_whole_and_is_truncated_for_legacy_nodes():
     listed = DirectorList(RECORDS)
     assert len(listed.records) == MOST_LISTED
     exchange(ListReader(is_older=False), listed)
     assert len(listed.answer(WhoDirects(OWN)).records) == MOST_NAMED
 
 
-def test_who_lists_records_and_never_gives_them_is_asked_a_few_times():
-    reader, true = ListReader(is_older=False), RECORDS[0]
-    forged = true.raw[:10] + b"?" + true.raw[11:-16] + b"12345678" + true.raw[-8:]
-    answer = Listed(tag_of(true.raw) + tag_of(forged) + b"odd", (true.raw, forged, b""))
+def test_exchange_ends_if_the_peer_withholds_listed_records():
+    reader, genuine = ListReader(is_older=False), RECORDS[0]
+    forged = genuine.raw[:10] + b"?" + genuine.raw[11:-16] + b"12345678" + genuine.raw[-8:]
+    answer = Listed(tag_of(genuine.raw) + tag_of(forged) + b"odd", (genuine.raw, forged, b""))
     assert any(reader.take(answer, {}) for _ in range(6))
-    assert list(reader.list.records.values()) == [true]
+    assert list(reader.list.records.values()) == [genuine]

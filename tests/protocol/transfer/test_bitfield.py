@@ -1,4 +1,4 @@
-"""Sets of pieces as integers behave like sets."""
+"""Tests that piece bitfields behave like sets."""
 
 from __future__ import annotations
 

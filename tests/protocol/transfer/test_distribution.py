@@ -1,4 +1,4 @@
-"""How a fetcher spreads pieces: it sends none twice while followers pass them on, and keeps none back for long."""
+"""Tests that a fetcher uploads no piece twice while followers pass them on, and withholds none for long."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 
 def dealing(known: int, *followers: str) -> PieceDistribution:
-    one = PieceDistribution()
+    distribution = PieceDistribution()
     for node in followers:
-        one.joined(node, now=0)
-    one.grew(known, now=0)
-    return one
+        distribution.joined(node, now=0)
+    distribution.grew(known, now=0)
+    return distribution
 
 
 def shown(one: PieceDistribution, node: str) -> set[int]:
@@ -33,7 +33,7 @@ def shown(one: PieceDistribution, node: str) -> set[int]:
 
 
 def dealt(one: PieceDistribution, *followers: str) -> list[str]:
-    """The follower that was dealt the only piece, and then the others."""
+    """Return the follower that was assigned the only piece, followed by the others."""
     (first,) = [node for node in followers if shown(one, node)]
     return [first, *(node for node in followers if node != first)]
 
@@ -44,277 +44,279 @@ def take(one: PieceDistribution, node: str, *pieces: int, now: float = 0) -> Non
 
 
 def test_each_piece_is_shown_to_one_follower() -> None:
-    one = dealing(6, "ann", "bob", "eve")
-    hands = [shown(one, node) for node in ("ann", "bob", "eve")]
-    assert sorted(piece for hand in hands for piece in hand) == list(range(6))
-    assert [len(hand) for hand in hands] == [2, 2, 2]
+    distribution = dealing(6, "ann", "bob", "eve")
+    assigned = [shown(distribution, node) for node in ("ann", "bob", "eve")]
+    assert sorted(piece for hand in assigned for piece in hand) == list(range(6))
+    assert [len(hand) for hand in assigned] == [2, 2, 2]
 
 
-def test_a_node_that_does_not_follow_is_shown_no_dealt_piece() -> None:
+def test_non_follower_is_shown_no_assigned_piece() -> None:
     assert shown(dealing(6, "ann"), "mallory") == set()
 
 
-def test_no_more_is_dealt_than_a_hand_holds() -> None:
-    one = dealing(100, "ann", "bob")
-    assert len(shown(one, "ann")) == HAND
-    take(one, "ann", *shown(one, "ann"))
-    assert len(shown(one, "ann")) == 2 * HAND
-    assert len(shown(one, "bob")) == HAND
+def test_assigned_pieces_per_follower_are_limited() -> None:
+    distribution = dealing(100, "ann", "bob")
+    assert len(shown(distribution, "ann")) == HAND
+    take(distribution, "ann", *shown(distribution, "ann"))
+    assert len(shown(distribution, "ann")) == 2 * HAND
+    assert len(shown(distribution, "bob")) == HAND
 
 
-def test_a_faster_follower_is_dealt_more() -> None:
-    one = dealing(20 * HAND, "ann", "bob")
+def test_faster_follower_is_assigned_more() -> None:
+    distribution = dealing(20 * HAND, "ann", "bob")
     for now in range(10):
-        take(one, "ann", *shown(one, "ann"), now=now / 10)
-    assert len(shown(one, "ann")) > 5 * len(shown(one, "bob"))
+        take(distribution, "ann", *shown(distribution, "ann"), now=now / 10)
+    assert len(shown(distribution, "ann")) > 5 * len(shown(distribution, "bob"))
 
 
-def test_a_piece_that_a_follower_has_is_not_dealt_to_it() -> None:
-    one = PieceDistribution()
-    one.joined("ann", now=0)
-    one.joined("bob", now=0)
-    one.holds("ann", first_bits(4), now=0)
-    one.grew(4, now=0)
-    assert shown(one, "ann") == set()
-    assert shown(one, "bob") == {0, 1, 2, 3}
+def test_piece_is_not_assigned_to_a_follower_that_has_it() -> None:
+    distribution = PieceDistribution()
+    distribution.joined("ann", now=0)
+    distribution.joined("bob", now=0)
+    distribution.holds("ann", first_bits(4), now=0)
+    distribution.grew(4, now=0)
+    assert shown(distribution, "ann") == set()
+    assert shown(distribution, "bob") == {0, 1, 2, 3}
 
 
-def test_a_piece_that_several_have_is_not_dealt() -> None:
-    one = PieceDistribution()
+def test_piece_that_several_followers_have_is_not_assigned() -> None:
+    distribution = PieceDistribution()
     for node in ("ann", "bob", "eve"):
-        one.joined(node, now=0)
+        distribution.joined(node, now=0)
     for node in ("ann", "bob"):
-        one.holds(node, first_bits(4), now=0)
-    one.grew(4, now=0)
-    assert shown(one, "eve") == set()
+        distribution.holds(node, first_bits(4), now=0)
+    distribution.grew(4, now=0)
+    assert shown(distribution, "eve") == set()
 
 
-def test_a_piece_from_elsewhere_makes_room_in_the_hand() -> None:
-    one = dealing(100, "ann")
-    one.holds("ann", one.shown_to("ann"), now=0)
-    assert len(shown(one, "ann")) == 2 * HAND
+def test_piece_obtained_elsewhere_frees_its_assignment() -> None:
+    distribution = dealing(100, "ann")
+    distribution.holds("ann", distribution.shown_to("ann"), now=0)
+    assert len(shown(distribution, "ann")) == 2 * HAND
 
 
-def test_a_piece_that_is_not_passed_on_is_dealt_again() -> None:
-    one = dealing(1, "ann", "bob")
-    first, other = dealt(one, "ann", "bob")
-    take(one, first, 0)
-    assert one.next_timer() == SPREAD
-    one.advance(now=SPREAD - 0.1)
-    assert shown(one, other) == set()
-    one.advance(now=SPREAD)
-    assert shown(one, other) == {0}
+def test_piece_that_is_not_passed_on_is_reassigned() -> None:
+    distribution = dealing(1, "ann", "bob")
+    first, other = dealt(distribution, "ann", "bob")
+    take(distribution, first, 0)
+    assert distribution.next_timer() == SPREAD
+    distribution.advance(now=SPREAD - 0.1)
+    assert shown(distribution, other) == set()
+    distribution.advance(now=SPREAD)
+    assert shown(distribution, other) == {0}
 
 
 def test_a_piece_that_was_passed_on_is_shown_to_all_in_the_end() -> None:
-    one = dealing(1, "ann", "bob", "eve")
-    first, second, third = dealt(one, "ann", "bob", "eve")
-    take(one, first, 0)
-    one.holds(second, 1, now=0.1)
-    one.advance(now=SPREAD)
-    assert shown(one, third) == {0}
+    distribution = dealing(1, "ann", "bob", "eve")
+    first, second, third = dealt(distribution, "ann", "bob", "eve")
+    take(distribution, first, 0)
+    distribution.holds(second, 1, now=0.1)
+    distribution.advance(now=SPREAD)
+    assert shown(distribution, third) == {0}
 
 
 def test_no_piece_is_opened_while_another_waits_to_be_sent() -> None:
-    one = dealing(2, "ann", "bob")
-    (piece,) = shown(one, "ann")
-    take(one, "ann", piece, now=0)
-    one.holds("bob", 1 << piece, now=0)
-    one.joined("eve", now=0)
+    distribution = dealing(2, "ann", "bob")
+    (piece,) = shown(distribution, "ann")
+    take(distribution, "ann", piece, now=0)
+    distribution.holds("bob", 1 << piece, now=0)
+    distribution.joined("eve", now=0)
     assert SPREAD > BUSY
-    one.advance(now=SPREAD)
-    assert shown(one, "eve") == set()
-    (waiting,) = shown(one, "bob") - {piece}
-    take(one, "bob", waiting, now=SPREAD)
-    assert shown(one, "eve") == {piece}
+    distribution.advance(now=SPREAD)
+    assert shown(distribution, "eve") == set()
+    (waiting,) = shown(distribution, "bob") - {piece}
+    take(distribution, "bob", waiting, now=SPREAD)
+    assert shown(distribution, "eve") == {piece}
 
 
-def test_pieces_of_an_idle_follower_are_dealt_to_others() -> None:
-    one = dealing(2 * HAND, "ann", "bob")
-    hand = shown(one, "ann")
-    take(one, "bob", *shown(one, "bob"), now=0.1)
-    one.advance(now=LATE - 0.1)
-    assert not hand & shown(one, "bob")
-    assert one.next_timer() <= LATE
-    one.advance(now=LATE)
-    assert hand <= shown(one, "bob")
-    one.grew(3 * HAND, now=LATE)
-    assert shown(one, "ann") == hand
+def test_pieces_of_an_idle_follower_are_reassigned() -> None:
+    distribution = dealing(2 * HAND, "ann", "bob")
+    assigned = shown(distribution, "ann")
+    take(distribution, "bob", *shown(distribution, "bob"), now=0.1)
+    distribution.advance(now=LATE - 0.1)
+    assert not assigned & shown(distribution, "bob")
+    assert distribution.next_timer() <= LATE
+    distribution.advance(now=LATE)
+    assert assigned <= shown(distribution, "bob")
+    distribution.grew(3 * HAND, now=LATE)
+    assert shown(distribution, "ann") == assigned
 
 
-def test_lost_pieces_are_not_left_to_an_idle_follower() -> None:
-    one = dealing(1, "ann", "bob")
-    idle, other = ("ann", "bob") if shown(one, "ann") else ("bob", "ann")
-    one.advance(now=LATE)
-    one.joined("eve", now=LATE)
-    one.grew(2, now=LATE)
-    assert shown(one, "eve") == {1}
-    take(one, "eve", 1, now=LATE)
-    one.left("eve", now=LATE)
-    assert 1 in shown(one, other)
-    assert 1 not in shown(one, idle)
+def test_lost_pieces_are_not_assigned_to_an_idle_follower() -> None:
+    distribution = dealing(1, "ann", "bob")
+    idle, other = ("ann", "bob") if shown(distribution, "ann") else ("bob", "ann")
+    distribution.advance(now=LATE)
+    distribution.joined("eve", now=LATE)
+    distribution.grew(2, now=LATE)
+    assert shown(distribution, "eve") == {1}
+    take(distribution, "eve", 1, now=LATE)
+    distribution.left("eve", now=LATE)
+    assert 1 in shown(distribution, other)
+    assert 1 not in shown(distribution, idle)
 
 
 def test_a_piece_that_only_an_idle_follower_lacks_is_open_to_it() -> None:
-    one = dealing(1, "ann")
-    one.advance(now=LATE)
-    one.grew(2, now=LATE)
-    assert shown(one, "ann") == {0, 1}
+    distribution = dealing(1, "ann")
+    distribution.advance(now=LATE)
+    distribution.grew(2, now=LATE)
+    assert shown(distribution, "ann") == {0, 1}
 
 
 @pytest.mark.parametrize("pause", [0.1, 0.5 * BUSY, 0.95 * BUSY, 1.1 * BUSY, 0.95 * LATE])
 def test_a_follower_cannot_keep_one_piece_from_the_others(pause: float) -> None:
-    one = dealing(2 * HAND, "mallory", "bob")
-    kept, *taken = shown(one, "mallory")
-    take(one, "bob", *shown(one, "bob"))
+    distribution = dealing(2 * HAND, "mallory", "bob")
+    kept, *taken = shown(distribution, "mallory")
+    take(distribution, "bob", *shown(distribution, "bob"))
     now = 0.0
-    while not shown(one, "bob") >= {kept} and now < 60:
+    while not shown(distribution, "bob") >= {kept} and now < 60:
         now += pause
-        one.advance(now=now)
-        take(one, "mallory", taken[0], now=now)
+        distribution.advance(now=now)
+        take(distribution, "mallory", taken[0], now=now)
     assert now < 0.9 * PatienceLimits().still
 
 
 def test_two_followers_cannot_hide_pieces_for_long() -> None:
-    one = PieceDistribution()
+    distribution = PieceDistribution()
     for node in ("mallory", "eve", "bob"):
-        one.joined(node, now=0)
+        distribution.joined(node, now=0)
     for node in ("mallory", "eve"):
-        one.holds(node, first_bits(100) & ~first_bits(HAND), now=0)
-    one.grew(100, now=0)
+        distribution.holds(node, first_bits(100) & ~first_bits(HAND), now=0)
+    distribution.grew(100, now=0)
     now = 0.0
-    while not shown(one, "bob") >= set(range(HAND, 100)) and now < 60:
+    while not shown(distribution, "bob") >= set(range(HAND, 100)) and now < 60:
         now += 0.5 * BUSY
-        one.advance(now=now)
-        take(one, "mallory", min(shown(one, "mallory")), now=now)
+        distribution.advance(now=now)
+        take(distribution, "mallory", min(shown(distribution, "mallory")), now=now)
     assert now < 0.9 * PatienceLimits().still
 
 
-def test_a_late_follower_is_dealt_pieces_again_once_it_takes_one() -> None:
-    one = dealing(HAND, "ann")
-    one.advance(now=LATE)
-    one.grew(2 * HAND, now=LATE)
-    assert len(shown(one, "ann")) == HAND
-    take(one, "ann", 0, now=LATE)
-    assert len(shown(one, "ann")) == 2 * HAND
+def test_late_follower_is_assigned_pieces_again_after_a_download() -> None:
+    distribution = dealing(HAND, "ann")
+    distribution.advance(now=LATE)
+    distribution.grew(2 * HAND, now=LATE)
+    assert len(shown(distribution, "ann")) == HAND
+    take(distribution, "ann", 0, now=LATE)
+    assert len(shown(distribution, "ann")) == 2 * HAND
 
 
 def test_a_slow_uplink_makes_no_follower_late() -> None:
-    """All wait long for their turns, but each gets one."""
+    """Every follower waits a long time for its turn, but gets one."""
     nodes = [str(number) for number in range(7)]
-    one = dealing(7 * HAND, *nodes)
-    hands = {node: list(pieces_of(one.shown_to(node))) for node in nodes}
+    distribution = dealing(7 * HAND, *nodes)
+    assigned = {node: list(pieces_of(distribution.shown_to(node))) for node in nodes}
     now, sent = 0.0, []
     for turn in range(HAND):
         for node in nodes:
             now += 0.9 * BUSY
-            take(one, node, hands[node][turn], now=now)
-            sent.append(hands[node][turn])
-            one.advance(now=now)
-        others = {piece for node in nodes for piece in shown(one, node) - set(hands[node]) if piece not in sent}
+            take(distribution, node, assigned[node][turn], now=now)
+            sent.append(assigned[node][turn])
+            distribution.advance(now=now)
+        others = {
+            piece for node in nodes for piece in shown(distribution, node) - set(assigned[node]) if piece not in sent
+        }
         assert others == set()
 
 
 @pytest.mark.parametrize("took", [True, False])
-def test_pieces_only_held_by_a_follower_that_left_are_dealt_again(took: bool) -> None:
-    one = dealing(4, "ann")
+def test_pieces_of_a_follower_that_left_are_reassigned(took: bool) -> None:
+    distribution = dealing(4, "ann")
     if took:
-        take(one, "ann", 0, 1, 2, 3)
-    one.left("ann", now=0)
-    one.joined("bob", now=0)
-    assert shown(one, "bob") == {0, 1, 2, 3}
+        take(distribution, "ann", 0, 1, 2, 3)
+    distribution.left("ann", now=0)
+    distribution.joined("bob", now=0)
+    assert shown(distribution, "bob") == {0, 1, 2, 3}
 
 
-def test_pieces_that_another_holds_are_not_dealt_again() -> None:
-    one = dealing(1, "ann", "bob", "eve")
-    first, second, third = dealt(one, "ann", "bob", "eve")
-    take(one, first, 0)
-    one.holds(second, 1, now=0)
-    one.left(first, now=0)
-    assert shown(one, third) == set()
+def test_pieces_that_another_follower_has_are_not_reassigned() -> None:
+    distribution = dealing(1, "ann", "bob", "eve")
+    first, second, third = dealt(distribution, "ann", "bob", "eve")
+    take(distribution, first, 0)
+    distribution.holds(second, 1, now=0)
+    distribution.left(first, now=0)
+    assert shown(distribution, third) == set()
 
 
-def test_pieces_whose_holders_all_left_are_dealt_again() -> None:
-    one = dealing(2, "ann", "bob")
-    (piece,) = shown(one, "ann")
-    take(one, "ann", piece)
-    one.holds("bob", 1 << piece, now=0)
-    one.advance(now=SPREAD)
-    one.left("ann", now=SPREAD)
-    one.joined("eve", now=SPREAD)
-    assert shown(one, "eve") == set()
-    one.left("bob", now=SPREAD)
-    assert shown(one, "eve") == {0, 1}
+def test_pieces_whose_holders_all_left_are_reassigned() -> None:
+    distribution = dealing(2, "ann", "bob")
+    (piece,) = shown(distribution, "ann")
+    take(distribution, "ann", piece)
+    distribution.holds("bob", 1 << piece, now=0)
+    distribution.advance(now=SPREAD)
+    distribution.left("ann", now=SPREAD)
+    distribution.joined("eve", now=SPREAD)
+    assert shown(distribution, "eve") == set()
+    distribution.left("bob", now=SPREAD)
+    assert shown(distribution, "eve") == {0, 1}
 
 
-def test_pieces_of_a_late_follower_are_not_dealt_a_third_time() -> None:
-    one = dealing(1, "ann", "bob")
-    first, _ = dealt(one, "ann", "bob")
-    one.advance(now=LATE)
-    one.joined("eve", now=LATE)
-    one.left(first, now=LATE)
-    assert shown(one, "eve") == set()
+def test_pieces_of_a_late_follower_are_not_assigned_a_third_time() -> None:
+    distribution = dealing(1, "ann", "bob")
+    first, _ = dealt(distribution, "ann", "bob")
+    distribution.advance(now=LATE)
+    distribution.joined("eve", now=LATE)
+    distribution.left(first, now=LATE)
+    assert shown(distribution, "eve") == set()
 
 
-def test_a_piece_that_a_late_follower_takes_is_not_dealt_again() -> None:
-    one = dealing(2 * HAND, "ann", "bob")
-    mine, others = shown(one, "ann"), shown(one, "bob")
-    one.grew(3 * HAND, now=1)
-    take(one, "bob", *others, now=1)
-    one.advance(now=LATE)
+def test_piece_that_a_late_follower_downloads_is_not_reassigned() -> None:
+    distribution = dealing(2 * HAND, "ann", "bob")
+    mine, others = shown(distribution, "ann"), shown(distribution, "bob")
+    distribution.grew(3 * HAND, now=1)
+    take(distribution, "bob", *others, now=1)
+    distribution.advance(now=LATE)
     taken = min(mine)
-    take(one, "ann", taken, now=LATE)
-    take(one, "bob", *shown(one, "bob"), now=LATE)
-    assert mine - {taken} <= shown(one, "bob")
-    assert taken not in shown(one, "bob")
+    take(distribution, "ann", taken, now=LATE)
+    take(distribution, "bob", *shown(distribution, "bob"), now=LATE)
+    assert mine - {taken} <= shown(distribution, "bob")
+    assert taken not in shown(distribution, "bob")
 
 
 def test_a_new_follower_is_shown_what_all_others_were_shown() -> None:
-    one = dealing(3 * HAND, "ann")
+    distribution = dealing(3 * HAND, "ann")
     for _ in range(3):
-        take(one, "ann", *shown(one, "ann"))
-    one.advance(now=SPREAD)
-    one.joined("bob", now=SPREAD)
-    assert shown(one, "bob") == set(range(3 * HAND))
+        take(distribution, "ann", *shown(distribution, "ann"))
+    distribution.advance(now=SPREAD)
+    distribution.joined("bob", now=SPREAD)
+    assert shown(distribution, "bob") == set(range(3 * HAND))
 
 
 def test_an_idle_follower_does_not_keep_pieces_from_being_opened() -> None:
-    one = dealing(HAND + 1, "ann", "bob")
-    idle = "ann" if 0 in shown(one, "bob") else "bob"
+    distribution = dealing(HAND + 1, "ann", "bob")
+    idle = "ann" if 0 in shown(distribution, "bob") else "bob"
     other = "bob" if idle == "ann" else "ann"
-    take(one, other, 0)
-    one.holds(idle, 1, now=0)
-    one.advance(now=LATE)
-    take(one, other, *shown(one, other) - {0}, now=LATE)
-    one.joined("eve", now=LATE)
-    assert 0 in shown(one, "eve")
+    take(distribution, other, 0)
+    distribution.holds(idle, 1, now=0)
+    distribution.advance(now=LATE)
+    take(distribution, other, *shown(distribution, other) - {0}, now=LATE)
+    distribution.joined("eve", now=LATE)
+    assert 0 in shown(distribution, "eve")
 
 
-def test_two_followers_that_claim_to_have_all_cost_a_moment() -> None:
-    one = PieceDistribution()
+def test_two_followers_that_claim_every_piece_cause_only_a_short_delay() -> None:
+    distribution = PieceDistribution()
     for node in ("mallory", "oscar", "ann"):
-        one.joined(node, now=0)
+        distribution.joined(node, now=0)
     for node in ("mallory", "oscar"):
-        one.holds(node, first_bits(100), now=0)
-    one.grew(100, now=0)
-    one.advance(now=SPREAD)
-    assert shown(one, "ann") == set(range(100))
+        distribution.holds(node, first_bits(100), now=0)
+    distribution.grew(100, now=0)
+    distribution.advance(now=SPREAD)
+    assert shown(distribution, "ann") == set(range(100))
 
 
 def test_unknown_followers_change_nothing() -> None:
-    one = dealing(2, "ann")
-    one.holds("mallory", first_bits(2), now=0)
-    one.sent("mallory", 0, now=0)
-    one.left("mallory", now=0)
-    assert shown(one, "ann") == {0, 1}
+    distribution = dealing(2, "ann")
+    distribution.holds("mallory", first_bits(2), now=0)
+    distribution.sent("mallory", 0, now=0)
+    distribution.left("mallory", now=0)
+    assert shown(distribution, "ann") == {0, 1}
 
 
-def test_without_dealt_pieces_no_timer_is_set() -> None:
+def test_no_timer_is_set_without_assigned_pieces() -> None:
     assert dealing(4).next_timer() == math.inf
 
 
 class Followers:
-    """Some followers pass pieces on, some do not, some take nothing, and now and then one leaves."""
+    """Simulated followers: some pass pieces on, some do not, some download nothing, and occasionally one leaves."""
 
     def __init__(self, one: PieceDistribution, count: int, silent: float, rng: Random) -> None:
         self.one, self.rng = one, rng
@@ -353,32 +355,32 @@ class Followers:
 @given(st.integers(1, 60), st.integers(1, 6), st.floats(0, 1), st.integers(0, 1 << 30))
 @settings(max_examples=100, deadline=None)
 def test_every_follower_gets_every_piece(known: int, count: int, silent: float, seed: int) -> None:
-    """And the timer always advances."""
+    """The timer must also always lie in the future."""
     rng = Random(seed)
-    one = PieceDistribution()
-    followers = Followers(one, count, silent, rng)
+    distribution = PieceDistribution()
+    followers = Followers(distribution, count, silent, rng)
     grown = 0
     for step in range(4000):
         now = step / 20
         grown = min(known, grown + rng.randrange(3))
-        one.grew(grown, now=now)
+        distribution.grew(grown, now=now)
         followers.step(now)
-        one.advance(now=now)
-        assert one.next_timer() > now
+        distribution.advance(now=now)
+        assert distribution.next_timer() > now
         if grown == known and all(followers.have[node] == first_bits(known) for node in followers.takers()):
             return
-    raise AssertionError("somebody lacks something for good")
+    raise AssertionError("a follower never received all pieces")
 
 
 def calls_of(work: Callable[[], object]) -> int:
-    """The number of function calls: a measure of cost that is the same on every machine."""
+    """Return the number of function calls that `work` makes, a measure of cost that is the same on every machine."""
     count = 0
 
-    def note(*_: object) -> None:
+    def on_call(*_: object) -> None:
         nonlocal count
         count += 1
 
-    sys.setprofile(note)
+    sys.setprofile(on_call)
     try:
         work()
     finally:
@@ -387,14 +389,14 @@ def calls_of(work: Callable[[], object]) -> int:
 
 
 def test_a_long_pool_is_not_searched_for_every_message() -> None:
-    one = dealing(0, *map(str, range(20)), "mallory")
-    one.holds("mallory", first_bits(MAX_PIECES), now=0)
-    one.grew(MAX_PIECES, now=0)
-    assert calls_of(lambda: one.advance(now=0)) < 1_000
+    distribution = dealing(0, *map(str, range(20)), "mallory")
+    distribution.holds("mallory", first_bits(MAX_PIECES), now=0)
+    distribution.grew(MAX_PIECES, now=0)
+    assert calls_of(lambda: distribution.advance(now=0)) < 1_000
 
 
-def test_news_of_known_pieces_costs_nothing() -> None:
-    one = dealing(0, *map(str, range(20)), "mallory")
-    one.holds("mallory", first_bits(MAX_PIECES), now=0)
-    one.grew(MAX_PIECES, now=0)
-    assert calls_of(lambda: one.holds("mallory", 1, now=0)) < 10
+def test_announcement_of_known_pieces_is_cheap() -> None:
+    distribution = dealing(0, *map(str, range(20)), "mallory")
+    distribution.holds("mallory", first_bits(MAX_PIECES), now=0)
+    distribution.grew(MAX_PIECES, now=0)
+    assert calls_of(lambda: distribution.holds("mallory", 1, now=0)) < 10

@@ -1,4 +1,4 @@
-"""News about pieces, in slices of any size, and the bounds of all piece messages."""
+"""Tests of decoding announcements from chunks of any size, and of the bounds of the piece messages."""
 
 from __future__ import annotations
 
@@ -27,11 +27,15 @@ NEWS = [ListGrew(0, bytes(64), None, bytes(32), bytes(64)), Have(b"\3"), Others(
 
 
 @pytest.mark.parametrize("slice_size", [1, 2, 3, 50, 10_000])
-def test_news_arrives_in_slices_of_any_size(slice_size: int) -> None:
+def test_announcements_are_decoded_from_chunks_of_any_size(slice_size: int) -> None:
     data = b"".join(map(pack_news, NEWS))
     reader = NewsReader()
-    heard = [news for at in range(0, len(data), slice_size) for news in reader.feed(data[at : at + slice_size])]
-    assert heard == NEWS
+    decoded = [
+        announcement
+        for at in range(0, len(data), slice_size)
+        for announcement in reader.feed(data[at : at + slice_size])
+    ]
+    assert decoded == NEWS
 
 
 @pytest.mark.parametrize(
@@ -44,7 +48,7 @@ def test_news_arrives_in_slices_of_any_size(slice_size: int) -> None:
         pack_news(NEWS[1])[:2] + b"\x92\x50\xc0",
     ],
 )
-def test_malformed_news_is_refused(data: bytes) -> None:
+def test_malformed_announcement_is_refused(data: bytes) -> None:
     with pytest.raises(MalformedData):
         list(NewsReader().feed(data + bytes(10)))
 
@@ -87,7 +91,7 @@ PLAIN = ["example.org/m", "v1.0.0", None, bytes(16)]
         raw(81, [bytes(641)]),
     ],
 )
-def test_bounds(data: bytes) -> None:
+def test_out_of_bounds_field_is_refused(data: bytes) -> None:
     with pytest.raises(MalformedData):
         decode(data)
 

@@ -1,4 +1,4 @@
-"""What followers are told, and whose request is answered when."""
+"""Tests of what is announced to followers, and of the order in which their requests are served."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ KEY = member(0).key
 
 
 def offer_to(*nodes, distribution=None):
-    """Of two pieces so far."""
+    """Return an offer with these followers and two pieces so far."""
     offer = PieceOffer(PieceList(NAME, public_bytes(KEY)), KEY, distribution)
     for node in nodes:
         assert offer.follow(node, Follow(NAME, 0, node.encode()), len(nodes), now=0)
@@ -35,7 +35,7 @@ def offer_to(*nodes, distribution=None):
     return offer
 
 
-def test_a_follower_is_told_each_thing_once():
+def test_everything_is_announced_to_a_follower_only_once():
     offer = offer_to("ann", "bob")
     part, *rest = offer.news("ann", now=0)
     assert (part.start, len(part.hashes), rest) == (0, 64, [Have(b"\x03"), Others((b"bob",))])
@@ -45,7 +45,7 @@ def test_a_follower_is_told_each_thing_once():
     assert offer.news("ann", now=0) == []
 
 
-def test_who_finds_no_room_is_told_of_the_latest_followers_and_gets_no_piece():
+def test_node_beyond_the_follower_limit_gets_referrals_but_no_pieces():
     nodes = [f"n{number}" for number in range(MAX_OTHERS + 2)]
     offer = offer_to(*nodes)
     assert not offer.follow("eve", Follow(NAME, 0, b"eve"), len(nodes), now=0)
@@ -57,7 +57,7 @@ def test_nobody_follows_twice():
     assert not offer_to("ann").follow("ann", Follow(NAME, 0, b"ann"), 24, now=0)
 
 
-def test_a_fetcher_gives_each_follower_only_what_it_dealt_to_it():
+def test_fetcher_shows_each_follower_only_its_assigned_pieces():
     offer = offer_to("ann", "bob", distribution=PieceDistribution())
     shown = [
         [offer.has_shown(node, GetPieces(NAME, piece, 1), now=0) for piece in range(3)] for node in ("ann", "bob")
@@ -70,7 +70,7 @@ def test_sent_bytes_are_counted_while_following():
     for node, size in (("ann", 100), ("ann", 7), ("bob", 50)):
         offer.sent(node, 0, size, now=0)
     assert offer.unfollow("ann", now=0) == 107
-    offer.sent("ann", 1, 100, now=0)  # it left while this was on its way
+    offer.sent("ann", 1, 100, now=0)  # it left while this piece was in flight
     offer.follow("ann", Follow(NAME, 0, b"ann"), 1, now=0)
     assert offer.unfollow("ann", now=0) == 0
 
@@ -81,7 +81,7 @@ def test_requests_are_answered_in_turn_and_one_peer_does_not_take_all_slots():
     assert [slots.leave(name) for name in ("bob1", "ann2", "ann1")] == [["eve1"], [], []]
 
 
-def test_only_so_many_wait():
+def test_waiting_requests_are_limited_per_peer_and_in_total():
     slots = UploadSlots(GivingLimits(pieces=0, waiting=3, waiting_of_peer=2))
     for number in range(2):
         slots.enter("ann", number)

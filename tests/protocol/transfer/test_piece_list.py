@@ -1,4 +1,4 @@
-"""A piece list is signed by its maker, can be passed on by any node, and extended only by its maker."""
+"""Tests that any node can forward a signed piece list, but only its creator can extend it."""
 
 from __future__ import annotations
 
@@ -74,12 +74,12 @@ def test_a_known_part_changes_nothing() -> None:
     early = part_of(made(3))
     assert pieces.extend(part_of(source))
     assert pieces.extend(early)
-    assert pieces.extend(evolve(early, signature=bytes(64)))  # it says nothing that is not known
+    assert pieces.extend(evolve(early, signature=bytes(64)))  # it adds nothing new
     assert len(pieces.hashes) == 5
     assert pieces.part(5, None) is None
 
 
-def test_only_its_maker_extends_a_list() -> None:
+def test_only_its_creator_can_extend_a_list() -> None:
     pieces = PieceList(GROWING, SIGNER)
     assert pieces.extend(part_of(made(3)))
     good = part_of(made(6), 3)
@@ -102,18 +102,18 @@ def test_a_list_for_another_object_is_refused() -> None:
             PieceList(GROWING, SIGNER).extend(part_of(made(3, name=name)))
 
 
-def test_only_the_fetcher_makes_the_list_of_a_growing_object() -> None:
+def test_only_the_fetcher_can_sign_the_list_of_a_download_in_progress() -> None:
     with pytest.raises(MalformedData, match="not signed by the downloading node"):
         PieceList(GROWING, SIGNER).extend(part_of(made(3, key=OTHER), key=OTHER))
 
 
-def test_any_node_makes_the_list_of_a_complete_object() -> None:
+def test_any_node_can_sign_the_list_of_a_complete_zip() -> None:
     pieces = PieceList(WHOLE)
     assert pieces.extend(part_of(made(3, name=WHOLE)))
     theirs = made(4, name=WHOLE, key=OTHER, complete=True)
     assert pieces.extend(part_of(theirs, 0, OTHER))
     assert pieces.length == 4 * PIECE
-    assert PieceList(WHOLE).extend(part_of(pieces, 0, None))  # signed by the other one, as far as it goes
+    assert PieceList(WHOLE).extend(part_of(pieces, 0, None))  # its latest signature is the other node's
 
 
 def test_a_contradicting_list_is_noticed() -> None:
@@ -137,7 +137,7 @@ def test_a_malformed_part_is_refused() -> None:
             PieceList(GROWING, SIGNER).extend(bad)
 
 
-def test_a_length_that_comes_with_the_last_step_is_signed_again() -> None:
+def test_list_that_ends_on_a_message_boundary_is_signed_again_with_its_length() -> None:
     source, pieces = made(STEP), PieceList(GROWING, SIGNER)
     assert pieces.extend(part_of(source))
     source.finish(STEP * PIECE)

@@ -1,4 +1,4 @@
-"""Two link machines connected to each other, with a clock of their own, and a peer that sends what a test wants."""
+"""Test harnesses for `Mux`: two of them connected to each other, and one connected to a scripted peer."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ if TYPE_CHECKING:
 
 
 class Pair:
-    """`ann` dialled `bob`. Events are kept per side in order of arrival."""
+    """Two connected multiplexers with a manual clock. `ann` dialed `bob`. Each side's events are kept in order."""
 
     def __init__(self, *, budget: Budget | None = None) -> None:
         self.now = 100.0
         self.budget = budget or Budget()
-        self.told: list[float] = []  # when `on_output` was called
+        self.told: list[float] = []  # the times at which `on_output` was called
         self.ann = Mux(
             is_dialler=True, budget=self.budget, now=self.now, on_output=lambda: self.told.append(self.now)
         )
@@ -41,7 +41,7 @@ class Pair:
         self.at_ann += self.ann.receive_data(data, now=self.now) if data else []
 
     def pass_time(self, seconds: float, *, move: bool = True) -> None:
-        """Let time pass and run the timers; `move` delivers what they send."""
+        """Advance the clock, and run the timers. If `deliver` is set, also deliver what they send."""
         until = self.now + seconds
         while (due := min(self.ann.next_timer(), self.bob.next_timer())) <= until:
             self.now = max(self.now, due)
@@ -57,12 +57,12 @@ class Pair:
         return self.ann.request(message, now=self.now, deadline=deadline)
 
     def taken(self) -> int:
-        """The bytes of ann's budget in use."""
+        """Return the reserved bytes of Ann's budget."""
         return self.budget.total - self.budget.free
 
 
 class Stranger:
-    """A peer under a test's control, which dialled the machine `node` (or, with `dialled`, was dialled by it)."""
+    """A peer that sends arbitrary frames to the multiplexer `node`. It is the dialer, unless `dialed` is set."""
 
     def __init__(self, *, dialled: bool = False) -> None:
         self.now = 100.0
@@ -72,13 +72,13 @@ class Stranger:
         self.events = self.node.receive_data(PREFACE, now=self.now)
 
     def says(self, kind: int, request: int, payload: bytes = b"") -> list[Event]:
-        """The events that a frame causes, valid or not."""
+        """Send a frame, valid or not, and return the events that it causes."""
         found = self.node.receive_data(encode_head(kind, request, len(payload)) + payload, now=self.now)  # type: ignore[arg-type]
         self.events += found
         return found
 
     def hears(self) -> list[Frame]:
-        """The frames that the node sends now."""
+        """Return the frames that the node has queued."""
         frames: list[Frame] = []
         while data := self.node.data_to_send(1 << 20):
             frames += self._decoder.receive(data)
@@ -89,5 +89,5 @@ class Stranger:
 
     @property
     def verdict(self) -> str:
-        """Why the node closed the link; empty when it did not."""
+        """The reason why the node closed the link, or an empty string if it is open."""
         return self.events[-1].reason if isinstance(self.events[-1], Broken) else ""

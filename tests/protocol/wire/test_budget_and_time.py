@@ -1,4 +1,4 @@
-"""Received bodies share a budget of 16 MiB, and every request has a deadline."""
+"""Tests of the 16 MiB budget that received bodies share, and of request deadlines."""
 
 from __future__ import annotations
 
@@ -80,22 +80,22 @@ def test_many_bodies_never_hold_more_than_the_budget() -> None:
     assert min(received(pair, request) for request in requests[:50]) >= MAX_SLICE
 
 
-def test_with_a_full_budget_a_body_waits_for_room() -> None:
-    told: list[bool] = []
+def test_body_waits_while_the_budget_is_exhausted() -> None:
+    notified: list[bool] = []
     pair = opened(Budget(64 << 10))
-    pair.ann._asking._on_output = lambda: told.append(True)
+    pair.ann._asking._on_output = lambda: notified.append(True)
     first = body(pair, 1 << 20)
     while pair.budget.free:
         body(pair, 1 << 20)
-    hungry = body(pair, 1 << 20)
-    assert received(pair, hungry) == 0
+    waiting = body(pair, 1 << 20)
+    assert received(pair, waiting) == 0
     pair.ann.cancel(first, now=pair.now)
-    assert told
+    assert notified
     pair.move()
-    assert received(pair, hungry) >= MAX_SLICE
+    assert received(pair, waiting) >= MAX_SLICE
 
 
-def test_a_cancelled_request_no_longer_waits_for_room() -> None:
+def test_canceled_request_stops_waiting_for_the_budget() -> None:
     budget = Budget(MAX_SLICE)
     pair = opened(budget)
     holder, first, second = (body(pair, 1 << 20) for _ in range(3))
@@ -106,7 +106,7 @@ def test_a_cancelled_request_no_longer_waits_for_room() -> None:
     assert received(pair, second) == MAX_SLICE
 
 
-def test_the_share_of_a_body_shrinks_as_room_gets_scarce() -> None:
+def test_reservations_shrink_as_the_budget_runs_low() -> None:
     budget = Budget(1 << 20)
     shares = list(iter(lambda: budget.take(1 << 20), 0))
     assert shares[0] == 64 << 10
@@ -156,7 +156,7 @@ def test_the_deadline_is_also_for_consuming_the_body() -> None:
     assert pair.taken() == 0
 
 
-def test_a_complete_body_gives_its_room_back_when_the_link_ends() -> None:
+def test_unconsumed_body_is_released_when_the_link_ends() -> None:
     pair = opened()
     request = body(pair, 100_000, length=100_000)
     pair.bob.end(request)
@@ -168,7 +168,7 @@ def test_a_complete_body_gives_its_room_back_when_the_link_ends() -> None:
 
 
 def drip(pair: Pair, request: int, seconds: int, size: int) -> None:
-    """Receive a body at `size` bytes a second, each consumed at once."""
+    """Receive a body at `size` bytes per second, and consume each chunk immediately."""
     for _ in range(seconds):
         pair.bob.send(request, bytes(size))
         before = received(pair, request)
@@ -178,7 +178,7 @@ def drip(pair: Pair, request: int, seconds: int, size: int) -> None:
         pair.pass_time(1)
 
 
-def test_a_link_does_not_judge_how_slow_a_body_is() -> None:
+def test_link_does_not_enforce_a_minimum_rate() -> None:
     pair = opened()
     request = body(pair, 0)
     drip(pair, request, 60, 1)
@@ -186,49 +186,49 @@ def test_a_link_does_not_judge_how_slow_a_body_is() -> None:
 
 
 def test_a_body_that_waits_for_credit_is_reset_after_a_minute() -> None:
-    stranger = Stranger()
-    stranger.says(FrameKind.REQUEST, 1, CREDIT.pack(10) + b"?")
-    stranger.node.answer_stream(1, b"here", None, now=stranger.now)
-    stranger.node.send(1, bytes(100))
-    stranger.hears()
-    assert stranger.node.handle_timer(stranger.now) == []
-    stranger.says(FrameKind.CREDIT, 1, CREDIT.pack(10))
-    stranger.hears()
-    assert stranger.node.handle_timer(stranger.now + 5) == []
-    stranger.says(FrameKind.PONG, 0, (1).to_bytes(8, "big"))
-    assert stranger.node.handle_timer(stranger.now + 64) == []
-    assert stranger.node.handle_timer(stranger.now + 65) == [RequestCancelled(1)]
-    assert FrameKind.RESET in stranger.kinds()
+    peer = Stranger()
+    peer.says(FrameKind.REQUEST, 1, CREDIT.pack(10) + b"?")
+    peer.node.answer_stream(1, b"here", None, now=peer.now)
+    peer.node.send(1, bytes(100))
+    peer.hears()
+    assert peer.node.handle_timer(peer.now) == []
+    peer.says(FrameKind.CREDIT, 1, CREDIT.pack(10))
+    peer.hears()
+    assert peer.node.handle_timer(peer.now + 5) == []
+    peer.says(FrameKind.PONG, 0, (1).to_bytes(8, "big"))
+    assert peer.node.handle_timer(peer.now + 64) == []
+    assert peer.node.handle_timer(peer.now + 65) == [RequestCancelled(1)]
+    assert FrameKind.RESET in peer.kinds()
 
 
-def test_a_body_is_queued_in_the_sender_up_to_its_room() -> None:
-    stranger = Stranger()
-    stranger.says(FrameKind.REQUEST, 1, CREDIT.pack(0) + b"?")
-    stranger.node.answer_stream(1, b"here", None, now=stranger.now)
-    assert stranger.node.room(1) == 128 << 10
-    stranger.node.send(1, bytes(100 << 10))
-    assert stranger.node.room(1) == 28 << 10
-    stranger.says(FrameKind.CREDIT, 1, CREDIT.pack(50 << 10))
-    stranger.hears()
-    assert stranger.node.room(1) == 78 << 10
+def test_send_capacity_tracks_the_queued_body() -> None:
+    peer = Stranger()
+    peer.says(FrameKind.REQUEST, 1, CREDIT.pack(0) + b"?")
+    peer.node.answer_stream(1, b"here", None, now=peer.now)
+    assert peer.node.room(1) == 128 << 10
+    peer.node.send(1, bytes(100 << 10))
+    assert peer.node.room(1) == 28 << 10
+    peer.says(FrameKind.CREDIT, 1, CREDIT.pack(50 << 10))
+    peer.hears()
+    assert peer.node.room(1) == 78 << 10
 
 
 @pytest.mark.parametrize("length", [UNKNOWN_LENGTH, 1 << 20])
-def test_the_head_of_an_answer_brings_the_whole_window(length: int) -> None:
-    stranger = Stranger()
-    request = stranger.node.request(b"?", now=stranger.now, deadline=1000)
-    (asked,) = (f for f in stranger.hears() if f.kind is FrameKind.REQUEST)
-    assert CREDIT.unpack_from(asked.payload) == (64 << 10,)
-    (head,) = stranger.says(FrameKind.STREAM, request, LENGTH.pack(length) + b"here")
+def test_stream_frame_triggers_credit_for_a_full_window(length: int) -> None:
+    peer = Stranger()
+    request = peer.node.request(b"?", now=peer.now, deadline=1000)
+    (request_frame,) = (f for f in peer.hears() if f.kind is FrameKind.REQUEST)
+    assert CREDIT.unpack_from(request_frame.payload) == (64 << 10,)
+    (head,) = peer.says(FrameKind.STREAM, request, LENGTH.pack(length) + b"here")
     assert head == AnswerArrived(request, b"here", has_body=True, length=None if length == UNKNOWN_LENGTH else length)
-    (more,) = stranger.hears()
+    (more,) = peer.hears()
     assert CREDIT.unpack(more.payload) == (448 << 10,)
 
 
-def test_a_body_that_fails_while_it_waits_for_room_takes_none_later() -> None:
+def test_body_that_fails_while_waiting_reserves_nothing_later() -> None:
     pair = opened(Budget(MAX_SLICE))
-    holder, hungry = body(pair, 1 << 20), body(pair, 1 << 20)
-    pair.bob.refuse(hungry, Code.FAILED, "disk")
+    holder, waiting = body(pair, 1 << 20), body(pair, 1 << 20)
+    pair.bob.refuse(waiting, Code.FAILED, "disk")
     pair.move()
     pair.ann.cancel(holder, now=pair.now)
     assert pair.taken() == 0

@@ -1,4 +1,4 @@
-"""The codec: each message has one encoding, and bounds are checked before anything is built."""
+"""Tests that each message has one encoding, and that bounds are checked before anything is built."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def test_data_that_is_too_long_is_not_parsed() -> None:
 @pytest.mark.parametrize(
     "unit", [b"\xdc\xff\xff", b"\xdc\x04\x00", b"\x91", b"\x80", b"\x90", b"\xde\x00\x00"], ids=repr
 )
-def test_a_bomb_takes_no_memory(unit: bytes) -> None:
+def test_msgpack_bomb_uses_little_memory(unit: bytes) -> None:
     bomb = b"\xdc\x03\xe8" + unit * ((MAX_MESSAGE - 3) // len(unit))
     tracemalloc.start()
     try:

@@ -1,4 +1,4 @@
-"""A peer that violates the protocol loses its link, with the reason; frames that crossed ours are no violation."""
+"""Tests that a protocol violation closes the link with a reason, and that frames that cross in transit do not."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ CREDIT_1K = CREDIT.pack(1024)
 
 
 def asked(*, deadline: float = 1000.0) -> tuple[Stranger, int]:
-    """A peer that the node has sent a request."""
-    stranger = Stranger()
-    request = stranger.node.request(b"?", now=stranger.now, deadline=deadline)
-    stranger.hears()
-    return stranger, request
+    """Return a peer to which the node has sent a request, and the request's ID."""
+    peer = Stranger()
+    request = peer.node.request(b"?", now=peer.now, deadline=deadline)
+    peer.hears()
+    return peer, request
 
 
 def streaming(length: int = UNKNOWN_LENGTH) -> tuple[Stranger, int]:
-    stranger, request = asked()
-    stranger.says(FrameKind.STREAM, request, LENGTH.pack(length) + b"here")
-    stranger.hears()
-    return stranger, request
+    peer, request = asked()
+    peer.says(FrameKind.STREAM, request, LENGTH.pack(length) + b"here")
+    peer.hears()
+    return peer, request
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ def streaming(length: int = UNKNOWN_LENGTH) -> tuple[Stranger, int]:
         (b"\0", "not the p2pmods protocol"),
     ],
 )
-def test_another_protocol_is_recognised_by_its_first_bytes(data: bytes, reason: str) -> None:
+def test_another_protocol_is_recognized_by_its_first_bytes(data: bytes, reason: str) -> None:
     mux = Mux(is_dialler=False, budget=Budget(), now=0)
     (event,) = mux.receive_data(data, now=0)
     assert isinstance(event, Broken)
@@ -82,11 +82,11 @@ def test_another_protocol_is_recognised_by_its_first_bytes(data: bytes, reason: 
         (FrameKind.PING, 1, 8, "PING frame has invalid request ID 1"),
     ],
 )
-def test_a_frame_is_refused_by_its_head_alone(kind: int, request_id: int, length: int, reason: str) -> None:
-    stranger = Stranger()
+def test_invalid_frame_is_refused_by_its_header_alone(kind: int, request_id: int, length: int, reason: str) -> None:
+    peer = Stranger()
     head = struct.pack(">II", length << 8 | kind, request_id)
-    stranger.events += stranger.node.receive_data(head, now=stranger.now)
-    assert reason in stranger.verdict
+    peer.events += peer.node.receive_data(head, now=peer.now)
+    assert reason in peer.verdict
 
 
 @pytest.mark.parametrize(
@@ -107,28 +107,28 @@ def test_a_frame_is_refused_by_its_head_alone(kind: int, request_id: int, length
         (FrameKind.PONG, 0, bytes(8), "PONG without PING"),
     ],
 )
-def test_a_frame_out_of_place_ends_the_link(kind: FrameKind, request_id: int, payload: bytes, reason: str) -> None:
-    stranger = Stranger()
-    stranger.says(kind, request_id, payload)
-    assert reason in stranger.verdict
-    (goodbye,) = (frame for frame in stranger.hears() if frame.kind is FrameKind.GOAWAY)
+def test_unexpected_frame_ends_the_link(kind: FrameKind, request_id: int, payload: bytes, reason: str) -> None:
+    peer = Stranger()
+    peer.says(kind, request_id, payload)
+    assert reason in peer.verdict
+    (goodbye,) = (frame for frame in peer.hears() if frame.kind is FrameKind.GOAWAY)
     assert reason in goodbye.payload.decode()
 
 
 def test_an_id_is_never_used_again() -> None:
-    stranger = Stranger()
-    stranger.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    stranger.node.answer(1, b"!", now=stranger.now)
-    stranger.hears()
-    stranger.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    assert "ID 1, expected 3" in stranger.verdict
+    peer = Stranger()
+    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    peer.node.answer(1, b"!", now=peer.now)
+    peer.hears()
+    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    assert "ID 1, expected 3" in peer.verdict
 
 
 def test_a_second_answer_ends_the_link() -> None:
-    stranger, request = asked()
-    stranger.says(FrameKind.ANSWER, request, b"!")
-    stranger.says(FrameKind.ANSWER, request, b"!")
-    assert "not in progress" in stranger.verdict
+    peer, request = asked()
+    peer.says(FrameKind.ANSWER, request, b"!")
+    peer.says(FrameKind.ANSWER, request, b"!")
+    assert "not in progress" in peer.verdict
 
 
 @pytest.mark.parametrize(
@@ -136,9 +136,9 @@ def test_a_second_answer_ends_the_link() -> None:
     [(FrameKind.DATA, b"x", "unexpected DATA frame"), (FrameKind.END, b"", "unexpected END frame")],
 )
 def test_a_body_without_a_head_ends_the_link(kind: FrameKind, payload: bytes, reason: str) -> None:
-    stranger, request = asked()
-    stranger.says(kind, request, payload)
-    assert stranger.verdict == reason
+    peer, request = asked()
+    peer.says(kind, request, payload)
+    assert peer.verdict == reason
 
 
 @pytest.mark.parametrize(
@@ -149,246 +149,246 @@ def test_a_body_without_a_head_ends_the_link(kind: FrameKind, payload: bytes, re
     ],
 )
 def test_a_second_head_ends_the_link(kind: FrameKind, payload: bytes, reason: str) -> None:
-    stranger, request = streaming()
-    stranger.says(kind, request, payload)
-    assert stranger.verdict == reason
+    peer, request = streaming()
+    peer.says(kind, request, payload)
+    assert peer.verdict == reason
 
 
 def test_data_beyond_the_credit_ends_the_link() -> None:
-    stranger, request = streaming()
+    peer, request = streaming()
     for _ in range(512 // 16):
-        stranger.says(FrameKind.DATA, request, bytes(MAX_SLICE))
-    assert stranger.verdict == ""
-    stranger.says(FrameKind.DATA, request, b"x")
-    assert stranger.verdict == "1 bytes of body data exceed the credit of 0"
-    stranger.node.consumed(request, 32 * MAX_SLICE)
-    assert stranger.budget.free == stranger.budget.total
+        peer.says(FrameKind.DATA, request, bytes(MAX_SLICE))
+    assert peer.verdict == ""
+    peer.says(FrameKind.DATA, request, b"x")
+    assert peer.verdict == "1 bytes of body data exceed the credit of 0"
+    peer.node.consumed(request, 32 * MAX_SLICE)
+    assert peer.budget.free == peer.budget.total
 
 
 def test_a_body_longer_than_announced_ends_the_link() -> None:
-    stranger, request = streaming(10)
-    stranger.says(FrameKind.DATA, request, bytes(11))
-    assert stranger.verdict == "body is longer than the declared 10 bytes"
+    peer, request = streaming(10)
+    peer.says(FrameKind.DATA, request, bytes(11))
+    assert peer.verdict == "body is longer than the declared 10 bytes"
 
 
 def test_a_body_shorter_than_announced_ends_the_link() -> None:
-    stranger, request = streaming(10)
-    stranger.says(FrameKind.DATA, request, bytes(9))
-    stranger.says(FrameKind.END, request)
-    assert stranger.verdict == "body has 9 of the declared 10 bytes"
-    assert [e.code for e in stranger.events if isinstance(e, RequestFailed)] == [Code.LOST]
+    peer, request = streaming(10)
+    peer.says(FrameKind.DATA, request, bytes(9))
+    peer.says(FrameKind.END, request)
+    assert peer.verdict == "body has 9 of the declared 10 bytes"
+    assert [e.code for e in peer.events if isinstance(e, RequestFailed)] == [Code.LOST]
 
 
 @pytest.mark.parametrize("is_streaming", [False, True])
 @pytest.mark.parametrize("amount", [0, 16 << 20, (1 << 32) - 1])
 def test_credit_is_bounded_and_never_zero(amount: int, is_streaming: bool) -> None:
-    stranger = Stranger()
-    stranger.says(FrameKind.REQUEST, 1, CREDIT_1K + b"?")
+    peer = Stranger()
+    peer.says(FrameKind.REQUEST, 1, CREDIT_1K + b"?")
     if is_streaming:
-        stranger.node.answer_stream(1, b"here", None, now=stranger.now)
-    stranger.says(FrameKind.CREDIT, 1, CREDIT.pack(amount))
-    assert stranger.verdict == f"invalid credit increment of {amount} bytes (current credit is 1024)"
+        peer.node.answer_stream(1, b"here", None, now=peer.now)
+    peer.says(FrameKind.CREDIT, 1, CREDIT.pack(amount))
+    assert peer.verdict == f"invalid credit increment of {amount} bytes (current credit is 1024)"
 
 
 def test_credit_that_comes_before_the_body_counts() -> None:
-    stranger = Stranger()
-    stranger.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    stranger.says(FrameKind.CREDIT, 1, CREDIT_1K)
-    stranger.node.answer_stream(1, b"here", None, now=stranger.now)
-    stranger.node.send(1, bytes(5000))
-    assert [len(f.payload) for f in stranger.hears() if f.kind is FrameKind.DATA] == [1024]
-    stranger.says(FrameKind.CREDIT, 1, CREDIT_1K)
-    assert [len(f.payload) for f in stranger.hears()] == [1024]
+    peer = Stranger()
+    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    peer.says(FrameKind.CREDIT, 1, CREDIT_1K)
+    peer.node.answer_stream(1, b"here", None, now=peer.now)
+    peer.node.send(1, bytes(5000))
+    assert [len(f.payload) for f in peer.hears() if f.kind is FrameKind.DATA] == [1024]
+    peer.says(FrameKind.CREDIT, 1, CREDIT_1K)
+    assert [len(f.payload) for f in peer.hears()] == [1024]
 
 
 def test_more_than_128_requests_at_once_end_the_link() -> None:
-    stranger = Stranger()
+    peer = Stranger()
     for number in range(128):
-        stranger.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
-    assert stranger.verdict == ""
-    stranger.says(FrameKind.REQUEST, 257, NO_CREDIT + b"?")
-    assert stranger.verdict == "more than 128 concurrent requests"
+        peer.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
+    assert peer.verdict == ""
+    peer.says(FrameKind.REQUEST, 257, NO_CREDIT + b"?")
+    assert peer.verdict == "more than 128 concurrent requests"
 
 
-def test_answers_that_are_not_read_count_as_requests_under_way() -> None:
-    stranger = Stranger()
+def test_unread_responses_count_as_requests_in_flight() -> None:
+    peer = Stranger()
     for number in range(129):
-        stranger.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
-        stranger.node.refuse(2 * number + 1, Code.UNKNOWN, "")
-    assert stranger.verdict == "more than 128 concurrent requests"
+        peer.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
+        peer.node.refuse(2 * number + 1, Code.UNKNOWN, "")
+    assert peer.verdict == "more than 128 concurrent requests"
 
 
-def test_requests_made_only_to_be_cancelled_are_bounded() -> None:
-    stranger = Stranger()
+def test_cancellations_are_rate_limited() -> None:
+    peer = Stranger()
     for number in range(513):
-        stranger.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
-        stranger.says(FrameKind.RESET, 2 * number + 1, b"\0\1")
-        stranger.hears()
-    assert stranger.verdict == "too many canceled requests"
+        peer.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
+        peer.says(FrameKind.RESET, 2 * number + 1, b"\0\1")
+        peer.hears()
+    assert peer.verdict == "too many canceled requests"
 
 
 def test_occasional_cancellations_are_allowed() -> None:
-    stranger = Stranger()
+    peer = Stranger()
     for number in range(2000):
-        stranger.now += 1 / 50
-        stranger.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
-        stranger.says(FrameKind.RESET, 2 * number + 1, b"\0\1")
-        stranger.hears()
-    assert stranger.verdict == ""
+        peer.now += 1 / 50
+        peer.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
+        peer.says(FrameKind.RESET, 2 * number + 1, b"\0\1")
+        peer.hears()
+    assert peer.verdict == ""
 
 
 def test_a_second_ping_before_the_pong_ends_the_link() -> None:
-    stranger = Stranger()
+    peer = Stranger()
     for token in (b"11111111", b"22222222"):
-        stranger.says(FrameKind.PING, 0, token)
-        assert [f.payload for f in stranger.hears() if f.kind is FrameKind.PONG] == [token]
-    stranger.says(FrameKind.PING, 0, bytes(8))
-    stranger.says(FrameKind.PING, 0, bytes(8))
-    assert stranger.verdict == "PING before the previous PING was answered"
+        peer.says(FrameKind.PING, 0, token)
+        assert [f.payload for f in peer.hears() if f.kind is FrameKind.PONG] == [token]
+    peer.says(FrameKind.PING, 0, bytes(8))
+    peer.says(FrameKind.PING, 0, bytes(8))
+    assert peer.verdict == "PING before the previous PING was answered"
 
 
 def test_a_request_after_goaway_ends_the_link() -> None:
-    stranger = Stranger()
-    stranger.says(FrameKind.GOAWAY, 0, bytes(4) + b"bye")
-    stranger.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    assert stranger.verdict == "request after GOAWAY"
+    peer = Stranger()
+    peer.says(FrameKind.GOAWAY, 0, bytes(4) + b"bye")
+    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    assert peer.verdict == "request after GOAWAY"
 
 
 def test_a_request_that_crossed_our_goaway_is_ignored() -> None:
-    stranger = Stranger()
-    stranger.node.go_away("bye")
-    assert stranger.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?") == []
-    assert stranger.says(FrameKind.RESET, 1, b"\0\1") == []
-    assert stranger.says(FrameKind.CREDIT, 1, CREDIT_1K) == []
+    peer = Stranger()
+    peer.node.go_away("bye")
+    assert peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?") == []
+    assert peer.says(FrameKind.RESET, 1, b"\0\1") == []
+    assert peer.says(FrameKind.CREDIT, 1, CREDIT_1K) == []
 
 
 @pytest.mark.parametrize(("kind", "payload"), [(FrameKind.CREDIT, CREDIT_1K), (FrameKind.RESET, b"\0\1")])
 def test_frames_that_crossed_our_last_one_are_ignored(kind: FrameKind, payload: bytes) -> None:
-    stranger = Stranger()
-    stranger.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    stranger.node.answer(1, b"!", now=stranger.now)
-    assert stranger.says(kind, 1, payload) == []
-    assert stranger.kinds() == [FrameKind.ANSWER]
-    assert stranger.says(kind, 1, payload) == []
-    assert stranger.verdict == ""
+    peer = Stranger()
+    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    peer.node.answer(1, b"!", now=peer.now)
+    assert peer.says(kind, 1, payload) == []
+    assert peer.kinds() == [FrameKind.ANSWER]
+    assert peer.says(kind, 1, payload) == []
+    assert peer.verdict == ""
 
 
-def test_a_body_that_waits_for_credit_can_be_cancelled() -> None:
-    stranger = Stranger()
-    stranger.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    stranger.node.answer_stream(1, b"here", 5, now=stranger.now)
-    stranger.node.send(1, b"12345")
-    stranger.node.end(1)
-    stranger.hears()
-    assert stranger.says(FrameKind.RESET, 1, b"\0\1") == []
-    assert stranger.kinds() == [FrameKind.RESET]
-    assert stranger.node.is_quiet
+def test_body_that_waits_for_credit_can_be_canceled() -> None:
+    peer = Stranger()
+    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    peer.node.answer_stream(1, b"here", 5, now=peer.now)
+    peer.node.send(1, b"12345")
+    peer.node.end(1)
+    peer.hears()
+    assert peer.says(FrameKind.RESET, 1, b"\0\1") == []
+    assert peer.kinds() == [FrameKind.RESET]
+    assert peer.node.is_quiet
 
 
-def test_data_for_a_cancelled_request_is_dropped() -> None:
-    stranger, request = asked()
-    stranger.node.cancel(request, now=stranger.now)
-    assert stranger.says(FrameKind.STREAM, request, LENGTH.pack(UNKNOWN_LENGTH) + b"!") == []
+def test_data_for_a_canceled_request_is_dropped() -> None:
+    peer, request = asked()
+    peer.node.cancel(request, now=peer.now)
+    assert peer.says(FrameKind.STREAM, request, LENGTH.pack(UNKNOWN_LENGTH) + b"!") == []
     for _ in range(4):
-        assert stranger.says(FrameKind.DATA, request, bytes(MAX_SLICE)) == []
-    assert stranger.says(FrameKind.DATA, request, b"x") != []
-    assert "exceed the credit of 0" in stranger.verdict
-    assert stranger.budget.free == stranger.budget.total
+        assert peer.says(FrameKind.DATA, request, bytes(MAX_SLICE)) == []
+    assert peer.says(FrameKind.DATA, request, b"x") != []
+    assert "exceed the credit of 0" in peer.verdict
+    assert peer.budget.free == peer.budget.total
 
 
 @pytest.mark.parametrize("code", [Code.MOVED, Code.LOST])
-def test_codes_that_only_this_side_can_know_are_replaced(code: Code) -> None:
-    stranger, request = asked()
-    (failed,) = stranger.says(FrameKind.RESET, request, code.to_bytes(2, "big") + b"again!")
+def test_local_only_codes_from_a_peer_are_replaced(code: Code) -> None:
+    peer, request = asked()
+    (failed,) = peer.says(FrameKind.RESET, request, code.to_bytes(2, "big") + b"again!")
     assert failed == RequestFailed(request, Code.FAILED, "again!")
 
 
 def test_a_cancellation_must_be_acknowledged() -> None:
-    stranger, request = asked()
-    stranger.node.cancel(request, now=stranger.now)
-    stranger.says(FrameKind.PING, 0, bytes(8))  # it is there, and answers nothing
-    stranger.events += stranger.node.handle_timer(stranger.now + 29.9)
-    assert stranger.verdict == ""
-    stranger.events += stranger.node.handle_timer(stranger.now + 30)
-    assert stranger.verdict == "timed out waiting for a cancellation to be acknowledged"
+    peer, request = asked()
+    peer.node.cancel(request, now=peer.now)
+    peer.says(FrameKind.PING, 0, bytes(8))  # the peer is alive, but does not acknowledge
+    peer.events += peer.node.handle_timer(peer.now + 29.9)
+    assert peer.verdict == ""
+    peer.events += peer.node.handle_timer(peer.now + 30)
+    assert peer.verdict == "timed out waiting for a cancellation to be acknowledged"
 
 
-def test_a_silent_peer_is_dropped_after_a_ping_and_ten_seconds() -> None:
-    stranger = Stranger()
-    stranger.node.handle_timer(stranger.now)
-    (ping,) = (f for f in stranger.hears() if f.kind is FrameKind.PING)
-    stranger.says(FrameKind.PONG, 0, ping.payload)
-    assert stranger.node.next_timer() == stranger.now + 15
-    assert stranger.node.handle_timer(stranger.now + 14.9) == []
-    assert stranger.kinds() == []
-    stranger.node.handle_timer(stranger.now + 15)
-    assert stranger.kinds() == [FrameKind.PING]
-    assert stranger.node.next_timer() == stranger.now + 25
-    stranger.events += stranger.node.handle_timer(stranger.now + 24.9)
-    assert stranger.verdict == ""
-    stranger.events += stranger.node.handle_timer(stranger.now + 25)
-    assert stranger.verdict == "timed out: no data for 10 s"
+def test_unresponsive_peer_is_dropped_ten_seconds_after_a_ping() -> None:
+    peer = Stranger()
+    peer.node.handle_timer(peer.now)
+    (ping,) = (f for f in peer.hears() if f.kind is FrameKind.PING)
+    peer.says(FrameKind.PONG, 0, ping.payload)
+    assert peer.node.next_timer() == peer.now + 15
+    assert peer.node.handle_timer(peer.now + 14.9) == []
+    assert peer.kinds() == []
+    peer.node.handle_timer(peer.now + 15)
+    assert peer.kinds() == [FrameKind.PING]
+    assert peer.node.next_timer() == peer.now + 25
+    peer.events += peer.node.handle_timer(peer.now + 24.9)
+    assert peer.verdict == ""
+    peer.events += peer.node.handle_timer(peer.now + 25)
+    assert peer.verdict == "timed out: no data for 10 s"
 
 
-def test_a_silent_peer_that_owes_an_answer_is_dropped_sooner() -> None:
-    stranger = Stranger()
-    stranger.node.handle_timer(stranger.now)
-    (ping,) = (f for f in stranger.hears() if f.kind is FrameKind.PING)
-    stranger.says(FrameKind.PONG, 0, ping.payload)
-    stranger.node.request(b"?", now=stranger.now, deadline=1e9)
-    stranger.hears()
-    assert stranger.node.next_timer() == stranger.now + 2
-    assert stranger.node.handle_timer(stranger.now + 1.9) == []
-    assert stranger.kinds() == []
-    stranger.node.handle_timer(stranger.now + 2)
-    assert stranger.kinds() == [FrameKind.PING]
-    assert stranger.node.next_timer() == stranger.now + 7
-    stranger.events += stranger.node.handle_timer(stranger.now + 6.9)
-    assert stranger.verdict == ""
-    stranger.events += stranger.node.handle_timer(stranger.now + 7)
-    assert stranger.verdict == "timed out: no data for 5 s"
+def test_unresponsive_peer_is_dropped_sooner_while_a_request_is_in_flight() -> None:
+    peer = Stranger()
+    peer.node.handle_timer(peer.now)
+    (ping,) = (f for f in peer.hears() if f.kind is FrameKind.PING)
+    peer.says(FrameKind.PONG, 0, ping.payload)
+    peer.node.request(b"?", now=peer.now, deadline=1e9)
+    peer.hears()
+    assert peer.node.next_timer() == peer.now + 2
+    assert peer.node.handle_timer(peer.now + 1.9) == []
+    assert peer.kinds() == []
+    peer.node.handle_timer(peer.now + 2)
+    assert peer.kinds() == [FrameKind.PING]
+    assert peer.node.next_timer() == peer.now + 7
+    peer.events += peer.node.handle_timer(peer.now + 6.9)
+    assert peer.verdict == ""
+    peer.events += peer.node.handle_timer(peer.now + 7)
+    assert peer.verdict == "timed out: no data for 5 s"
 
 
 def test_an_endless_frame_is_buffered_only_up_to_its_bound() -> None:
-    stranger = Stranger()
+    peer = Stranger()
     head = struct.pack(">II", 65_536 << 8 | FrameKind.NOTICE, 0)
-    events: list[Event] = stranger.node.receive_data(head + bytes(65_535), now=stranger.now)
+    events: list[Event] = peer.node.receive_data(head + bytes(65_535), now=peer.now)
     assert events == []
-    (notice,) = stranger.node.receive_data(b"\0" + head, now=stranger.now)
+    (notice,) = peer.node.receive_data(b"\0" + head, now=peer.now)
     assert len(getattr(notice, "message", b"")) == 65_536
 
 
 @given(st.binary(max_size=300))
-def test_no_bytes_from_a_peer_raise(data: bytes) -> None:
-    stranger = Stranger()
-    stranger.node.receive_data(data, now=stranger.now)
-    stranger.node.data_to_send(1 << 20)
-    stranger.node.handle_timer(stranger.now + 100)
+def test_arbitrary_bytes_raise_no_exception(data: bytes) -> None:
+    peer = Stranger()
+    peer.node.receive_data(data, now=peer.now)
+    peer.node.data_to_send(1 << 20)
+    peer.node.handle_timer(peer.now + 100)
 
 
 frames = st.tuples(st.sampled_from(FrameKind), st.integers(0, 6), st.binary(max_size=20))
 
 
 @given(st.lists(frames, max_size=30))
-def test_no_order_of_frames_raises_or_keeps_room(said: list[tuple[FrameKind, int, bytes]]) -> None:
-    stranger = Stranger()
+def test_arbitrary_frame_sequences_raise_nothing_and_leak_no_budget(said: list[tuple[FrameKind, int, bytes]]) -> None:
+    peer = Stranger()
     for _ in range(3):
-        stranger.node.request(b"?", now=stranger.now, deadline=1000)
+        peer.node.request(b"?", now=peer.now, deadline=1000)
     for kind, request, payload in said:
-        for event in stranger.says(kind, request, payload):
+        for event in peer.says(kind, request, payload):
             if isinstance(event, RequestArrived):
-                stranger.node.answer_stream(event.id, b"here", None, now=stranger.now)
-                stranger.node.send(event.id, bytes(100))
-        stranger.hears()
-    stranger.node.lost("the end")
+                peer.node.answer_stream(event.id, b"here", None, now=peer.now)
+                peer.node.send(event.id, bytes(100))
+        peer.hears()
+    peer.node.lost("the end")
     for request in (2, 4, 6):
-        stranger.node.cancel(request, now=stranger.now)
-    assert stranger.budget.free == stranger.budget.total
+        peer.node.cancel(request, now=peer.now)
+    assert peer.budget.free == peer.budget.total
 
 
 def test_broken_is_the_last_event() -> None:
-    stranger, request = asked()
-    events = stranger.node.receive_data(PREFACE, now=stranger.now)
+    peer, request = asked()
+    events = peer.node.receive_data(PREFACE, now=peer.now)
     assert [type(e) for e in events] == [RequestFailed, Broken]
-    assert stranger.says(FrameKind.ANSWER, request, b"!") == []
-    assert not any(isinstance(e, AnswerArrived | RequestCancelled) for e in stranger.events)
+    assert peer.says(FrameKind.ANSWER, request, b"!") == []
+    assert not any(isinstance(e, AnswerArrived | RequestCancelled) for e in peer.events)

@@ -1,4 +1,4 @@
-"""What a link guarantees, with two machines connected to each other."""
+"""Tests of a link's guarantees, using two connected multiplexers."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def stream(pair: Pair, body: bytes, *, length: int | None) -> int:
 
 
 @pytest.mark.parametrize("length", [None, 50_000])
-def test_a_body_arrives_complete_in_slices(length: int | None) -> None:
+def test_body_arrives_complete_in_chunks(length: int | None) -> None:
     pair = opened()
     body = bytes(range(250)) * 200
     request = stream(pair, body, length=length)
@@ -103,7 +103,7 @@ def test_a_control_frame_goes_ahead_of_bodies() -> None:
     assert pair.at_ann[-1] == NoticeArrived(b"urgent")
 
 
-def test_bodies_take_turns() -> None:
+def test_bodies_are_interleaved_round_robin() -> None:
     pair = opened()
     first, second = pair.ask(), pair.ask()
     pair.move()
@@ -135,7 +135,7 @@ def test_a_cancellation_frees_the_budget_at_once() -> None:
     assert not pair.bob._answers.wants(request)
 
 
-def test_the_answering_side_is_told_of_a_cancellation() -> None:
+def test_responder_is_notified_of_a_cancellation() -> None:
     pair = opened()
     request = pair.ask()
     pair.move()
@@ -210,7 +210,7 @@ def test_a_notice_arrives_without_an_answer() -> None:
     assert pair.ann.is_quiet
 
 
-def test_no_more_than_128_requests_are_under_way() -> None:
+def test_at_most_128_requests_are_in_flight() -> None:
     pair = opened()
     requests = [pair.ask() for _ in range(128)]
     assert not pair.ann.is_free
@@ -237,7 +237,7 @@ def test_go_away_finishes_requests_and_the_rest_can_go_elsewhere() -> None:
     assert RequestArrived(late, b"late") not in pair.at_bob
 
 
-def test_requests_under_way_are_lost_with_the_link() -> None:
+def test_requests_in_flight_fail_when_the_link_is_lost() -> None:
     pair = opened()
     request, theirs = pair.ask(), pair.bob.request(b"?", now=pair.now, deadline=200)
     pair.move()
@@ -301,7 +301,7 @@ def test_the_events_do_not_depend_on_how_bytes_are_split(
 
 
 def _replay(todo: list[tuple[str, int]], cuts: list[int], limit: int, first: Pair) -> None:
-    """The same requests again with the bytes split up, and the events."""
+    """Repeat the same actions with the bytes split into chunks, and compare the events."""
     again = Pair()
     _cut_move(again, cuts, limit)
     again.ann.handle_timer(again.now)
@@ -350,22 +350,22 @@ def _deliver_cut(data: bytes, cuts: list[int], deliver: object) -> None:
 
 
 def _told(events: list[Event]) -> list[object]:
-    """The events of each request by itself, with its body in one piece: slices and the order of bodies may differ."""
+    """Group the events by request and join each body, since chunking and the order of bodies may differ."""
     ids = sorted({e.id for e in events if hasattr(e, "id")})
-    told: list[object] = [e for e in events if not hasattr(e, "id")]
+    normalized: list[object] = [e for e in events if not hasattr(e, "id")]
     for request in ids:
-        told += [e for e in events if getattr(e, "id", 0) == request and not isinstance(e, DataArrived)]
-        told.append(body_of(events, request))
-    return told
+        normalized += [e for e in events if getattr(e, "id", 0) == request and not isinstance(e, DataArrived)]
+        normalized.append(body_of(events, request))
+    return normalized
 
 
-def test_ids_are_odd_for_the_dialling_side_and_even_for_the_other() -> None:
+def test_ids_are_odd_for_the_dialer_and_even_for_the_other_side() -> None:
     pair = opened()
     assert [pair.ask() for _ in range(3)] == [1, 3, 5]
     assert [pair.bob.request(b"?", now=0, deadline=1) for _ in range(3)] == [2, 4, 6]
 
 
-def test_a_frame_that_is_too_long_is_refused_where_it_is_made() -> None:
+def test_oversized_frame_is_refused_by_the_sender() -> None:
     pair = opened()
     with pytest.raises(ValueError, match="65540"):
         pair.ask(bytes(65_537))

@@ -1,4 +1,4 @@
-"""Sealed datagrams: only members read and write them."""
+"""Tests that only swarm members can read and write encrypted datagrams."""
 
 from __future__ import annotations
 

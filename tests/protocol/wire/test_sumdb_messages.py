@@ -1,4 +1,4 @@
-"""Messages about the checksum database are bounded before anything is built."""
+"""Tests of the encoding and the bounds of the checksum database messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cut TLS connection is reported as an error, with every release of Python and OpenSSL."""
+"""Tests that a truncated TLS connection is an error with every release of Python and OpenSSL."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ if TYPE_CHECKING:
 
 CUT_IS_END = getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
 
-pytestmark = pytest.mark.skipif(not CUT_IS_END, reason="an OpenSSL that never takes a cut for an end")
+pytestmark = pytest.mark.skipif(not CUT_IS_END, reason="this OpenSSL never ignores an unexpected EOF")
 
 
 class LenientSsl:
-    """The module, in a Python whose contexts take a cut for an end by default, as in Debian 12."""
+    """Stands in for the `ssl` module of a Python that ignores an unexpected EOF by default, as in Debian 12."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(ssl, name)
 
     def SSLContext(self, protocol: int) -> ssl.SSLContext:
-        made = ssl.SSLContext(protocol)
-        made.options |= CUT_IS_END
-        return made
+        context = ssl.SSLContext(protocol)
+        context.options |= CUT_IS_END
+        return context
 
 
 @pytest.fixture(autouse=True)
@@ -39,23 +39,23 @@ def lenient_python(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "ssl", LenientSsl())
 
 
-def test_links_report_a_cut(tmp_path: Path) -> None:
-    made = mesh_tls.contexts(PUBLIC, Ed25519PrivateKey.generate(), tmp_path)
-    assert not made.server.options & CUT_IS_END
-    assert not made.client.options & CUT_IS_END
+def test_links_detect_truncation(tmp_path: Path) -> None:
+    contexts = mesh_tls.contexts(PUBLIC, Ed25519PrivateKey.generate(), tmp_path)
+    assert not contexts.server.options & CUT_IS_END
+    assert not contexts.client.options & CUT_IS_END
 
 
-def test_upstream_connections_report_a_cut(tmp_path: Path) -> None:
+def test_upstream_connections_detect_truncation(tmp_path: Path) -> None:
     context = upstream_tls.client_context({"SSL_CERT_DIR": str(tmp_path)}, ["http/1.1"])
     assert not context.options & CUT_IS_END
 
 
-def test_connections_with_the_systems_authorities_report_a_cut() -> None:
+def test_connections_with_the_system_trust_store_detect_truncation() -> None:
     assert not upstream_tls.client_context({}, ["http/1.1"]).options & CUT_IS_END
 
 
 class CutObject:
-    """A connection that was cut, in a Python that does not raise SSLEOFError for that."""
+    """A truncated connection, in a Python that does not raise SSLEOFError for it."""
 
     def _cut(self, *_: object) -> None:
         error = ssl.SSLError(1, "unexpected eof while reading")
@@ -65,7 +65,7 @@ class CutObject:
     do_handshake = read = _cut
 
 
-def test_a_cut_raises_the_same_error_in_every_python() -> None:
+def test_truncation_raises_the_same_error_in_every_python() -> None:
     machine = TlsMachine(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), server_hostname="example.org")
     machine.object = CutObject()  # type: ignore[assignment]
     with pytest.raises(ssl.SSLEOFError):
