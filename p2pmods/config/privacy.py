@@ -89,7 +89,7 @@ class Privacy:
         self._asked: set[str] = set()
         self.shared = SharedPaths()  # the paths shared by this node's teams; `set_shared` replaces it
         # Returns the lists of the commands that are running.
-        self.sessions: Callable[[], Iterable[PrivateLists]] = tuple
+        self.sessions = sessions
         self.private, self.no_proxy, self.no_sumdb = (_Matcher(partial(self._is_listed, key)) for key in KEYS)
 
     def is_private(self, path: str) -> bool:
