@@ -1,4 +1,4 @@
-"""Claims report the node's current ability to fetch for others."""
+"""A claim reports whether the node can currently download on behalf of its peers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 async def claimed(scene: Scene, answer: int) -> Ability:
-    """The ability in Ann's claim for the next version, when the upstream answers for its zip with this status."""
+    """Request the next zip, expect the HTTP status `answer`, and return the capabilities in Ann's claim."""
     module = scene.next_version()
     assert (await scene.ann.file(module, "zip")).status_code == answer
     claims = [message for message in scene.eve.heard if isinstance(message, Claim)]
@@ -23,13 +23,13 @@ async def claimed(scene: Scene, answer: int) -> Ability:
 
 async def test_claim_reports_no_upstream_until_it_works_again(scene: Scene) -> None:
     scene.eve.answers[Claim] = replying(Alone(0))
-    able = await claimed(scene, 200)
-    assert (able.upstream, able.flags, able.is_capable) == (PROXY, DATABASE | UPLOADS, True)
+    capabilities = await claimed(scene, 200)
+    assert (capabilities.upstream, capabilities.flags, capabilities.is_capable) == (PROXY, DATABASE | UPLOADS, True)
     scene.world.upstream.fault("/", faults.login_page())
     await claimed(scene, 404)
-    behind = await claimed(scene, 404)
-    assert behind.flags & CAPTIVE
-    assert not behind.is_capable  # no home grants it a lease
+    behind_portal = await claimed(scene, 404)
+    assert behind_portal.flags & CAPTIVE
+    assert not behind_portal.is_capable  # No home grants it a lease.
     scene.world.upstream.behave()
     scene.ann.node.upstream.network_changed()
     assert not (await claimed(scene, 200)).flags & (CAPTIVE | FAILING)

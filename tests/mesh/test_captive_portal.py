@@ -1,4 +1,4 @@
-"""A node behind a captive portal, among others whose upstream works."""
+"""A node behind a captive portal, among peers whose upstream works."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.limits import UpstreamLimits
 from tests.mesh.hostile_peer import versions_at
+from tests.polling import wait_until
 from tests.world import wait_met
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def behind_a_portal(room: Room, *others: Client) -> AsyncIterator[tuple[Client, FakeUpstream]]:
-    """Bob, who has met the others, and the portal that answers for his upstream."""
+    """Yield Bob, connected to `others`, and the captive portal that intercepts his upstream."""
     portal = FakeUpstream()
     portal.fault("", faults.login_page())
     async with portal.running():
@@ -38,55 +39,55 @@ async def behind_a_portal(room: Room, *others: Client) -> AsyncIterator[tuple[Cl
 
 @pytest.mark.parametrize("home", ["ann", "bob"])
 @pytest.mark.parametrize("kind", ["info", "mod"])
-async def test_small_files_come_from_a_home_with_working_upstream(
+async def test_metadata_comes_from_a_home_with_a_working_upstream(
     world: World, room: Room, home: str, kind: str
 ) -> None:
     ann = await room.start("ann")
     async with behind_a_portal(room, ann) as (bob, _portal):
         first, second = (ann, bob) if home == "ann" else (bob, ann)
         module = world.publish(versions_at(first.node_id, second.node_id)())
-        answer = await bob.file(module, kind)
-        assert answer.status_code == 200, answer.text
-        assert answer.headers["P2pmods-Source"] == "peer"
+        response = await bob.file(module, kind)
+        assert response.status_code == 200, response.text
+        assert response.headers["P2pmods-Source"] == "peer"
 
 
-@pytest.mark.parametrize(("fault", "is_fault_of_the_way"), [(faults.login_page(), True), (faults.status(403), False)])
+@pytest.mark.parametrize(("fault", "is_unreachable"), [(faults.login_page(), True), (faults.status(403), False)])
 @pytest.mark.limits(search=SearchLimits(another=0.0))
-async def test_unreachable_upstream_is_no_fault_of_the_fetcher(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch, fault: faults.Fault, *, is_fault_of_the_way: bool
+async def test_fetcher_reports_whether_its_upstream_was_unreachable(
+    world: World, room: Room, monkeypatch: pytest.MonkeyPatch, fault: faults.Fault, *, is_unreachable: bool
 ) -> None:
-    told, failed = [], Claimant.failed
+    reported, failed = [], Claimant.failed
 
-    def tell(self: Claimant, *, out_of_reach: bool = False) -> list[ClaimAction]:
-        told.append(out_of_reach)
+    def record_failure(self: Claimant, *, out_of_reach: bool = False) -> list[ClaimAction]:
+        reported.append(out_of_reach)
         return failed(self, out_of_reach=out_of_reach)
 
-    monkeypatch.setattr(Claimant, "failed", tell)
+    monkeypatch.setattr(Claimant, "failed", record_failure)
     ann = await room.start("ann")
     bob = await room.start("bob", ann)
     await wait_met(ann, bob)
     module = world.publish()
     world.upstream.fault("v1.0.0.zip", fault)
     assert (await bob.file(module, "zip")).status_code in (403, 404)
-    assert told == [is_fault_of_the_way]
+    assert reported == [is_unreachable]
 
 
 @pytest.mark.limits(upstream=UpstreamLimits(probe_every=0.05))
-async def test_strikes_are_lifted_when_the_upstream_returns(
+async def test_bans_are_lifted_when_the_upstream_returns(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pardoned = trio.Event()
-    monkeypatch.setattr(Penalties, "pardon_all", lambda _: pardoned.set())
-    away = FakeUpstream()
-    async with away.running():
-        url = away.url
+    unbanned = trio.Event()
+    monkeypatch.setattr(Penalties, "pardon_all", lambda _: unbanned.set())
+    unreachable = FakeUpstream()
+    async with unreachable.running():
+        url = unreachable.url
     ann = await room.start("ann", upstream=url)
     assert (await ann.file(world.publish(), "mod")).status_code == 404
     assert (await ann.status())["upstream"]["state"] == "offline"
-    assert not pardoned.is_set()
-    async with away.running():
+    assert not unbanned.is_set()
+    async with unreachable.running():
         with trio.fail_after(20):
-            await pardoned.wait()
+            await unbanned.wait()
         assert (await ann.status())["upstream"]["state"] == "online"
 
 
@@ -103,7 +104,7 @@ async def test_without_any_upstream_later_requests_fail_at_once(world: World, ro
         claims = bob.node.mesh.zip_claims.outcomes
         failed = claims["failed"]
         assert (await bob.file(other, "zip")).status_code == 404
-        assert claims["failed"] - failed <= 2 < failed  # who waits claims it again and again
+        assert claims["failed"] - failed <= 2 < failed  # A waiting node repeats its claim many times.
 
 
 async def test_zip_comes_from_a_fetcher_that_starts_later(world: World, room: Room) -> None:
@@ -112,13 +113,11 @@ async def test_zip_comes_from_a_fetcher_that_starts_later(world: World, room: Ro
     async with behind_a_portal(room, ann) as (bob, portal), trio.open_nursery() as nursery:
 
         async def ask_bob() -> None:
-            answer = await bob.file(module, "zip")
-            assert answer.status_code == 200, answer.text
-            assert answer.headers["P2pmods-Source"] == "peer"
+            response = await bob.file(module, "zip")
+            assert response.status_code == 200, response.text
+            assert response.headers["P2pmods-Source"] == "peer"
 
         nursery.start_soon(ask_bob)
-        with trio.fail_after(20):
-            while not any(path.endswith(".zip") for path in portal.requests):  # noqa: ASYNC110 - a server's log
-                await trio.sleep(0.01)
+        await wait_until(lambda: any(path.endswith(".zip") for path in portal.requests))
         assert (await ann.file(module, "zip")).status_code == 200
     assert world.asked(".zip") == 1

@@ -1,13 +1,11 @@
-"""Machines cloned from one image have the same key: each detects it and makes a new key."""
+"""Machines cloned from one image share a key. Each detects this and generates a new one."""
 
 from __future__ import annotations
 
 import json
 import os
-from typing import TYPE_CHECKING
 
 import pytest
-import trio
 
 from p2pmods.errors import StoreError
 from p2pmods.mesh.discovery.ports import CannotListenForPeers
@@ -16,13 +14,10 @@ from p2pmods.mesh.mesh import Mesh
 from p2pmods.node import swarm_runner
 from p2pmods.protocol.identity.key import format_key, node_id, parse_key
 from tests.mesh.test_two_nodes import download
+from tests.polling import wait_until
 from tests.world import Client, Room, World, wait_met, wait_offered
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-
-SEED = (6974).to_bytes(32, "big")  # of a low id: Ann hears both of them from the first moment
+SEED = (6974).to_bytes(32, "big")  # gives a low node ID, so that Ann hears from both clones immediately
 CLONED = node_id(parse_key(format_key(SEED)))
 
 
@@ -35,12 +30,6 @@ async def start_from_image(world: World, room: Room, name: str, *others: Client)
     return client
 
 
-async def wait_for(condition: Callable[[], bool]) -> None:
-    with trio.fail_after(30):
-        while not condition():  # noqa: ASYNC110 - no event tells of another node's key
-            await trio.sleep(0.05)
-
-
 async def test_cloned_nodes_get_different_keys_and_work(world: World, room: Room) -> None:
     world.publish()
     ann = await room.start("ann")
@@ -48,11 +37,11 @@ async def test_cloned_nodes_get_different_keys_and_work(world: World, room: Room
     await ann.wait_proven()
     bob = await start_from_image(world, room, "bob", ann)
     copy = await start_from_image(world, room, "copy", ann)
-    await wait_for(lambda: len({ann.node.node_id, bob.node.node_id, copy.node.node_id}) == 3)
+    await wait_until(lambda: len({ann.node.node_id, bob.node.node_id, copy.node.node_id}) == 3)
     await wait_met(ann, bob, copy)
     for client in (bob, copy):
         await wait_offered(client)
-        assert (await download(client))["zip"] == "peer"  # over the same API as before
+        assert (await download(client))["zip"] == "peer"  # through the same API client as before
 
 
 async def test_new_key_is_saved_and_reported(world: World, room: Room) -> None:
@@ -60,12 +49,12 @@ async def test_new_key_is_saved_and_reported(world: World, room: Room) -> None:
     assert bob.node.mesh is not None
     data = bob.node.config.data
     bob.node.mesh.cloned.set()
-    await wait_for(lambda: json.loads((data / "node.json").read_text())["node_id"] != CLONED)
+    await wait_until(lambda: json.loads((data / "node.json").read_text())["node_id"] != CLONED)
     assert json.loads((data / "node.json").read_text())["node_id"] == bob.node.node_id
     assert node_id(parse_key((data / "identity.key").read_bytes())) == bob.node.node_id
     assert os.name == "nt" or (data / "identity.key").stat().st_mode & 0o777 == 0o600
     assert (await bob.status())["node_id"] == bob.node.node_id
-    assert bob.peer == bob.node.mesh.address  # the port is the same
+    assert bob.peer == bob.node.mesh.address  # The port is unchanged.
 
 
 async def test_new_key_is_used_even_if_it_cannot_be_saved(
@@ -78,7 +67,7 @@ async def test_new_key_is_used_even_if_it_cannot_be_saved(
     bob = await start_from_image(world, room, "bob")
     assert bob.node.mesh is not None
     bob.node.mesh.cloned.set()
-    await wait_for(lambda: bob.node.node_id != CLONED)
+    await wait_until(lambda: bob.node.node_id != CLONED)
     assert node_id(parse_key((bob.node.config.data / "identity.key").read_bytes())) == CLONED
 
 
@@ -91,14 +80,14 @@ async def test_busy_port_is_retried_while_the_api_works(
     assert before is not None
     tries = []
 
-    def taken(*arguments: object) -> object:
+    def fail_twice(*arguments: object) -> object:
         tries.append(arguments)
         if len(tries) < 3:
             raise CannotListenForPeers("peers: cannot listen")
         return Mesh(*arguments)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(swarm_runner, "Mesh", taken)
+    monkeypatch.setattr(swarm_runner, "Mesh", fail_twice)
     before.cloned.set()
-    await wait_for(lambda: bob.node.mesh is not before)
+    await wait_until(lambda: bob.node.mesh is not before)
     assert len(tries) == 3
     assert (await bob.status())["node_id"] == bob.node.node_id != CLONED

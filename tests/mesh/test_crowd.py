@@ -1,4 +1,4 @@
-"""A crowd of real nodes, with so few seats that six make one."""
+"""A large cluster of real nodes, simulated with so few director seats that the sixth node becomes a leaf."""
 
 from __future__ import annotations
 
@@ -18,18 +18,13 @@ from p2pmods.protocol.roles.machine import CROWD_REFRESH
 from p2pmods.protocol.transfer.messages import GetSmall
 from p2pmods.protocol.wire.codec import encode
 from tests.mesh.test_two_nodes import download
+from tests.polling import wait_until
 from tests.world import WIDGET
 
 DIRECTORS = 5
 pytestmark = pytest.mark.limits(
     mesh=MeshLimits(seats=Seats(crowd=DIRECTORS, enough=DIRECTORS), links=LinkLimits(idle_of_leaf=0.0, tick=1000))
 )
-
-
-async def until(is_so):
-    with trio.fail_after(30):
-        while not is_so():  # noqa: ASYNC110 - the mesh has no event for it
-            await trio.sleep(0.02)
 
 
 def view(client):
@@ -40,26 +35,27 @@ def view(client):
 async def directors(room):
     first = await room.start("d0")
     started = [first, *[await room.start(f"d{number}", first) for number in range(1, DIRECTORS)]]
-    await until(lambda: all(len(view(one).directors) == DIRECTORS for one in started))
+    await wait_until(lambda: all(len(view(item).directors) == DIRECTORS for item in started))
     return started
 
 
 async def leaf(room, name, directors, **settings):
-    """It has no other link than to its three directors."""
+    """Start a leaf, and wait until its only links are to its three directors."""
     client = await room.start(name, directors[0], **settings)
-    links, best = client.node.mesh.links, homes(client.node_id.encode(), [one.node_id for one in directors])
+    links, best = client.node.mesh.links, homes(client.node_id.encode(), [item.node_id for item in directors])
 
     def is_settled():
         links.tidy()
         return view(client).through == best and links.linked() == set(best)
 
-    await until(lambda: view(client).through == best)  # or a new link would be ended before its first question
-    await until(is_settled)
+    # Otherwise a new link would be closed before its first request.
+    await wait_until(lambda: view(client).through == best)
+    await wait_until(is_settled)
     return client
 
 
 def at_far_home(client, kind):
-    """Versions whose first home is no director of this leaf."""
+    """Yield versions whose first home is not one of this leaf's directors."""
     mesh = client.node.mesh
     for number in range(1000):
         module = ModuleVersion(WIDGET.path, f"v1.{number}.0")
@@ -69,24 +65,25 @@ def at_far_home(client, kind):
 
 
 async def holders(client, module):
-    return [one.node for one in await client.node.mesh.peers.locate(FileKey(module, FileKind.ZIP))]
+    return [item.node for item in await client.node.mesh.peers.locate(FileKey(module, FileKind.ZIP))]
 
 
 async def wait_held(client, module, nodes):
-    with trio.fail_after(30):
-        while await holders(client, module) != nodes:  # noqa: ASYNC110
-            await trio.sleep(0.05)
+    async def matches():
+        return await holders(client, module) == nodes
+
+    await wait_until(matches, interval=0.05)
 
 
-async def test_who_comes_when_the_seats_are_taken_is_a_leaf_and_says_so(room, directors):
+async def test_node_that_joins_when_all_seats_are_taken_becomes_a_leaf(room, directors):
     leo = await leaf(room, "leo", directors)
     mesh = (await leo.status())["mesh"]
     assert (mesh["role"], mesh["crowded"]) == ("leaf", True)
-    assert view(leo).directors == {one.node_id for one in directors}
-    assert all(len(view(one).directors) == DIRECTORS for one in directors)
+    assert view(leo).directors == {item.node_id for item in directors}
+    assert all(len(view(item).directors) == DIRECTORS for item in directors)
 
 
-async def test_a_leaf_gets_what_another_leaf_had_before_it_came_though_the_upstream_is_gone(world, room, directors):
+async def test_leaf_downloads_a_zip_that_another_leaf_cached_before_joining(world, room, directors):
     mia = await leaf(room, "mia", directors, offline=True)
     module = world.publish(next(at_far_home(mia, FileKind.ZIP)))
     async with world.node("leo") as alone:
@@ -94,22 +91,22 @@ async def test_a_leaf_gets_what_another_leaf_had_before_it_came_though_the_upstr
         await alone.wait_proven()
     leo = await leaf(room, "leo", directors, offline=True)
     await wait_held(mia, module, [leo.node_id])
-    answer = await mia.file(module, "zip")
-    assert (answer.content, answer.headers["P2pmods-Source"]) == (world.zips[module], "peer")
+    response = await mia.file(module, "zip")
+    assert (response.content, response.headers["P2pmods-Source"]) == (world.zips[module], "peer")
 
 
-async def test_a_leaf_that_fetches_for_all_learns_at_once_who_the_homes_are(world, room, directors):
+async def test_leaf_with_a_lease_learns_the_current_homes_immediately(world, room, directors):
     world.publish()
     leo = await leaf(room, "leo", directors)
-    gone, *staying = sorted(directors, key=lambda one: one.node_id in view(leo).through)
+    gone, *staying = sorted(directors, key=lambda item: item.node_id in view(leo).through)
     await room.stop(gone)
-    await until(lambda: all(gone.node_id not in view(one).directors for one in staying))
+    await wait_until(lambda: all(gone.node_id not in view(item).directors for item in staying))
     await download(leo)
-    with trio.fail_after(CROWD_REFRESH / 10):  # the soonest that it would ask otherwise
-        await until(lambda: gone.node_id not in view(leo).directors)
+    with trio.fail_after(CROWD_REFRESH / 10):  # sooner than its next periodic refresh
+        await wait_until(lambda: gone.node_id not in view(leo).directors)
 
 
-async def test_homes_forget_a_leaf_that_has_gone(world, room, directors):
+async def test_homes_forget_a_leaf_that_has_left(world, room, directors):
     world.publish()
     async with world.node("leo") as alone:
         await download(alone)
@@ -120,7 +117,7 @@ async def test_homes_forget_a_leaf_that_has_gone(world, room, directors):
     await wait_held(directors[0], WIDGET, [])
 
 
-async def test_a_leaf_stays_known_when_its_directors_go(world, room, directors):
+async def test_leaf_stays_advertised_when_its_directors_leave(world, room, directors):
     world.publish()
     async with world.node("leo") as alone:
         await download(alone)
@@ -130,33 +127,33 @@ async def test_a_leaf_stays_known_when_its_directors_go(world, room, directors):
     for director in directors:
         if director.node_id in gone:
             await room.stop(director)
-    staying = next(one for one in directors if one.node_id not in gone)
-    await until(lambda: view(staying).directors.isdisjoint(gone))
+    staying = next(item for item in directors if item.node_id not in gone)
+    await wait_until(lambda: view(staying).directors.isdisjoint(gone))
     await wait_held(staying, WIDGET, [leo.node_id])
 
 
-async def test_small_files_come_from_their_home_without_a_link_to_it(world, room, directors, monkeypatch):
+async def test_metadata_comes_from_its_home_without_a_direct_link(world, room, directors, monkeypatch):
     leo = await leaf(room, "leo", directors)
     module = world.publish(next(at_far_home(leo, FileKind.MOD)))
     monkeypatch.setattr(leo.node.mesh.links, "is_linked", view(leo).through.__contains__)
-    asked = Mock(wraps=leo.node.mesh.links.request)
-    monkeypatch.setattr(leo.node.mesh.links, "request", asked)
-    home, small = await leo.node.mesh.peers.small(FileKey(module, FileKind.MOD), 20)
-    assert small.files.mod == f"module {module.path}\n".encode()
-    sent = [call.args[1] for call in asked.call_args_list]
-    assert [one.home for one in sent if isinstance(one, AskHome)] == [home]
-    assert not any(isinstance(one, GetSmall) for one in sent)
+    request_spy = Mock(wraps=leo.node.mesh.links.request)
+    monkeypatch.setattr(leo.node.mesh.links, "request", request_spy)
+    home, metadata = await leo.node.mesh.peers.small(FileKey(module, FileKind.MOD), 20)
+    assert metadata.files.mod == f"module {module.path}\n".encode()
+    sent = [call.args[1] for call in request_spy.call_args_list]
+    assert [item.home for item in sent if isinstance(item, AskHome)] == [home]
+    assert not any(isinstance(item, GetSmall) for item in sent)
 
 
-async def test_a_director_passes_on_nothing_but_questions_for_homes(room, directors):
+async def test_director_forwards_only_directory_requests(room, directors):
     leo = await leaf(room, "leo", directors)
     via, home = view(leo).through[:2]
-    for question in (b"", b"\xc1", encode(Entrust(())), encode(AskHome("a" * 52, b""))):
+    for request in (b"", b"\xc1", encode(Entrust(())), encode(AskHome("a" * 52, b""))):
         with pytest.raises(PeerRefused, match="not a directory request"):
-            await leo.node.mesh.links.request(via, AskHome(home, question), deadline=trio.current_time() + 20)
+            await leo.node.mesh.links.request(via, AskHome(home, request), deadline=trio.current_time() + 20)
 
 
-async def test_a_leaf_is_neither_asked_as_a_home_nor_speaks_for_others(room, directors):
+async def test_leaf_neither_acts_as_a_home_nor_forwards_for_others(room, directors):
     leo, mia = await leaf(room, "leo", directors), await leaf(room, "mia", directors)
     links, via, lookup = leo.node.mesh.links, view(leo).through[0], encode(Lookup((str(WIDGET),)))
     deadline = trio.current_time() + 20

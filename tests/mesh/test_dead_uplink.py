@@ -1,4 +1,4 @@
-"""In a room whose uplink swallows packets, what a colleague holds comes about as soon as in any other room."""
+"""On a LAN whose uplink drops all packets, files from peers arrive about as quickly as usual."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 
 
 @on_linux
-async def test_what_a_colleague_holds_is_not_waited_for(world: World, room: Room) -> None:
-    """Also when the local go has seen a newer tree head, which only the network could connect."""
+async def test_download_from_a_peer_does_not_wait_for_a_dead_uplink(world: World, room: Room) -> None:
+    """This holds even if the local `go` command has seen a newer tree head that cannot be checked offline."""
     world.publish()
     ann = await room.start("ann")
     await download(ann)

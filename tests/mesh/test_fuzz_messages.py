@@ -1,4 +1,4 @@
-"""No message of a peer ends a node, its link or its mesh, and none makes its log speak of a fault."""
+"""No message from a peer crashes a node, its link or its mesh, or causes it to log an internal error."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 COUNT: Final = int(os.environ.get("ODD_MESSAGES", "900"))
 SEED: Final = int(os.environ.get("ODD_SEED", "1"))
 SENDERS: Final = 8
-PATIENCE: Final = 0.3  # seconds for an answer: some questions are answered late, by design
+PATIENCE: Final = 0.3  # seconds; some requests are answered late by design
 
-# What a node that asks expects.
+# The response types that a node expects for each request.
 ANSWERS: Final = {
     "Claim": ("Providers", "Wait", "Grant", "Alone"),
     "Lookup": ("Found",),
@@ -54,7 +54,7 @@ NEWS: Final = ("ListGrew", "Have", "Others", "SmallFiles")
 
 
 def odd_words(world: World, eve: Eve, *nodes: Client) -> OddMessages:
-    """Eve's, about these nodes and what they hold."""
+    """Return a generator of fuzzed messages from Eve that refer to these nodes and their files."""
     endpoints = [Endpoint("127.0.0.1", int(node.peer.rpartition(":")[2])) for node in nodes]
     meshes = [node.node.mesh for node in nodes if node.node.mesh is not None]
     records = [eve.record, *(mesh.own_record.record.raw for mesh in meshes)]
@@ -67,23 +67,23 @@ def odd_words(world: World, eve: Eve, *nodes: Client) -> OddMessages:
 
 
 async def send(eve: Eve, node: Client, source: OddMessages, count: int) -> None:
-    """Half as questions, the others as notices and datagrams."""
+    """Send `count` messages: half as requests, and the rest as notifications and datagrams."""
     mesh, random = node.node.mesh, Random(SEED)
     assert mesh is not None
-    left = iter(range(count))
-    heard = [name for name, kind in MESSAGES.items() if mesh.links.handler_for(kind) is not None]
-    there = ("127.0.0.1", int(node.peer.rpartition(":")[2]))
+    remaining = iter(range(count))
+    handled = [name for name, kind in MESSAGES.items() if mesh.links.handler_for(kind) is not None]
+    address = ("127.0.0.1", int(node.peer.rpartition(":")[2]))
 
     async def send_some(udp: trio.socket.SocketType) -> None:
-        for number in left:
-            message = source.next(random.choice(heard) if random.random() < 0.9 else None)
+        for number in remaining:
+            message = source.next(random.choice(handled) if random.random() < 0.9 else None)
             with suppress(PeerError), trio.move_on_after(PATIENCE):
                 if number % 2:
                     await (await eve.ask(node, message)).discard()
                 elif number % 4:
                     await eve.tell(node, message)
                 elif len(data := encode(message)) <= MAX_PLAIN:
-                    await udp.sendto(seal(SWARM.datagram_key, data, random.randbytes(12)), there)
+                    await udp.sendto(seal(SWARM.datagram_key, data, random.randbytes(12)), address)
 
     with trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as udp:
         await udp.bind(("127.0.0.1", 0))
@@ -92,7 +92,7 @@ async def send(eve: Eve, node: Client, source: OddMessages, count: int) -> None:
                 nursery.start_soon(send_some, udp)
 
 
-async def test_no_message_of_a_peer_ends_a_node(world: World, tmp_path: Path) -> None:
+async def test_fuzzed_requests_do_not_crash_a_node(world: World, tmp_path: Path) -> None:
     world.publish()
     async with open_room(world) as room:
         ann = await room.start("ann")
@@ -102,14 +102,14 @@ async def test_no_message_of_a_peer_ends_a_node(world: World, tmp_path: Path) ->
         async with open_eve(tmp_path / "eve", ann) as eve:
             source = odd_words(world, eve, ann, bob)
             await send(eve, ann, source, COUNT)
-            assert eve.links.statistics().dialled < COUNT / 20  # links last
+            assert eve.links.statistics().dialled < COUNT / 20  # The links stay open.
         assert ann.node.mesh is not None
         await wait_met(ann, bob)
         await wait_offered(bob)
         assert (await download(bob))["zip"] in ("peer", "upstream")
 
 
-async def test_no_answer_of_a_peer_ends_a_node(world: World, tmp_path: Path) -> None:
+async def test_fuzzed_responses_do_not_crash_a_node(world: World, tmp_path: Path) -> None:
     world.publish()
     async with world.node("ann", **world.meshed()) as ann, open_eve(tmp_path / "eve", ann) as eve:
         source, random = odd_words(world, eve, ann), Random(SEED)
@@ -125,7 +125,7 @@ async def test_no_answer_of_a_peer_ends_a_node(world: World, tmp_path: Path) -> 
                     for _ in range(random.randrange(4)):
                         news: Any = source.next(random.choice(NEWS))
                         await call.send(random.choice((pack_news(news), encode(news), random.randbytes(99))))
-                    await call.end()  # Eve's own links keep to the length that she announced
+                    await call.end()  # Eve's links enforce the length that she announced.
 
             return answer
 

@@ -1,11 +1,10 @@
-"""Nodes that can only dial out: they download and upload through directors."""
+"""Nodes that can only dial out download and upload through directors."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
 import pytest
-import trio
 
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.mesh.discovery.ports import open_sockets
@@ -13,6 +12,7 @@ from p2pmods.mesh.links.pool import Links
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_two_nodes import FROM_PEERS, download, fetch_all
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
+from tests.polling import wait_until
 from tests.world import WIDGET, Client, Room, World, noise, wait_offered, zip_h1
 
 if TYPE_CHECKING:
@@ -23,15 +23,15 @@ LEAVES = ("leo", "mia")
 
 @pytest.fixture(autouse=True)
 def _leaves_refuse_connections(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Like a firewall, close all connections to LEAVES."""
+    """Close all incoming connections to LEAVES, as a firewall would."""
     refusing: set[int] = set()
     welcome = Links._welcome
 
     def open_some(listen: Any, data: Any, ports: Any) -> Any:
-        found = open_sockets(listen, data, ports)
+        sockets = open_sockets(listen, data, ports)
         if data.name in LEAVES:
-            refusing.add(found.port)
-        return found
+            refusing.add(sockets.port)
+        return sockets
 
     def refuse(links: Links, sock: socket.socket, host: str) -> None:
         if links.port in refusing:
@@ -46,13 +46,11 @@ def _leaves_refuse_connections(monkeypatch: pytest.MonkeyPatch) -> None:
 async def wait_linked(leaf: Client, director: Client) -> None:
     """Wait until the leaf knows the director and has a link to it."""
     assert leaf.node.mesh is not None
-    with trio.fail_after(20):
-        while director.node.node_id not in leaf.node.mesh.peers.known & leaf.node.mesh.links.linked():  # noqa: ASYNC110
-            await trio.sleep(0.02)
+    await wait_until(lambda: director.node.node_id in leaf.node.mesh.peers.known & leaf.node.mesh.links.linked())
 
 
 async def start_leaves(room: Room) -> tuple[Client, Client, Client]:
-    """Ann, a director, and the leaves Leo and Mia, whose dial-backs made her one."""
+    """Start the director Ann and the leaves Leo and Mia, whose dial-backs confirmed that she is reachable."""
     ann = await room.start("ann")
     leo = await room.start("leo", ann)
     mia = await room.start("mia", ann)
@@ -120,4 +118,4 @@ async def test_a_leaf_gets_by_hash_what_only_another_leaf_has(world: World, room
     assert (await get(WIDGET, "zip")).content == world.zips[WIDGET]
     wrong = go_sum(world).replace(zip_h1(WIDGET, world.zips[WIDGET]), hash_go_mod(b"other"))
     assert (await (await command(mia, wrong))(WIDGET, "zip")).status_code == 503
-    assert (await ann.file(WIDGET, "zip")).status_code != 200, "the relay vouches for nothing"
+    assert (await ann.file(WIDGET, "zip")).status_code != 200, "the relay must not serve it to its own clients"

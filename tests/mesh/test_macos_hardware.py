@@ -15,7 +15,7 @@ from p2pmods.mesh.upload_policy import battery
 
 
 @pytest.mark.posix("ioctl")
-def test_wifi_is_told_from_ethernet_although_both_are_named_en(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wifi_is_distinguished_from_ethernet_although_both_are_named_en(monkeypatch: pytest.MonkeyPatch) -> None:
     types = {"en0": 3, "en5": 2, "en6": 0, "en7": None, "bridge100": 2}
 
     def ioctl(_socket: object, request: int, ifreq: bytes) -> bytes:

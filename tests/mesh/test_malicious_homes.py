@@ -1,4 +1,4 @@
-"""A hostile home lies about small files, providers and leases."""
+"""A malicious home sends false metadata, providers and leases."""
 
 from __future__ import annotations
 
@@ -66,6 +66,7 @@ from tests.fetch.test_prefetch import Command
 from tests.mesh.hostile_peer import TOKEN, Eve, digest, refusing, replying, sending, silent, versions_at
 from tests.mesh.hostile_setup import HASTY
 from tests.mesh.transfer.test_by_hash import go_sum
+from tests.polling import wait_until
 from tests.world import SWARM, Client, zip_h1
 
 if TYPE_CHECKING:
@@ -75,7 +76,7 @@ if TYPE_CHECKING:
 EVIL_MOD = b"module example.org/evil\n"
 
 
-# Small files.
+# Metadata
 
 
 def small(files: SmallFiles, record: RecordBundle | None = None) -> Handler:
@@ -83,22 +84,22 @@ def small(files: SmallFiles, record: RecordBundle | None = None) -> Handler:
 
 
 async def check_small(scene: Scene, module: ModuleVersion) -> None:
-    """Ann's go gets the right small files from upstream, Ann stores only right ones, and there is no alarm."""
+    """Check that Ann serves and stores the genuine metadata from the upstream, and raises no alarm."""
     for kind in (FileKind.MOD, FileKind.INFO):
         with trio.fail_after(15):
-            answer = await scene.ann.get(FileKey(module, kind))
-        assert answer.status_code == 200, answer.text
-        assert answer.content == scene.world.upstream.files[f"/{FileKey(module, kind).url_path}"]
-        assert answer.headers["P2pmods-Source"] == "upstream"
+            response = await scene.ann.get(FileKey(module, kind))
+        assert response.status_code == 200, response.text
+        assert response.content == scene.world.upstream.files[f"/{FileKey(module, kind).url_path}"]
+        assert response.headers["P2pmods-Source"] == "upstream"
     await scene.ann.wait_proven()
     assert (await scene.ann.status())["alarms"] == []
 
 
 async def record_of(scene: Scene, module: ModuleVersion) -> RecordBundle:
-    """The genuine record, as Ann sends it."""
+    """Return the genuine record, as Ann sends it."""
     assert (await scene.ann.get(f"/sumdb/{scene.world.log.name}/lookup/{module}")).status_code == 200
-    question = AskRecord(scene.world.log.name, module.path, module.version, 0, 8)
-    bundle = (await scene.eve.ask(scene.ann, question)).message
+    request = AskRecord(scene.world.log.name, module.path, module.version, 0, 8)
+    bundle = (await scene.eve.ask(scene.ann, request)).message
     assert isinstance(bundle, RecordBundle)
     return bundle
 
@@ -107,28 +108,28 @@ def info_of(version: str, time: str = "2024-01-02T03:04:05Z") -> bytes:
     return f'{{"Version":"{version}","Time":"{time}"}}'.encode()
 
 
-async def test_mod_contradicted_by_its_record(scene: Scene) -> None:
+async def test_mod_contradicted_by_its_record_gets_the_home_banned(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
     record = await record_of(scene, module)
     scene.eve.answers[GetSmall] = small(SmallFiles(None, EVIL_MOD), record)
     await check_small(scene, module)
     assert scene.eve.count(GetSmall) == 1
     await check_small(scene, other)
-    assert scene.eve.count(GetSmall) == 1  # the strike
+    assert scene.eve.count(GetSmall) == 1  # Eve is banned, so she is not asked again.
 
 
-async def test_mod_with_record_of_another_module(scene: Scene) -> None:
+async def test_mod_with_the_record_of_another_module_gets_the_home_banned(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
     record = await record_of(scene, other)
-    right = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
-    scene.eve.answers[GetSmall] = small(SmallFiles(None, right), record)
+    genuine_mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
+    scene.eve.answers[GetSmall] = small(SmallFiles(None, genuine_mod), record)
     await check_small(scene, module)
     assert scene.eve.count(GetSmall) == 1
     await check_small(scene, other)
     assert scene.eve.count(GetSmall) == 1
 
 
-async def test_mod_with_forged_record(scene: Scene) -> None:
+async def test_mod_with_a_forged_record_gets_the_home_banned(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
     genuine = await record_of(scene, other)
     evil = zip_h1(module, scene.world.zips[module])
@@ -140,7 +141,7 @@ async def test_mod_with_forged_record(scene: Scene) -> None:
     assert scene.eve.count(GetSmall) == 1
 
 
-async def test_wrong_mod_without_record(scene: Scene) -> None:
+async def test_wrong_mod_without_a_record_gets_the_home_banned(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
     scene.eve.answers[GetSmall] = small(SmallFiles(None, EVIL_MOD))
     await check_small(scene, module)
@@ -149,28 +150,28 @@ async def test_wrong_mod_without_record(scene: Scene) -> None:
 
 
 async def test_mod_without_record_waits_for_the_database(scene: Scene) -> None:
-    """However long the database takes: a peer's file is useless without proof."""
+    """The wait lasts as long as the database takes, because a peer's file is useless without a proof."""
     module = scene.next_version()
-    right = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
-    scene.eve.answers[GetSmall] = small(SmallFiles(None, right))
+    genuine_mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
+    scene.eve.answers[GetSmall] = small(SmallFiles(None, genuine_mod))
 
     async def late(exchange: faults.Exchange) -> None:
         await trio.sleep(1)
         await faults.send(exchange)
 
     scene.world.upstream.fault("/lookup/", late)
-    answer = await scene.ann.file(module, "mod")
-    assert answer.headers["P2pmods-Source"] == "peer"
-    assert answer.content == right
+    response = await scene.ann.file(module, "mod")
+    assert response.headers["P2pmods-Source"] == "peer"
+    assert response.content == genuine_mod
 
 
-async def test_wrong_mod_while_the_database_is_unreachable(scene: Scene) -> None:
+async def test_wrong_mod_is_not_served_while_the_database_is_unreachable(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault("/sumdb/", faults.status(503))
     scene.eve.answers[GetSmall] = small(SmallFiles(None, EVIL_MOD))
-    answer = await scene.ann.file(module, "mod")
-    assert answer.headers["P2pmods-Source"] == "upstream"
-    assert answer.content != EVIL_MOD
+    response = await scene.ann.file(module, "mod")
+    assert response.headers["P2pmods-Source"] == "upstream"
+    assert response.content != EVIL_MOD
 
 
 @pytest.mark.parametrize(
@@ -184,41 +185,41 @@ async def test_wrong_mod_while_the_database_is_unreachable(scene: Scene) -> None
         b"[" * 30_000,
     ],
 )
-async def test_info_of_another_version(scene: Scene, info: bytes) -> None:
+async def test_invalid_info_is_rejected(scene: Scene, info: bytes) -> None:
     module = scene.next_version()
     scene.eve.answers[GetSmall] = small(SmallFiles(info, None))
-    answer = await scene.ann.file(module, "info")
-    assert answer.headers["P2pmods-Source"] == "upstream"
-    assert answer.json()["Version"] == module.version
+    response = await scene.ann.file(module, "info")
+    assert response.headers["P2pmods-Source"] == "upstream"
+    assert response.json()["Version"] == module.version
 
 
-async def test_info_time_contradicts_the_pseudo_version(scene: Scene) -> None:
+async def test_info_whose_time_contradicts_the_pseudo_version_is_rejected(scene: Scene) -> None:
     versions = (f"v0.0.0-20240102030405-{number:012x}" for number in range(1000))
     module = scene.world.publish(versions_at(scene.eve.node_id, scene.ann.node.node_id, versions)())
     scene.eve.answers[GetSmall] = small(SmallFiles(info_of(module.version, "2030-01-02T03:04:05Z"), None))
-    answer = await scene.ann.file(module, "info")
-    assert answer.headers["P2pmods-Source"] == "upstream"
-    assert answer.json()["Time"] == "2024-01-02T03:04:05Z"
+    response = await scene.ann.file(module, "info")
+    assert response.headers["P2pmods-Source"] == "upstream"
+    assert response.json()["Time"] == "2024-01-02T03:04:05Z"
 
 
 async def test_only_version_and_time_of_a_peers_info_are_kept(scene: Scene) -> None:
     module = scene.next_version()
     info = b'{"Version":"' + module.version.encode() + b'","Time":"2024-01-02T03:04:05Z","Origin":{"URL":"evil"}}'
     scene.eve.answers[GetSmall] = small(SmallFiles(info, None))
-    answer = await scene.ann.file(module, "info")
-    assert answer.headers["P2pmods-Source"] == "peer"
-    assert answer.json() == {"Version": module.version, "Time": "2024-01-02T03:04:05Z"}
+    response = await scene.ann.file(module, "info")
+    assert response.headers["P2pmods-Source"] == "peer"
+    assert response.json() == {"Version": module.version, "Time": "2024-01-02T03:04:05Z"}
 
 
 async def babble(call: PeerRequest) -> None:
-    """An endless body."""
+    """Send an endless body."""
     await call.reply_stream(SmallHead(READY))
     while True:
         await call.send(bytes(1 << 16))
 
 
 async def promise(call: PeerRequest) -> None:
-    """Answer FETCHING, and never finish."""
+    """Respond with FETCHING, and never finish."""
     await call.reply_stream(SmallHead(FETCHING))
     await trio.sleep_forever()
 
@@ -236,7 +237,7 @@ BAD_SMALL: dict[str, Handler] = {
 
 @HASTY
 @pytest.mark.parametrize("way", list(BAD_SMALL))
-async def test_malformed_small_files_cost_a_strike(scene: Scene, way: str) -> None:
+async def test_home_that_sends_malformed_metadata_is_banned(scene: Scene, way: str) -> None:
     module, other = scene.next_version(), scene.next_version()
     scene.eve.answers[GetSmall] = BAD_SMALL[way]
     await check_small(scene, module)
@@ -254,7 +255,7 @@ NO_HELP: dict[str, Handler] = {
 
 @pytest.mark.usefixtures("only_asked")
 @pytest.mark.parametrize("way", list(NO_HELP))
-async def test_useless_home_gets_no_strike(scene: Scene, way: str) -> None:
+async def test_useless_home_is_not_banned(scene: Scene, way: str) -> None:
     scene.eve.answers[GetSmall] = NO_HELP[way]
     for number in range(1, 4):
         await check_small(scene, scene.next_version())
@@ -272,11 +273,11 @@ async def test_slow_home_is_waited_for_as_long_as_upstream(scene: Scene, upstrea
     for _ in range(3):
         assert (await scene.ann.file(scene.next_version(), "mod")).headers["P2pmods-Source"] == "upstream"
     module = scene.next_version()
-    right = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
+    genuine_mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
 
     async def hesitate(call: PeerRequest) -> None:
         await trio.sleep(3 * SearchLimits().home)
-        await small(SmallFiles(None, right))(call)
+        await small(SmallFiles(None, genuine_mod))(call)
 
     scene.eve.answers[GetSmall] = hesitate
     assert (await scene.ann.file(module, "mod")).headers["P2pmods-Source"] == source
@@ -321,7 +322,7 @@ async def test_a_slow_home_is_waited_for_when_no_client_waits(scene: Scene) -> N
     assert set((await command.end())["sources"]) == {"upstream", "peer"}
 
 
-async def test_extra_small_files_are_limited(scene: Scene) -> None:
+async def test_extra_metadata_from_homes_is_bounded(scene: Scene) -> None:
     scene.mesh.peers._extra.most = 1
     modules = [scene.next_version(), scene.next_version()]
 
@@ -337,15 +338,15 @@ async def test_extra_small_files_are_limited(scene: Scene) -> None:
         assert scene.eve.count(GetSmall) == asked
 
 
-# Zips: where they are, and who fetches.
+# Zips: providers and leases
 
 
 STRANGER = Ed25519PrivateKey.from_private_bytes(b"\x77" * 32)
 
 
 def claim_answers(eve: Eve, ann: Client) -> dict[str, object]:
-    """Useless answers to a Claim of Ann's."""
-    stranger, data = node_id(STRANGER), b"zip"
+    """Return useless responses to a Claim from Ann, by name."""
+    unknown_node, data = node_id(STRANGER), b"zip"
     invented = tuple([Holder(node_id(key), digest(data), 3, 0) for key in invented_keys(8)])
     key = SWARM.object_key(ModuleVersion("example.org/acme/other", "v1.0.0"))
     return {
@@ -353,7 +354,7 @@ def claim_answers(eve: Eve, ann: Client) -> dict[str, object]:
         "nobody": Providers((), ()),
         "ann herself": Providers((Holder(ann.node.node_id, digest(data), 3, 0),), ()),
         "wait for ann herself": Wait(BeingFetched(ann.node.node_id, TOKEN, 0), limited=False, record=None),
-        "wait for one invented": Wait(BeingFetched(stranger, TOKEN, 0), limited=False, record=b"\xc1"),
+        "wait for one invented": Wait(BeingFetched(unknown_node, TOKEN, 0), limited=False, record=b"\xc1"),
         "a grant to eve": Grant(grant_terms(eve.key, key, eve.node_id, TOKEN)),
         "a grant for another key": Grant(grant_terms(eve.key, key, ann.node.node_id, TOKEN)),
         "a message of another kind": NotHeld(),
@@ -382,12 +383,12 @@ def invented_keys(count: int) -> list[Ed25519PrivateKey]:
         "alone, later",
     ],
 )
-async def test_useless_answers_to_a_claim(scene: Scene, way: str) -> None:
+async def test_upstream_is_used_after_a_useless_claim_response(scene: Scene, way: str) -> None:
     scene.eve.answers[Claim] = replying(claim_answers(scene.eve, scene.ann)[way])
     await scene.check_served_from_upstream(scene.next_version())
 
 
-async def test_home_never_answers_a_claim(scene: Scene) -> None:
+async def test_home_that_ignores_a_claim_is_not_asked_again(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
     scene.eve.answers[Claim] = silent
     await scene.check_served_from_upstream(module)
@@ -397,7 +398,7 @@ async def test_home_never_answers_a_claim(scene: Scene) -> None:
 
 
 async def test_returning_home_gets_one_more_chance(scene: Scene) -> None:
-    """It may have been unreachable. One that is silent after each return gains nothing by that."""
+    """The home may have been unreachable. One that stays unresponsive after each return gains nothing."""
     scene.eve.answers[Claim] = silent
     host, _, port = scene.ann.peer.rpartition(":")
     for asked in (1, 2, 2):
@@ -407,7 +408,7 @@ async def test_returning_home_gets_one_more_chance(scene: Scene) -> None:
         await scene.eve.meet(scene.ann.node_id, Endpoint(host, int(port)))
 
 
-async def test_home_that_answers_adverts_is_pardoned(scene: Scene) -> None:
+async def test_home_that_answers_adverts_is_unbanned(scene: Scene) -> None:
     """Its link may have survived a network outage of some seconds."""
     scene.eve.answers |= {Claim: silent, Advert: refusing(64)}
     await scene.check_served_from_upstream(scene.next_version())
@@ -416,32 +417,30 @@ async def test_home_that_answers_adverts_is_pardoned(scene: Scene) -> None:
     assert scene.eve.count(Claim) == 1
     del scene.eve.answers[Advert]
     await wait_heard(scene.eve, Advert)
-    with trio.fail_after(10):
-        while scene.eve.node_id in scene.mesh.blame.homes.struck(now=trio.current_time()):  # noqa: ASYNC110
-            await trio.sleep(0.01)
+    await wait_until(
+        lambda: scene.eve.node_id not in scene.mesh.blame.homes.struck(now=trio.current_time()), timeout=10
+    )
     await scene.check_served_from_upstream(scene.next_version())
     assert scene.eve.count(Claim) == 2
 
 
 async def wait_heard(eve: Eve, kind: type) -> None:
-    """Wait until Eve has received one more message of this class."""
+    """Wait until Eve has received one more message of type `kind`."""
     before = eve.count(kind)
-    with trio.fail_after(10):
-        while eve.count(kind) == before:  # noqa: ASYNC110 - she tells no one
-            await trio.sleep(0.01)
+    await wait_until(lambda: eve.count(kind) != before, timeout=10)
 
 
 async def test_home_grants_a_lease_and_then_sends_stop(scene: Scene) -> None:
-    """Eve grants Ann the lease, and then sends her to a fetcher that never delivers."""
+    """Eve grants Ann the lease, and then redirects her to a fetcher that never delivers."""
     module = scene.next_version()
     key = SWARM.object_key(module)
-    began = trio.Event()
+    started = trio.Event()
 
     async def grant(call: PeerRequest) -> None:
         await call.reply(Grant(grant_terms(scene.eve.key, key, scene.ann.node.node_id, TOKEN)))
 
     async def slowly(exchange: faults.Exchange) -> None:
-        began.set()
+        started.set()
         await faults.trickle(50, 0.05)(exchange)
 
     scene.eve.answers[Claim] = grant
@@ -449,7 +448,7 @@ async def test_home_grants_a_lease_and_then_sends_stop(scene: Scene) -> None:
     scene.world.upstream.fault(".zip", slowly)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.check_served_from_upstream, module)
-        await began.wait()
+        await started.wait()
         growing = BeingFetched(scene.eve.node_id, bytes(16), 1000)
         await scene.eve.tell(scene.ann, Stop(key, TOKEN, growing, scene.eve.record))
     assert scene.eve.count(GetFile) >= 1
@@ -461,10 +460,10 @@ async def test_foreign_lease_notices_are_ignored(scene: Scene, kind: str) -> Non
     module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
     key = SWARM.object_key(module)
     eve = scene.eve
-    began = trio.Event()
+    started = trio.Event()
 
     async def slowly(exchange: faults.Exchange) -> None:
-        began.set()
+        started.set()
         await faults.trickle(50, 0.05)(exchange)
 
     def notices(token: bytes) -> list[object]:
@@ -483,9 +482,10 @@ async def test_foreign_lease_notices_are_ignored(scene: Scene, kind: str) -> Non
     scene.world.upstream.fault(".zip", slowly)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.check_served_from_upstream, module)
-        await began.wait()
+        await started.wait()
         renewed = next(message for message in eve.heard if isinstance(message, Renew))
-        tokens = [bytes(16)] if kind == "stop" else [renewed.terms.token, bytes(16)]  # a home may say stop
+        # A home with the real token may legitimately send Stop.
+        tokens = [bytes(16)] if kind == "stop" else [renewed.terms.token, bytes(16)]
         for notice in [notice for token in tokens for notice in notices(token)]:
             await eve.tell(scene.ann, notice)
         assert (await eve.ask(scene.ann, AskHead(scene.world.log.name, None))).message is not None
@@ -494,15 +494,15 @@ async def test_foreign_lease_notices_are_ignored(scene: Scene, kind: str) -> Non
 
 
 async def test_home_of_an_older_version_may_grant_at_once(scene: Scene) -> None:
-    """It asks the other homes first, and waits for them."""
+    """An older home asks the other homes first, and waits for their responses."""
     key = SWARM.object_key(scene.next_version())
     terms = grant_terms(scene.eve.key, key, scene.eve.node_id, TOKEN)
-    answer = await scene.eve.ask(scene.ann, Intend(key, terms, scene.eve.record))
-    assert answer.message == Intended(None, (), ())
+    response = await scene.eve.ask(scene.ann, Intend(key, terms, scene.eve.record))
+    assert response.message == Intended(None, (), ())
 
 
 @pytest.mark.parametrize("way", ["too few", "of another kind", "holders that do not exist"])
-async def test_bad_lookup_answers_during_an_outage(scene: Scene, way: str) -> None:
+async def test_bad_lookup_response_during_an_outage_yields_not_found(scene: Scene, way: str) -> None:
     module = scene.next_version()
     holder = Holder(node_id(STRANGER), bytes(32), 3, 0)
     answers: dict[str, object] = {
@@ -512,42 +512,40 @@ async def test_bad_lookup_answers_during_an_outage(scene: Scene, way: str) -> No
     }
     scene.eve.answers[Lookup] = replying(answers[way])
     scene.world.upstream.fault("", faults.status(503))
-    answer = await scene.ann.file(module, "mod")
-    assert answer.status_code == 404, answer.text  # as without peers: go asks the next proxy
-    assert "internal error" not in answer.text
+    response = await scene.ann.file(module, "mod")
+    assert response.status_code == 404, response.text  # As without peers, `go` moves on to the next proxy.
+    assert "internal error" not in response.text
     scene.world.upstream.behave()
     assert (await scene.ann.file(module, "mod")).status_code == 200
 
 
 @pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(first_retry=0.02)))
-async def test_malformed_answers_to_adverts(scene: Scene) -> None:
+async def test_advert_is_repeated_after_a_malformed_response(scene: Scene) -> None:
     answers = iter([replying(NotHeld()), replying(Advertised(bytes(8), 10**9)), replying(Advertised(bytes(8), None))])
     heard = trio.Event()
 
-    async def badly(call: PeerRequest) -> None:
-        answer = next(answers, None)
-        if answer is None:
+    async def respond_badly(call: PeerRequest) -> None:
+        response = next(answers, None)
+        if response is None:
             heard.set()
             await call.reply(Advertised(call.message.session, call.message.sequence + 1))
         else:
-            await answer(call)
+            await response(call)
 
-    scene.eve.answers[Advert] = badly
+    scene.eve.answers[Advert] = respond_badly
     await scene.check_served_from_upstream(scene.next_version())
     with trio.fail_after(20):
-        await heard.wait()  # Ann tells again
+        await heard.wait()  # Ann repeats the advert.
 
 
 @pytest.mark.parametrize("proven", [True, False])
 @pytest.mark.limits(search=SearchLimits(lease_proof=0.3))
-async def test_fetched_zip_is_advertised_only_when_proven(scene: Scene, *, proven: bool) -> None:
+async def test_fetched_zip_is_advertised_only_when_verified(scene: Scene, *, proven: bool) -> None:
     module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
     if not proven:
         scene.world.upstream.fault("/sumdb/", faults.status(503))
     assert (await scene.ann.file(module, "zip")).status_code == 200
-    with trio.fail_after(20):
-        while not scene.eve.count(Release):  # noqa: ASYNC110 - a notice comes when it comes
-            await trio.sleep(0.02)
+    await wait_until(lambda: scene.eve.count(Release))
     release = next(message for message in scene.eve.heard if isinstance(message, Release))
     data = scene.world.zips[module]
     key = SWARM.object_key(module)
@@ -557,15 +555,15 @@ async def test_fetched_zip_is_advertised_only_when_proven(scene: Scene, *, prove
 async def test_lease_is_held_until_a_delayed_proof(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     waits, over = trio.Event(), trio.Event()
 
-    async def calm(_proofs: Proofs) -> None:
+    async def wait_idle(_proofs: Proofs) -> None:
         waits.set()
         await over.wait()
 
     monkeypatch.setattr(BurstDetector, "is_on", lambda _burst, *, now: True)
     monkeypatch.setattr(
         BurstDetector, "wait", lambda _burst, *, now: 60.0
-    )  # so that no commit wakes the queue of proofs
-    monkeypatch.setattr(Proofs, "wait_calm", calm)
+    )  # Keep any commit from waking the proof queue.
+    monkeypatch.setattr(Proofs, "wait_calm", wait_idle)
     module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
     assert (await scene.ann.file(module, "zip")).status_code == 200
     with trio.fail_after(20):
@@ -574,14 +572,12 @@ async def test_lease_is_held_until_a_delayed_proof(scene: Scene, monkeypatch: py
     assert not scene.eve.count(Release)
     assert not scene.world.asked(f"/lookup/{module.path}")
     over.set()
-    with trio.fail_after(20):
-        while not scene.eve.count(Release):  # noqa: ASYNC110 - a notice comes when it comes
-            await trio.sleep(0.02)
+    await wait_until(lambda: scene.eve.count(Release))
     release = next(message for message in scene.eve.heard if isinstance(message, Release))
     assert release.holding is not None
 
 
-# Floods.
+# Floods
 
 
 async def test_adverts_per_node_are_limited(scene: Scene) -> None:
@@ -591,8 +587,8 @@ async def test_adverts_per_node_are_limited(scene: Scene) -> None:
     for number, start in enumerate(range(0, len(keys), 256)):
         added = tuple([Holding(key, bytes(32), 1) for key in keys[start : start + 256]])
         advert = Advert(b"\1" * 8, number, number == 0, scene.eve.record, added, ())
-        answer = (await scene.eve.ask(scene.ann, advert)).message
-        assert answer == Advertised(b"\1" * 8, number + 1)
+        response = (await scene.eve.ask(scene.ann, advert)).message
+        assert response == Advertised(b"\1" * 8, number + 1)
     assert len(scene.mesh.directory.server._home._providers.table) <= DirectoryLimits().keys_of_peer + 8
     await scene.check_served_from_upstream(scene.next_version())
 
@@ -607,8 +603,8 @@ async def test_flood_of_record_requests_is_answered(scene: Scene) -> None:
     replies: list[object] = []
 
     async def ask(number: int) -> None:
-        question = AskRecord(scene.world.log.name, "example.org/none", f"v1.0.{number}", 0, 8)
-        replies.append((await scene.eve.ask(scene.ann, question)).message)
+        request = AskRecord(scene.world.log.name, "example.org/none", f"v1.0.{number}", 0, 8)
+        replies.append((await scene.eve.ask(scene.ann, request)).message)
 
     async with trio.open_nursery() as nursery:
         for number in range(500):
@@ -624,8 +620,8 @@ async def test_claims_for_many_modules_are_limited(scene: Scene) -> None:
     kinds: list[type] = []
 
     async def claim(module: ModuleVersion) -> None:
-        answer = await scene.eve.ask(scene.ann, Claim(str(module), ability, scene.eve.record))
-        kinds.append(type(answer.message))
+        response = await scene.eve.ask(scene.ann, Claim(str(module), ability, scene.eve.record))
+        kinds.append(type(response.message))
 
     async with trio.open_nursery() as nursery:
         for _ in range(60):
@@ -637,7 +633,7 @@ async def test_claims_for_many_modules_are_limited(scene: Scene) -> None:
 
 
 async def test_invalid_director_records_are_ignored(scene: Scene) -> None:
-    """Lists of directors consist of signed records; anything else is left out."""
+    """A list of directors consists of signed records, and anything else is ignored."""
     named = (b"", b"\xc1", bytes(600), scene.mesh.directory.advertiser.record, scene.eve.record)
     scene.eve.answers[WhoDirects] = replying(Directors(named))
     await scene.ask_for_directors_again()
@@ -649,9 +645,9 @@ async def test_dial_back_uses_only_the_requesters_address(scene: Scene) -> None:
     port = listener[0].socket.getsockname()[1]
     async with listener[0], trio.open_nursery() as nursery:
         nursery.start_soon(accept_and_close, listener[0])
-        answer = await scene.eve.ask(scene.ann, DialBack(port))
+        response = await scene.eve.ask(scene.ann, DialBack(port))
         nursery.cancel_scope.cancel()
-    assert answer.message == DialledBack(None)  # nobody there is Eve
+    assert response.message == DialledBack(None)  # The listener on that port is not Eve.
     mine = await scene.eve.ask(scene.ann, DialBack(scene.eve.links.port))
     assert isinstance(mine.message, DialledBack)
     assert str(mine.message.endpoint) == f"127.0.0.1:{scene.eve.links.port}"
@@ -662,8 +658,8 @@ async def accept_and_close(listener: trio.SocketListener) -> None:
         await (await listener.accept()).aclose()
 
 
-async def test_malformed_tree_head_costs_a_strike(scene: Scene) -> None:
-    assert scene.eve.count(AskHead) >= 1  # Ann compares what the database told whom
+async def test_malformed_tree_head_raises_no_alarm(scene: Scene) -> None:
+    assert scene.eve.count(AskHead) >= 1  # Ann compares tree heads with her peers.
     scene.eve.answers[AskHead] = replying(HeadBundle(b"go.sum database tree\n0\nnonsense\n", ()))
     scene.eve.answers[AskTile] = replying(HeadBundle(b"", ()))
     await scene.check_served_from_upstream(scene.next_version())
@@ -672,5 +668,5 @@ async def test_malformed_tree_head_costs_a_strike(scene: Scene) -> None:
 
 async def test_unexpected_message_does_not_break_the_link(scene: Scene) -> None:
     with pytest.raises(PeerError):
-        await scene.eve.ask(scene.ann, Advertised(bytes(8), None))  # no request
+        await scene.eve.ask(scene.ann, Advertised(bytes(8), None))  # This message is not a request.
     await scene.check_served_from_upstream(scene.next_version())

@@ -1,7 +1,8 @@
-"""In a swarm that shares private paths, members get a version at first sight by the manifests that others signed."""
+"""Teammates get a private module version without a go.sum entry by trusting manifests that others signed."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from p2pmods.mesh.directory.neighbor_queries import MORE_VOUCHERS
 from p2pmods.protocol.transfer.messages import GetManifest, Vouched
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
+from tests.polling import wait_until
 from tests.world import Client, Room, World, zip_h1
 
 LIB = ModuleVersion("corp.example/lib", "v1.2.0")
@@ -22,7 +24,7 @@ TEAM = OwnSwarm("team", b"\x0e" * 32, patterns=Patterns("corp.example"))
 
 
 async def start(room: Room, name: str, *others: Client, **settings: Any) -> Client:
-    """A member of the team. What is private comes from the company's proxy."""
+    """Start a teammate, which downloads private modules from a corporate proxy."""
     settings = {"swarm": f"{name}:{TEAM.secret.hex()}", "no_proxy": "", "no_sumdb": "corp.example", **settings}
     client = await room.start(name, **settings)
     await join(client, *others, swarm=TEAM)
@@ -31,11 +33,11 @@ async def start(room: Room, name: str, *others: Client, **settings: Any) -> Clie
 
 
 async def take(client: Client, module: ModuleVersion = LIB) -> set[int]:
-    """Get all files of a module as go does; the status codes."""
+    """Request all files of a module as the `go` command would, and return the set of status codes."""
     return {(await client.file(module, kind)).status_code for kind in ("info", "mod", "zip")}
 
 
-async def test_the_first_sight_of_a_private_module_needs_one_signature(world: World, room: Room) -> None:
+async def test_first_download_of_a_private_module_needs_one_signature(world: World, room: Room) -> None:
     world.publish(LIB, recorded=False)
     ann = await start(room, "ann")
     bob = await start(room, "bob", ann, offline=True)
@@ -48,11 +50,11 @@ async def test_the_first_sight_of_a_private_module_needs_one_signature(world: Wo
         "peer": None,
         "signed": [ann.node_id],
     }
-    assert [one["to"] for one in (await ann.why(LIB))["given"]] == [bob.node_id]
+    assert [upload["to"] for upload in (await ann.why(LIB))["given"]] == [bob.node_id]
 
 
-async def test_what_somebody_got_first_goes_on_to_others(world: World, room: Room) -> None:
-    """Without the one who signed it."""
+async def test_signed_module_is_passed_on_by_a_teammate_who_received_it(world: World, room: Room) -> None:
+    """The signer does not have to be online."""
     world.publish(LIB, recorded=False)
     ann = await start(room, "ann")
     assert await take(ann) == {200}
@@ -65,17 +67,17 @@ async def test_what_somebody_got_first_goes_on_to_others(world: World, room: Roo
     assert (await cid.get(f"/{LIB.path}/@latest")).json()["Version"] == "v1.2.0"
 
 
-async def test_need_asks_for_so_many_named_signers(world: World, room: Room) -> None:
+async def test_need_setting_requires_that_many_listed_signers(world: World, room: Room) -> None:
     world.publish(LIB, recorded=False)
     ann, cid = await start(room, "ann"), await start(room, "cid")
     assert await take(ann) == {200}
     named = {"offline": True, "signers": [ann.node_id, cid.node_id], "need": 2}
     bob = await start(room, "bob", ann, cid, **named)
-    answer = await bob.file(LIB, "mod")
-    assert answer.status_code == 403
-    assert f"1 of 2 required signatures (signed by {ann.node_id[:8]}" in answer.text
+    response = await bob.file(LIB, "mod")
+    assert response.status_code == 403
+    assert f"1 of 2 required signatures (signed by {ann.node_id[:8]}" in response.text
     await room.stop(ann)
-    assert await take(cid) == {200}  # from the origin, as nobody else has it now
+    assert await take(cid) == {200}  # It comes from the origin, because no online teammate has it.
     ann = await start(room, "ann", cid)
     await join(bob, ann, cid, swarm=TEAM)
     await wait_members(bob, 2, TEAM.name)
@@ -88,7 +90,7 @@ async def test_need_asks_for_so_many_named_signers(world: World, room: Room) -> 
     assert 200 not in {(await bob.file(LIB, kind)).status_code for kind in ("mod", "zip")}
 
 
-async def test_two_signed_contents_are_an_alarm_everywhere(world: World, room: Room) -> None:
+async def test_conflicting_manifests_raise_an_alarm_on_every_node(world: World, room: Room) -> None:
     world.publish(LIB, recorded=False)
     ann, cid = await start(room, "ann"), await start(room, "cid")
     assert await take(ann) == {200}
@@ -97,14 +99,16 @@ async def test_two_signed_contents_are_an_alarm_everywhere(world: World, room: R
     assert await take(cid) == {200}
     second = zip_h1(LIB, world.zips[LIB])
     bob = await start(room, "bob", ann, cid, offline=True)
-    answer = await bob.file(LIB, "zip")
-    assert answer.status_code == 403
-    assert first in answer.text
-    assert second in answer.text
+    response = await bob.file(LIB, "zip")
+    assert response.status_code == 403
+    assert first in response.text
+    assert second in response.text
+
+    async def alarms_of(client: Client) -> Any:
+        return (await client.status())["alarms"]
+
     for client in (ann, bob, cid):
-        with trio.fail_after(10):
-            while not (alarms := (await client.status())["alarms"]):  # noqa: ASYNC110 - HTTP brings no event
-                await trio.sleep(0.02)
+        alarms = await wait_until(partial(alarms_of, client))
         assert [alarm["id"] for alarm in alarms] == [f"signed:{LIB}"]
         assert len((await client.why(LIB))["alarms"]) == 1
     get = await command(bob, f"{LIB.path} {LIB.version} {second}\n")
@@ -115,10 +119,10 @@ async def test_two_signed_contents_are_an_alarm_everywhere(world: World, room: R
 
 
 @pytest.mark.parametrize("is_slower", [False, True])
-async def test_whose_word_does_not_count_keeps_out_nobody_whose_word_does(
+async def test_untrusted_signer_cannot_shut_out_a_trusted_one(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch, is_slower: bool
 ) -> None:
-    """Not by signing other content, nor by being the first to answer; and what counts goes on to others."""
+    """Neither by signing different contents nor by responding first. The trusted version is still passed on."""
     world.publish(LIB, recorded=False)
     ann, eve = await start(room, "ann"), await start(room, "eve")
     assert await take(ann) == {200}
@@ -144,7 +148,7 @@ async def test_whose_word_does_not_count_keeps_out_nobody_whose_word_does(
     assert (await cid.status())["alarms"] == []
 
 
-async def test_versions_that_one_member_makes_up_keep_those_of_others_in_the_list(
+async def test_invented_versions_do_not_displace_real_ones_from_the_list(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish(LIB, recorded=False)
@@ -157,7 +161,7 @@ async def test_versions_that_one_member_makes_up_keep_those_of_others_in_the_lis
     assert (await bob.get(f"/{LIB.path}/@v/list")).text == f"{LIB.version}\n"
 
 
-async def test_what_was_taken_on_a_word_that_does_not_count_any_more_gives_way(world: World, room: Room) -> None:
+async def test_file_from_a_signer_who_is_no_longer_trusted_is_replaced(world: World, room: Room) -> None:
     world.publish(LIB, recorded=False)
     eve = await start(room, "eve")
     assert await take(eve) == {200}
@@ -178,7 +182,7 @@ async def test_what_was_taken_on_a_word_that_does_not_count_any_more_gives_way(w
         await room.stop(bob)
 
 
-async def test_a_member_of_another_swarm_cannot_tell_what_exists(world: World, room: Room) -> None:
+async def test_member_of_another_team_cannot_learn_which_versions_exist(world: World, room: Room) -> None:
     world.publish(LIB, recorded=False)
     ann = await start(room, "ann")
     assert await take(ann) == {200}
@@ -188,21 +192,21 @@ async def test_a_member_of_another_swarm_cannot_tell_what_exists(world: World, r
     await join(eve, ann, swarm=other)
     await wait_members(eve, 1, other.name)
     [mesh] = eve.node.swarms.meshes()[1:]
-    said = []
+    refusals = []
     for version in (LIB.version, "v1.9.9"):
         with pytest.raises(PeerRefused) as refused:
             await mesh.links.request(ann.node_id, GetManifest(LIB.path, version), deadline=trio.current_time() + 5)
-        said.append((refused.value.code, refused.value.text))
-    assert said[0] == said[1]
+        refusals.append((refused.value.code, refused.value.text))
+    assert refusals[0] == refusals[1]
 
 
-async def test_what_nobody_signed_is_had_by_the_hash_in_go_sum_alone(world: World, room: Room) -> None:
-    """The module cache of a colleague who got it from another one says nothing of an origin."""
+async def test_unsigned_module_is_fetched_by_its_go_sum_hash(world: World, room: Room) -> None:
+    """A file in a teammate's module cache may have come from anywhere, so the teammate does not sign it."""
     world.publish(LIB, recorded=False)
     cache = fill_module_cache(world, world.directory / "cache", LIB)
     ann = await start(room, "ann", module_cache=str(cache), offline=True)
     bob = await start(room, "bob", ann)
     get = await command(bob, go_sum(world, LIB))
-    answers = [await get(LIB, kind) for kind in ("info", "mod", "zip")]
-    assert [answer.status_code for answer in answers] == [200] * 3
-    assert world.asked(LIB.path) == 0, "its origin may be down"
+    responses = [await get(LIB, kind) for kind in ("info", "mod", "zip")]
+    assert [response.status_code for response in responses] == [200] * 3
+    assert world.asked(LIB.path) == 0, "the origin must not be contacted"

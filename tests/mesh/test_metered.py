@@ -26,10 +26,10 @@ def saying(program: str) -> tuple[str, ...]:
 
 
 @pytest.mark.parametrize(
-    ("said", "found"), [("u 1", True), ("u 2", False), ("u 3", True), ("u 4", False), ("u 0", None)]
+    ("output", "found"), [("u 1", True), ("u 2", False), ("u 3", True), ("u 4", False), ("u 0", None)]
 )
-async def test_network_managers_guesses_count(said: str, found: bool | None) -> None:
-    assert await is_metered(saying(f"print({said!r})"), HERE) is found
+async def test_network_managers_guesses_count(output: str, found: bool | None) -> None:
+    assert await is_metered(saying(f"print({output!r})"), HERE) is found
 
 
 @pytest.mark.parametrize(
@@ -84,13 +84,13 @@ def test_metered_connection_stops_uploads_by_default() -> None:
 
 
 async def test_metered_node_does_not_fetch_for_others(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    is_so: list[bool | None] = [True]
+    metered: list[bool | None] = [True]
 
-    async def tell() -> bool | None:
+    async def fake_is_metered() -> bool | None:
         await trio.lowlevel.checkpoint()
-        return is_so[0]
+        return metered[0]
 
-    monkeypatch.setattr(upload_policy, "is_metered", tell)
+    monkeypatch.setattr(upload_policy, "is_metered", fake_is_metered)
     monkeypatch.setattr(upload_policy, "battery", lambda: None)
     policy, ability = scene.mesh.policy, scene.mesh.context.ability
     await UploadPolicy(AUTO, None, policy, lambda: None).look()
@@ -99,10 +99,10 @@ async def test_metered_node_does_not_fetch_for_others(scene: Scene, monkeypatch:
     assert not ability().is_capable
     await UploadPolicy(OFF, None, policy, lambda: None).look()
     assert policy.reluctance is None
-    assert not ability().is_capable  # the user lets it give, and homes do not have it fetch all the same
+    assert not ability().is_capable  # The user allows uploads, but homes still do not grant it leases.
     await UploadPolicy(AUTO, False, policy, lambda: None).look()
     assert ability().is_capable
-    is_so[0] = None
+    metered[0] = None
     await UploadPolicy(AUTO, True, policy, lambda: None).look()
     assert not ability().flags & UPLOADS
     await UploadPolicy(AUTO, None, policy, lambda: None).look()
@@ -110,14 +110,14 @@ async def test_metered_node_does_not_fetch_for_others(scene: Scene, monkeypatch:
 
 
 async def test_metered_state_is_checked_after_a_sleep(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked = trio.Event()
+    checked = trio.Event()
 
-    async def tell() -> bool | None:
+    async def fake_is_metered() -> bool | None:
         await trio.lowlevel.checkpoint()
-        asked.set()
+        checked.set()
         return None
 
-    monkeypatch.setattr(upload_policy, "is_metered", tell)
+    monkeypatch.setattr(upload_policy, "is_metered", fake_is_metered)
     scene.mesh._woke()
     with trio.fail_after(10):
-        await asked.wait()
+        await checked.wait()

@@ -1,4 +1,4 @@
-"""A tag was moved: a command gets the content that its go.sum names, wherever that is, and others what they had."""
+"""After a tag is moved, a command gets the contents that its go.sum lists, and other clients get the cached ones."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ async def connect(client: Client, *others: Client) -> None:
 
 
 def move(world: World, module: ModuleVersion = LIB) -> tuple[bytes, str]:
-    """Move the tag; the zip that it was before, and a go.sum that lists that."""
+    """Move the tag. Return the previous zip and a go.sum that lists it."""
     before = world.zips[module], go_sum(world, module)
     world.publish(module, MOVED, recorded=False)
     return before
 
 
 @pytest.mark.parametrize("place", ["store", "module cache"])
-async def test_a_colleague_gives_what_go_sum_names_though_other_content_is_here(
+async def test_teammate_serves_the_go_sum_version_although_another_is_cached(
     world: World, room: Room, place: str
 ) -> None:
     world.publish(LIB, recorded=False)
@@ -47,12 +47,14 @@ async def test_a_colleague_gives_what_go_sum_names_though_other_content_is_here(
     assert [(await get(LIB, kind)).status_code for kind in ("info", "mod", "zip")] == [200] * 3
     for _ in range(2):
         assert (await get(LIB, "zip")).content == first
-        assert (await bob.file(LIB, "zip")).content == world.zips[LIB], "for whoever names no hash"
+        assert (await bob.file(LIB, "zip")).content == world.zips[LIB], (
+            "a client without a go.sum gets the cached zip"
+        )
     await room.stop(ann)
-    assert (await get(LIB, "zip")).content == first, "it is kept"
+    assert (await get(LIB, "zip")).content == first, "the pinned file is stored"
 
 
-async def test_what_the_company_refuses_comes_from_no_colleague_for_a_go_sum_either(world: World, room: Room) -> None:
+async def test_version_blocked_by_the_corporate_proxy_is_not_fetched_from_teammates(world: World, room: Room) -> None:
     world.internet.clear()
     world.publish(LIB, recorded=False)
     ann = await start(room, "ann")
@@ -62,20 +64,20 @@ async def test_what_the_company_refuses_comes_from_no_colleague_for_a_go_sum_eit
     assert await take(bob) == {200}
     await connect(bob, ann)
     get = await command(bob, sums)
-    let_a_day_pass(bob)  # Its own download is a verdict until then.
+    let_a_day_pass(bob)  # Until then, Bob's own download counts as the upstream's approval.
     world.upstream.fault(f"{LIB.path}/@v/", faults.status(403))
     assert (await get(LIB, "zip")).status_code == 403
     world.upstream.behave()
     assert (await get(LIB, "zip")).status_code == 200
 
 
-async def test_no_small_file_for_one_go_sum_reaches_others(world: World, room: Room) -> None:
-    """Small answers are remembered."""
+async def test_metadata_pinned_by_one_go_sum_is_not_served_to_other_clients(world: World, room: Room) -> None:
+    """Metadata responses are cached in memory, so they could leak between clients."""
     mods = [f"module {LIB.path}\n\ngo 1.{minor}\n".encode() for minor in (20, 21)]
     world.publish(LIB, mod=mods[0], recorded=False)
     ann = await start(room, "ann")
     assert await take(ann) == {200}
-    [named] = [one["h1"] for one in (await ann.why(LIB))["files"] if one["name"] == "mod"]
+    [named] = [file["h1"] for file in (await ann.why(LIB))["files"] if file["name"] == "mod"]
     world.publish(LIB, mod=mods[1], recorded=False)
     bob = await start(room, "bob")
     assert await take(bob) == {200}
@@ -86,36 +88,36 @@ async def test_no_small_file_for_one_go_sum_reaches_others(world: World, room: R
         assert (await bob.file(LIB, "mod")).content == mods[1]
 
 
-async def test_the_origin_gives_what_go_sum_names_though_other_content_is_here(world: World, room: Room) -> None:
+async def test_origin_serves_the_go_sum_version_although_another_is_cached(world: World, room: Room) -> None:
     world.publish(LIB, recorded=False)
     ann = await start(room, "ann")
     assert await take(ann) == {200}
     first, _ = move(world)
     assert (await (await command(ann, go_sum(world, LIB)))(LIB, "zip")).content == world.zips[LIB]
     assert (await ann.file(LIB, "zip")).content == first
-    [kept] = (await ann.why(LIB))["pinned"]
-    assert (kept["source"]["kind"], kept["h1"]) == ("upstream", zip_h1(LIB, world.zips[LIB]))
+    [pinned] = (await ann.why(LIB))["pinned"]
+    assert (pinned["source"]["kind"], pinned["h1"]) == ("upstream", zip_h1(LIB, world.zips[LIB]))
 
 
-async def test_what_nobody_has_is_refused_with_both_hashes(world: World, room: Room) -> None:
+async def test_unavailable_go_sum_version_is_refused_with_both_hashes(world: World, room: Room) -> None:
     world.publish(LIB, recorded=False)
     _, sums = move(world)
     ann = await start(room, "ann")
     assert await take(ann) == {200}
-    answer = await (await command(ann, sums))(LIB, "zip")
-    assert answer.status_code == 403
-    assert zip_h1(LIB, world.zips[LIB]) in answer.text
-    assert sums.split()[2] in answer.text
+    response = await (await command(ann, sums))(LIB, "zip")
+    assert response.status_code == 403
+    assert zip_h1(LIB, world.zips[LIB]) in response.text
+    assert sums.split()[2] in response.text
 
 
-async def test_against_the_checksum_database_no_go_sum_is_served(world: World, room: Room) -> None:
-    """Nobody is asked for the other content then."""
+async def test_go_sum_that_contradicts_the_checksum_database_is_refused(world: World, room: Room) -> None:
+    """The node does not even request the other contents."""
     world.publish()
     ann = await room.start("ann")
     assert await take(ann, WIDGET) == {200}
     await ann.wait_proven()
-    right, _ = move(world, WIDGET)
-    asked = len(world.upstream.requests)
+    genuine, _ = move(world, WIDGET)
+    request_count = len(world.upstream.requests)
     assert (await (await command(ann, go_sum(world)))(WIDGET, "zip")).status_code == 403
-    assert len(world.upstream.requests) == asked
-    assert (await ann.file(WIDGET, "zip")).content == right
+    assert len(world.upstream.requests) == request_count
+    assert (await ann.file(WIDGET, "zip")).content == genuine

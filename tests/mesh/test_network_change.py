@@ -1,4 +1,4 @@
-"""Changes of this node's interfaces while it runs, and other nodes that return."""
+"""A running node reacts to changes in its network interfaces, and to peers that come back."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def test_sleep_closes_all_links(scene: Scene, monkeypatch: pytest.MonkeyPa
     assert not is_linked(scene)
 
 
-async def test_refuted_suspicion_lifts_strikes(scene: Scene) -> None:
+async def test_refuted_suspicion_lifts_bans(scene: Scene) -> None:
     mesh, eve = scene.mesh, scene.eve
     mesh.blame.givers.strike(eve.node_id, now=trio.current_time(), is_silence=True)
     assert mesh.blame.is_struck(eve.node_id)
