@@ -1,4 +1,4 @@
-"""Who may ask the node, for what, and what it answers to everybody else."""
+"""Access control of the node's HTTP interface, and the per-command session reports."""
 
 from __future__ import annotations
 
@@ -26,44 +26,42 @@ MOD = f"/{FileKey(WIDGET, FileKind.MOD).url_path}"
 
 
 @pytest.mark.parametrize("host", ["evil.example", "127.0.0.1.evil.example", "127.0.0.1:1", ""])
-async def test_a_page_whose_name_was_made_to_mean_this_machine_gets_nothing(world: World, host: str) -> None:
+async def test_dns_rebinding_host_is_rejected(world: World, host: str) -> None:
     world.publish()
     async with world.node() as node:
         assert (await node.get(MOD)).status_code == 200
         for path in (MOD, MOD, "/-/healthz", "/-/api/v1/status"):
-            answer = await node.get(path, Host=host)
-            assert answer.status_code in (400, 421)
-            assert "module " not in answer.text
+            response = await node.get(path, Host=host)
+            assert response.status_code in (400, 421)
+            assert "module " not in response.text
 
 
 async def test_the_control_api_needs_its_token(world: World) -> None:
     async with world.node() as node:
         for method, name in (("GET", "status"), ("POST", "sessions"), ("POST", "rm"), ("GET", "nothing")):
             for headers in ({}, {"Authorization": "Bearer wrong"}, {"Authorization": f"Basic {node.secret}"}):
-                answer = await node.http.request(method, f"/-/api/v1/{name}", headers=headers)
-                assert answer.status_code == 401
+                response = await node.http.request(method, f"/-/api/v1/{name}", headers=headers)
+                assert response.status_code == 401
 
 
-async def test_of_who_has_not_its_token_the_control_api_takes_no_large_body(world: World) -> None:
+async def test_large_body_without_the_token_is_rejected(world: World) -> None:
     async with world.node() as node:
         for token, status in ((node.secret, 400), ("wrong", 413)):
             headers = {"Authorization": f"Bearer {token}"}
             large = b"x" * (MAX_STRANGERS_BODY + 1)
-            answer = await node.http.post("/-/api/v1/verify", content=large, headers=headers)
-            assert answer.status_code == status
+            response = await node.http.post("/-/api/v1/verify", content=large, headers=headers)
+            assert response.status_code == status
 
 
 @pytest.mark.parametrize(
     "headers", [{"Origin": "http://evil.example"}, {"Sec-Fetch-Site": "cross-site"}, {"Origin": "null"}]
 )
-async def test_a_page_of_another_origin_changes_nothing_even_with_the_token(
-    world: World, headers: dict[str, str]
-) -> None:
+async def test_cross_origin_write_is_rejected_even_with_the_token(world: World, headers: dict[str, str]) -> None:
     async with world.node() as node:
-        answer = await node.http.post(
+        response = await node.http.post(
             "/-/api/v1/sessions", json={}, headers={"Authorization": f"Bearer {node.secret}", **headers}
         )
-    assert answer.status_code == 403
+    assert response.status_code == 403
 
 
 MODULE_PATHS = [
@@ -86,27 +84,29 @@ MODULE_PATHS = [
         {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "no-cors", "Sec-Fetch-Dest": "image"},
         {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate", "Sec-Fetch-Dest": "document"},
         {"Sec-Fetch-Site": "cross-site", "Sec-Purpose": "prefetch"},
-        {"Sec-Fetch-Site": "same-site"},  # another port of this machine
+        {"Sec-Fetch-Site": "same-site"},  # Another port on this machine.
         {"Origin": "https://evil.example"},
         {"Origin": "null"},
     ],
     ids=["image", "link", "prefetch", "other port", "script", "sandbox"],
 )
-async def test_a_page_of_another_origin_makes_the_node_fetch_nothing(world: World, headers: dict[str, str]) -> None:
+async def test_cross_origin_request_causes_no_fetch(world: World, headers: dict[str, str]) -> None:
     world.publish()
     async with world.node() as node:
         opened = await node.control("POST", "sessions", {})
         for method in ("GET", "HEAD"):
             for path in (*MODULE_PATHS, f"/{opened['token']}{MOD}"):
-                answer = await node.http.request(method, path, headers=headers)
-                assert answer.status_code == 403, path
+                response = await node.http.request(method, path, headers=headers)
+                assert response.status_code == 403, path
         assert world.upstream.requests == []
         assert (await node.get("/-/healthz", **headers)).status_code == 200
 
 
 @pytest.mark.parametrize("headers", [{"Sec-Fetch-Site": "cross-site"}, {"Origin": "https://evil.example"}])
-async def test_nor_does_it_see_what_is_ready_for_go(world: World, headers: dict[str, str]) -> None:
-    """One connection, as a web proxy on this machine might use for both."""
+async def test_cross_origin_request_is_rejected_for_a_file_served_from_memory(
+    world: World, headers: dict[str, str]
+) -> None:
+    """Both requests use one connection, as they might through a local web proxy."""
     world.publish()
     async with world.node() as node:
         for _ in range(3):
@@ -115,7 +115,7 @@ async def test_nor_does_it_see_what_is_ready_for_go(world: World, headers: dict[
 
 
 @pytest.mark.parametrize("site", ["none", "same-origin"])
-async def test_who_types_an_address_gets_it_and_so_do_the_nodes_own_pages(world: World, site: str) -> None:
+async def test_typed_urls_and_same_origin_requests_are_allowed(world: World, site: str) -> None:
     world.publish()
     async with world.node() as node:
         for _ in range(3):
@@ -123,13 +123,13 @@ async def test_who_types_an_address_gets_it_and_so_do_the_nodes_own_pages(world:
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"])
-async def test_the_module_api_only_reads(world: World, method: str) -> None:
+async def test_module_api_is_read_only(world: World, method: str) -> None:
     async with world.node() as node:
-        answer = await node.http.request(method, MOD)
-    assert (answer.status_code, answer.headers["Allow"]) == (405, "GET, HEAD")
+        response = await node.http.request(method, MOD)
+    assert (response.status_code, response.headers["Allow"]) == (405, "GET, HEAD")
 
 
-async def test_head_and_range_on_what_is_not_here_yet_fetch_it_first(world: World) -> None:
+async def test_head_and_range_requests_fetch_an_uncached_file(world: World) -> None:
     world.publish()
     path = f"/{FileKey(WIDGET, FileKind.ZIP).url_path}"
     async with world.node() as node:
@@ -140,39 +140,39 @@ async def test_head_and_range_on_what_is_not_here_yet_fetch_it_first(world: Worl
         assert (part.status_code, part.content) == (206, world.zips[WIDGET][2:6])
 
 
-async def test_a_proof_that_a_command_could_not_have_is_missing(world: World) -> None:
+async def test_failed_lookup_is_reported_as_missing(world: World) -> None:
     world.publish(recorded=False)
     async with world.node() as node:
-        mine = await node.control("POST", "sessions", {})
-        answer = await node.get(f"/{mine['token']}/sumdb/{world.log.name}/lookup/{WIDGET}")
-        assert answer.status_code == 404
-        await node.get(f"/{mine['token']}/sumdb/{world.log.name}/tile/8/0/999")
-        missing = (await node.control("GET", f"sessions/{mine['token']}"))["missing"]
-    assert [one["name"] for one in missing] == [f"sumdb lookup/{WIDGET}"]
+        session = await node.control("POST", "sessions", {})
+        response = await node.get(f"/{session['token']}/sumdb/{world.log.name}/lookup/{WIDGET}")
+        assert response.status_code == 404
+        await node.get(f"/{session['token']}/sumdb/{world.log.name}/tile/8/0/999")
+        missing = (await node.control("GET", f"sessions/{session['token']}"))["missing"]
+    assert [entry["name"] for entry in missing] == [f"sumdb lookup/{WIDGET}"]
 
 
-async def test_a_checksum_database_that_a_command_could_not_ask_is_missing_under_its_name(world: World) -> None:
+async def test_unreachable_checksum_database_is_reported_as_missing_by_name(world: World) -> None:
     async with world.node(offline=True) as node:
-        mine = await node.control("POST", "sessions", {})
-        answer = await node.get(f"/{mine['token']}/sumdb/{world.log.name}/supported")
-        missing = (await node.control("GET", f"sessions/{mine['token']}"))["missing"]
-    assert (answer.status_code, answer.text.splitlines()[0]) == (
+        session = await node.control("POST", "sessions", {})
+        response = await node.get(f"/{session['token']}/sumdb/{world.log.name}/supported")
+        missing = (await node.control("GET", f"sessions/{session['token']}"))["missing"]
+    assert (response.status_code, response.text.splitlines()[0]) == (
         503,
         f"p2pmods: sumdb {world.log.name}: temporarily unavailable",
     )
-    assert [one["name"] for one in missing] == [f"sumdb {world.log.name}"]
+    assert [entry["name"] for entry in missing] == [f"sumdb {world.log.name}"]
 
 
-async def test_what_a_command_got_is_counted_for_that_command_alone(world: World) -> None:
+async def test_downloads_are_counted_per_session(world: World) -> None:
     world.publish()
     async with world.node() as node:
-        mine = await node.control("POST", "sessions", {})
+        session = await node.control("POST", "sessions", {})
         other = await node.control("POST", "sessions", {})
         for kind in FileKind:
             for _ in range(2):
                 path = FileKey(WIDGET, kind).url_path
-                assert (await node.get(f"/{mine['token']}/{path}")).status_code == 200
-        report = await node.control("GET", f"sessions/{mine['token']}")
+                assert (await node.get(f"/{session['token']}/{path}")).status_code == 200
+        report = await node.control("GET", f"sessions/{session['token']}")
         assert report["modules"] == 1
         assert report["requests"] == 6
         assert report["sources"] == {"upstream": {"modules": 1, "files": 3, "bytes": report["bytes"]}}
@@ -180,39 +180,39 @@ async def test_what_a_command_got_is_counted_for_that_command_alone(world: World
         assert (await node.get(f"/{other['token']}{MOD}")).status_code == 404
 
 
-async def test_a_file_whose_proof_came_after_it_was_served_is_proven_when_the_command_ends(world: World) -> None:
+async def test_late_proofs_are_counted_when_the_session_ends(world: World) -> None:
     world.publish()
     world.publish(OTHER, recorded=False)
     world.upstream.fault("/lookup/", faults.status(404))
     async with world.node() as node:
-        mine = await node.control("POST", "sessions", {})
+        session = await node.control("POST", "sessions", {})
         for module in (WIDGET, OTHER):
             for kind in FileKind:
-                assert (await node.get(f"/{mine['token']}/{FileKey(module, kind).url_path}")).status_code == 200
-        assert (await node.control("GET", f"sessions/{mine['token']}"))["unproven"] == 4
+                assert (await node.get(f"/{session['token']}/{FileKey(module, kind).url_path}")).status_code == 200
+        assert (await node.control("GET", f"sessions/{session['token']}"))["unproven"] == 4
         world.upstream.behave()
-        assert (await node.control("DELETE", f"sessions/{mine['token']}"))["unproven"] == 2
+        assert (await node.control("DELETE", f"sessions/{session['token']}"))["unproven"] == 2
 
 
 @pytest.mark.limits(api=ApiLimits(late_proofs=0.01))
-async def test_a_command_ends_though_the_checksum_database_does_not_answer(world: World) -> None:
+async def test_session_ends_although_the_checksum_database_hangs(world: World) -> None:
     world.publish()
     world.upstream.fault("/lookup/", faults.hang())
     async with world.node() as node:
-        mine = await node.control("POST", "sessions", {})
-        assert (await node.get(f"/{mine['token']}{MOD}")).status_code == 200
-        assert (await node.control("DELETE", f"sessions/{mine['token']}"))["unproven"] == 1
+        session = await node.control("POST", "sessions", {})
+        assert (await node.get(f"/{session['token']}{MOD}")).status_code == 200
+        assert (await node.control("DELETE", f"sessions/{session['token']}"))["unproven"] == 1
 
 
-async def test_a_command_that_ends_before_its_file_is_written_is_told_of_the_proof_too(
+async def test_session_that_ends_before_the_commit_still_counts_the_proof(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish()
     world.upstream.fault("/lookup/", faults.status(404))
     may_write = threading.Event()
     async with world.node() as node:
-        store, duty = node.node.store, node.node.commands
-        commit, wait_written = store.commit, duty.wait_written
+        store, commands = node.node.store, node.node.commands
+        commit, wait_written = store.commit, commands.wait_written
 
         def slow(*arguments: Any) -> object:
             assert may_write.wait(20)
@@ -223,16 +223,16 @@ async def test_a_command_that_ends_before_its_file_is_written_is_told_of_the_pro
             await wait_written(within)
 
         monkeypatch.setattr(store, "commit", slow)
-        mine = await node.control("POST", "sessions", {})
-        assert (await node.get(f"/{mine['token']}{MOD}")).status_code == 200
+        session = await node.control("POST", "sessions", {})
+        assert (await node.get(f"/{session['token']}{MOD}")).status_code == 200
         world.upstream.behave()
-        monkeypatch.setattr(duty, "wait_written", waited)
-        report = await node.control("DELETE", f"sessions/{mine['token']}")
+        monkeypatch.setattr(commands, "wait_written", waited)
+        report = await node.control("DELETE", f"sessions/{session['token']}")
         may_write.set()
     assert report["unproven"] == 0
 
 
-async def test_a_command_ends_with_what_was_known_when_the_store_cannot_be_asked_for_proofs(
+async def test_session_ends_with_its_known_counts_when_the_store_fails(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(_key: FileKey) -> list[StoredFile]:
@@ -241,53 +241,53 @@ async def test_a_command_ends_with_what_was_known_when_the_store_cannot_be_asked
     world.publish()
     world.upstream.fault("/lookup/", faults.status(404))
     async with world.node() as node:
-        mine = await node.control("POST", "sessions", {})
-        assert (await node.get(f"/{mine['token']}{MOD}")).status_code == 200
+        session = await node.control("POST", "sessions", {})
+        assert (await node.get(f"/{session['token']}{MOD}")).status_code == 200
         world.upstream.behave()
         await node.node.commands.wait_written()
         monkeypatch.setattr(node.node.store, "held", fail)
-        assert (await node.control("DELETE", f"sessions/{mine['token']}"))["unproven"] == 1
+        assert (await node.control("DELETE", f"sessions/{session['token']}"))["unproven"] == 1
 
 
 @pytest.mark.parametrize("kind", ["@v/list", "@latest", "@v/main.info"])
-async def test_the_prefixes_that_go_tried_before_it_found_the_module_are_not_missing(world: World, kind: str) -> None:
+async def test_prefixes_of_a_found_module_are_not_reported_as_missing(world: World, kind: str) -> None:
     world.publish()
     world.upstream.files[f"/{WIDGET.path}/@v/main.info"] = b'{"Version":"v1.0.0"}'
     async with world.node() as node:
-        mine = await node.control("POST", "sessions", {})
+        session = await node.control("POST", "sessions", {})
         statuses = [
-            (await node.get(f"/{mine['token']}/{path}/{kind}")).status_code
+            (await node.get(f"/{session['token']}/{path}/{kind}")).status_code
             for path in ("example.org", "example.org/acme", WIDGET.path, "example.org/other")
         ]
         assert statuses == [404, 404, 200, 404]
-        report = await node.control("GET", f"sessions/{mine['token']}")
-    assert [one["name"].partition("@")[0].rstrip("/") for one in report["missing"]] == ["example.org/other"]
+        report = await node.control("GET", f"sessions/{session['token']}")
+    assert [entry["name"].partition("@")[0].rstrip("/") for entry in report["missing"]] == ["example.org/other"]
 
 
 @pytest.mark.parametrize(
     "body",
     ["", "[]", "nonsense", '{"modules": "all"}', '{"modules": ["no-version"]}', '{"modules": [1]}', "[" * 9999],
 )
-async def test_nonsense_to_the_control_api_is_a_400_that_says_what_fits(world: World, body: str) -> None:
+async def test_malformed_control_request_gets_a_one_line_400(world: World, body: str) -> None:
     async with world.node() as node:
-        answer = await node.http.post(
+        response = await node.http.post(
             "/-/api/v1/rm", content=body, headers={"Authorization": f"Bearer {node.secret}"}
         )
-    assert answer.status_code == 400
-    assert len(answer.text.splitlines()) == 1
+    assert response.status_code == 400
+    assert len(response.text.splitlines()) == 1
 
 
 @pytest.mark.parametrize("body", [r'{"go_sum": "\ud800"}', r'{"go_sum": "a b c d", "origin": "\ud800"}'])
-async def test_text_that_is_no_unicode_is_nonsense_too(world: World, body: str) -> None:
+async def test_invalid_unicode_gets_a_one_line_400(world: World, body: str) -> None:
     async with world.node() as node:
-        answer = await node.http.post(
+        response = await node.http.post(
             "/-/api/v1/sessions", content=body, headers={"Authorization": f"Bearer {node.secret}"}
         )
-    assert answer.status_code == 400
-    assert len(answer.text.splitlines()) == 1
+    assert response.status_code == 400
+    assert len(response.text.splitlines()) == 1
 
 
-async def test_rm_leaves_a_tombstone_that_only_a_wish_lifts(world: World) -> None:
+async def test_rm_blocks_a_version_until_it_is_allowed_again(world: World) -> None:
     world.publish()
     async with world.node() as node:
         await node.get(MOD)
@@ -321,7 +321,7 @@ async def test_a_remote_address_needs_its_token_in_the_path(world: World) -> Non
         assert (await node.status())["api"] == node.node.url
 
 
-async def test_a_token_that_is_set_is_needed_on_loopback_too(world: World) -> None:
+async def test_configured_token_is_required_on_loopback_too(world: World) -> None:
     world.publish()
     async with world.node(api_token="for-this-user-only") as node:
         assert (await node.get(MOD)).status_code == 404
@@ -329,7 +329,7 @@ async def test_a_token_that_is_set_is_needed_on_loopback_too(world: World) -> No
         assert (await node.get(MOD)).status_code == 404
 
 
-async def test_a_strict_set_up_counts_from_the_moment_it_is_made(world: World) -> None:
+async def test_strict_setup_takes_effect_without_a_restart(world: World) -> None:
     world.upstream.fault("acme", faults.status(500))
     async with world.node() as node:
         assert (await node.get(f"/strict-token{MOD}")).status_code == 404
@@ -338,7 +338,7 @@ async def test_a_strict_set_up_counts_from_the_moment_it_is_made(world: World) -
         assert (await node.get(f"/strict-token{MOD}")).status_code == 503
 
 
-async def test_rm_of_what_is_not_held_leaves_no_tombstone(world: World) -> None:
+async def test_rm_of_an_uncached_version_does_not_block_it(world: World) -> None:
     world.publish()
     async with world.node() as node:
         assert (await node.control("POST", "rm", {"modules": [str(WIDGET)]}))["missing"] == [str(WIDGET)]
@@ -346,9 +346,7 @@ async def test_rm_of_what_is_not_held_leaves_no_tombstone(world: World) -> None:
 
 
 @pytest.mark.limits(api=ApiLimits(written=0.01))
-async def test_a_disk_that_hangs_keeps_no_command_waiting_for_ever(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_status_does_not_wait_forever_for_a_hanging_disk(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.publish()
     disk_is_back = threading.Event()
     waits: list[bool] = []

@@ -11,7 +11,8 @@ from p2pmods.api import go_sessions
 from p2pmods.api.limits import ApiLimits
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.gocmd.project import GoFiles
-from tests.api.test_go_sessions import LIE, ask, commands, on_linux, project, until
+from tests.api.test_go_sessions import LIE, ask, commands, on_linux, project
+from tests.polling import wait_until
 from tests.world import WIDGET
 
 pytestmark = [on_linux, pytest.mark.limits(api=ApiLimits(hung_client=600, project_threads=2, look=0.01))]
@@ -37,13 +38,15 @@ async def test_a_blocked_project_takes_one_thread_and_delays_no_request(world, m
             with trio.fail_after(60):
                 for _ in range(3):
                     assert await ask(node, documents) == 200
-                    await until(lambda: blocked)
+                    await wait_until(lambda: blocked)
                 assert len(blocked) == 1
                 assert len(await commands(node)) == 3, "The commands still get their sessions."
                 assert await ask(node, other) == 403, "The go.sum of another project is still read."
         finally:
             released.set()
         (documents / "go.sum").write_text(LIE)
-        with trio.fail_after(60):
-            while await ask(node, documents) != 403:
-                pass
+
+        async def is_rejected():
+            return await ask(node, documents) == 403
+
+        await wait_until(is_rejected, timeout=60)

@@ -1,4 +1,4 @@
-"""A command's environment over the control API: for its own private modules, and seen by nobody."""
+"""A command's environment is used only for its own private modules, and is never disclosed."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from p2pmods.api.sessions import Tokens
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.upstream.proxy.client_env import CommandShell
 from simulations.virtual.git_repos import GitHost
+from tests.polling import wait_until
 from tests.scripts import need_git
 
 if TYPE_CHECKING:
@@ -35,41 +36,41 @@ async def open_session(node: Client, environ: Any) -> str:
 
 
 @pytest.mark.go
-async def test_a_command_with_access_does_not_get_the_refusal_of_another(world: World, tmp_path: Path) -> None:
+async def test_command_with_access_does_not_share_another_commands_failure(world: World, tmp_path: Path) -> None:
     need_git()
     host = GitHost(tmp_path / "host")
     host.commit(SECRET.path, {"go.mod": f"module {SECRET.path}\n"}, SECRET.version)
-    shell = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TOKEN": "t0ken", **host.extra_env}
-    answers: dict[str, int] = {}
+    environ = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TOKEN": "t0ken", **host.extra_env}
+    statuses: dict[str, int] = {}
 
     async def ask(node: Client, token: str, what: str) -> None:
-        answer = await node.get(f"/{token}/{SECRET.path}/@v/{what}")
-        answers[f"{token} {what}"] = answer.status_code
+        response = await node.get(f"/{token}/{SECRET.path}/@v/{what}")
+        statuses[f"{token} {what}"] = response.status_code
 
     async with world.node() as node:
-        denied = await open_session(node, {**shell, "GIT_CONFIG_KEY_0": "url.file:///nowhere/.insteadOf"})
-        allowed = await open_session(node, shell)
+        denied = await open_session(node, {**environ, "GIT_CONFIG_KEY_0": "url.file:///nowhere/.insteadOf"})
+        allowed = await open_session(node, environ)
         async with trio.open_nursery() as nursery:
             for token in (denied, allowed):
                 for what in ("list", "v1.0.0.mod"):
                     nursery.start_soon(ask, node, token, what)
-        assert {answers[f"{allowed} {what}"] for what in ("list", "v1.0.0.mod")} == {200}
+        assert {statuses[f"{allowed} {what}"] for what in ("list", "v1.0.0.mod")} == {200}
         await ask(node, denied, "v1.0.0.mod")
-        assert answers[f"{denied} v1.0.0.mod"] == 200  # it is held now
-        told = [await node.status(), await node.control("GET", f"sessions/{allowed}"), await node.why(SECRET)]
-        assert "t0ken" not in json.dumps(told)
+        assert statuses[f"{denied} v1.0.0.mod"] == 200  # It is cached now.
+        reports = [await node.status(), await node.control("GET", f"sessions/{allowed}"), await node.why(SECRET)]
+        assert "t0ken" not in json.dumps(reports)
     assert world.asked("secret") == 0
 
 
 @pytest.mark.parametrize("environ", [{"A": "x" * (10 << 20)}, {"A": "x\0"}, {"A=": "x"}, ["x"], "x"])
-async def test_an_environment_that_is_none_is_refused_in_one_line(world: World, environ: Any) -> None:
+async def test_invalid_environment_gets_a_one_line_400(world: World, environ: Any) -> None:
     async with world.node() as node:
         headers = {"Authorization": f"Bearer {node.secret}"}
-        answer = await node.http.post("/-/api/v1/sessions", json={"environ": environ}, headers=headers)
-        assert answer.status_code == 400
-        assert answer.text.startswith("environ ")
-        assert len(answer.text.splitlines()) == 1
-        await open_session(node, None)  # as a command of an earlier version
+        response = await node.http.post("/-/api/v1/sessions", json={"environ": environ}, headers=headers)
+        assert response.status_code == 400
+        assert response.text.startswith("environ ")
+        assert len(response.text.splitlines()) == 1
+        await open_session(node, None)  # Older versions of the command send no environment.
 
 
 @pytest.mark.limits(api=ApiLimits(look=0.02))
@@ -87,9 +88,7 @@ async def test_the_environment_of_a_killed_command_is_forgotten(world: World) ->
             assert kept() == 1, "the command runs"
         command.kill()
         await command.wait()
-        with trio.fail_after(20):
-            while kept():  # noqa: ASYNC110 - no event tells it
-                await trio.sleep(0.02)
+        await wait_until(lambda: not kept())
 
 
 COMMAND = """
@@ -102,21 +101,21 @@ sys.stdin.read()
 
 
 def kept(token: str = "k1lled") -> int:
-    """How many shells with this TOKEN this process has in memory."""
+    """Return how many client environments with this TOKEN are in memory in this process."""
     gc.collect()
-    return sum(isinstance(one, CommandShell) and one.environ.get("TOKEN") == token for one in gc.get_objects())
+    return sum(isinstance(item, CommandShell) and item.environ.get("TOKEN") == token for item in gc.get_objects())
 
 
-def test_of_a_command_without_a_lease_it_is_forgotten_after_an_hour_of_silence() -> None:
+def test_environment_of_a_command_without_a_lease_expires_after_an_idle_hour() -> None:
     now = 0.0
-    tokens = Tokens(setup=lambda: None, api=None, monotonic=lambda: now, limits=ApiLimits())
-    session = tokens.open(None, "", shell=CommandShell({"TOKEN": "t0ken"}, lambda _: True))
+    sessions = Tokens(setup=lambda: None, api=None, monotonic=lambda: now, limits=ApiLimits())
+    session = sessions.open(None, "", shell=CommandShell({"TOKEN": "t0ken"}, lambda _: True))
     now = ApiLimits().abandoned - 1
-    tokens.find(session.token)
+    sessions.find(session.token)
     now += ApiLimits().abandoned - 1
-    tokens.open(None, "")
+    sessions.open(None, "")
     assert session.shell is not None
     now += 2
-    tokens.open(None, "")
+    sessions.open(None, "")
     assert session.shell is None
-    assert tokens.find(session.token), "what it started may go on"
+    assert sessions.find(session.token), "what it started may go on"

@@ -1,4 +1,4 @@
-"""`get` has held files counted without fetching each, but only those that a request would find as they were."""
+"""`p2pmods get` counts cached files without fetching each, but only those that a request would serve unchanged."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def open_session(node: Client, go_sum: str | None = None) -> str:
     return str((await node.control("POST", "sessions", {"go_sum": go_sum}))["token"])
 
 
-async def test_what_is_held_and_proven_counts_as_served(world: World) -> None:
+async def test_cached_and_verified_files_count_as_served(world: World) -> None:
     world.publish()
     async with world.node() as node:
         session = await open_session(node)
@@ -35,7 +35,7 @@ async def test_what_is_held_and_proven_counts_as_served(world: World) -> None:
         assert (report["modules"], report["unproven"], list(report["sources"])) == (1, 0, ["store"])
 
 
-async def test_what_has_changed_or_contradicts_the_go_sum_is_left_to_a_request(world: World) -> None:
+async def test_changed_or_mismatching_files_are_left_for_a_request(world: World) -> None:
     world.publish()
     async with world.node() as node:
         for kind in FileKind:
@@ -43,7 +43,7 @@ async def test_what_has_changed_or_contradicts_the_go_sum_is_left_to_a_request(w
         await node.node.commands.wait_written()
         line = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
         assert await take(node, await open_session(node, line), FILES) == [MOD]
-        [held] = node.node.store.held(FileKey(WIDGET, FileKind.ZIP))
-        held.path.chmod(0o600)
-        held.path.write_bytes(b"rot")
+        [stored] = node.node.store.held(FileKey(WIDGET, FileKind.ZIP))
+        stored.path.chmod(0o600)
+        stored.path.write_bytes(b"rot")
         assert await take(node, await open_session(node), FILES) == [ZIP]

@@ -1,4 +1,4 @@
-"""The node's page as the network sees it: its files are for everybody, what it shows only for a tab with a key."""
+"""The dashboard over HTTP: anyone can get its static files, but only a tab with a key can read its data."""
 
 from __future__ import annotations
 
@@ -31,25 +31,25 @@ HASH = f"h1:{'A' * 43}="
 
 
 async def key_of(node: Client) -> str:
-    """The key that a tab gets for a new link."""
+    """Return the key that a tab gets for a new link."""
     link = (await node.control("POST", "links", {}))["url"].partition("#")[2]
-    answer = await node.http.post("/-/api/v1/keys", json={"link": link})
-    assert answer.status_code == 200
-    return str(answer.json()["key"])
+    response = await node.http.post("/-/api/v1/keys", json={"link": link})
+    assert response.status_code == 200
+    return str(response.json()["key"])
 
 
 async def read(node: Client, key: str, name: str, method: str = "GET") -> int:
-    answer = await node.http.request(method, f"/-/api/v1/{name}", headers={"Authorization": f"Bearer {key}"})
-    return answer.status_code
+    response = await node.http.request(method, f"/-/api/v1/{name}", headers={"Authorization": f"Bearer {key}"})
+    return response.status_code
 
 
-async def test_who_types_the_address_is_told_how_to_open_the_page(world: World) -> None:
+async def test_root_page_explains_how_to_open_the_dashboard(world: World) -> None:
     for settings in ({}, {"api_token": "long-enough-token"}):
         async with world.node(**settings) as node:
-            answer = await node.get("/")
-            assert answer.status_code == 200
-            assert "p2pmods open" in answer.text
-            assert node.secret not in answer.text
+            response = await node.get("/")
+            assert response.status_code == 200
+            assert "p2pmods open" in response.text
+            assert node.secret not in response.text
 
 
 async def test_no_site_can_frame_the_page_or_run_code_in_it(world: World) -> None:
@@ -65,13 +65,13 @@ async def test_no_site_can_frame_the_page_or_run_code_in_it(world: World) -> Non
             assert headers["cross-origin-resource-policy"] == "same-origin"
 
 
-async def test_after_dns_rebinding_there_is_no_page(world: World) -> None:
+async def test_dns_rebinding_host_gets_no_dashboard(world: World) -> None:
     async with world.node() as node:
         for path in FILES:
             assert (await node.get(path, Host="evil.example")).status_code == 421
 
 
-async def test_a_key_reads_what_the_page_shows_and_changes_nothing(world: World) -> None:
+async def test_key_grants_only_read_access_to_the_dashboards_data(world: World) -> None:
     async with world.node() as node:
         key = await key_of(node)
         for name in ("live", "status", "projects", "held", "refused", "alarms", "config"):
@@ -89,7 +89,7 @@ async def test_a_key_reads_what_the_page_shows_and_changes_nothing(world: World)
 
 
 @pytest.mark.parametrize("headers", [{"Origin": "http://evil.example"}, {"Sec-Fetch-Site": "same-site"}])
-async def test_a_page_of_another_origin_gets_no_key(world: World, headers: dict[str, str]) -> None:
+async def test_cross_origin_page_gets_no_key(world: World, headers: dict[str, str]) -> None:
     async with world.node() as node:
         link = (await node.control("POST", "links", {}))["url"].partition("#")[2]
         stolen = await node.http.post("/-/api/v1/keys", json={"link": link}, headers=headers)
@@ -112,7 +112,7 @@ async def test_nobody_gets_a_key_without_a_link(world: World, body: bytes) -> No
         assert (await node.http.post("/-/api/v1/keys", content=body)).status_code in (400, 401)
 
 
-def test_a_link_is_good_once_and_for_a_while() -> None:
+def test_link_works_once_and_expires() -> None:
     now = 0.0
     keys = PageKeys(lambda: now, ApiLimits())
     first, second = keys.new_link(), keys.new_link()
@@ -126,7 +126,7 @@ def test_a_link_is_good_once_and_for_a_while() -> None:
     assert keys.is_valid(key), "an old link, found in a browser's history, does no harm"
 
 
-def test_whoever_was_quicker_with_a_link_loses_the_key() -> None:
+def test_reusing_a_link_revokes_its_key() -> None:
     keys = PageKeys(lambda: 0.0, ApiLimits())
     link = keys.new_link()
     stolen = keys.redeem(link)
@@ -136,14 +136,14 @@ def test_whoever_was_quicker_with_a_link_loses_the_key() -> None:
     assert keys.redeem(link) is None
 
 
-def test_keys_do_not_pile_up() -> None:
+def test_number_of_keys_is_bounded() -> None:
     keys = PageKeys(lambda: 0.0, ApiLimits())
-    given = [keys.redeem(keys.new_link()) or "" for _ in range(ApiLimits().page_keys + 1)]
-    assert [keys.is_valid(key) for key in given] == [False] + [True] * ApiLimits().page_keys
+    issued = [keys.redeem(keys.new_link()) or "" for _ in range(ApiLimits().page_keys + 1)]
+    assert [keys.is_valid(key) for key in issued] == [False] + [True] * ApiLimits().page_keys
 
 
 @pytest.mark.parametrize(("just_now", "shown"), [(60, [f"{WIDGET}.zip"]), (0, [])])
-async def test_the_room_and_outside_are_told_apart(
+async def test_live_view_separates_peer_and_upstream_traffic(
     world: World, only_asked: None, just_now: float, shown: list[str]
 ) -> None:
     world.publish()
@@ -157,9 +157,7 @@ async def test_the_room_and_outside_are_told_apart(
     assert live["upstream"]["fetching"] == shown
 
 
-async def test_what_moves_is_told_while_files_are_being_written(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_live_view_does_not_wait_for_pending_writes(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     async def wait_written(_self: ControlCommands, _within: float) -> None:
         await trio.sleep_forever()
 
@@ -169,7 +167,7 @@ async def test_what_moves_is_told_while_files_are_being_written(
             await node.control("GET", "live")
 
 
-async def test_what_is_held_is_found_by_a_part_of_its_name(world: World) -> None:
+async def test_cached_modules_are_found_by_substring(world: World) -> None:
     for module in (WIDGET, OTHER):
         world.publish(module)
     async with world.node() as node:
@@ -178,20 +176,20 @@ async def test_what_is_held_is_found_by_a_part_of_its_name(world: World) -> None
         await node.file(WIDGET, "zip")
         await node.wait_proven()
         everything = await node.control("GET", "held")
-        assert [one["module"] for one in everything["modules"]] == [WIDGET.path, OTHER.path]
+        assert [entry["module"] for entry in everything["modules"]] == [WIDGET.path, OTHER.path]
         found = await node.control("GET", "held?text=ACME/widget@v1")
         size = len(world.zips[WIDGET])
         expected = {"module": WIDGET.path, "version": WIDGET.version, "bytes": size, "proven": 1, "zip": 1}
         assert found == {"count": 1, "modules": [expected]}
         assert (await node.control("GET", "held?text=%25"))["count"] == 0
         rows = node.node.store._core.rows
-        refused = ModuleVersion("example.org/refused", "v1.0.0")  # in go's module cache: it has no hash
+        refused = ModuleVersion("example.org/refused", "v1.0.0")  # An unhashed file in Go's module cache.
         (file,) = node.node.store.held(FileKey(WIDGET, FileKind.ZIP))
         rows.put(replace(file, key=FileKey(refused, FileKind.ZIP), sha256="", in_module_cache=True))
         assert (await node.control("GET", "held?text=refused"))["count"] == 0
 
 
-async def test_what_was_refused_or_removed_is_listed(world: World) -> None:
+async def test_rejected_and_removed_versions_are_listed(world: World) -> None:
     for module in (WIDGET, OTHER, THIRD):
         world.publish(module)
     async with world.node() as node:
@@ -204,10 +202,10 @@ async def test_what_was_refused_or_removed_is_listed(world: World) -> None:
         for reason in map(str, range(MAX_LISTED + 1)):
             node.node.store.refuse(FileKey(OTHER, FileKind.ZIP), source, reason)
         found = await node.control("GET", "refused")
-    assert [one["module"] for one in found["withdrawn"][:3]] == [THIRD.path, OTHER.path, WIDGET.path]
+    assert [entry["module"] for entry in found["withdrawn"][:3]] == [THIRD.path, OTHER.path, WIDGET.path]
     assert len(found["withdrawn"]) == MAX_LISTED
-    assert {one["state"] for one in found["withdrawn"]} == {"removed"}
-    assert [one["reason"] for one in found["refused"]] == list(map(str, range(MAX_LISTED, 0, -1)))
+    assert {entry["state"] for entry in found["withdrawn"]} == {"removed"}
+    assert [entry["reason"] for entry in found["refused"]] == list(map(str, range(MAX_LISTED, 0, -1)))
 
 
 async def test_the_settings_are_shown_without_their_secrets(world: World) -> None:
@@ -221,17 +219,17 @@ async def test_the_settings_are_shown_without_their_secrets(world: World) -> Non
 
 
 def session(directory: Path, *modules: ModuleVersion) -> dict[str, Any]:
-    """What a `run` in this directory sends."""
+    """Return the session request that `p2pmods run` sends from this directory."""
     sums = "".join(f"{m.path} {m.version} {HASH}\n{m.path} {m.version}/go.mod {HASH}\n" for m in modules)
     return {"go_sum": sums, "project": str(directory), "selected": list(map(str, modules))}
 
 
-async def test_a_project_builds_offline_once_all_that_it_needs_is_here(world: World, tmp_path: Path) -> None:
+async def test_project_has_nothing_missing_once_its_files_are_cached(world: World, tmp_path: Path) -> None:
     world.publish()
     shop = tmp_path / "shop"
     shop.mkdir()
     async with world.node() as node:
-        unlisted = {"selected": [str(WIDGET), str(OTHER)]}  # no package of OTHER is used, so go.sum has no hash of it
+        unlisted = {"selected": [str(WIDGET), str(OTHER)]}  # No package of OTHER is used, so it is not in go.sum.
         await node.control("POST", "sessions", session(shop, WIDGET) | unlisted)
         (shown,) = (await node.control("GET", "projects"))["projects"]
         assert (shown["directory"], shown["modules"], shown["missing"]) == (str(shop), 1, 2)
@@ -260,11 +258,11 @@ async def test_only_the_newest_projects_are_remembered(world: World, tmp_path: P
             (tmp_path / name).mkdir()
             await node.control("POST", "sessions", session(tmp_path / name, WIDGET))
         shown = (await node.control("GET", "projects"))["projects"]
-    assert [one["directory"] for one in shown] == [str(tmp_path / name) for name in reversed(names[1:])]
+    assert [entry["directory"] for entry in shown] == [str(tmp_path / name) for name in reversed(names[1:])]
 
 
 @pytest.mark.parametrize("kept", [b"", b"{}", b"[{}]", b'[{"directory": 1, "at": 0, "needs": [["x"]]}]'])
-async def test_a_damaged_list_of_projects_is_begun_anew(world: World, tmp_path: Path, kept: bytes) -> None:
+async def test_damaged_project_list_is_reset(world: World, tmp_path: Path, kept: bytes) -> None:
     (tmp_path / "node").mkdir()
     (tmp_path / "node" / projects.FILE_NAME).write_bytes(kept)
     async with world.node() as node:

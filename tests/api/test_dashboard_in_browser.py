@@ -1,4 +1,4 @@
-"""The node's page in a real browser, as a person sees it: Debian's chromium, or whatever Chromium is on PATH."""
+"""The dashboard in a real browser: Debian's chromium, or any Chromium on PATH."""
 
 from __future__ import annotations
 
@@ -33,16 +33,17 @@ FLAGS = (
     "--headless=new --disable-gpu --disable-quic --no-first-run --disable-background-networking"
     " --disable-component-update --disable-sync --window-size=1200,1000"
 )
-PATIENCE = 15.0  # seconds
+PATIENCE = 15.0  # Seconds.
 HASTE = "const later = setTimeout; window.setTimeout = (work, time) => later(work, time / 10)"
-HOSTILE = "<img src=x onerror=document.title='pwned'>\x1b[31m\u202egnp.exe"  # markup, a colour, the other direction
+# Markup, a color escape and a right-to-left override.
+HOSTILE = "<img src=x onerror=document.title='pwned'>\x1b[31m\u202egnp.exe"
 SHOWN = "<img src=x onerror=document.title='pwned'>\\u{1b}[31m\\u{202e}gnp.exe"
 
 pytestmark = pytest.mark.skipif(not (CHROMIUM and DRIVER), reason="no chromium and chromedriver on PATH")
 
 
 class Page:
-    """One browser. Its methods block."""
+    """A browser. Its methods block."""
 
     def __init__(self, profile: Path) -> None:
         options = webdriver.ChromeOptions()
@@ -66,7 +67,7 @@ class Page:
         self.wait(lambda: text in self.text(selector))
 
     def problems(self) -> list[str]:
-        """What the browser complained about: blocked by the policy, an exception, a file that is not there."""
+        """Return the browser's warnings and errors, such as policy violations, exceptions and missing files."""
         return [
             entry["message"] for entry in self.driver.get_log("browser") if entry["level"] in ("WARNING", "SEVERE")
         ]
@@ -81,7 +82,7 @@ def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
 
 @pytest.fixture
 def page(browser: Page) -> Iterator[Page]:
-    """A tab of its own, without a key."""
+    """A new tab without a key."""
     first = browser.driver.current_window_handle
     browser.driver.switch_to.new_window("tab")
     browser.driver.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": HASTE})
@@ -96,7 +97,7 @@ async def do(work: Callable[..., object], *arguments: object) -> None:
 
 
 async def open_page(page: Page, node: Client) -> str:
-    """Open it as `p2pmods open` does; returns the link."""
+    """Open the dashboard as `p2pmods open` does, and return the link."""
     link = str((await node.control("POST", "links", {}))["url"])
     await do(page.driver.get, link)
     await do(page.wait, lambda: page.run("return !document.getElementById('node').hidden"))
@@ -124,13 +125,13 @@ async def test_a_link_opens_one_tab_and_no_other(world: World, page: Page) -> No
         await do(steal)
 
 
-async def test_it_shows_who_gives_what_to_whom(world: World, page: Page) -> None:
+async def test_dashboard_shows_transfers_between_peers(world: World, page: Page) -> None:
     world.publish(text=b"package widget\n" * 100_000)
-    async with open_room(world) as room:
-        cedar = await room.start("cedar", name="cedar")
+    async with open_room(world) as cluster:
+        cedar = await cluster.start("cedar", name="cedar")
         await cedar.file(WIDGET, "zip")
         await cedar.file(WIDGET, "mod")
-        ann = await room.start("ann", cedar, name="ann")
+        ann = await cluster.start("ann", cedar, name="ann")
         await wait_met(cedar, ann)
         await wait_offered(ann)
         await open_page(page, ann)
@@ -166,14 +167,14 @@ async def test_on_a_phone_no_card_has_an_empty_half(world: World, page: Page) ->
 
 
 def quiet_peer(node: str, name: str) -> dict[str, Any]:
-    """As `peers` lists a machine with which nothing was exchanged."""
+    """Return the `peers` entry of a machine with which nothing has been exchanged."""
     nothing = {"files": 0, "bytes": 0}
     about = {"node_id": node, "name": name, "version": None, "address": None, "state": "alive", "swarm": "tests"}
     link = {"rtt_ms": 1.0, "linked": True, "given": nothing, "received": nothing, "giving": None, "receiving": None}
     return about | link
 
 
-async def test_names_and_errors_from_outside_are_only_text(
+async def test_untrusted_names_and_errors_are_rendered_as_text(
     world: World, page: Page, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     real = MeshCommands.peers
@@ -189,8 +190,8 @@ async def test_names_and_errors_from_outside_are_only_text(
         await node.control("POST", "sessions", {"go_sum": hashes, "project": str(project), "selected": [str(WIDGET)]})
         await open_page(page, node)
         page.run("for (const one of document.querySelectorAll('main > details')) one.open = true")
-        for place in ("#machines", "#projects", "#peers", "#refused"):
-            await do(page.wait_text, SHOWN, place)
+        for selector in ("#machines", "#projects", "#peers", "#refused"):
+            await do(page.wait_text, SHOWN, selector)
         await do(page.wait_text, "gnp.exe", "#alarms")
         assert page.run("return document.querySelectorAll('main img').length") == 0
         assert "pwned" not in page.driver.title
@@ -210,19 +211,19 @@ async def test_ten_thousand_modules_and_three_hundred_machines_stay_quick(
         await node.file(WIDGET, "zip")
         await node.wait_proven()
         store = node.node.store
-        held = store.held(FileKey(WIDGET, FileKind.ZIP))[0]
-        await do(hold_many, store, held, 10_000)
+        stored = store.held(FileKey(WIDGET, FileKind.ZIP))[0]
+        await do(hold_many, store, stored, 10_000)
         await open_page(page, node)
         await do(page.wait_text, "10,001 versions", "#found")
         await do(page.wait_text, "300 peers", "#lead")
         page.driver.find_element("id", "search").send_keys("acme/lib77")
-        began = time.monotonic()
+        started_at = time.monotonic()
         await do(page.wait_text, "100 of 111 matches", "#found")
-        assert time.monotonic() - began < 5
+        assert time.monotonic() - started_at < 5
         assert page.run("return document.querySelectorAll('*').length") < 2000
 
 
-CROSSED = """  // names of others that a line runs through
+CROSSED = """  // the peer labels that a line crosses
 const others = [...document.querySelectorAll("#machines li:not(.me)")];
 const labels = others.map((one) => [one.title, one.lastChild.getBoundingClientRect()]);
 const inside = ({ x, y }, box) => x > box.left && x < box.right && y > box.top && y < box.bottom;
@@ -234,32 +235,32 @@ for (const path of document.querySelectorAll("#flows path"))
   }
 return [...found];
 """
-FAINT = """  // texts with less contrast to what is behind them than WCAG AA asks for
+FAINT = """  // the texts whose contrast with their background is below WCAG AA
 const canvas = new OffscreenCanvas(1, 1).getContext("2d", { willReadFrequently: true });
-const light = (colour) => {
-  canvas.fillStyle = colour;
+const light = (color) => {
+  canvas.fillStyle = color;
   canvas.fillRect(0, 0, 1, 1);
   const [r, g, b] = [...canvas.getImageData(0, 0, 1, 1).data].map((c) => c / 255)
     .map((c) => (c <= 0.04045 ? c / 12.92 : ((c + 0.055) / 1.055) ** 2.4));
   return 0.2126 * r + 0.7152 * g + 0.0722 * b;
 };
 const behind = (one) => {
-  const colour = getComputedStyle(one).backgroundColor;
-  return colour === "rgba(0, 0, 0, 0)" ? behind(one.parentElement) : colour;
+  const color = getComputedStyle(one).backgroundColor;
+  return color === "rgba(0, 0, 0, 0)" ? behind(one.parentElement) : color;
 };
 const faint = [];
 for (const one of document.querySelectorAll("body *")) {
   const isText = [...one.childNodes].some((child) => child.nodeType === 3 && child.data.trim());
   if (!one.checkVisibility() || !(isText || one.placeholder)) continue;
-  const colour = getComputedStyle(one, one.placeholder ? "::placeholder" : null).color;
-  const [a, b] = [light(colour), light(behind(one))].sort((a, b) => b - a);
+  const color = getComputedStyle(one, one.placeholder ? "::placeholder" : null).color;
+  const [a, b] = [light(color), light(behind(one))].sort((a, b) => b - a);
   if ((a + 0.05) / (b + 0.05) < 4.5) faint.push(one.outerHTML);
 }
 return faint;
 """
 
 
-async def test_every_name_in_the_room_can_be_read(world: World, page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_peer_labels_are_legible(world: World, page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
     real = MeshCommands.peers
     names = ["ann", "cedar", "a-build-server-of-the-platform-team-in-the-cellar", "mac-mini", "zoe", "eve", "desk-7"]
     peers: list[dict[str, Any]] = []
@@ -276,13 +277,13 @@ async def test_every_name_in_the_room_can_be_read(world: World, page: Page, monk
             assert page.run(FAINT) == []
 
 
-async def test_what_comes_moves_nothing_that_is_read(
+async def test_updates_keep_the_layout_and_the_focus(
     world: World, page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = MeshCommands.peers
     peers = [quiet_peer(f"{i:052}", f"desk-{i}") for i in range(8)]
     monkeypatch.setattr(MeshCommands, "peers", lambda self: {**real(self), "peers": peers})
-    place = "return document.getElementById('search').getBoundingClientRect().top"
+    search_position = "return document.getElementById('search').getBoundingClientRect().top"
     world.publish()
     async with world.node() as node:
         await node.file(WIDGET, "zip")
@@ -290,11 +291,11 @@ async def test_what_comes_moves_nothing_that_is_read(
         await do(page.wait_text, "desk-7", "#machines")
         await do(page.wait_text, str(WIDGET), "#modules")
         page.run("document.querySelector('#modules summary').focus()")
-        before = page.run(place)
+        before = page.run(search_position)
         for peer in peers:
             peer["received"] = {"files": 1, "bytes": 10_000_000}
         await do(page.wait_text, "from desk-7", "#transfers")
-        assert page.run(place) == before
+        assert page.run(search_position) == before
         await node.file(world.publish(ModuleVersion("example.org/acme/later", "v1.0.0")), "zip")
         await do(page.wait_text, "2 modules", "#summary")
         await do(page.driver.execute_async_script, "setTimeout(arguments[0], 3000)")
@@ -302,14 +303,14 @@ async def test_what_comes_moves_nothing_that_is_read(
 
 
 def hold_many(store: Any, held: Any, count: int) -> None:
-    """Rows as of so many other modules."""
+    """Add index rows for `count` other modules, copied from `stored`."""
     from dataclasses import replace
 
     keys = [FileKey(ModuleVersion(f"example.org/acme/lib{i}", "v1.0.0"), FileKind.ZIP) for i in range(count)]
     store._core.rows.put_many(replace(held, key=key, path=store._core.layout.file(key)) for key in keys)
 
 
-async def test_what_to_type_where_there_is_only_go_is_on_the_page(world: World, page: Page) -> None:
+async def test_dashboard_shows_the_goproxy_line_for_guests(world: World, page: Page) -> None:
     async with world.node() as node:
         shared = await node.control("POST", "share", {"open": True, "address": "127.0.0.1"})
         await open_page(page, node)
@@ -318,7 +319,7 @@ async def test_what_to_type_where_there_is_only_go_is_on_the_page(world: World, 
         assert page.problems() == []
 
 
-async def test_the_keyboard_is_enough(world: World, page: Page) -> None:
+async def test_dashboard_is_usable_with_only_the_keyboard(world: World, page: Page) -> None:
     world.publish()
     async with world.node() as node:
         await node.file(WIDGET, "zip")
@@ -327,8 +328,9 @@ async def test_the_keyboard_is_enough(world: World, page: Page) -> None:
         def type_in() -> None:
             page.run("document.activeElement.blur()")
             keys = webdriver.ActionChains(page.driver)
-            keys.send_keys(Keys.TAB, Keys.ENTER).perform()  # the first stop leads to the search
-            page.driver.execute_cdp_cmd("Input.insertText", {"text": "widget"})  # at once, so that one search follows
+            keys.send_keys(Keys.TAB, Keys.ENTER).perform()  # The first tab stop leads to the search field.
+            # Insert it all at once, so that only one search runs.
+            page.driver.execute_cdp_cmd("Input.insertText", {"text": "widget"})
             page.wait_text("1 match.", "#found")
             keys.send_keys(Keys.TAB, Keys.ENTER).perform()
             page.wait_text("verified by sum.example.org", "#modules")
@@ -341,21 +343,24 @@ async def test_the_keyboard_is_enough(world: World, page: Page) -> None:
         assert page.run(nameless) == 0
 
 
-async def test_a_hidden_tab_asks_for_nothing(world: World, page: Page) -> None:
-    asked = "return performance.getEntriesByType('resource').filter((one) => one.name.endsWith('/live')).length"
+async def test_hidden_tab_does_not_poll(world: World, page: Page) -> None:
+    count_requests = (
+        "return performance.getEntriesByType('resource').filter((one) => one.name.endsWith('/live')).length"
+    )
     hide = "Object.defineProperty(document, 'hidden', { value: arguments[0], configurable: true });"
     async with world.node() as node:
         await open_page(page, node)
-        await do(page.wait, lambda: page.run(asked) >= 2)
+        await do(page.wait, lambda: page.run(count_requests) >= 2)
         page.run(hide, True)
-        most = page.run(asked) + 1  # one may be on its way
-        await do(page.driver.execute_async_script, "setTimeout(arguments[0], 10_000)")  # five times its pause
-        assert page.run(asked) <= most
+        max_requests = page.run(count_requests) + 1  # One request may be in flight.
+        # Five times the polling interval.
+        await do(page.driver.execute_async_script, "setTimeout(arguments[0], 10_000)")
+        assert page.run(count_requests) <= max_requests
         page.run(hide + "document.dispatchEvent(new Event('visibilitychange'))", False)
-        await do(page.wait, lambda: page.run(asked) > most)
+        await do(page.wait, lambda: page.run(count_requests) > max_requests)
 
 
-async def test_it_says_when_the_node_is_gone_or_another(world: World, page: Page) -> None:
+async def test_dashboard_reports_a_stopped_or_restarted_node(world: World, page: Page) -> None:
     async with world.node() as node:
         await open_page(page, node)
         port = node.node.url.rpartition(":")[2]
@@ -365,7 +370,7 @@ async def test_it_says_when_the_node_is_gone_or_another(world: World, page: Page
 
 
 @pytest.mark.go
-async def test_go_commands_are_listed_with_what_they_got_and_missed(world: World, page: Page) -> None:
+async def test_go_commands_are_listed_with_their_downloads_and_failures(world: World, page: Page) -> None:
     directory = plain.project(world, [world.publish()], "<img src=x>")
     async with world.node() as node:
         await open_page(page, node)

@@ -1,4 +1,4 @@
-"""A real go command that has the node in its GOPROXY, and nothing else, gets a session of its own."""
+"""A real `go` command that merely has the node in its GOPROXY gets its own session."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from p2pmods.testing import upstream_faults
 from tests.api.test_client_env import kept
 from tests.fetch.test_prefetch import MODULES, sums
 from tests.mesh.transfer.test_by_hash import start_pair
+from tests.polling import wait_until
 from tests.world import WIDGET, open_room, zip_h1
 
 pytestmark = pytest.mark.go
@@ -37,22 +38,16 @@ def project(world, modules, name="project", go="1.21", go_sum=None):
 
 
 async def go(node, directory, line, *, program=("go",), check=True, **more):
-    """With a module cache for each directory."""
+    """Run the `go` command in `directory`, with a separate module cache for each directory."""
     env = {name: value for name, value in os.environ.items() if not name.startswith("GO")}
     env |= {"GOPROXY": node.node.url, "GOMODCACHE": f"{directory}-cache", "GOFLAGS": "-modcacherw", "GOENV": "off"}
     env |= {"GOSUMDB": "off", "GOTOOLCHAIN": "local", "GOMAXPROCS": "2", **more}
     command = [*program, *line.split()]
-    done = await trio.run_process(
+    result = await trio.run_process(
         command, env=env, cwd=directory, capture_stdout=True, capture_stderr=True, check=False
     )
-    assert done.returncode == 0 or not check, done.stderr
-    return done
-
-
-async def until(condition):
-    with trio.fail_after(20):
-        while not condition():  # noqa: ASYNC110 - no event tells it
-            await trio.sleep(0.02)
+    assert result.returncode == 0 or not check, result.stderr
+    return result
 
 
 async def commands(node):
@@ -60,23 +55,26 @@ async def commands(node):
 
 
 def answer_in_crowds(world, ending, count):
-    """The upstream gives no such file until it was asked for so many: go alone, two at a time, gets none."""
+    """Make the upstream withhold such files until `count` have been requested.
+
+    The `go` command alone requests only two at a time, so it gets none without prefetching.
+    """
 
     async def hold(exchange):
-        await until(lambda: world.asked(ending) >= count)
+        await wait_until(lambda: world.asked(ending) >= count)
         await upstream_faults.send(exchange)
 
     world.upstream.fault(ending, hold)
 
 
 @pytest.fixture
-def patient(monkeypatch):
-    """However busy this machine is, no file is served before its client is known."""
+def always_identify_clients(monkeypatch):
+    """Serve no file before its client has been identified, however busy this machine is."""
     monkeypatch.setattr("p2pmods.api.module_proxy.DownloadApi.is_settled", lambda _self, _route: False)
 
 
 @pytest.mark.parametrize("has_sock_diag", [True, False], ids=["as on Linux", "as elsewhere"])
-async def test_what_a_project_takes_is_fetched_ahead_and_the_command_is_listed(world, monkeypatch, has_sock_diag):
+async def test_projects_files_are_prefetched_and_the_command_is_listed(world, monkeypatch, has_sock_diag):
     if not has_sock_diag:
         monkeypatch.setattr(client_process, "client_socket", lambda _: (None, None))
     directory = project(world, [world.publish(module) for module in MODULES[:12]], "mit Ü")
@@ -84,33 +82,37 @@ async def test_what_a_project_takes_is_fetched_ahead_and_the_command_is_listed(w
     answer_in_crowds(world, ".zip", 8)
     async with world.node() as node:
         await go(node, directory, "mod download -x")
-        [one] = await commands(node)
-        assert (one["command"], one["directory"], one["modules"]) == ("go mod download", str(directory), 12)
+        [command] = await commands(node)
+        assert (command["command"], command["directory"], command["modules"]) == (
+            "go mod download",
+            str(directory),
+            12,
+        )
         assert (
-            one["sources"]["upstream"]["files"]
+            command["sources"]["upstream"]["files"]
             == len({path for path in world.upstream.requests if "/@v/" in path})
             == 36
         )
         assert (await node.control("GET", "projects"))["projects"][0]["directory"] == str(directory)
 
 
-async def test_without_a_go_sum_what_is_foreseen_is_what_go_mod_download_takes(world):
+async def test_prefetch_without_a_go_sum_predicts_exactly_what_go_mod_download_needs(world):
     below = [world.publish(module) for module in MODULES[:12]]
     older = [world.publish(ModuleVersion(module.path, "v0.9.0")) for module in below]
     for module, required in zip(MODULES[20:22], (below, older), strict=True):
-        lines = "".join(f"require {one.path} {one.version}\n" for one in required)
+        lines = "".join(f"require {requirement.path} {requirement.version}\n" for requirement in required)
         world.publish(module, mod=f"module {module.path}\n{lines}".encode())
     directory = project(world, MODULES[20:22], go="1.16", go_sum="")
     answer_in_crowds(world, ".info", 14)
     answer_in_crowds(world, ".zip", 8)
     async with world.node() as node:
-        said = (await go(node, directory, "mod download -x")).stderr.decode()
-        asked = {line.partition(node.node.url)[2].partition(":")[0] for line in said.splitlines()}
-        assert {path for path in world.upstream.requests if "/@v/" in path} == asked
+        stderr = (await go(node, directory, "mod download -x")).stderr.decode()
+        requested = {line.partition(node.node.url)[2].partition(":")[0] for line in stderr.splitlines()}
+        assert {path for path in world.upstream.requests if "/@v/" in path} == requested
 
 
 @pytest.mark.parametrize("line", ["mod vendor", "mod tidy", "mod download", "get .", "list -mod=mod -deps ."])
-async def test_commands_that_ignore_vendor_get_the_project_ahead(world, line):
+async def test_commands_that_ignore_vendor_are_prefetched(world, line):
     directory = project(world, [world.publish(module) for module in MODULES[:12]])
     (directory / "vendor").mkdir()
     (directory / "vendor" / "modules.txt").touch()
@@ -120,7 +122,7 @@ async def test_commands_that_ignore_vendor_get_the_project_ahead(world, line):
 
 
 @pytest.mark.parametrize("line", ["install -n", "mod download", "list -m -json"])
-async def test_a_command_about_one_module_fetches_nothing_of_the_project(world, line):
+async def test_command_about_one_module_prefetches_nothing_of_the_project(world, line):
     directory = project(world, [world.publish(module) for module in MODULES[:5]])
     world.publish(text=b"package main\n\nfunc main() {}\n")
     async with world.node() as node:
@@ -130,52 +132,56 @@ async def test_a_command_about_one_module_fetches_nothing_of_the_project(world, 
     assert line != "install -n" or not world.asked("/m00")
 
 
-async def test_in_an_outage_go_sum_opens_the_module_cache_of_a_colleague(world):
-    async with open_room(world) as room:
-        _, bob = await start_pair(world, room)
+async def test_go_sum_gives_access_to_a_teammates_module_cache_in_an_outage(world):
+    async with open_room(world) as cluster:
+        _, bob = await start_pair(world, cluster)
         await go(bob, project(world, [WIDGET]), "build ./...")
-        [one] = await commands(bob)
-        assert (one["sources"]["peer"]["modules"], one["givers"]["colleagues"]) == (1, 1)
+        [command] = await commands(bob)
+        assert (command["sources"]["peer"]["modules"], command["givers"]["colleagues"]) == (1, 1)
 
 
-@pytest.mark.usefixtures("patient")
-async def test_a_go_sum_that_disagrees_is_a_veto_for_its_command_alone(world):
+@pytest.mark.usefixtures("always_identify_clients")
+async def test_go_sum_mismatch_fails_only_its_own_command(world):
     world.publish()
-    lie = sums(world, [WIDGET]).replace(zip_h1(WIDGET, world.zips[WIDGET]), f"h1:{'A' * 43}=")
+    wrong_sums = sums(world, [WIDGET]).replace(zip_h1(WIDGET, world.zips[WIDGET]), f"h1:{'A' * 43}=")
     async with world.node() as node:
         async with trio.open_nursery() as nursery:
             for name in "ab":
                 nursery.start_soon(go, node, project(world, [WIDGET], name), "mod download")
-            refused = await go(node, project(world, [WIDGET], "c", go_sum=lie), "mod download", check=False)
+            refused = await go(node, project(world, [WIDGET], "c", go_sum=wrong_sums), "mod download", check=False)
         assert b"403 Forbidden" in refused.stderr
-        assert {one["directory"][-1]: len(one["missing"]) for one in await commands(node)} == {"a": 0, "b": 0, "c": 1}
+        assert {command["directory"][-1]: len(command["missing"]) for command in await commands(node)} == {
+            "a": 0,
+            "b": 0,
+            "c": 1,
+        }
 
 
-async def test_the_environment_is_shown_nowhere_and_goes_with_the_process(world):
-    async def look(exchange):
+async def test_environment_is_never_shown_and_is_dropped_when_the_process_exits(world):
+    async def inspect_memory(exchange):
         during.add(kept("s3cret"))
         await upstream_faults.send(exchange)
 
     during = set()
-    world.upstream.fault(".zip", look)
+    world.upstream.fault(".zip", inspect_memory)
     large = {f"LARGE{number}": "x" * 100_000 for number in range(19 if sys.platform == "linux" else 0)}
     async with world.node() as node:
         await go(node, project(world, [world.publish()]), "list -ldflags=-X=a.b=s3cret .", TOKEN="s3cret", **large)
         assert during == {1}
-        await until(lambda: not kept("s3cret"))
+        await wait_until(lambda: not kept("s3cret"))
         assert [one["running"] for one in await commands(node)] == [False]
         assert "s3cret" not in json.dumps(await node.status())
 
 
-async def test_a_hidden_environment_leaves_the_go_sum(world, monkeypatch):
+async def test_go_sum_is_used_even_if_the_environment_is_unreadable(world, monkeypatch):
     monkeypatch.setattr(client_process, "_environment", lambda _: {})
     async with world.node() as node:
         await go(node, project(world, [world.publish(recorded=False)]), "mod download")
-        assert "pin" in [one["kind"] for one in (await node.why(WIDGET))["files"][-1]["evidence"]]
+        assert "pin" in [evidence["kind"] for evidence in (await node.why(WIDGET))["files"][-1]["evidence"]]
 
 
 @pytest.mark.limits(api=ApiLimits(hung_client=600))
-async def test_what_is_proven_does_not_wait_for_a_directory_that_hangs(world, monkeypatch):
+async def test_verified_files_do_not_wait_for_a_hanging_project_directory(world, monkeypatch):
     released, reading = threading.Event(), go_sessions.read_sums
     monkeypatch.setattr(go_sessions, "read_sums", lambda paths: released.wait(60) and reading(paths))
     directory = project(world, [world.publish()])
@@ -192,7 +198,7 @@ async def test_what_is_proven_does_not_wait_for_a_directory_that_hangs(world, mo
         released.set()
 
 
-# Programs that are not what go is. Linux lets each choose its name.
+# Clients that only resemble the `go` command. On Linux, a process can choose its name.
 
 CLIENT = """
 import os, socket, sys
@@ -216,7 +222,7 @@ as_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reaso
 
 
 async def ask(node, directory, name="go", how="plain", port=0):
-    """The status for WIDGET's go.mod."""
+    """Request WIDGET's go.mod from a fake client, and return the status."""
     line = f"{name} {port} {FileKey(WIDGET, FileKind.MOD).url_path} {how}"
     return int((await go(node, directory, line, program=(sys.executable, "-ISc", CLIENT))).stdout or 0)
 
@@ -239,27 +245,27 @@ async def test_only_the_go_sum_of_this_users_go_counts(world, name, how, status)
 
 
 @on_linux
-@pytest.mark.usefixtures("patient")
-async def test_a_port_that_is_used_again_at_once_is_of_the_new_command(world):
-    honest, lying = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=LIE)
+@pytest.mark.usefixtures("always_identify_clients")
+async def test_reused_port_is_attributed_to_the_new_command(world):
+    matching, mismatching = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=LIE)
     with socket.create_server(("127.0.0.9", 0)) as free:
         port = free.getsockname()[1]
     async with world.node() as node:
-        await ask(node, lying, how="gone", port=port)
-        assert [await ask(node, one, port=port) for one in (honest, lying) * 3] == [200, 403] * 3
+        await ask(node, mismatching, how="gone", port=port)
+        assert [await ask(node, directory, port=port) for directory in (matching, mismatching) * 3] == [200, 403] * 3
 
 
 @on_linux
-@pytest.mark.usefixtures("patient")
+@pytest.mark.usefixtures("always_identify_clients")
 @pytest.mark.limits(api=ApiLimits(hung_client=600))
 async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
     async def expect(directory, status):
         assert await ask(node, directory) == status
 
-    honest, lying = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=LIE)
+    matching, mismatching = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=LIE)
     async with world.node() as node:
         async with trio.open_nursery() as nursery:
-            for case in [(honest, 200), (lying, 403)] * 100:
+            for case in [(matching, 200), (mismatching, 403)] * 100:
                 nursery.start_soon(expect, *case)
         assert len(await commands(node)) == ApiLimits().listed
 
@@ -276,7 +282,7 @@ async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
     ],
     ids=["10 MB", "emptied", "half written", "noise", "no name"],
 )
-async def test_a_project_that_cannot_be_read_is_served_and_nothing_of_it_is_named(world, name, text):
+async def test_unreadable_project_is_served_and_none_of_its_modules_is_prefetched(world, name, text):
     directory = project(world, [world.publish(), world.publish(MODULES[0])])
     (directory / name).write_bytes(text)
     async with world.node() as node:
@@ -286,17 +292,19 @@ async def test_a_project_that_cannot_be_read_is_served_and_nothing_of_it_is_name
 
 
 @on_linux
-async def test_half_a_line_of_go_sum_is_no_veto(world):
+async def test_truncated_go_sum_line_rejects_nothing(world):
     async with world.node() as node:
         assert await ask(node, project(world, [world.publish()], go_sum=sums(world, [WIDGET])[:-9])) == 200
 
 
 @on_linux
-async def test_the_commands_of_an_editor_are_one_line_that_counts_up(world):
+async def test_editors_commands_are_grouped_into_one_entry(world):
     directory = project(world, [])
     editor = shutil.copy("/bin/sh", world.directory / "gopls")
     async with world.node() as node:
         in_editor = partial(go, node, directory, program=(editor, "-c", 'go "$@" && true', "-"))
         for module in MODULES[:3]:
             await in_editor(f"mod download {world.publish(module)}")
-        assert [(one["command"], one["count"], one["modules"]) for one in await commands(node)] == [("gopls", 3, 3)]
+        assert [(command["command"], command["count"], command["modules"]) for command in await commands(node)] == [
+            ("gopls", 3, 3)
+        ]

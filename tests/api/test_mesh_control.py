@@ -1,4 +1,4 @@
-"""What the control API and the metrics tell of the mesh, on real nodes that share on loopback."""
+"""What the control API and the metrics report about the mesh, with real nodes on loopback."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 import pytest
-import trio
 
 from p2pmods.testing import upstream_faults as faults
+from tests.polling import wait_until
 from tests.world import WIDGET, Client, World
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ KEYS = [[WIDGET.path, WIDGET.version, kind] for kind in ("info", "mod", "zip")]
 
 @asynccontextmanager
 async def room(world: World, **settings: Any) -> AsyncIterator[tuple[Client, Client]]:
-    """Ann, who has fetched the widget, and bob, who knows her and has the `settings`."""
+    """Yield ann, who has cached the widget, and bob, who is her peer and has these `settings`."""
     world.publish()
     async with world.node("ann", **world.meshed(), name="off") as ann:
         for kind in ("info", "mod", "zip"):
@@ -37,11 +37,13 @@ def state_of(report: Any) -> str:
 
 
 async def wait(ask: Any, condition: Any) -> Any:
-    """Until the answer is as wanted: HTTP brings no event."""
-    with trio.fail_after(20):
-        while not condition(answer := await ask()):  # noqa: ASYNC110 - see above
-            await trio.sleep(0.02)
-    return answer
+    """Repeat `request` until its response satisfies `condition`, and return that response."""
+
+    async def matching_response() -> Any:
+        response = await ask()
+        return response if condition(response) else None
+
+    return await wait_until(matching_response)
 
 
 def metric(text: str, name: str) -> float:
@@ -54,7 +56,7 @@ async def check(node: Client, keys: Any = KEYS) -> Any:
     return await node.control("POST", "check", {"keys": keys, "toolchain": None})
 
 
-async def test_check_finds_at_a_peer_what_is_not_here(world: World) -> None:
+async def test_check_finds_uncached_files_on_a_peer(world: World) -> None:
     async with room(world) as (ann, bob):
         report = await wait(lambda: check(bob), lambda report: report["peer"])
         assert [*KEYS[2], [ann.node.node_id]] in report["peer"]
@@ -69,7 +71,7 @@ async def test_a_node_is_not_its_own_peer_when_it_has_just_removed_something(wor
         assert ann.node.node_id not in str((await check(ann, KEYS[2:]))["peer"])
 
 
-async def test_check_asks_nobody_about_a_private_path(world: World) -> None:
+async def test_check_does_not_query_peers_for_a_private_path(world: World) -> None:
     async with room(world, private="example.org/acme") as (_, bob):
         other = world.publish(type(WIDGET)("example.org/other", "v1.0.0"))
         key = [other.path, other.version, "zip"]
@@ -77,12 +79,12 @@ async def test_check_asks_nobody_about_a_private_path(world: World) -> None:
 
 
 @pytest.mark.parametrize("key", [["example.org/a", "v1.0.0"], ["..", "v1.0.0", "zip"], [1, 2, 3], "x", None, {}])
-async def test_what_is_no_file_is_nowhere(world: World, key: object) -> None:
+async def test_malformed_key_is_reported_as_nowhere(world: World, key: object) -> None:
     async with world.node(**world.meshed()) as node:
         assert (await check(node, [key]))["nowhere"] == [key]
 
 
-async def test_the_metrics_count_links_peers_and_what_went_to_and_fro(world: World) -> None:
+async def test_metrics_count_links_peers_and_transfers(world: World) -> None:
     async with room(world) as (ann, bob):
         await wait(lambda: check(bob), lambda report: report["peer"])
         assert (await bob.file(WIDGET, "zip")).headers["P2pmods-Source"] == "peer"
@@ -94,12 +96,12 @@ async def test_the_metrics_count_links_peers_and_what_went_to_and_fro(world: Wor
         assert metric(received, "mesh_peers") == 1
         assert metric(received, "mesh_on") == 1
         assert metric(received, "mesh_director") == 1
-        given = (await ann.get("/-/metrics")).text
-        assert metric(given, "given_bytes_total") >= size
-        assert metric(given, "mesh_offered_files") == 2
+        uploaded = (await ann.get("/-/metrics")).text
+        assert metric(uploaded, "given_bytes_total") >= size
+        assert metric(uploaded, "mesh_offered_files") == 2
 
 
-async def test_without_a_mesh_the_metrics_say_so(world: World) -> None:
+async def test_metrics_and_status_show_a_disabled_mesh(world: World) -> None:
     async with world.node() as node:
         text = (await node.get("/-/metrics")).text
         assert metric(text, "mesh_on") == 0
@@ -110,16 +112,16 @@ async def test_without_a_mesh_the_metrics_say_so(world: World) -> None:
 
 
 @pytest.mark.parametrize("paused", [None, 1, "yes", [True]])
-async def test_pause_is_true_or_false_and_nothing_else(world: World, paused: object) -> None:
+async def test_pause_requires_a_boolean(world: World, paused: object) -> None:
     async with world.node(**world.meshed()) as node:
-        answer = await node.http.post(
+        response = await node.http.post(
             "/-/api/v1/pause", json={"paused": paused}, headers={"Authorization": f"Bearer {node.secret}"}
         )
-        assert answer.status_code == 400
+        assert response.status_code == 400
         assert (await node.status())["mesh"]["state"] == "on"
 
 
-async def test_a_paused_node_gives_nothing_to_who_knows_that_it_holds_it(world: World) -> None:
+async def test_paused_node_uploads_nothing_even_if_already_advertised(world: World) -> None:
     async with room(world) as (ann, bob):
         await wait(lambda: check(bob), lambda report: report["peer"])
         await ann.control("POST", "pause", {"paused": True})
@@ -131,14 +133,14 @@ async def test_a_paused_node_gives_nothing_to_who_knows_that_it_holds_it(world: 
 async def test_a_failure_says_that_peers_were_not_asked_about_a_private_path(world: World) -> None:
     async with room(world, private="example.org/acme", no_proxy="", no_sumdb="") as (_, bob):
         world.upstream.fault("/example.org/", faults.status(500))
-        answer = await bob.file(WIDGET, "zip")
-        assert answer.status_code >= 400
-        assert "peers: skipped because the module is private" in answer.text
+        response = await bob.file(WIDGET, "zip")
+        assert response.status_code >= 400
+        assert "peers: skipped because the module is private" in response.text
 
 
-async def test_a_failure_says_who_was_there_to_ask(world: World) -> None:
+async def test_failure_names_the_peers_that_were_asked(world: World) -> None:
     async with room(world) as (ann, bob):
         other = type(WIDGET)("example.org/nowhere", "v1.0.0")
-        answer = await bob.file(other, "zip")
-        assert answer.status_code == 404
-        assert f"peers: not available from {ann.node.node_id[:8]}\n" in answer.text
+        response = await bob.file(other, "zip")
+        assert response.status_code == 404
+        assert f"peers: not available from {ann.node.node_id[:8]}\n" in response.text

@@ -1,4 +1,4 @@
-"""A command that wants nothing from outside, at a node that serves others from there."""
+"""An offline command causes no upstream requests, even on a node that is online for other commands."""
 
 from __future__ import annotations
 
@@ -18,47 +18,47 @@ FILES = [FileKey(WIDGET, kind).url_path for kind in FileKind]
 
 
 async def statuses(node: Client, *, offline: bool) -> list[int]:
-    """Of the files of WIDGET, and of what is asked about it, for a command of its own."""
+    """Request WIDGET's files, version list, latest version and record in a new session. Return the statuses."""
     session = await node.control("POST", "sessions", {"offline": offline})
-    asked = [*FILES, f"{WIDGET.path}/@v/list", f"{WIDGET.path}/@latest", f"sumdb/sum.example.org/lookup/{WIDGET}"]
-    answers = [(await node.get(f"/{session['token']}/{path}")).status_code for path in asked]
+    paths = [*FILES, f"{WIDGET.path}/@v/list", f"{WIDGET.path}/@latest", f"sumdb/sum.example.org/lookup/{WIDGET}"]
+    results = [(await node.get(f"/{session['token']}/{path}")).status_code for path in paths]
     await node.control("DELETE", f"sessions/{session['token']}")
-    return answers
+    return results
 
 
-async def test_an_offline_command_has_nothing_fetched(world: World) -> None:
+async def test_offline_command_causes_no_upstream_requests(world: World) -> None:
     world.publish()
     async with world.node() as node:
         assert await statuses(node, offline=True) == [503] * 6
         assert world.upstream.requests == []
         assert await statuses(node, offline=False) == [200] * 6
-        asked = len(world.upstream.requests)
+        request_count = len(world.upstream.requests)
         assert await statuses(node, offline=True) == [200] * 6
-        assert len(world.upstream.requests) == asked
+        assert len(world.upstream.requests) == request_count
 
 
-async def test_go_is_not_sent_to_a_database_for_an_offline_command(world: World) -> None:
+async def test_offline_command_is_not_sent_to_another_database(world: World) -> None:
     async with world.node() as node:
         for offline, status in ((False, 404), (True, 503)):
             session = await node.control("POST", "sessions", {"offline": offline})
-            answer = await node.get(f"/{session['token']}/sumdb/sum.another.example/supported")
-            assert answer.status_code == status
+            response = await node.get(f"/{session['token']}/sumdb/sum.another.example/supported")
+            assert response.status_code == status
 
 
-async def test_an_offline_command_gets_what_peers_hold(world: World) -> None:
+async def test_offline_command_gets_files_from_peers(world: World) -> None:
     world.publish()
     async with world.node("one", **world.meshed()) as one, world.node("two", **world.meshed(one)) as two:
         await wait_met(one, two)
         assert await statuses(one, offline=False) == [200] * 6
         await one.wait_proven()
         await wait_offered(two)
-        asked = len(world.upstream.requests)
+        request_count = len(world.upstream.requests)
         assert await statuses(two, offline=True) == [200] * 6
-        assert len(world.upstream.requests) == asked
+        assert len(world.upstream.requests) == request_count
 
 
-async def test_no_offline_command_shares_the_work_of_another(nursery: trio.Nursery) -> None:
-    sharing: Singleflight[bool] = Singleflight(nursery, OSError)
+async def test_offline_and_online_commands_do_not_share_a_fetch(nursery: trio.Nursery) -> None:
+    singleflight: Singleflight[bool] = Singleflight(nursery, OSError)
 
     async def make() -> bool:
         return is_command_offline()
@@ -66,6 +66,6 @@ async def test_no_offline_command_shares_the_work_of_another(nursery: trio.Nurse
     works = []
     for offline in (True, False, True):
         with offline_command(offline):
-            works.append(sharing.start("key", make))
+            works.append(singleflight.start("key", make))
     assert works[0] is works[2]
     assert [await work.wait() for work in works] == [True, False, True]

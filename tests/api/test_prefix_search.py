@@ -34,7 +34,7 @@ def importing(world, *paths):
 
 @pytest.fixture
 def vcs_attempts(monkeypatch):
-    """Version control hangs, as it does behind a firewall."""
+    """Make version control hang, as it does behind a firewall, and record the attempts."""
     attempts = []
 
     async def hang(_self, fetch):
@@ -48,7 +48,7 @@ def vcs_attempts(monkeypatch):
 
 @pytest.fixture
 async def second(monkeypatch):
-    """A second proxy. However slow this machine is, it answers within the time-out for ambiguous probes."""
+    """A second proxy. It responds within the timeout for ambiguous probes, however slow this machine is."""
     monkeypatch.setattr(prefix_search, "AMBIGUOUS_TIMEOUT", 600)
     upstream = FakeUpstream()
     async with upstream.running():
@@ -85,8 +85,8 @@ async def test_a_mirror_that_refuses_the_module_ends_the_search(world, vcs_attem
     world.upstream.fault("/team/lib/", upstream_faults.status(403))
     async with world.node(upstream=f"{world.upstream.url},direct", sumdb="off") as node:
         with trio.fail_after(60):
-            done = await go(node, project(world, []), f"get {PARENT.path}", check=False)
-    assert b"403" in done.stderr
+            result = await go(node, project(world, []), f"get {PARENT.path}", check=False)
+    assert b"403" in result.stderr
     assert not vcs_attempts
 
 
@@ -94,8 +94,8 @@ async def test_latest_is_not_awaited_from_version_control_after_the_mirror_liste
     world.upstream.files[f"/{PARENT.path}/@v/list"] = b""
     async with world.node(upstream=f"{world.upstream.url},direct", sumdb="off") as node:
         with trio.fail_after(60):
-            done = await go(node, project(world, []), f"list -m {PARENT.path}@latest", check=False)
-    assert b"no matching versions" in done.stderr
+            result = await go(node, project(world, []), f"list -m {PARENT.path}@latest", check=False)
+    assert b"no matching versions" in result.stderr
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""PUT of a module zip, as Gitea's Go registry takes it: this node is its origin, and whoever may not, does not."""
+"""Publishing a module zip with PUT, as in Gitea's Go registry. The node becomes the module's origin."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ async def put(
     return await node.http.put(f"{path}{ROUTE}{query}", content=data, auth=("ann", password))
 
 
-async def test_a_zip_that_was_put_is_served_like_any_other(world: World) -> None:
+async def test_published_zip_is_served_like_any_other(world: World) -> None:
     data = zip_of()
     async with world.node(**PRIVATE) as node:
-        answer = await put(node, data, query="?time=2026-02-03T04:05:06Z")
-        assert answer.status_code == 201, answer.text
-        told = {"module": LIB.path, "version": LIB.version, "h1": zip_h1(LIB, data)}
-        assert answer.json() == {**told, "new": True, "public": False, "swarms": []}
+        response = await put(node, data, query="?time=2026-02-03T04:05:06Z")
+        assert response.status_code == 201, response.text
+        expected = {"module": LIB.path, "version": LIB.version, "h1": zip_h1(LIB, data)}
+        assert response.json() == {**expected, "new": True, "public": False, "swarms": []}
         assert (await node.file(LIB, "zip")).content == data
         assert (await node.file(LIB, "mod")).text == f"module {LIB.path}\n"
         assert (await node.file(LIB, "info")).json() == {"Version": "v1.2.3", "Time": "2026-02-03T04:05:06Z"}
@@ -58,9 +58,9 @@ async def test_a_zip_that_was_put_is_served_like_any_other(world: World) -> None
 
 
 @pytest.mark.parametrize(
-    ("said", "means"),
+    ("sent", "expected"),
     [
-        ("1970-01-01T00:00:00Z", "1970-01-01T00:00:00Z"),  # of a reproducible build
+        ("1970-01-01T00:00:00Z", "1970-01-01T00:00:00Z"),  # As in a reproducible build.
         ("0999-02-03T04:05:06Z", "0999-02-03T04:05:06Z"),
         ("2026-02-03T04:05:06.25Z", "2026-02-03T04:05:06.25Z"),
         ("2026-02-03T04:05:06%2B01:30", "2026-02-03T02:35:06Z"),
@@ -68,17 +68,17 @@ async def test_a_zip_that_was_put_is_served_like_any_other(world: World) -> None
         ("2026-02-03T04:05:06-01:30", "2026-02-03T05:35:06Z"),
     ],
 )
-async def test_the_time_of_a_version_is_what_was_said(world: World, said: str, means: str) -> None:
+async def test_published_time_is_normalized_to_utc(world: World, sent: str, expected: str) -> None:
     async with world.node(**PRIVATE) as node:
-        assert (await put(node, zip_of(), query=f"?time={said}")).status_code == 201
-        assert (await node.file(LIB, "info")).json()["Time"] == means
+        assert (await put(node, zip_of(), query=f"?time={sent}")).status_code == 201
+        assert (await node.file(LIB, "info")).json()["Time"] == expected
 
 
 @pytest.mark.parametrize("step", ["write", "fsync", "replace", "mkdir"])
 async def test_an_upload_to_a_full_disk_changes_nothing(
     world: World, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    """Whichever write finds it full: a removed version stays removed, another one unknown."""
+    """Whichever write fails, a removed version stays removed and a new one stays unknown."""
     other = ModuleVersion(LIB.path, "v1.2.4")
     async with world.node(**PRIVATE, offline=True) as node:
         assert (await put(node, zip_of())).status_code == 201
@@ -88,15 +88,16 @@ async def test_an_upload_to_a_full_disk_changes_nothing(
             for count in range(1, 100):
                 with monkeypatch.context() as patch:
                     fault = Fault(patch, step, count, errno.ENOSPC)
-                    answer = await put(node, zip_of(module))
+                    response = await put(node, zip_of(module))
                 if not fault.hit:
                     break
-                if answer.status_code == 201:  # as for a list, which is written again
+                # The failed write was one that is redone later, such as a version list.
+                if response.status_code == 201:
                     await node.control("POST", "rm", {"modules": [str(module)]})
                     before = 403
                     continue
-                statuses.append(answer.status_code)
-                assert "full" in answer.text
+                statuses.append(response.status_code)
+                assert "full" in response.text
                 assert {(await node.file(module, kind)).status_code for kind in FileKind} == {before}
         assert set(statuses) == {507}
 
@@ -136,21 +137,21 @@ async def test_a_version_never_changes(world: World) -> None:
         assert (await node.file(LIB, "zip")).content == data
 
 
-async def test_of_two_at_once_with_other_content_one_wins(world: World) -> None:
-    answers: dict[bytes, int] = {}
+async def test_one_of_two_concurrent_conflicting_uploads_wins(world: World) -> None:
+    statuses: dict[bytes, int] = {}
 
     async def publish(data: bytes) -> None:
-        answers[data] = (await put(node, data)).status_code
+        statuses[data] = (await put(node, data)).status_code
 
     async with world.node(**PRIVATE) as node:
         async with trio.open_nursery() as nursery:
             for text in ("package a\n", "package b\n"):
                 nursery.start_soon(publish, zip_of(text=text))
-        assert sorted(answers.values()) == [201, 409]
-        assert answers[(await node.file(LIB, "zip")).content] == 201
+        assert sorted(statuses.values()) == [201, 409]
+        assert statuses[(await node.file(LIB, "zip")).content] == 201
 
 
-async def test_what_was_removed_may_be_published_anew(world: World) -> None:
+async def test_removed_version_can_be_published_again(world: World) -> None:
     async with world.node(**PRIVATE) as node:
         await put(node, zip_of())
         await node.control("POST", "rm", {"modules": [str(LIB)]})
@@ -159,38 +160,38 @@ async def test_what_was_removed_may_be_published_anew(world: World) -> None:
         assert (await node.file(LIB, "zip")).content == data
 
 
-async def test_what_go_has_itself_is_not_replaced_and_stays_removed(world: World) -> None:
+async def test_version_in_the_module_cache_is_not_replaced_and_stays_removed(world: World) -> None:
     world.zips[LIB] = zip_of(text="package other\n")
     cache = fill_module_cache(world, world.directory / "cache", LIB)
     async with world.node(**PRIVATE, module_cache=str(cache)) as node:
         assert (await node.file(LIB, "zip")).status_code == 200
         await node.control("POST", "rm", {"modules": [str(LIB)]})
-        answer = await put(node, zip_of())
-        assert (answer.status_code, "in Go's module cache" in answer.text) == (409, True)
+        response = await put(node, zip_of())
+        assert (response.status_code, "in Go's module cache" in response.text) == (409, True)
         assert (await node.file(LIB, "zip")).status_code == 403
 
 
-async def test_it_takes_a_password_and_changes_nothing_else(world: World) -> None:
+async def test_upload_requires_the_publish_token_which_grants_nothing_else(world: World) -> None:
     async with world.node(**PRIVATE, api_token="api-token") as node:
         for wrong in ("", "api-token", "wrong", "é"):
-            answer = await put(node, zip_of(), token=wrong)
-            assert answer.status_code == 401
-            assert "p2pmods publish --token" in answer.text
+            response = await put(node, zip_of(), token=wrong)
+            assert response.status_code == 401
+            assert "p2pmods publish --token" in response.text
         for header in ("Basic", "Basic ?", "Basic YQ==", f"Bearer {node.secret}"):
-            answer = await node.http.put(ROUTE, content=b"x", headers={"Authorization": header})
-            assert answer.status_code == 401
+            response = await node.http.put(ROUTE, content=b"x", headers={"Authorization": header})
+            assert response.status_code == 401
         assert (await put(node, zip_of(), token=node.secret)).status_code == 201
         token = make_publish_token(node.node.config.data)
         for method, path in (("GET", "/-/api/v1/status"), ("GET", f"/{token}/{LIB.path}/@v/list")):
-            answer = await node.http.request(method, path, headers={"Authorization": f"Bearer {token}"})
-            assert answer.status_code in (401, 404)
+            response = await node.http.request(method, path, headers={"Authorization": f"Bearer {token}"})
+            assert response.status_code in (401, 404)
 
 
-async def test_a_page_of_another_origin_publishes_nothing(world: World) -> None:
+async def test_cross_origin_upload_is_rejected(world: World) -> None:
     async with world.node(**PRIVATE) as node:
         headers = {"Origin": "http://evil.example"}
-        answer = await node.http.put(ROUTE, content=zip_of(), auth=("ann", node.secret), headers=headers)
-    assert answer.status_code == 403
+        response = await node.http.put(ROUTE, content=zip_of(), auth=("ann", node.secret), headers=headers)
+    assert response.status_code == 403
 
 
 @pytest.mark.parametrize(
@@ -206,16 +207,16 @@ async def test_a_page_of_another_origin_publishes_nothing(world: World) -> None:
         (zip_of()[:-30], "no end record"),
     ],
 )
-async def test_a_zip_that_go_would_not_take_is_not_kept(world: World, data: bytes, reason: str) -> None:
+async def test_invalid_zip_is_rejected_and_not_stored(world: World, data: bytes, reason: str) -> None:
     async with world.node(**PRIVATE) as node:
-        answer = await put(node, data)
-        assert (answer.status_code, len(answer.text.splitlines())) == (400, 1)
-        assert reason in answer.text
+        response = await put(node, data)
+        assert (response.status_code, len(response.text.splitlines())) == (400, 1)
+        assert reason in response.text
         assert (await node.status())["held"]["files"] == 0
         assert list((node.node.config.data / "tmp").glob("*.part")) == []
 
 
-async def test_other_requests_to_the_route_say_what_is_missing(world: World) -> None:
+async def test_malformed_upload_requests_are_rejected(world: World) -> None:
     async with world.node(**PRIVATE) as node:
         assert (await node.http.put(ROUTE)).status_code == 400
         assert (await node.http.put("/api/packages/acme/npm/upload", content=b"x")).status_code == 413
@@ -223,16 +224,16 @@ async def test_other_requests_to_the_route_say_what_is_missing(world: World) -> 
         assert (await put(node, zip_of(), query="?time=yesterday")).status_code == 400
 
 
-async def test_a_path_that_may_be_private_is_named_to_nobody(world: World) -> None:
+async def test_possibly_private_path_is_not_sent_to_the_upstream(world: World) -> None:
     async with world.node() as node:
-        answer = await put(node, zip_of())
-        assert answer.status_code == 400
-        assert "GOPRIVATE" in answer.text
+        response = await put(node, zip_of())
+        assert response.status_code == 400
+        assert "GOPRIVATE" in response.text
         assert (await node.status())["held"]["files"] == 0
     assert world.asked(LIB.path) == 0
 
 
-async def test_the_shell_of_the_command_says_what_is_private(world: World) -> None:
+async def test_sessions_private_patterns_apply_to_an_upload(world: World) -> None:
     lists = {"private": LIB.path, "no_proxy": LIB.path, "no_sumdb": LIB.path}
     async with world.node() as node:
         session = await node.control("POST", "sessions", {"private": [lists]})
@@ -240,7 +241,7 @@ async def test_the_shell_of_the_command_says_what_is_private(world: World) -> No
     assert world.asked(LIB.path) == 0
 
 
-async def test_of_a_public_version_the_database_decides(world: World) -> None:
+async def test_public_version_must_match_the_checksum_database(world: World) -> None:
     data = zip_of(WIDGET)
     world.log.add(WIDGET, zip_h1(WIDGET, data), hash_go_mod(f"module {WIDGET.path}\n".encode()))
     world.log.grow(3)
@@ -248,21 +249,21 @@ async def test_of_a_public_version_the_database_decides(world: World) -> None:
         other = await put(node, zip_of(WIDGET, "package other\n"), query="?public=yes")
         assert other.status_code == 409
         assert "checksum mismatch" in other.text
-        answer = await put(node, data, query="?public=yes")
-        assert (answer.status_code, answer.json()["public"]) == (201, True), answer.text
+        response = await put(node, data, query="?public=yes")
+        assert (response.status_code, response.json()["public"]) == (201, True), response.text
         unknown = await put(node, zip_of(LIB), query="?public=yes")
         assert (unknown.status_code, "not in the checksum database" in unknown.text) == (400, True)
         assert (await node.status())["alarms"] == []
 
 
-async def test_a_database_out_of_reach_is_no_verdict(world: World) -> None:
+async def test_unreachable_database_gives_503(world: World) -> None:
     async with world.node(offline=True) as node:
-        answer = await put(node, zip_of(WIDGET), query="?public=yes")
-    assert answer.status_code == 503
+        response = await put(node, zip_of(WIDGET), query="?public=yes")
+    assert response.status_code == 503
 
 
 async def test_a_toolchain_needs_its_proof(world: World) -> None:
     toolchain = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.25.0.linux-amd64")
     async with world.node(private="golang.org") as node:
-        answer = await put(node, zip_of(toolchain))
-    assert (answer.status_code, "must be verified" in answer.text) == (400, True)
+        response = await put(node, zip_of(toolchain))
+    assert (response.status_code, "must be verified" in response.text) == (400, True)

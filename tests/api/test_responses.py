@@ -1,4 +1,4 @@
-"""By which status go decides whether a module exists, and whether to ask the next proxy."""
+"""The status codes by which the `go` command decides whether a module exists, and whether to try the next proxy."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from p2pmods.upstream.errors import ProxiesLackIt, Unreachable
         (Refused, 403, 403),
         (Unavailable, 404, 503),
         (Unreachable, 404, 503),
-        (ProxiesLackIt, 404, 404),  # as without a node: a query that must not fail the whole of `go list -m -u all`
+        (ProxiesLackIt, 404, 404),  # As without a node: one query must not fail all of `go list -m -u all`.
     ],
 )
-def test_only_what_cannot_be_said_now_is_503_and_only_where_nobody_follows(
+def test_503_is_used_only_for_temporary_failures_when_no_proxy_follows(
     last: type[SourceError], followed: int, alone: int
 ) -> None:
     tried = [Unavailable("peers", "none is there"), last("upstream", "why")]
@@ -30,7 +30,7 @@ def test_only_what_cannot_be_said_now_is_503_and_only_where_nobody_follows(
     assert failure_answer(failure, alone=True).status == alone
 
 
-def test_a_reason_is_told_once() -> None:
+def test_repeated_reason_is_shown_once() -> None:
     reason = "hash is h1:A, but go.sum says h1:B"
     failure = FetchFailed("a.example/b@v1.0.0.zip", FailureVerdict.REFUSED, [Refused("go.sum", reason)], reason)
     assert failure.text() == f"p2pmods: a.example/b@v1.0.0.zip: refused\n{reason}\n"

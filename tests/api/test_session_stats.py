@@ -1,4 +1,4 @@
-"""What the report of a `run` names as missing: what go needed, and not the prefixes among which it looked for it."""
+"""The report of `p2pmods run` lists as missing what `go` needed, but not the prefixes that it merely probed."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ def session(
     files: tuple[FileKind, ...] = (),
     verdict: FailureVerdict = FailureVerdict.NOT_FOUND,
 ) -> Tally:
-    one = Tally()
+    tally = Tally()
     for name in missing:
-        one.record_failure(FetchFailed(name, verdict, []))
+        tally.record_failure(FetchFailed(name, verdict, []))
     for kind in files:
-        one.record(served(SUB, kind), pinned=False)
+        tally.record(served(SUB, kind), pinned=False)
     for name in listings:
-        one.record_listing(name)
-    return one
+        tally.record_listing(name)
+    return tally
 
 
 def missing(one: Tally) -> list[str]:
@@ -41,13 +41,13 @@ def missing(one: Tally) -> list[str]:
 
 
 @pytest.mark.parametrize("ending", ["@v1.0.0.info", "/@v/list", "@latest", "@main"])
-def test_of_the_prefixes_that_go_tries_only_the_longest_is_missing(ending: str) -> None:
+def test_only_the_longest_probed_prefix_is_missing(ending: str) -> None:
     names = [f"{path}{ending}" for path in ("go.example", "go.example/x/text", "go.example/x")]
     assert missing(session(names)) == [f"go.example/x/text{ending}"]
     assert set(missing(session([*names, "go.example/x@v2.0.0.info"]))) == {names[1], "go.example/x@v2.0.0.info"}
 
 
-def test_prefixes_of_what_was_found_are_not_missing() -> None:
+def test_prefixes_of_a_found_module_are_not_missing() -> None:
     infos = ["go.example@v1.0.0.info", "go.example/x@v1.0.0.info"]
     assert missing(session(infos, files=(FileKind.INFO,))) == []
     assert missing(session(infos, files=(FileKind.MOD,))) == infos[1:]
@@ -62,31 +62,31 @@ def test_the_packages_of_a_module_that_was_found_are_not_missing_modules() -> No
     assert missing(session(["go.example/x/text/@v/list"], listings=("go.example/x/@v/list",))) == []
 
 
-def test_a_module_above_another_of_the_same_version_is_missed_by_its_files() -> None:
+def test_parent_modules_files_are_missing_even_if_a_nested_module_was_found() -> None:
     above = ModuleVersion("go.example/x/text", "v1.0.0")
     names = [f"{above}.{kind}" for kind in ("mod", "zip")]
     assert missing(session(names, files=tuple(FileKind))) == names
 
 
-def test_what_could_not_be_looked_for_stays() -> None:
+def test_unavailable_longer_path_stays_missing() -> None:
     lists = [f"cloud.example/go/{name}@v/list" for name in ("", "storage/")]
     found = ("cloud.example/go/@v/list",)
     assert missing(session(lists[1:], listings=found)) == []
     assert missing(session(lists[1:], listings=found, verdict=FailureVerdict.UNAVAILABLE)) == lists[1:]
 
 
-def test_what_is_above_the_module_that_was_found_or_is_known_is_a_guess_though_nobody_could_be_asked() -> None:
+def test_unavailable_prefixes_of_a_found_or_known_module_are_not_missing() -> None:
     lists = ["go.example/@v/list", "go.example/x/@v/list"]
     found = ("go.example/x/text/@v/list",)
     assert missing(session(lists, listings=found, verdict=FailureVerdict.UNAVAILABLE)) == []
-    one = session(lists, verdict=FailureVerdict.UNAVAILABLE)
-    assert missing(one) == lists[1:]
+    tally = session(lists, verdict=FailureVerdict.UNAVAILABLE)
+    assert missing(tally) == lists[1:]
     hint = "the latest version, v1.1.0, is not cached"
-    one.record_failure(FetchFailed(found[0], FailureVerdict.UNAVAILABLE, [], hint))
-    assert missing(one) == [found[0]]
+    tally.record_failure(FetchFailed(found[0], FailureVerdict.UNAVAILABLE, [], hint))
+    assert missing(tally) == [found[0]]
 
 
-def test_a_record_is_never_a_guess() -> None:
+def test_failed_lookup_is_never_treated_as_a_prefix_probe() -> None:
     names = [f"sumdb lookup/go.example/{path}@v1.0.0" for path in ("x", "x/text")]
     assert missing(session(names)) == names
 
@@ -112,15 +112,15 @@ def test_prefixes_of_a_target_that_go_already_has_are_not_missing(verdict: Failu
 
 def test_only_requested_zips_count_as_downloads() -> None:
     bare, prefetched, probed = (ModuleVersion(f"go.example/{name}", "v1.0.0") for name in "abc")
-    one = Tally()
+    tally = Tally()
     for kind in FileKind:
-        one.record(replace(served(SUB, kind), source=SourceKind.PEER, giver=f"sender of {kind}"), pinned=False)
-    one.record(served(bare, FileKind.MOD), pinned=False)
-    one.record(served(probed, FileKind.INFO), pinned=False)
-    one.record_ahead(served(prefetched, FileKind.ZIP))
-    report = one.report()
+        tally.record(replace(served(SUB, kind), source=SourceKind.PEER, giver=f"sender of {kind}"), pinned=False)
+    tally.record(served(bare, FileKind.MOD), pinned=False)
+    tally.record(served(probed, FileKind.INFO), pinned=False)
+    tally.record_ahead(served(prefetched, FileKind.ZIP))
+    report = tally.report()
     assert report["modules"] == 3
     assert report["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1, "private": 0, "unproven": 0}
     assert report["go_mods"] == {"count": 1, "sources": {"store": 1}, "peers": 0, "private": 0, "unproven": 0}
-    assert one.brief()["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1}
-    assert one.progress()["zip_count"] == 1
+    assert tally.brief()["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1}
+    assert tally.progress()["zip_count"] == 1

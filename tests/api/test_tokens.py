@@ -1,4 +1,4 @@
-"""Which first segment of a path is a token."""
+"""Tests for recognizing a token in the first segment of a path."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from p2pmods.api.sessions import Tokens
         ("☃", False),
     ],
 )
-def test_only_a_whole_token_opens_the_door(first: str, found: bool) -> None:
-    tokens = Tokens(setup=lambda: "other", api="s3cret", monotonic=lambda: 0.0, limits=ApiLimits())
-    assert (tokens.find(first) is not None) is found
+def test_only_an_exact_token_matches(first: str, found: bool) -> None:
+    sessions = Tokens(setup=lambda: "other", api="s3cret", monotonic=lambda: 0.0, limits=ApiLimits())
+    assert (sessions.find(first) is not None) is found
 
 
-def test_a_session_that_was_closed_opens_nothing() -> None:
-    tokens = Tokens(setup=lambda: None, api=None, monotonic=lambda: 0.0, limits=ApiLimits())
-    session = tokens.open(None, "")
-    access = tokens.find(session.token)
+def test_closed_sessions_token_is_invalid() -> None:
+    sessions = Tokens(setup=lambda: None, api=None, monotonic=lambda: 0.0, limits=ApiLimits())
+    session = sessions.open(None, "")
+    access = sessions.find(session.token)
     assert access is not None
     assert (access.session, access.strict) == (session, True)
-    tokens.close(session.token)
-    assert tokens.find(session.token) is None
+    sessions.close(session.token)
+    assert sessions.find(session.token) is None
