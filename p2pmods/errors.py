@@ -10,12 +10,12 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.hints import hint
-from p2pmods.util.redact import without_secrets
+from p2pmods.util.redact import redact_urls
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_LONGEST_URL: Final = 4096
+_MAX_URL_LENGTH: Final = 4096
 
 # The reasons that a node reports when its user has turned off peer sharing. `doctor` compares against them.
 MESH_OFF: Final = "`--no-mesh` or `mesh = false` is set"
@@ -29,13 +29,13 @@ def printable(text: str | bytes, limit: int = 200) -> str:
     """
     if isinstance(text, bytes):
         text = text.decode("utf-8", "backslashreplace")
-    truncated = without_secrets(text[: limit + _LONGEST_URL])[: limit + 1]
+    truncated = redact_urls(text[: limit + _MAX_URL_LENGTH])[: limit + 1]
     escaped = (c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in truncated)
     out = truncated if truncated.isprintable() else "".join(escaped)
     return out if len(out) <= limit else out[: limit - 1] + "…"
 
 
-def words(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """Return a description of `error` for the user.
 
     Many of Python's exceptions have an empty message, and a class name would explain nothing, so those get a generic
@@ -47,11 +47,11 @@ def words(error: BaseException) -> str:
     return printable(text)
 
 
-def leaves(error: BaseException) -> Iterator[BaseException]:
+def leaf_exceptions(error: BaseException) -> Iterator[BaseException]:
     """Yield all exceptions in an exception group and its nested groups, or just `error` if it is not a group."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
-            yield from leaves(inner)
+            yield from leaf_exceptions(inner)
     else:
         yield error
 
@@ -234,7 +234,7 @@ class PeerNotReached(PeerError):
     """A third node has found that neither this node nor the peer can connect to the other."""
 
 
-class PeerSilent(PeerError):
+class PeerTimeout(PeerError):
     """A peer did not respond in time. This is no sign that it is malicious."""
 
 

@@ -7,24 +7,24 @@ import shlex
 from contextvars import ContextVar
 from typing import Final
 
-_BEFORE_AND_AFTER: Final[ContextVar[tuple[str, str]]] = ContextVar("before_and_after", default=("", ""))
+_NODE_SELECTOR: Final[ContextVar[tuple[str, str]]] = ContextVar("before_and_after", default=("", ""))
 
 
 def hint(command: str) -> str:
     """Return `p2pmods COMMAND`, ready to paste into a shell, with the option that selects this node if needed."""
-    before, after = _BEFORE_AND_AFTER.get()
+    before, after = _NODE_SELECTOR.get()
     arguments, dashes, passthrough = command.partition(" -- ")
     return f"{before}p2pmods {arguments}{after}{dashes}{passthrough}"
 
 
-def select(before: str, after: str) -> None:
+def set_node_selector(before: str, after: str) -> None:
     """Put `before` in front of every hint and `after` behind its flags, in this task and the tasks it starts."""
-    _BEFORE_AND_AFTER.set((before, after))
+    _NODE_SELECTOR.set((before, after))
 
 
-def selected() -> tuple[str, str]:
+def current_node_selector() -> tuple[str, str]:
     """Return the prefix and suffix last passed to `set_node_selector`."""
-    return _BEFORE_AND_AFTER.get()
+    return _NODE_SELECTOR.get()
 
 
 def command_line(*words: str) -> str:

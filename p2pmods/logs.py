@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from collections.abc import MutableMapping
 
 CLEAR_LINE: Final = "\r\x1b[2K"
-MAX_VALUE: Final = 1000  # characters per value, so that a hostile response cannot fill the disk
+MAX_VALUE_LENGTH: Final = 1000  # characters per value, so that a hostile response cannot fill the disk
 
 
-class UnfailingStream:
+class BestEffortStream:
     """A stream wrapper that ignores write errors, so that a full disk or a closed pipe does not stop the node."""
 
     def __init__(self, stream: TextIO) -> None:
@@ -47,29 +47,29 @@ def configure_logs(*, verbose: bool = False) -> None:
         colors = may_rewrite_lines() and not os.environ.get("NO_COLOR")
         renderers = [structlog.dev.ConsoleRenderer(colors=colors)]
     if may_rewrite_lines():
-        renderers.append(_on_a_line_of_its_own)
+        renderers.append(_clear_status_line)
     structlog.configure(
         processors=[
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="%H:%M:%S" if human else "iso", utc=not human),
-            *([_in_one_line] if human and not verbose else []),
+            *([_drop_traceback] if human and not verbose else []),
             structlog.processors.format_exc_info,
             escape_values,
             *renderers,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(logging.DEBUG if verbose else logging.INFO),
-        logger_factory=structlog.PrintLoggerFactory(cast("TextIO", UnfailingStream(sys.stderr))),
+        logger_factory=structlog.PrintLoggerFactory(cast("TextIO", BestEffortStream(sys.stderr))),
         cache_logger_on_first_use=True,
     )
 
 
-def _in_one_line(_logger: object, _name: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+def _drop_traceback(_logger: object, _name: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
     """Drop the traceback. On a terminal, the reason and location of an internal error are enough."""
     event.pop("exc_info", None)
     return event
 
 
-def _on_a_line_of_its_own(_logger: object, _name: str, line: str) -> str:
+def _clear_status_line(_logger: object, _name: str, line: str) -> str:
     """Clear the status line of `p2pmods up` before writing a log line in its place."""
     return f"{CLEAR_LINE}{line}"
 
@@ -80,9 +80,9 @@ def escape_values(_logger: object, _name: str, event: MutableMapping[str, Any]) 
         if isinstance(value, bool | int | float | None):
             continue
         if key == "exception" and isinstance(value, str):
-            event[key] = "\n".join(printable(line, MAX_VALUE) for line in value.splitlines()[:100])
+            event[key] = "\n".join(printable(line, MAX_VALUE_LENGTH) for line in value.splitlines()[:100])
         else:
             text = value if isinstance(value, str) else str(value)
             # Keep each log entry on one line.
-            event[key] = printable(text.replace("\nhint: ", "; hint: "), MAX_VALUE)
+            event[key] = printable(text.replace("\nhint: ", "; hint: "), MAX_VALUE_LENGTH)
     return event

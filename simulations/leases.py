@@ -75,7 +75,7 @@ def kill_home(room: VirtualRoom) -> int:
 def avoid_the_first_home(room: VirtualRoom) -> None:
     """Make every third node ban the zip's first home."""
     for name in room.up()[::3]:
-        room[name].strikes.strike(room.homes()[0], now=0)
+        room[name].strikes.ban(room.homes()[0], now=0)
 
 
 def hide_the_first_home(room: VirtualRoom) -> None:

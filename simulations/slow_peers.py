@@ -18,7 +18,7 @@ from simulations.virtual.directory_node import Lie
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from p2pmods.protocol.directory.slow_peer import PatienceLimits
+    from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
     from simulations.virtual.directory_node import RoomMember
 
 SEEDS: Final = 8
@@ -44,7 +44,7 @@ class Story:
     takes: float = 2.0  # Seconds that the upstream needs for a zip.
     only_whole: bool = False
     is_held: bool = False
-    patience: PatienceLimits | None = None
+    patience: SlowPeerLimits | None = None
     odd: Callable[[RoomMember], None] | None = None
     pause: Callable[[VirtualRoom], None] | None = None
 
@@ -136,8 +136,9 @@ def play(story: Story, seed: int) -> tuple[float, float]:
     for name in cluster.up():
         for number in range(name == first.id, 1 if name == first.id and story.odd else story.zips):
             network.at(
-                started_at + network.rng.random(), lambda who=name, n=number: cluster.want([who], module_of(n))
-            )  # type: ignore[misc]
+                started_at + network.rng.random(),
+                lambda who=name, n=number: cluster.want([who], module_of(n)),  # type: ignore[misc]
+            )
     network.run(1)
     if story.pause is not None:
         story.pause(cluster)

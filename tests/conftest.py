@@ -14,7 +14,7 @@ import structlog
 
 from p2pmods import hints
 from p2pmods.concurrency import supervision
-from p2pmods.fetch.prefetch import LookAhead
+from p2pmods.fetch.prefetch import Prefetcher
 from p2pmods.gocmd.env import find_go
 from p2pmods.mesh.transfer import streaming_gate
 from p2pmods.upstream.proxy.client import ProxyClient
@@ -44,19 +44,19 @@ async def world(
     host.
     """
     async with open_world(tmp_path, **limits_of(request)) as opened:
-        monkeypatch.setattr(streaming_gate, "is_outside", lambda server, _here: server in opened.internet)
+        monkeypatch.setattr(streaming_gate, "is_internet_address", lambda server, _here: server in opened.internet)
 
         async def is_inside(_client: ProxyClient, _base: str) -> bool:
             return "127.0.0.1" not in opened.internet
 
-        monkeypatch.setattr(ProxyClient, "is_inside", is_inside)
+        monkeypatch.setattr(ProxyClient, "is_internal", is_inside)
         yield opened
 
 
 @pytest.fixture
 def only_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable prefetching, so that nodes download only what a client requests."""
-    monkeypatch.setattr(LookAhead, "_go_on", lambda _self, _plan: None)
+    monkeypatch.setattr(Prefetcher, "_resume", lambda _self, _plan: None)
 
 
 @pytest.fixture(autouse=True)
@@ -83,7 +83,7 @@ def _hints_of_no_node() -> None:
     """Reset the node that hints refer to. A command that an earlier test ran in this process may have selected
     one.
     """
-    hints.select("", "")
+    hints.set_node_selector("", "")
 
 
 @pytest.fixture(autouse=True)
@@ -101,7 +101,7 @@ def _faults_survived(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyP
             log.error(event, **fields)
 
     monkeypatch.setattr(supervision, "log", Recorder())
-    monkeypatch.setattr(supervision, "_seen", BoundedDict(100))
+    monkeypatch.setattr(supervision, "_logged_locations", BoundedDict(100))
     yield found
     if "faults" not in request.fixturenames:
         assert found == []

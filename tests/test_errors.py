@@ -13,8 +13,8 @@ import pytest
 import trio
 
 import p2pmods
-from p2pmods.errors import words
-from p2pmods.upstream.net.sockets import BrokeOff, ConnectFailed, cause
+from p2pmods.errors import describe_error
+from p2pmods.upstream.net.sockets import ConnectFailed, ConnectionLost, root_cause_message
 
 SOURCES = sorted(path for path in Path(p2pmods.__file__).parent.rglob("*.py") if path.name != "errors.py")
 
@@ -31,20 +31,20 @@ SOURCES = sorted(path for path in Path(p2pmods.__file__).parent.rglob("*.py") if
         http.client.IncompleteRead(b""),
         httpx.ReadTimeout(""),
         msgpack.UnpackException(),
-        BrokeOff(),
+        ConnectionLost(),
         ConnectFailed(),
         ExceptionGroup("several", [TimeoutError()]),
     ],
     ids=lambda error: type(error).__name__,
 )
 def test_an_exception_without_a_message_still_gets_a_description(error: Exception) -> None:
-    for description in (words(error), cause(error)):
+    for description in (describe_error(error), root_cause_message(error)):
         assert description
         assert type(error).__name__ not in description
 
 
 def test_control_characters_in_an_error_are_escaped() -> None:
-    assert words(ValueError("a\x1b[2J\nb")) == "a\\x1b[2J\\nb"
+    assert describe_error(ValueError("a\x1b[2J\nb")) == "a\\x1b[2J\\nb"
 
 
 @pytest.mark.parametrize("path", SOURCES, ids=lambda path: path.stem)

@@ -63,7 +63,7 @@ async def test_no_request_crashes_a_node(world: World, kind: str) -> None:
             for _ in range(AT_ONCE):
                 nursery.start_soon(send_some)
         assert bad == []
-        world.upstream.behave()
+        world.upstream.clear_faults()
         assert (await node.get("/-/healthz")).text == "ok\n"
         assert (await node.status())["held"]["modules"] >= 0
         if kind == "online":

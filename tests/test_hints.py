@@ -10,8 +10,8 @@ import pytest
 
 import p2pmods
 from p2pmods.cli.app import app
-from p2pmods.config.sources import default_data, selection_of
-from p2pmods.hints import hint, select
+from p2pmods.config.sources import default_data, node_selector
+from p2pmods.hints import hint, set_node_selector
 
 ROOT = Path(p2pmods.__file__).parent
 COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
@@ -65,18 +65,18 @@ def test_a_hint_selects_the_node_that_it_refers_to(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr("p2pmods.config.sources.user_config_file", lambda: tmp_path / "none")
     monkeypatch.setattr("os.name", "posix")
     second = tmp_path / "a second"
-    assert selection_of(default_data(), {}) == ("", ""), "every command finds it by itself"
-    assert selection_of(second, {}) == ("", f" --data '{second}'")
-    assert selection_of(second, {"P2PMODS_DATA": str(tmp_path)}) == ("", f" --data '{second}'")
-    assert selection_of(second, {"P2PMODS_DATA": str(second)}) == (f"P2PMODS_DATA='{second}' ", "")
-    assert selection_of(default_data(), {"P2PMODS_DATA": str(second)}) == ("", f" --data {default_data()}")
+    assert node_selector(default_data(), {}) == ("", ""), "every command finds it by itself"
+    assert node_selector(second, {}) == ("", f" --data '{second}'")
+    assert node_selector(second, {"P2PMODS_DATA": str(tmp_path)}) == ("", f" --data '{second}'")
+    assert node_selector(second, {"P2PMODS_DATA": str(second)}) == (f"P2PMODS_DATA='{second}' ", "")
+    assert node_selector(default_data(), {"P2PMODS_DATA": str(second)}) == ("", f" --data {default_data()}")
 
 
 def test_the_selecting_flag_is_inserted_before_the_double_dash() -> None:
-    select("", " --data /second")
+    set_node_selector("", " --data /second")
     try:
         assert hint("open") == "p2pmods open --data /second"
         assert hint("run -- go build ./...") == "p2pmods run --data /second -- go build ./..."
     finally:
-        select("", "")
+        set_node_selector("", "")
     assert hint("open") == "p2pmods open"

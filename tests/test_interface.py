@@ -17,7 +17,7 @@ import trio
 
 from p2pmods.cli.app import app
 from p2pmods.config.settings import SETTINGS
-from p2pmods.control.importing import Outcome
+from p2pmods.control.importing import ImportOutcome
 from p2pmods.gomod.module import FileKind, ModuleVersion
 from p2pmods.ingest.outcome import FailureVerdict
 from p2pmods.protocol.membership.table import MemberState
@@ -32,7 +32,7 @@ LISTED = Path(__file__).with_name("interface.txt")
 ENUMS = {
     "failure verdict": FailureVerdict,
     "file kind": FileKind,
-    "import outcome": Outcome,
+    "import outcome": ImportOutcome,
     "source kind": SourceKind,
     "withdrawal": WithdrawnState,
 }

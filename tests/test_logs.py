@@ -13,8 +13,8 @@ import structlog
 import trio
 import trio.testing
 
-from p2pmods.cli.report.live_status import show_live
-from p2pmods.concurrency.supervision import border
+from p2pmods.cli.report.live_status import show_live_status
+from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.gomod.info import parse_info
 from p2pmods.logs import CLEAR_LINE, configure_logs, escape_values, may_rewrite_lines
 
@@ -94,7 +94,7 @@ def test_an_internal_error_is_one_line_on_a_terminal_and_has_a_traceback_elsewhe
     stream = Stream(is_terminal=is_terminal)
     monkeypatch.setattr("sys.stderr", stream)
     configure_logs()
-    with border("a request"):
+    with error_boundary("a request"):
         parse_info(None)  # type: ignore[arg-type]
     text = stream.getvalue()
     assert text.count("\n") == 1
@@ -127,5 +127,5 @@ async def test_a_broken_terminal_does_not_stop_the_live_status_line(
     monkeypatch.setattr("p2pmods.cli.report.live_status.status_line", lambda _status, _width: "1 module held")
     monkeypatch.setattr("sys.stderr", Gone(is_terminal=True))
     with trio.move_on_after(3) as scope:
-        await show_live(cast("Node", node))
+        await show_live_status(cast("Node", node))
     assert scope.cancelled_caught

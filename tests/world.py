@@ -21,7 +21,7 @@ from p2pmods.gomod.zipcheck import check_module_zip
 from p2pmods.node import Node, run_node
 from p2pmods.node.limits import NodeLimits
 from p2pmods.protocol.identity.swarm import Swarm
-from p2pmods.testing.modzips import Crafted, craft_zip
+from p2pmods.testing.modzips import CraftedEntry, craft_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
 from tests.polling import wait_until
@@ -47,9 +47,9 @@ def noise(size: int) -> bytes:
 def quick_zip(module: ModuleVersion, files: Mapping[str, bytes]) -> bytes:
     """Like `make_module_zip`, but five times as fast for `noise`. Repeated text is not compressed."""
 
-    def entry(name: str, content: bytes) -> Crafted:
+    def entry(name: str, content: bytes) -> CraftedEntry:
         stream = zlib.compressobj(1, wbits=-zlib.MAX_WBITS, strategy=zlib.Z_RLE)
-        return Crafted(f"{module}/{name}".encode(), content, raw=stream.compress(content) + stream.flush())
+        return CraftedEntry(f"{module}/{name}".encode(), content, raw=stream.compress(content) + stream.flush())
 
     return craft_zip(entry(name, content) for name, content in files.items())
 
@@ -117,7 +117,7 @@ class World:
     internet: set[str] = field(default_factory=lambda: {"127.0.0.1"})  # addresses that every node can reach
 
     def __post_init__(self) -> None:
-        self.upstream = FakeUpstream(sumdb=self.log.answer)
+        self.upstream = FakeUpstream(sumdb=self.log.respond)
 
     def publish(
         self,
@@ -223,7 +223,7 @@ async def wait_offered(client: Client, module: ModuleVersion = WIDGET) -> None:
     """Wait until the client's node finds providers of the module's `.mod` file and zip in the directory."""
     assert client.node.mesh is not None
     for kind in (FileKind.MOD, FileKind.ZIP):
-        await wait_until(partial(client.node.mesh.peers.locate, FileKey(module, kind)), interval=POLL_INTERVAL)
+        await wait_until(partial(client.node.mesh.lookups.locate, FileKey(module, kind)), interval=POLL_INTERVAL)
 
 
 async def wait_met(*clients: Client) -> None:

@@ -29,7 +29,7 @@ MAX_PROJECTS_NAMED: Final = 5  # Projects named in a one-line summary. `p2pmods 
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class AlarmContext:
     """The state that is needed to interpret an alarm.
 
     `frozen` names the checksum database that the running node has frozen, even if that is not recorded on disk.
@@ -43,15 +43,15 @@ class Known:
 class AlarmKind:
     """The base class of alarm kinds. Its defaults also handle kinds that only a later version of p2pmods knows."""
 
-    def evidence(self, alarm: Alarm, known: Known) -> str | None:
+    def evidence(self, alarm: Alarm, context: AlarmContext) -> str | None:
         """Return the names of the alarm's evidence under DATA/evidence."""
         return alarm.evidence
 
-    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
         """Return the content of the evidence, or None if it cannot be read. Blocks."""
         return None
 
-    def what(self, name: str, facts: Facts) -> str | None:
+    def summary(self, name: str, facts: Facts) -> str | None:
         """Return a short description of what happened, or None to use the alarm's own text."""
         return None
 
@@ -59,22 +59,22 @@ class AlarmKind:
         """Return a short description of what the user should do."""
         return "inspect the evidence"
 
-    def must_stay(self, alarm: Alarm, known: Known) -> bool:
+    def must_stay_active(self, alarm: Alarm, context: AlarmContext) -> bool:
         """Return whether `p2pmods alarms clear` must leave the alarm active."""
         return False
 
-    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+    def concerns_module(self, name: str, module: ModuleVersion) -> bool:
         """Return whether `p2pmods why` shows the alarm called `name` for `module`."""
         return False
 
 
-class WrongBytes(AlarmKind):
+class ChecksumMismatchAlarm(AlarmKind):
     """`hash:FILE:H1`: a file does not match the checksum database. See `Alarms.checksum_mismatch`."""
 
-    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
-        return _contradiction(known.store, alarm.evidence)
+    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
+        return _read_mismatch(context.store, alarm.evidence)
 
-    def what(self, name: str, facts: Facts) -> str:
+    def summary(self, name: str, facts: Facts) -> str:
         source = facts.get("source")
         origin = f" from {printable(source['id'])}" if source else ""
         return f"checksum mismatch for {printable(name, 500)}{origin}"
@@ -90,48 +90,48 @@ class WrongBytes(AlarmKind):
                 return "ask the module's author whether the tag was moved"
         return "do not use that source for this module until you know the cause"
 
-    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+    def concerns_module(self, name: str, module: ModuleVersion) -> bool:
         return name.startswith(f"{module}.")
 
 
-class PoisonedVersion(AlarmKind):
+class PoisonedVersionAlarm(AlarmKind):
     """`poisoned:MODULE@VERSION`: the database lists two hashes for the version, so it is not served.
 
     The store derives this alarm from the version's mark. Clearing the alarm removes the mark.
     """
 
-    def evidence(self, alarm: Alarm, known: Known) -> str | None:
+    def evidence(self, alarm: Alarm, context: AlarmContext) -> str | None:
         """Return the evidence of the latest checksum mismatch for one of the version's files."""
         prefix = f"hash:{alarm.poisoned}."
-        return next((other.evidence for other in reversed(known.alarms) if other.id.startswith(prefix)), None)
+        return next((other.evidence for other in reversed(context.alarms) if other.id.startswith(prefix)), None)
 
-    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
-        return _contradiction(known.store, self.evidence(alarm, known))
+    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
+        return _read_mismatch(context.store, self.evidence(alarm, context))
 
-    def what(self, name: str, facts: Facts) -> str:
+    def summary(self, name: str, facts: Facts) -> str:
         return f"{printable(name, 500)} is quarantined: the checksum database returned two different hashes for it"
 
     def advice(self, facts: Facts) -> str:
         return "compare the hashes with other people's go.sum files before you clear this alarm"
 
 
-class ForkedDatabase(AlarmKind):
+class ForkedDatabaseAlarm(AlarmKind):
     """`sumdb:NAME`: the checksum database NAME has signed two inconsistent trees."""
 
-    def facts(self, alarm: Alarm, known: Known) -> Facts:
+    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts:
         """Return the two conflicting trees. A tree is None if its note cannot be read."""
         trees: dict[str, Facts | None] = {"ours": None, "theirs": None}
         for name in (alarm.evidence or "").split(", "):
             side = name.removesuffix(".note").rpartition("-")[2]
             if name.endswith(".note") and side in trees:
                 try:
-                    tree = parse_tree(known.store.read_evidence(name) or b"")
+                    tree = parse_tree(context.store.read_evidence(name) or b"")
                 except MalformedData:
                     continue
                 trees[side] = {"tree": tree.size, "root": base64.b64encode(tree.root).decode()}
-        return {"database": name_in(alarm.id), "frozen": self.must_stay(alarm, known), **trees}
+        return {"database": alarm_subject(alarm.id), "frozen": self.must_stay_active(alarm, context), **trees}
 
-    def what(self, name: str, facts: Facts) -> str:
+    def summary(self, name: str, facts: Facts) -> str:
         return f"the checksum database {printable(name)} signed two conflicting trees"
 
     def advice(self, facts: Facts) -> str:
@@ -139,20 +139,20 @@ class ForkedDatabase(AlarmKind):
             return "find out which tree is correct; the node rejects new records until you do"
         return "clear this alarm; the database is no longer frozen"
 
-    def must_stay(self, alarm: Alarm, known: Known) -> bool:
+    def must_stay_active(self, alarm: Alarm, context: AlarmContext) -> bool:
         """Return True while the database is frozen. Only a person can find out which tree is correct."""
-        name = name_in(alarm.id)
-        return name == known.frozen or known.store.is_frozen(name)
+        name = alarm_subject(alarm.id)
+        return name == context.frozen or context.store.is_frozen(name)
 
 
-class TwoContents(AlarmKind):
+class ManifestConflictAlarm(AlarmKind):
     """`signed:MODULE@VERSION`: a private version was signed with one hash, and signed or received with another."""
 
-    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
-        contents = contents_in(known.store, alarm.evidence)
+    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
+        contents = read_conflicting_hashes(context.store, alarm.evidence)
         return {"signed": [{"h1": h1, "by": nodes} for h1, nodes in contents.items()]} if contents else None
 
-    def what(self, name: str, facts: Facts) -> str:
+    def summary(self, name: str, facts: Facts) -> str:
         return f"conflicting contents for {printable(name, 500)}"
 
     def advice(self, facts: Facts) -> str:
@@ -161,22 +161,22 @@ class TwoContents(AlarmKind):
             "until then, each project gets the content that matches its go.sum"
         )
 
-    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+    def concerns_module(self, name: str, module: ModuleVersion) -> bool:
         return name == str(module)
 
 
-class TwoBuilds(AlarmKind):
+class BuildConflictAlarm(AlarmKind):
     """`compiled:NODE+NODE`: two nodes compiled a package differently. See `Alarms.attestation_conflict`."""
 
-    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
+    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
         try:
-            saved = json.loads(known.store.read_evidence(f"{alarm.evidence}/evidence.json") or b"")
+            saved = json.loads(context.store.read_evidence(f"{alarm.evidence}/evidence.json") or b"")
             results = [{"sha256": str(result["sha256"]), "by": str(result["by"])} for result in saved["results"]]
             return {"package": str(saved["package"]), "module": str(saved["module"]), "results": results}
         except (ValueError, KeyError, TypeError, RecursionError):
             return None
 
-    def what(self, name: str, facts: Facts) -> str | None:
+    def summary(self, name: str, facts: Facts) -> str | None:
         return f"two teammates compiled {printable(facts['package'], 500)} differently" if facts else None
 
     def advice(self, facts: Facts) -> str:
@@ -185,7 +185,7 @@ class TwoBuilds(AlarmKind):
         )
 
 
-class WithdrawnVersion(AlarmKind):
+class WithdrawnVersionAlarm(AlarmKind):
     """`malware:MODULE@VERSION` and `blocked:MODULE@VERSION`: the upstream refuses it. See `Alarms.withdrawn`.
 
     Clearing the alarm does not reinstate the version. Only the upstream can do that.
@@ -194,10 +194,10 @@ class WithdrawnVersion(AlarmKind):
     def __init__(self, state: WithdrawnState) -> None:
         self._state = state
 
-    def facts(self, alarm: Alarm, known: Known) -> Facts | None:
-        return withdrawal_in(known.store, alarm.evidence)
+    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
+        return read_withdrawal(context.store, alarm.evidence)
 
-    def what(self, name: str, facts: Facts) -> str | None:
+    def summary(self, name: str, facts: Facts) -> str | None:
         return describe_withdrawal(self._state, name, facts["projects"]) if facts else None
 
     def advice(self, facts: Facts) -> str:
@@ -205,35 +205,35 @@ class WithdrawnVersion(AlarmKind):
             return "use another version, or ask the operator of the proxy"
         return "remove it from go.mod and run `go clean -modcache`; if its code has run, report a security incident"
 
-    def is_told_by_why(self, name: str, module: ModuleVersion) -> bool:
+    def concerns_module(self, name: str, module: ModuleVersion) -> bool:
         return name == str(module)
 
 
 KINDS: Final = {
-    "hash": WrongBytes(),
-    "poisoned": PoisonedVersion(),
-    "sumdb": ForkedDatabase(),
-    "signed": TwoContents(),
-    "compiled": TwoBuilds(),
-    **{state.value: WithdrawnVersion(state) for state in UPSTREAM_STATES},
+    "hash": ChecksumMismatchAlarm(),
+    "poisoned": PoisonedVersionAlarm(),
+    "sumdb": ForkedDatabaseAlarm(),
+    "signed": ManifestConflictAlarm(),
+    "compiled": BuildConflictAlarm(),
+    **{state.value: WithdrawnVersionAlarm(state) for state in UPSTREAM_STATES},
 }
 
 
-def kind_of(alarm_id: str) -> AlarmKind:
+def alarm_kind(alarm_id: str) -> AlarmKind:
     """Return the kind of an alarm, or a generic kind if this version does not know it."""
     return KINDS.get(alarm_id.partition(":")[0], AlarmKind())
 
 
-def name_in(alarm_id: str) -> str:
+def alarm_subject(alarm_id: str) -> str:
     """Return the file, module version or database that the alarm is about."""
     return alarm_id.partition(":")[2].partition(":h1:")[0]
 
 
-def alarm_of_builds(one: str, other: str) -> str:
-    return f"compiled:{'+'.join(sorted((one, other)))}"
+def build_conflict_id(node: str, other_node: str) -> str:
+    return f"compiled:{'+'.join(sorted((node, other_node)))}"
 
 
-def alarm_of_mark(mark: Mark) -> str:
+def mark_alarm_id(mark: Mark) -> str:
     return f"{mark.state.value}:{mark.module}"
 
 
@@ -247,7 +247,7 @@ def describe_withdrawal(state: WithdrawnState, module: str, projects: Sequence[s
     return f"{summary}; it is used by {listed}{more}"
 
 
-def withdrawal_in(store: Store, evidence: str | None) -> Facts | None:
+def read_withdrawal(store: Store, evidence: str | None) -> Facts | None:
     """Return the facts of an alarm about a withdrawn version, or None if its evidence cannot be read."""
     try:
         saved = json.loads(store.read_evidence(f"{evidence}/{WITHDRAWAL_FILE}") or b"")
@@ -262,22 +262,24 @@ def withdrawal_in(store: Store, evidence: str | None) -> Facts | None:
         return None
 
 
-def builders_in(alarm_id: str) -> list[str]:
+def conflicting_builders(alarm_id: str) -> list[str]:
     """Return the two nodes in an ID from `build_conflict_id`, or an empty list for any other kind of alarm."""
-    return name_in(alarm_id).split("+") if isinstance(kind_of(alarm_id), TwoBuilds) else []
+    return alarm_subject(alarm_id).split("+") if isinstance(alarm_kind(alarm_id), BuildConflictAlarm) else []
 
 
-def what_happened(alarm: dict[str, Any]) -> str:
+def alarm_summary(alarm: dict[str, Any]) -> str:
     """Return a short description of an alarm, given its entry in the JSON of `p2pmods alarms`."""
-    return kind_of(alarm["id"]).what(name_in(alarm["id"]), alarm["facts"] or {}) or printable(alarm["text"], 500)
+    return alarm_kind(alarm["id"]).summary(alarm_subject(alarm["id"]), alarm["facts"] or {}) or printable(
+        alarm["text"], 500
+    )
 
 
-def what_to_do(alarm: dict[str, Any]) -> str:
+def alarm_advice(alarm: dict[str, Any]) -> str:
     """Return short advice for an alarm, given its entry in the JSON of `p2pmods alarms`."""
-    return kind_of(alarm["id"]).advice(alarm["facts"] or {})
+    return alarm_kind(alarm["id"]).advice(alarm["facts"] or {})
 
 
-def contents_in(store: Store, evidence: str | None) -> dict[str, list[str]]:
+def read_conflicting_hashes(store: Store, evidence: str | None) -> dict[str, list[str]]:
     """Return the hashes in a manifest conflict's evidence, each with the nodes that signed or sent it.
 
     Returns an empty dict if the evidence cannot be read.
@@ -289,7 +291,7 @@ def contents_in(store: Store, evidence: str | None) -> dict[str, list[str]]:
         return {}
 
 
-def _contradiction(store: Store, evidence: str | None) -> Facts | None:
+def _read_mismatch(store: Store, evidence: str | None) -> Facts | None:
     try:
         saved = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
         proof, source = saved["by"], saved["source"]

@@ -4,37 +4,37 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.api.dashboard import FILES, page_file
+from p2pmods.api.dashboard import STATIC_FILES, static_response
 from p2pmods.api.publishing import is_upload
-from p2pmods.api.responses import MINUTE
-from p2pmods.api.routes import BadRoute, FileRoute, NodeRoute, SumdbRoute, parse_route, wanted_by
-from p2pmods.api.sessions import Access, Tokens
+from p2pmods.api.responses import CACHE_ONE_MINUTE
+from p2pmods.api.routes import BadRoute, FileRoute, NodeRoute, SumdbRoute, describe_route, parse_route
+from p2pmods.api.sessions import Access, SessionRegistry
 from p2pmods.concurrency.request_context import offline_command
 from p2pmods.concurrency.waiters import client_waits
 from p2pmods.errors import MalformedData
 from p2pmods.httpd.guard import decode_path, is_host_allowed, is_read, is_same_origin
 from p2pmods.httpd.message import Response, Upload, text
 from p2pmods.store.space import using_reserve
-from p2pmods.upstream.proxy.client_env import command_shell
+from p2pmods.upstream.proxy.client_env import client_environment
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.api.control import ControlApi
     from p2pmods.api.go_sessions import GoSessions
-    from p2pmods.api.module_proxy import DownloadApi
+    from p2pmods.api.module_proxy import ModuleProxyApi
     from p2pmods.api.publishing import PublishApi
     from p2pmods.api.routes import Route
-    from p2pmods.api.sumdb import ChecksumApi
+    from p2pmods.api.sumdb import SumdbApi
     from p2pmods.httpd.message import Headers, Request
     from p2pmods.httpd.parser import Refusal
-    from p2pmods.httpd.socket_table import Ends
+    from p2pmods.httpd.socket_table import SocketEndpoints
 
 MAX_CONTROL_BODY: Final = 32 << 20  # bytes; room for a 16 MiB go.sum encoded in JSON
 # Bytes allowed without the control token. It is small because anyone can open hundreds of connections.
-MAX_STRANGERS_BODY: Final = 16 << 10
+MAX_UNAUTHENTICATED_BODY: Final = 16 << 10
 _ALLOW: Final = ("Allow", "GET, HEAD")
-_OPEN: Final = Access()
+_DEFAULT_ACCESS: Final = Access()
 
 
 class App:
@@ -42,25 +42,25 @@ class App:
 
     def __init__(
         self,
-        tokens: Tokens,
+        sessions: SessionRegistry,
         go_sessions: GoSessions,
-        download: DownloadApi,
-        checksums: ChecksumApi,
+        module_proxy: ModuleProxyApi,
+        sumdb: SumdbApi,
         control: ControlApi,
         publishing: PublishApi,
         hosts: frozenset[str],
         *,
-        note_asked: Callable[[str], None],
+        note_requested: Callable[[str], None],
     ) -> None:
         """`note_requested` is called with each requested module path, before any source is contacted."""
-        self._tokens = tokens
+        self._sessions = sessions
         self._go_sessions = go_sessions
-        self._download = download
-        self._checksums = checksums
+        self._module_proxy = module_proxy
+        self._sumdb = sumdb
         self._control = control
         self._publishing = publishing
         self._hosts = hosts
-        self._note_asked = note_asked
+        self._note_requested = note_requested
 
     def admit(self, headers: Headers) -> Response | None:
         """Reject a request whose Host header does not name this node. This prevents DNS rebinding attacks."""
@@ -82,24 +82,24 @@ class App:
             return self._publishing.receive(headers)
         if method != "POST" or not path.startswith("/-/api/"):
             return 0
-        return MAX_CONTROL_BODY if self._control.is_authorised(headers) else MAX_STRANGERS_BODY
+        return MAX_CONTROL_BODY if self._control.is_authorized(headers) else MAX_UNAUTHENTICATED_BODY
 
-    def fast(self, target: bytes, ends: Ends | None) -> bytes | None:
+    def fast(self, target: bytes, endpoints: SocketEndpoints | None) -> bytes | None:
         """Return the cached response for a metadata file, or None if the request must go through `handle`."""
-        token_access, path = self._split(target.decode("latin-1"))
-        access = None if token_access is None else self._go_sessions.known(ends, token_access)
-        return None if access is None else self._download.ready(path, access.session)
+        token_access, path = self._split_token(target.decode("latin-1"))
+        access = None if token_access is None else self._go_sessions.identified_access(endpoints, token_access)
+        return None if access is None else self._module_proxy.cached_response(path, access.session)
 
     async def handle(self, request: Request) -> Response:
         """Respond to a request that has passed `admit`."""
-        if request.path in FILES and is_read(request.method):
-            return page_file(request.path)
-        access, path = self._split(request.path)
+        if request.path in STATIC_FILES and is_read(request.method):
+            return static_response(request.path)
+        access, path = self._split_token(request.path)
         if request.method == "PUT" and is_upload(path):
             with client_waits(), offline_command(access is not None and access.is_offline):
-                return await self._publishing.answer(request)
+                return await self._publishing.respond(request)
         if path.startswith("/-/") or path == "/-":
-            return await self._control.answer(request, path)
+            return await self._control.respond(request, path)
         if not is_same_origin(request.headers):
             return text(403, "cross-origin requests are not allowed")
         if access is None:
@@ -109,32 +109,34 @@ class App:
         try:
             route, only_held = parse_route(decode_path(path))
         except (BadRoute, MalformedData) as error:
-            return text(404, str(error), [MINUTE])
+            return text(404, str(error), [CACHE_ONE_MINUTE])
         only_held = only_held or request.headers.get("disable-module-fetch", "").lower() == "true"
-        access = await self._go_sessions.wait_known(request.ends, access, lambda: self._download.is_settled(route))
+        access = await self._go_sessions.identify(
+            request.endpoints, access, lambda: self._module_proxy.is_final(route)
+        )
         with (
             client_waits(),
             offline_command(access.is_offline),
             using_reserve(access.uses_reserve),
-            command_shell(access.shell),
-            access.awaiting(wanted_by(route)),
+            client_environment(access.client_env),
+            access.pending_request(describe_route(route)),
         ):
-            return await self._answer(route, request, access, path, only_held=only_held)
+            return await self._dispatch(route, request, access, path, only_held=only_held)
 
-    async def _answer(
+    async def _dispatch(
         self, route: Route, request: Request, access: Access, path: str, *, only_held: bool
     ) -> Response:
         match route:
             case SumdbRoute():
-                return await self._checksums.answer(route, access, only_held=only_held)
+                return await self._sumdb.respond(route, access, only_held=only_held)
             case NodeRoute():
                 return text(404, "not found")
             case _:
-                if not access.is_early:
-                    self._note_asked(route.key.module.path if isinstance(route, FileRoute) else route.path)
+                if not access.is_provisional:
+                    self._note_requested(route.key.module.path if isinstance(route, FileRoute) else route.path)
                 searches = self._go_sessions.searches
-                with searches.handling(route, access.session, request.client, self._download.is_no_module):
-                    return await self._download.answer(
+                with searches.handling(route, access.session, request.client, self._module_proxy.is_package_path):
+                    return await self._module_proxy.respond(
                         route,
                         access,
                         only_held=only_held,
@@ -143,7 +145,7 @@ class App:
                         import_paths=searches.targets(access.session),
                     )
 
-    def _split(self, path: str) -> tuple[Access | None, str]:
+    def _split_token(self, path: str) -> tuple[Access | None, str]:
         """Return the access that the path's token grants, and the path without the token.
 
         The access is None if a token is required and the path has no valid one. A token cannot be confused with the
@@ -151,7 +153,7 @@ class App:
         """
         first, slash, rest = path.removeprefix("/").partition("/")
         if "." not in first and first not in ("-", "sumdb", "cached-only"):
-            access = self._tokens.find(first)
+            access = self._sessions.find(first)
             if access is not None:
                 return access, slash + rest
-        return (None if self._tokens.is_required else _OPEN), path
+        return (None if self._sessions.is_required else _DEFAULT_ACCESS), path

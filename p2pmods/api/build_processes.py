@@ -13,10 +13,17 @@ from typing import TYPE_CHECKING, Final
 import psutil
 import trio
 
-from p2pmods.api.client_process import PROCESS_ERRORS, command_of, is_alive, is_ours, name_of, program_of
-from p2pmods.buildcache.builds import OWN_FORMAT, compiles
-from p2pmods.buildcache.eligibility import find_tools, is_stock_toolchain, why_not_ordinary
-from p2pmods.gocmd.arguments import GO
+from p2pmods.api.client_process import (
+    PROCESS_ERRORS,
+    go_executable,
+    is_alive,
+    is_same_user_and_namespace,
+    process_name,
+    read_go_command,
+)
+from p2pmods.buildcache.builds import RECOMPILE_MARKER, compiles
+from p2pmods.buildcache.eligibility import find_tools, is_stock_toolchain, untrusted_reason
+from p2pmods.gocmd.arguments import GO_PROGRAM_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -50,12 +57,12 @@ class RunningBuild:
         """Report whether its archives can be trusted. They cannot if its environment or its files are hidden."""
         tools = find_tools(self.program, self.command.settings)
         return (
-            self.cache is not None and why_not_ordinary(self.command) is None and any(map(is_stock_toolchain, tools))
+            self.cache is not None and untrusted_reason(self.command) is None and any(map(is_stock_toolchain, tools))
         )
 
     def is_compiling(self) -> bool:
         """Report whether it still needs its cache. `go run` and `go tool` do not once their program has started."""
-        if program_of(self.process) != self.program:  # It has exited, or switched to another toolchain.
+        if go_executable(self.process) != self.program:  # It has exited, or switched to another toolchain.
             return False
         return self.command.name not in ("run", "tool") or not self._has_started_program(self.process)
 
@@ -68,7 +75,9 @@ class RunningBuild:
                 # The linker's arguments contain that path too.
                 if (is_built and "-importcfg" not in arguments) or [program.stem] == tool:
                     return True
-                if GO.fullmatch(program.name) and self._has_started_program(child):  # Windows has no exec.
+                if GO_PROGRAM_NAME.fullmatch(program.name) and self._has_started_program(
+                    child
+                ):  # Windows has no exec.
                     return True
         return False
 
@@ -94,9 +103,9 @@ class BuildScanner:
         candidates, self._pids = pids if is_full else pids - self._pids, pids
         self._reported = {(process, program) for process, program in self._reported if process.pid in pids}
         found = []
-        for process in _go_processes(sorted(candidates, reverse=True), through_tools=not is_full):
+        for process in _go_processes(sorted(candidates, reverse=True), include_tool_parents=not is_full):
             with suppress(*PROCESS_ERRORS):
-                program = program_of(process)
+                program = go_executable(process)
                 if program is None or (process, program) in self._reported or _is_fork(process):
                     continue
                 if (build := _inspect(process, program, self._environ)) is not None:
@@ -108,8 +117,8 @@ class BuildScanner:
 def caches_in_use(caches: set[GoCache]) -> set[GoCache]:
     """Return those of `caches` that a running `go` command, of any user, may be reading."""
     busy: set[str | None] = set()
-    for process in _go_processes(psutil.pids(), through_tools=False):
-        program = program_of(process)
+    for process in _go_processes(psutil.pids(), include_tool_parents=False):
+        program = go_executable(process)
         if program is None or not _is_same_user(process):
             if is_alive(process):  # Its environment cannot be read, so it may be using any cache.
                 return caches
@@ -141,31 +150,35 @@ def temporary_directory(settings: Mapping[str, str], environ: Mapping[str, str])
     return Path(settings.get("GOTMPDIR") or next(filter(None, map(environ.get, names)), "/tmp"))  # noqa: S108
 
 
-def _go_processes(pids: list[int], *, through_tools: bool) -> Iterator[psutil.Process]:
+def _go_processes(pids: list[int], *, include_tool_parents: bool) -> Iterator[psutil.Process]:
     for pid in pids:
         with suppress(*PROCESS_ERRORS):
-            if GO.fullmatch(name := name_of(pid)):
+            if GO_PROGRAM_NAME.fullmatch(name := process_name(pid)):
                 yield psutil.Process(pid)
-            elif through_tools and _TOOL.fullmatch(name):
-                yield from (parent for parent in psutil.Process(pid).parents() if GO.fullmatch(name_of(parent.pid)))
+            elif include_tool_parents and _TOOL.fullmatch(name):
+                yield from (
+                    parent
+                    for parent in psutil.Process(pid).parents()
+                    if GO_PROGRAM_NAME.fullmatch(process_name(parent.pid))
+                )
 
 
 def _inspect(process: psutil.Process, program: Path, environ: Mapping[str, str]) -> RunningBuild | None:
     """Return None for a command that compiles nothing, and for one of another user or of the node itself."""
     if not _is_same_user(process):
         return None
-    is_local, earliest_start = is_ours(process), int((process.create_time() - _CLOCK_ERROR) * 1e9)
+    is_local, earliest_start = is_same_user_and_namespace(process), int((process.create_time() - _CLOCK_ERROR) * 1e9)
     has_same_files = sys.platform != "linux" or Path(f"/proc/{process.pid}/root").samefile("/")
-    command = command_of(process, environ)
-    if command is None or not compiles(command) or command.flags.get("f") == OWN_FORMAT:
+    command = read_go_command(process, environ)
+    if command is None or not compiles(command) or command.flags.get("f") == RECOMPILE_MARKER:
         return None
     if has_same_files and not find_tools(program, command.settings):  # A launcher; the real `go` is its child.
         return None
-    cache = _cache_of(command) if has_same_files and command.environment is not environ else None
+    cache = _gocache_path(command) if has_same_files and command.environment is not environ else None
     return RunningBuild(process, program, command, cache, is_local, earliest_start)
 
 
-def _cache_of(command: GoCommand) -> str:
+def _gocache_path(command: GoCommand) -> str:
     """Return the real path of the command's GOCACHE, whose default follows os.UserCacheDir."""
     environ, system = command.environment, str(sys.platform)
     if system == "win32":
@@ -179,7 +192,11 @@ def _cache_of(command: GoCommand) -> str:
 
 def _is_same_user(process: psutil.Process) -> bool:
     with suppress(*PROCESS_ERRORS):
-        return is_ours(process) if sys.platform == "win32" else process.uids().effective == os.geteuid()
+        return (
+            is_same_user_and_namespace(process)
+            if sys.platform == "win32"
+            else process.uids().effective == os.geteuid()
+        )
     return False
 
 

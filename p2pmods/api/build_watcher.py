@@ -20,13 +20,13 @@ import trio
 
 from p2pmods.api.build_processes import BuildScanner, caches_in_use, temporary_directory, wait_for_exit
 from p2pmods.api.client_process import is_alive
-from p2pmods.api.go_work_dirs import Created, open_watcher
-from p2pmods.buildcache.builds import NoCache, NotShared, describe
+from p2pmods.api.go_work_dirs import NewWorkDirs, open_watcher
+from p2pmods.buildcache.builds import NoCache, NotShared, describe_build
 from p2pmods.buildcache.provenance import Period
 from p2pmods.buildcache.service import Activity
 from p2pmods.concurrency.supervision import open_tasks, supervised
-from p2pmods.config.private_lists import lists_of_go
-from p2pmods.errors import StoreError, UserError, leaves
+from p2pmods.config.private_lists import lists_from_go_env
+from p2pmods.errors import StoreError, UserError, leaf_exceptions
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.gocmd.settings import GoSettings
 
@@ -39,19 +39,19 @@ if TYPE_CHECKING:
     from p2pmods.buildcache.service import BuildCache
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config.privacy import Privacy
-    from p2pmods.config.self_address import OwnAddresses
+    from p2pmods.config.self_address import SelfAddresses
 
 log = structlog.get_logger()
 
 
-class GoBuilds:
+class BuildWatcher:
     """Watches for `go` commands that compile, and reports them to the shared build cache.
 
     A command uses this node if its GOPROXY lists one of `addresses`. `environ` is the node's own environment.
     """
 
     def __init__(
-        self, cache: BuildCache, privacy: Privacy, addresses: OwnAddresses, environ: Mapping[str, str]
+        self, cache: BuildCache, privacy: Privacy, addresses: SelfAddresses, environ: Mapping[str, str]
     ) -> None:
         self._cache = cache
         self._limits = cache.limits
@@ -71,15 +71,15 @@ class GoBuilds:
                 if self._cache.is_on():
                     await self._watch(tasks)
                     self._cache.request_cleanup()
-                await trio.sleep(self._limits.look_off)
+                await trio.sleep(self._limits.disabled_poll_interval)
 
     async def _watch(self, tasks: Tasks) -> None:
         """Start a task for each new build, until the shared build cache is turned off."""
         scanner, was_busy, last_scan = BuildScanner(self._environ), False, time.time_ns()
-        created = Created([], last_scan)
+        created = NewWorkDirs([], last_scan)
         settings = await trio.to_thread.run_sync(lambda: GoSettings(self._environ).current()[0])
         defaults = temporary_directory({}, {}), temporary_directory(settings, self._environ)
-        with closing(open_watcher(self._limits.look)) as watcher:
+        with closing(open_watcher(self._limits.poll_interval)) as watcher:
             while self._cache.is_on():
                 for directory in defaults:
                     watcher.watch(directory)
@@ -95,11 +95,11 @@ class GoBuilds:
                     watcher.watch(temporary_directory(build.command.settings, build.command.environment))
                     start, end = (scan_start, scan_start) if is_ordinary else (build.earliest_start, math.inf)
                     self._start(build, Period(build.cache, is_ordinary, start, end), tasks)
-                if trio.current_time() > self._last_busy + self._limits.quiet:
+                if trio.current_time() > self._last_busy + self._limits.spot_check_delay:
                     self._last_busy = trio.current_time()
-                    tasks.start_soon(_logged, self._cache.compile_again)
+                    tasks.start_soon(_log_failures, self._cache.spot_check)
                 was_busy = bool(self._tracked)
-                timeout = self._limits.look if was_busy else self._limits.scan_interval
+                timeout = self._limits.poll_interval if was_busy else self._limits.scan_interval
                 created = await watcher.wait(timeout, is_precise=was_busy)
 
     def _start(self, build: RunningBuild, period: Period, tasks: Tasks) -> None:
@@ -109,14 +109,14 @@ class GoBuilds:
         tasks.start_soon(self._track, build, period, finished)
         proxies = re.split("[,|]", build.command.settings.get("GOPROXY", ""))
         if build.is_local and any(map(self._addresses.matches, proxies)):
-            tasks.start_soon(_logged, self._follow, build, finished)
+            tasks.start_soon(_log_failures, self._follow, build, finished)
 
     async def _track(self, build: RunningBuild, period: Period, finished: trio.Event) -> None:
         """Extend the build's period while it compiles, then set `finished`."""
         try:
             while self._cache.is_on():
                 self._last_busy = trio.current_time()
-                if await wait_for_exit(build.process, self._limits.look):
+                if await wait_for_exit(build.process, self._limits.poll_interval):
                     period.end = time.time_ns()
                     break
                 checked_at = time.time_ns()
@@ -128,7 +128,7 @@ class GoBuilds:
             self._tracked.remove(finished)
             finished.set()
 
-    async def bring(self, go: Path, directory: Path, environ: Mapping[str, str]) -> dict[str, Any]:
+    async def download_packages(self, go: Path, directory: Path, environ: Mapping[str, str]) -> dict[str, Any]:
         """Download the compiled packages that building and testing the project in `directory` needs.
 
         Raises UserError or StoreError.
@@ -139,7 +139,7 @@ class GoBuilds:
         except NotShared as error:
             log.warning("cannot use the shared build cache for this build", reason=str(error))
             return {"taken": 0, "bytes": 0}
-        return await self._cache.bring(build)
+        return await self._cache.fetch_for_build(build)
 
     async def _follow(self, running: RunningBuild, finished: trio.Event) -> None:
         build = None
@@ -149,7 +149,7 @@ class GoBuilds:
             except (NoCache, NotShared):
                 raise
             except UserError:  # It may still be downloading its toolchain.
-                with trio.move_on_after(self._limits.asking):
+                with trio.move_on_after(self._limits.attestation_timeout):
                     await finished.wait()
                     return
         await self._cache.follow(
@@ -158,9 +158,9 @@ class GoBuilds:
 
     async def _describe(self, go: Path, command: GoCommand) -> Build:
         # Learn the private patterns before any module path is sent to a teammate.
-        if lists := lists_of_go(command.settings):
+        if lists := lists_from_go_env(command.settings):
             await trio.to_thread.run_sync(self._privacy.remember, [lists])
-        return await describe(go, command, self._cache.scratch, self._limits)
+        return await describe_build(go, command, self._cache.scratch, self._limits)
 
 
 def _scan(scanner: BuildScanner, created: Sequence[Path]) -> tuple[list[tuple[RunningBuild, bool]], bool]:
@@ -176,8 +176,8 @@ def _scan(scanner: BuildScanner, created: Sequence[Path]) -> tuple[list[tuple[Ru
     return [(build, build.is_ordinary()) for build in builds], has_missed
 
 
-async def _logged(work: Callable[..., Awaitable[None]], *arguments: object) -> None:
+async def _log_failures(work: Callable[..., Awaitable[None]], *arguments: object) -> None:
     try:
         await work(*arguments)
     except* (UserError, StoreError) as errors:
-        log.warning("cannot use the shared build cache for this build", reason=str(next(leaves(errors))))
+        log.warning("cannot use the shared build cache for this build", reason=str(next(leaf_exceptions(errors))))

@@ -10,25 +10,25 @@ import trio
 
 from p2pmods.api.routes import FileRoute
 from p2pmods.concurrency.request_context import offline_command
-from p2pmods.concurrency.supervision import border, internal_error
+from p2pmods.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.concurrency.waiters import client_waits
 from p2pmods.httpd.parser import ServerLimits
 from p2pmods.store.space import using_reserve
-from p2pmods.upstream.proxy.client_env import command_shell
+from p2pmods.upstream.proxy.client_env import client_environment
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
-    from p2pmods.api.module_proxy import DownloadApi
+    from p2pmods.api.module_proxy import ModuleProxyApi
     from p2pmods.api.sessions import Access
     from p2pmods.concurrency.supervision import Tasks
-    from p2pmods.fetch.prefetch import LookAhead
+    from p2pmods.fetch.prefetch import Prefetcher
     from p2pmods.gomod.module import FileKey
 
-LONGEST: Final = ServerLimits().target_bytes  # bytes; the HTTP server would reject a longer path
+MAX_URL_PATH: Final = ServerLimits().max_target_size  # bytes; the HTTP server would reject a longer path
 
 
-class Prefetch:
+class BulkFetch:
     """A streaming response body that fetches `files` and reports on each as it completes.
 
     Each line is a JSON array: PATH, VERSION, KIND, and null or the reason for the failure. The files in `cached` are
@@ -37,61 +37,63 @@ class Prefetch:
 
     def __init__(
         self,
-        download: DownloadApi,
-        look_ahead: LookAhead,
+        module_proxy: ModuleProxyApi,
+        prefetcher: Prefetcher,
         nursery: Tasks,
         access: Access,
         files: Collection[FileKey],
         *,
-        here: Iterable[FileKey] = (),
+        cached: Iterable[FileKey] = (),
     ) -> None:
-        self._download = download
+        self._module_proxy = module_proxy
         self._access = access
         self._scope = trio.CancelScope()
-        self._lines, self._done = trio.open_memory_channel[bytes](math.inf)
-        for key in here:
-            self._tell(key, None)
-        nursery.start_soon(self._run, look_ahead, files)
+        self._send_channel, self._receive_channel = trio.open_memory_channel[bytes](math.inf)
+        for key in cached:
+            self._report(key, None)
+        nursery.start_soon(self._run, prefetcher, files)
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> bytes:
         try:
-            return await self._done.receive()
+            return await self._receive_channel.receive()
         except trio.EndOfChannel:
             raise StopAsyncIteration from None
 
     async def aclose(self) -> None:
         self._scope.cancel()
 
-    async def _run(self, look_ahead: LookAhead, files: Collection[FileKey]) -> None:
+    async def _run(self, prefetcher: Prefetcher, files: Collection[FileKey]) -> None:
         access = self._access
         with (
             self._scope,
-            self._lines,
+            self._send_channel,
             client_waits(),
             offline_command(access.is_offline),
             using_reserve(access.uses_reserve),
-            command_shell(access.shell),
+            client_environment(access.client_env),
         ):
-            await look_ahead.fetch_all(files, self._fetch)
+            await prefetcher.fetch_all(files, self._fetch)
 
     async def _fetch(self, key: FileKey) -> None:
-        if len(key.url_path) > LONGEST:
-            self._tell(key, "URL too long")
+        if len(key.url_path) > MAX_URL_PATH:
+            self._report(key, "URL too long")
             return
         reason: str | None = None
-        with border("prefetch", file=str(key)) as boundary:
-            response = await self._download.answer(
+        with error_boundary("prefetch", file=str(key)) as boundary:
+            response = await self._module_proxy.respond(
                 FileRoute(key), self._access, only_held=False, client="", target=f"/{key.url_path}"
             )
             response.close()
             if response.status != 200:
                 assert isinstance(response.body, bytes)
                 reason = response.body.decode("utf-8", "replace")[:1000]
-        self._tell(key, reason if boundary.fault is None else internal_error(boundary.fault))
+        self._report(
+            key, reason if boundary.internal_error is None else internal_error_message(boundary.internal_error)
+        )
 
-    def _tell(self, key: FileKey, reason: str | None) -> None:
+    def _report(self, key: FileKey, reason: str | None) -> None:
         line = [key.module.path, key.module.version, key.kind.value, reason]
-        self._lines.send_nowait(json.dumps(line).encode() + b"\n")
+        self._send_channel.send_nowait(json.dumps(line).encode() + b"\n")

@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Final
 import psutil
 
 from p2pmods.concurrency.subprocesses import EXITING_PROCESS_ERRORS
-from p2pmods.gocmd.arguments import GO, GoCommand
-from p2pmods.httpd.socket_table import End, client_socket
+from p2pmods.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
+from p2pmods.httpd.socket_table import SocketAddress, client_socket
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    from p2pmods.httpd.socket_table import Ends
+    from p2pmods.httpd.socket_table import SocketEndpoints
 
 EDITORS: Final = ("gopls",)  # programs that run `go` commands continually
 # Raised when a process has exited or may not be inspected.
@@ -36,39 +36,45 @@ class GoProcesses:
     def __init__(self) -> None:
         # Maps each socket to the process in which it was last seen. With hundreds of concurrent commands, this avoids
         # searching all of them for every connection.
-        self._seen: BoundedDict[object, int] = BoundedDict(10_000)
+        self._socket_owners: BoundedDict[object, int] = BoundedDict(10_000)
 
-    def find(self, ends: Ends, known: Iterable[int]) -> psutil.Process | None:
+    def find(self, endpoints: SocketEndpoints, known_pids: Iterable[int]) -> psutil.Process | None:
         """Return the `go` process that is the connection's client, if any. `known_pids` are searched first."""
-        user, inode = client_socket(ends)
+        user, inode = client_socket(endpoints)
         if user is not None and user != os.geteuid():
             return None
-        wanted = (ends.client, ends.server) if inode is None else inode
-        for pid in chain([self._seen[wanted]] if wanted in self._seen else [], known, _named_go()):
+        wanted = (endpoints.client, endpoints.server) if inode is None else inode
+        for pid in chain(
+            [self._socket_owners[wanted]] if wanted in self._socket_owners else [], known_pids, _go_pids()
+        ):
             with suppress(*PROCESS_ERRORS):
-                sockets = dict.fromkeys(_connections(pid) if inode is None else _inodes(pid), pid)
-                self._seen.update(sockets)
+                sockets = dict.fromkeys(_connections(pid) if inode is None else _socket_inodes(pid), pid)
+                self._socket_owners.update(sockets)
                 if wanted in sockets:
                     process = psutil.Process(pid)
-                    return process if GO.fullmatch(name_of(pid)) and is_ours(process) else None
+                    return (
+                        process
+                        if GO_PROGRAM_NAME.fullmatch(process_name(pid)) and is_same_user_and_namespace(process)
+                        else None
+                    )
         return None
 
 
-def program_of(process: psutil.Process) -> Path | None:
+def go_executable(process: psutil.Process) -> Path | None:
     """Return the path of the process's executable, or None if it has exited or is no longer `go`."""
     with suppress(*PROCESS_ERRORS):
         # Use a new Process object: psutil caches the executable, and `go` may have switched toolchains.
         program = Path(psutil.Process(process.pid).exe())
-        return program if GO.fullmatch(program.name) and is_alive(process) else None
+        return program if GO_PROGRAM_NAME.fullmatch(program.name) and is_alive(process) else None
     return None
 
 
-def command_of(process: psutil.Process, otherwise: Mapping[str, str]) -> GoCommand | None:
+def read_go_command(process: psutil.Process, fallback_environ: Mapping[str, str]) -> GoCommand | None:
     """Return the process's directory, arguments and environment, or None if it has exited.
 
     `fallback_environ` is used if the operating system hides the environment, as macOS may.
     """
-    environment = _environment(process) or otherwise
+    environment = _environment(process) or fallback_environ
     with suppress(*PROCESS_ERRORS):
         # `go` applies `-C` before anything else, so the working directory already reflects it.
         directory, arguments = process.cwd(), process.cmdline()
@@ -77,10 +83,10 @@ def command_of(process: psutil.Process, otherwise: Mapping[str, str]) -> GoComma
     return None
 
 
-def editor_of(process: psutil.Process) -> str | None:
+def parent_editor(process: psutil.Process) -> str | None:
     """Return the name of the parent process if it is one of EDITORS."""
     with suppress(*PROCESS_ERRORS):
-        if (name := name_of(process.ppid()).removesuffix(".exe")) in EDITORS:
+        if (name := process_name(process.ppid()).removesuffix(".exe")) in EDITORS:
             return name
     return None
 
@@ -93,12 +99,12 @@ def is_alive(process: psutil.Process) -> bool:
     return False
 
 
-def find_heir(token: str) -> psutil.Process | None:
+def find_process_using_token(token: str) -> psutil.Process | None:
     """Return a process whose GOPROXY contains `token`, ignoring the telemetry child that `go` leaves behind."""
     for pid in psutil.pids():
         with suppress(*PROCESS_ERRORS):
             process = psutil.Process(pid)
-            environment = _environment(process) if is_ours(process) else {}
+            environment = _environment(process) if is_same_user_and_namespace(process) else {}
             if token in environment.get("GOPROXY", "") and environment.get("GO_TELEMETRY_CHILD") != "1":
                 return process
     return None
@@ -110,7 +116,7 @@ def _environment(process: psutil.Process) -> dict[str, str]:
     return {}
 
 
-def is_ours(process: psutil.Process) -> bool:
+def is_same_user_and_namespace(process: psutil.Process) -> bool:
     """Report whether the process has the node's user, root directory, user namespace and network namespace."""
     if sys.platform == "win32":
         return process.username() == psutil.Process().username()
@@ -119,15 +125,15 @@ def is_ours(process: psutil.Process) -> bool:
     return is_same_view and set(process.uids()) == {os.geteuid()}
 
 
-def _named_go() -> Iterator[int]:
+def _go_pids() -> Iterator[int]:
     """Yield the IDs of `go` processes, highest first, which usually means newest first."""
     for pid in reversed(psutil.pids()):
         with suppress(*PROCESS_ERRORS):
-            if GO.fullmatch(name_of(pid)):
+            if GO_PROGRAM_NAME.fullmatch(process_name(pid)):
                 yield pid
 
 
-def name_of(pid: int) -> str:
+def process_name(pid: int) -> str:
     if sys.platform != "linux":
         return psutil.Process(pid).name()
     # Avoid pathlib's overhead, because this runs for every process on the machine.
@@ -135,7 +141,7 @@ def name_of(pid: int) -> str:
         return os.fsdecode(file.read(64)).removesuffix("\n")
 
 
-def _inodes(pid: int) -> Iterator[object]:
+def _socket_inodes(pid: int) -> Iterator[object]:
     for descriptor in Path(f"/proc/{pid}/fd").iterdir():
         with suppress(FileNotFoundError):
             if (link := str(descriptor.readlink())).startswith("socket:["):
@@ -145,4 +151,4 @@ def _inodes(pid: int) -> Iterator[object]:
 def _connections(pid: int) -> Iterator[object]:
     for connection in psutil.Process(pid).net_connections("tcp"):
         if connection.raddr:
-            yield End.of(*connection.laddr), End.of(*connection.raddr)
+            yield SocketAddress.parse(*connection.laddr), SocketAddress.parse(*connection.raddr)

@@ -13,7 +13,7 @@ from urllib.parse import parse_qs
 
 import trio
 
-from p2pmods.api.dashboard import PageKeys
+from p2pmods.api.dashboard import DashboardKeys
 from p2pmods.api.sessions import Access
 from p2pmods.concurrency.request_context import offline_command
 from p2pmods.config.private_lists import PrivateLists
@@ -21,17 +21,17 @@ from p2pmods.control.alarm_commands import NoSuchAlarm
 from p2pmods.control.commands import (
     COMMANDS,
     MAX_MODULES,
-    Asked,
     BadRequest,
     Command,
-    Swarms,
-    Unknown,
-    modules_of,
+    CommandRequest,
+    SwarmControl,
+    UnknownModule,
     parse_body,
+    parse_modules,
 )
-from p2pmods.control.running_node import key_of
+from p2pmods.control.running_node import parse_file_key
 from p2pmods.errors import MalformedData, StoreError, UserError, printable
-from p2pmods.fetch.prefetch import Plan, files_of
+from p2pmods.fetch.prefetch import PrefetchPlan, project_files
 from p2pmods.gomod.h1 import parse_go_sum
 from p2pmods.hints import hint
 from p2pmods.httpd.guard import is_read, is_same_origin
@@ -39,31 +39,31 @@ from p2pmods.httpd.message import Response, text
 from p2pmods.httpd.socket_table import client_socket
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.store.space import using_reserve
-from p2pmods.upstream.proxy.client_env import CommandShell, parse_environ
+from p2pmods.upstream.proxy.client_env import ClientEnvironment, parse_environ
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from p2pmods.api.build_watcher import GoBuilds
-    from p2pmods.api.bulk_fetch import Prefetch
+    from p2pmods.api.build_watcher import BuildWatcher
+    from p2pmods.api.bulk_fetch import BulkFetch
     from p2pmods.api.go_sessions import GoSessions
     from p2pmods.api.limits import ApiLimits
-    from p2pmods.api.sessions import Session, Tokens
+    from p2pmods.api.sessions import Session, SessionRegistry
     from p2pmods.api.share import Share
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
     from p2pmods.control.importing import Importer
-    from p2pmods.control.running_node import ControlCommands
+    from p2pmods.control.running_node import NodeCommands
     from p2pmods.fetch.projects import Projects
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.message import Headers, Request
 
 API: Final = "/-/api/v1/"
-FOR_PAGE: Final = ("live", "status", "projects", "held", "refused", "why", "alarms", "config")  # GET only
+DASHBOARD_ENDPOINTS: Final = ("live", "status", "projects", "held", "refused", "why", "alarms", "config")  # GET only
 # These need nothing that is still being written.
 UNWRITTEN: Final = ("sessions", "progress", "live", "links", "config")
-MAX_IMPORTED: Final = 1000  # files in one request, as all are read before it is answered
-MAX_LISTS: Final = 10  # of private patterns that one command names
+MAX_IMPORT_FILES: Final = 1000  # files in one request, as all are read before it is answered
+MAX_PATTERN_LISTS: Final = 10  # of private patterns that one command names
 _UNAUTHORIZED: Final = "missing or invalid control token\nhint: send the token from node.json as a Bearer token"
 _FILE_LIST: Final = "a list of [PATH, VERSION, KIND]"
 _NO_STORE: Final = ("Cache-Control", "no-store")
@@ -74,17 +74,17 @@ class ControlApi:
 
     def __init__(
         self,
-        commands: ControlCommands,
-        tokens: Tokens,
+        commands: NodeCommands,
+        sessions: SessionRegistry,
         go_sessions: GoSessions,
-        go_builds: GoBuilds,
+        build_watcher: BuildWatcher,
         privacy: Privacy,
-        swarms: Swarms,
+        swarms: SwarmControl,
         importer: Importer,
         share: Share | None,
         projects: Projects,
         config: Config,
-        prefetch: Callable[..., Prefetch],
+        bulk_fetch: Callable[..., BulkFetch],
         *,
         secret: str,
         url: Callable[[], str],
@@ -94,10 +94,10 @@ class ControlApi:
         limits: ApiLimits,
     ) -> None:
         self._limits = limits
-        self.held = self._commands = commands
-        self._tokens = tokens
+        self.commands = self._commands = commands
+        self._sessions = sessions
         self._go_sessions = go_sessions
-        self._go_builds = go_builds
+        self._build_watcher = build_watcher
         self._privacy = privacy
         self.swarms = swarms
         self._importer = importer
@@ -105,15 +105,15 @@ class ControlApi:
         self._projects = projects
         self._project_thread = trio.CapacityLimiter(1)  # A blocked project directory must not use up the others.
         self._config = config
-        self._page_keys = PageKeys(monotonic, limits)
-        self._prefetch = prefetch
+        self._dashboard_keys = DashboardKeys(monotonic, limits)
+        self._bulk_fetch = bulk_fetch
         self._secret = secret
         self._url = url
         self._monotonic = monotonic
         self._metrics = metrics
         self._stop_node = stop
 
-    async def answer(self, request: Request, path: str) -> Response:
+    async def respond(self, request: Request, path: str) -> Response:
         """Answer one request for `path`, which begins with `/-`."""
         if path == "/-/healthz" and is_read(request.method):
             return text(200, "ok", [_NO_STORE])
@@ -127,18 +127,18 @@ class ControlApi:
             return text(403, "cross-origin requests are not allowed")
         if (request.method, path) == ("POST", f"{API}keys"):
             return self._redeem(request)
-        if not self.is_authorised(request.headers) and not self._may_read(request, path):
+        if not self.is_authorized(request.headers) and not self._may_read(request, path):
             return text(401, _UNAUTHORIZED, [("WWW-Authenticate", "Bearer")])
         try:
             return await self._route(request, path.removeprefix(API))
         except (BadRequest, NoSuchAlarm) as error:
             return text(400, str(error))
         except UserError as error:
-            return text(404 if isinstance(error, Unknown) else 409, str(error))
+            return text(404 if isinstance(error, UnknownModule) else 409, str(error))
         except StoreError as error:  # a disk error, not a bug; its text says what to do
             return text(503, str(error))
 
-    def is_authorised(self, headers: Headers) -> bool:
+    def is_authorized(self, headers: Headers) -> bool:
         """Whether the request has the token of node.json."""
         given = headers.get("authorization", "")
         return hmac.compare_digest(given.encode(), f"Bearer {self._secret}".encode())
@@ -146,8 +146,8 @@ class ControlApi:
     def _may_read(self, request: Request, path: str) -> bool:
         """Whether the request has a key of the page, and is one that the page makes."""
         kind, _, key = request.headers.get("authorization", "").partition(" ")
-        is_for_page = request.method == "GET" and path.removeprefix(API) in FOR_PAGE
-        return is_for_page and kind == "Bearer" and self._page_keys.is_valid(key)
+        is_for_page = request.method == "GET" and path.removeprefix(API) in DASHBOARD_ENDPOINTS
+        return is_for_page and kind == "Bearer" and self._dashboard_keys.is_valid(key)
 
     def _redeem(self, request: Request) -> Response:
         """Give the page its key for the token of a link."""
@@ -155,7 +155,9 @@ class ControlApi:
             link = str(parse_body(request.body).get("link"))
         except BadRequest as error:
             return text(400, str(error))
-        key = self._page_keys.redeem(link, None if request.ends is None else client_socket(request.ends)[0])
+        key = self._dashboard_keys.redeem(
+            link, None if request.endpoints is None else client_socket(request.endpoints)[0]
+        )
         return _json({"key": key}) if key else text(401, "this link has expired or was already used")
 
     async def _route(self, request: Request, name: str) -> Response:
@@ -189,12 +191,12 @@ class ControlApi:
         if handler is None:
             return text(404, f"unknown control API endpoint: {printable(request.method)} {printable(head)}")
         if head not in UNWRITTEN:
-            await self._commands.wait_written(self._limits.written)
+            await self._commands.wait_written(self._limits.write_behind_timeout)
         return await handler(request, rest)
 
     async def _of_the_table(self, command: Command, request: Request, rest: str) -> Response:
         query = {name: values[0] for name, values in parse_qs(request.query, keep_blank_values=True).items()}
-        return _json(await command(self, Asked(rest, query, request.body)))
+        return _json(await command(self, CommandRequest(rest, query, request.body)))
 
     async def _live(self, _request: Request, _rest: str) -> Response:
         return _json({**self._commands.live(), "commands": self._go_sessions.report()})
@@ -210,12 +212,12 @@ class ControlApi:
         user = parse_body(request.body).get("user")
         if not isinstance(user, int | None):
             raise BadRequest('invalid request: "user" must be a number or null')
-        return _json({"url": f"{self._url()}/#{self._page_keys.new_link(user)}"})
+        return _json({"url": f"{self._url()}/#{self._dashboard_keys.new_link(user)}"})
 
     async def _prove(self, request: Request, _rest: str) -> Response:
         body = parse_body(request.body)
         with offline_command(body.get("offline") is True):
-            return _json(await self._commands.prove(await modules_of(body), self._limits.proofs))
+            return _json(await self._commands.prove(await parse_modules(body), self._limits.proof_timeout))
 
     async def _check(self, request: Request, _rest: str) -> Response:
         body = parse_body(request.body)
@@ -223,7 +225,7 @@ class ControlApi:
         if not isinstance(keys, list) or len(keys) > MAX_MODULES or not isinstance(toolchain, str | None):
             raise BadRequest(f'invalid request: "keys" must be {_FILE_LIST}, and "toolchain" a string or null')
         await trio.to_thread.run_sync(self._note_asked, keys)
-        session = self._tokens.session(str(body.get("session")))
+        session = self._sessions.session(str(body.get("session")))
         return _json(await self._commands.check(keys, toolchain, session.listed_h1 if session else lambda _: None))
 
     async def _take(self, request: Request, _rest: str) -> Response:
@@ -233,26 +235,28 @@ class ControlApi:
     async def _fetch(self, request: Request, _rest: str) -> Response:
         session, here, left = await self._take_held(request)
         wanted = dict.fromkeys(key for _, key in left if key is not None)
-        lines = self._prefetch(Access(replace(session, ahead=None), strict=True), wanted, here=here)
+        lines = self._bulk_fetch(Access(replace(session, prefetch_plan=None), strict=True), wanted, here=here)
         return Response(200, [("Content-Type", "application/jsonl"), _NO_STORE], lines)
 
     async def _take_held(self, request: Request) -> tuple[Session, list[FileKey], list[tuple[Any, FileKey | None]]]:
-        """The session that `request` names, and what `ControlCommands.take` returns for its files."""
+        """The session that `request` names, and what `NodeCommands.take` returns for its files."""
         body = parse_body(request.body)
-        files, session = body.get("files"), self._tokens.session(str(body.get("session")))
+        files, session = body.get("files"), self._sessions.session(str(body.get("session")))
         if not isinstance(files, list) or len(files) > MAX_MODULES or session is None:
             raise BadRequest(f'invalid request: "session" must be an open session, and "files" {_FILE_LIST}')
         await trio.to_thread.run_sync(self._note_asked, files)
-        return session, *await self._commands.take(files, session.take)
+        return session, *await self._commands.serve_cached(files, session.accept)
 
     async def _import(self, request: Request, _rest: str) -> Response:
         body = parse_body(request.body)
         directory, files = body.get("directory"), body.get("files")
-        keys = list(map(key_of, files)) if isinstance(files, list) and len(files) <= MAX_IMPORTED else [None]
+        keys = (
+            list(map(parse_file_key, files)) if isinstance(files, list) and len(files) <= MAX_IMPORT_FILES else [None]
+        )
         if not isinstance(directory, str) or not Path(directory).is_absolute() or None in keys:
             raise BadRequest(f'invalid request: "directory" must be an absolute path, and "files" {_FILE_LIST}')
         with offline_command(body.get("offline") is True):
-            found = await self._importer.take(Path(directory), [key for key in keys if key is not None])
+            found = await self._importer.import_files(Path(directory), [key for key in keys if key is not None])
         return _json({"files": [[str(one.key), one.outcome.value, one.size, one.reason] for one in found]})
 
     async def _compiled(self, request: Request, _rest: str) -> Response:
@@ -264,24 +268,24 @@ class ControlApi:
             environ = parse_environ(body.get("environ"))
         except ValueError as error:
             raise BadRequest(str(error)) from error
-        return _json(await self._go_builds.bring(go, directory, environ))
+        return _json(await self._build_watcher.download_packages(go, directory, environ))
 
     def _note_asked(self, files: list[Any]) -> None:
         """Note the module paths as requested, as a download request does."""
         for path in dict.fromkeys(str(item[0]) for item in files if isinstance(item, list) and item):
-            self._privacy.note_asked(path)
+            self._privacy.record_request(path)
 
     async def _peers(self, _request: Request, _rest: str) -> Response:
-        return _json({**self._commands.neighbours.peers(), "swarms": self.swarms.report()})
+        return _json({**self._commands.mesh_commands.peers(), "swarms": self.swarms.report()})
 
     async def _offered(self, _request: Request, _rest: str) -> Response:
-        return await trio.to_thread.run_sync(_json, await self._commands.neighbours.offered())
+        return await trio.to_thread.run_sync(_json, await self._commands.mesh_commands.offered())
 
     async def _pause(self, request: Request, _rest: str) -> Response:
         paused = parse_body(request.body).get("paused")
         if not isinstance(paused, bool):
             raise BadRequest('invalid request: "paused" must be true or false')
-        return _json(self._commands.neighbours.pause(paused))
+        return _json(self._commands.mesh_commands.pause(paused))
 
     async def _stop(self, _request: Request, _rest: str) -> Response:
         self._stop_node()  # the server still finishes this answer
@@ -318,67 +322,69 @@ class ControlApi:
             raise BadRequest(f"{printable(str(origin or 'go.sum'))}: {error}") from error
         private = _private(body)
         is_offline = body.get("offline") is True
-        needs = await trio.to_thread.run_sync(files_of, pins, await modules_of(body, "build")) if pins else []
-        shell = _shell(body, partial(self._privacy.is_private_to, said=private))
+        needs = await trio.to_thread.run_sync(project_files, pins, await parse_modules(body, "build")) if pins else []
+        shell = _shell(body, partial(self._privacy.is_private_to, client_lists=private))
         if pins is not None and isinstance(body.get("project"), str):
-            selected = await modules_of(body, "selected")
-            await trio.to_thread.run_sync(self._projects.note, body["project"], pins, selected)
+            selected = await parse_modules(body, "selected")
+            await trio.to_thread.run_sync(self._projects.record, body["project"], pins, selected)
         process = body.get("process")
-        session = self._tokens.open(
+        session = self._sessions.open(
             pins,
             str(origin or ""),
             private=private,
             is_offline=is_offline,
             uses_reserve=body.get("uses_reserve") is True,
-            shell=shell,
+            client_env=shell,
             is_launcher=body.get("launcher") is True,
-            lives=partial(is_leased, self._config.data, process) if isinstance(process, int) else None,
-            tells_why=body.get("tells_why") is True,
+            is_running=partial(is_leased, self._config.data, process) if isinstance(process, int) else None,
+            reports_failures=body.get("tells_why") is True,
         )
         if not is_offline:
-            session.ahead = Plan(pins, session.tally.record_ahead)
-            session.ahead.expect(needs)
+            session.prefetch_plan = PrefetchPlan(pins, session.stats.record_prefetch)
+            session.prefetch_plan.expect(needs)
         if private:
             await trio.to_thread.run_sync(self._privacy.remember, private)
         url = f"{self._url()}/{session.token}"
-        published = await self._commands.published(partial(self._privacy.is_private_to, said=private))
+        published = await self._commands.published_paths(partial(self._privacy.is_private_to, client_lists=private))
         patterns = ",".join(filter(None, [self.swarms.patterns(), *published]))
         return _json({"token": session.token, "url": url, "offline": is_offline, "patterns": patterns})
 
     async def _session(self, _request: Request, token: str) -> Response:
-        session = self._tokens.session(token)
+        session = self._sessions.session(token)
         return text(404, "no such session") if session is None else await self._report(session, self._monotonic())
 
     async def _progress(self, _request: Request, token: str) -> Response:
-        session = self._tokens.session(token)
-        now = None if session is None else {**session.tally.progress(), "outage": self._commands.outage()}
+        session = self._sessions.session(token)
+        now = None if session is None else {**session.stats.progress(), "outage": self._commands.outage()}
         return text(404, "no such session") if now is None else _json(now)
 
     async def _served(self, _request: Request, token: str) -> Response:
-        if (session := self._tokens.session(token)) is None:
+        if (session := self._sessions.session(token)) is None:
             return text(404, "no such session")
-        files = session.tally.served()
+        files = session.stats.served_files()
         private = sorted({str(path) for path, *_ in files if self._privacy.is_private(str(path))})
         return _json({"files": files, "private": private})
 
     async def _close_session(self, request: Request, token: str) -> Response:
-        if (session := self._tokens.session(token)) is None:
+        if (session := self._sessions.session(token)) is None:
             return text(404, "no such session")
         ended = self._monotonic()
-        if request.query != "pass_on" or not await self._go_sessions.pass_on(session):
-            self._tokens.close(token)
-        if late := session.tally.unproven():
-            await self._commands.wait_written(self._limits.written)
+        if request.query != "pass_on" or not await self._go_sessions.extend_to_descendants(session):
+            self._sessions.close(token)
+        if late := session.stats.unproven():
+            await self._commands.wait_written(self._limits.write_behind_timeout)
             with offline_command(session.is_offline):
-                session.tally.record_proofs(await self._commands.proven(late, self._limits.late_proofs))
-        return await self._report(session, ended, self._commands.neighbours.tell_apart(session.tally.givers))
+                session.stats.record_proofs(await self._commands.wait_proven(late, self._limits.late_proof_timeout))
+        return await self._report(
+            session, ended, self._commands.mesh_commands.classify_peers(session.stats.providers)
+        )
 
     async def _report(self, session: Session, now: float, givers: Mapping[str, int] | None = None) -> Response:
-        report = await trio.to_thread.run_sync(session.tally.report, self._commands.is_public)
+        report = await trio.to_thread.run_sync(session.stats.report, self._commands.is_public)
         if session.uses_reserve:  # Its command needs to know if the files could not be stored even so.
             with using_reserve():
                 report["trouble"] = await trio.to_thread.run_sync(self._commands.disk_trouble)
-        return _json({**report, "givers": givers, "elapsed_s": round(now - session.started, 3)})
+        return _json({**report, "givers": givers, "elapsed_s": round(now - session.started_at, 3)})
 
 
 def _json(value: object) -> Response:
@@ -387,7 +393,7 @@ def _json(value: object) -> Response:
 
 def _private(body: dict[str, Any]) -> tuple[PrivateLists, ...]:
     said, closed = body.get("private", []), body.get("closed")
-    if not isinstance(said, list) or len(said) > MAX_LISTS:
+    if not isinstance(said, list) or len(said) > MAX_PATTERN_LISTS:
         raise BadRequest('invalid request: "private" must be a list of pattern lists')
     try:
         lists = tuple(map(PrivateLists.from_json, said))
@@ -398,10 +404,10 @@ def _private(body: dict[str, Any]) -> tuple[PrivateLists, ...]:
     return lists
 
 
-def _shell(body: dict[str, Any], is_private: Callable[[str], bool]) -> CommandShell | None:
+def _shell(body: dict[str, Any], is_private: Callable[[str], bool]) -> ClientEnvironment | None:
     if body.get("environ") is None:
         return None  # of an earlier version
     try:
-        return CommandShell(parse_environ(body["environ"]), is_private)
+        return ClientEnvironment(parse_environ(body["environ"]), is_private)
     except ValueError as error:
         raise BadRequest(str(error)) from error

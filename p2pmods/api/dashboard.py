@@ -22,18 +22,18 @@ if TYPE_CHECKING:
 
     from p2pmods.api.limits import ApiLimits
 
-FILES: Final = {
+STATIC_FILES: Final = {
     "/": ("page.html", "text/html; charset=utf-8"),
     "/-/page.css": ("page.css", "text/css; charset=utf-8"),
     "/-/page.js": ("page.js", "text/javascript; charset=utf-8"),
     "/-/icon.svg": ("icon.svg", "image/svg+xml"),
 }
-_POLICY: Final = (
+_CONTENT_SECURITY_POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
     "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 )
 _HEADERS: Final = [
-    ("Content-Security-Policy", _POLICY),
+    ("Content-Security-Policy", _CONTENT_SECURITY_POLICY),
     ("Cross-Origin-Opener-Policy", "same-origin"),
     ("Cross-Origin-Resource-Policy", "same-origin"),
     ("Referrer-Policy", "no-referrer"),
@@ -43,9 +43,9 @@ _HEADERS: Final = [
 
 
 @cache
-def page_file(path: str) -> Response:
+def static_response(path: str) -> Response:
     """Return the response for one of STATIC_FILES. They need no key, because they reveal nothing about the node."""
-    name, content_type = FILES[path]
+    name, content_type = STATIC_FILES[path]
     body = resources.files("p2pmods.api").joinpath("static", name).read_bytes()
     return Response(200, [("Content-Type", content_type), *_HEADERS], body)
 
@@ -59,18 +59,18 @@ class _Link:
     key: str | None = None
 
 
-class PageKeys:
+class DashboardKeys:
     """The dashboard's one-time links and read-only keys. They are lost when the node restarts."""
 
     def __init__(self, monotonic: Callable[[], float], limits: ApiLimits) -> None:
         self._limits = limits
         self._monotonic = monotonic
-        self._links: BoundedDict[str, _Link] = BoundedDict(limits.page_keys)
+        self._links: BoundedDict[str, _Link] = BoundedDict(limits.max_dashboard_keys)
 
     def new_link(self, user: int | None = None) -> str:
         """Return a token that can be redeemed once, within `limits.link_ttl`, and only by `user` if that is given."""
         token = secrets.token_urlsafe(24)
-        self._links[token] = _Link(self._monotonic() + self._limits.link, user)
+        self._links[token] = _Link(self._monotonic() + self._limits.link_ttl, user)
         return token
 
     def redeem(self, token: str, user: int | None = None) -> str | None:

@@ -22,20 +22,20 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import trio
 
-from p2pmods.api.client_process import GoProcesses, command_of, editor_of, find_heir, is_alive
+from p2pmods.api.client_process import GoProcesses, find_process_using_token, is_alive, parent_editor, read_go_command
 from p2pmods.api.prefix_searches import PrefixSearches
 from p2pmods.api.project_reader import ProjectReader
-from p2pmods.api.session_stats import Tally
+from p2pmods.api.session_stats import SessionStats
 from p2pmods.api.sessions import Access, Session
 from p2pmods.concurrency.singleflight import Singleflight
-from p2pmods.config.private_lists import lists_of_go
+from p2pmods.config.private_lists import lists_from_go_env
 from p2pmods.errors import P2pmodsError, printable
-from p2pmods.fetch.prefetch import Plan, files_of
+from p2pmods.fetch.prefetch import PrefetchPlan, project_files
 from p2pmods.gocmd.project import read_sums
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.h1 import GoSum
 from p2pmods.store.datadir.node_leases import NodeLease
-from p2pmods.upstream.proxy.client_env import CommandShell
+from p2pmods.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from psutil import Process
 
     from p2pmods.api.limits import ApiLimits
-    from p2pmods.api.sessions import Tokens
+    from p2pmods.api.sessions import SessionRegistry
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
@@ -52,25 +52,25 @@ if TYPE_CHECKING:
     from p2pmods.gocmd.arguments import GoCommand
     from p2pmods.gocmd.project import GoFiles
     from p2pmods.gomod.module import FileKey
-    from p2pmods.httpd.socket_table import Ends
+    from p2pmods.httpd.socket_table import SocketEndpoints
 
 # The largest go.mod to read, in bytes (about 15,000 requirements). Parsing more would take longer than prefetching
 # saves.
-MAX_MOD_READ: Final = 1 << 20
+MAX_GO_MOD_BYTES: Final = 1 << 20
 
 
 @dataclass(slots=True)
-class Asker:
+class Client:
     """The client of one connection.
 
     `token_access` is what the token in its URL grants. Until `identified` is set, `access` has a provisional session
     that only counts files. Cache hits wait for the identification until `grace_deadline`.
     """
 
-    given: Access
+    token_access: Access
     access: Access
-    patient_until: float
-    known: trio.Event = field(default_factory=trio.Event)
+    grace_deadline: float
+    identified: trio.Event = field(default_factory=trio.Event)
 
 
 class GoSessions:
@@ -81,191 +81,221 @@ class GoSessions:
 
     def __init__(
         self,
-        tokens: Tokens,
+        registry: SessionRegistry,
         privacy: Privacy,
         projects: Projects,
         config: Config,
         environ: Mapping[str, str],
         nursery: Tasks,
-        tell_apart: Callable[[Collection[str]], Mapping[str, int]],
+        classify_peers: Callable[[Collection[str]], Mapping[str, int]],
         limits: ApiLimits,
     ) -> None:
         self._limits = limits
-        self._tokens = tokens
+        self._registry = registry
         self._privacy = privacy
         self._projects = projects
         self._config = config
         self._environ = environ
         self._nursery = nursery
-        self._tell_apart = tell_apart
+        self._classify_peers = classify_peers
         self._processes = GoProcesses()
-        self._searching = trio.CapacityLimiter(1)
-        self._reading = trio.CapacityLimiter(16)  # separate from the store's threads, as a read may hang
+        self._search_limiter = trio.CapacityLimiter(1)
+        self._read_limiter = trio.CapacityLimiter(16)  # separate from the store's threads, as a read may hang
         self._project_reader = ProjectReader(limits)
         self.searches = PrefixSearches()
-        self._askers: WeakKeyDictionary[Ends, Asker] = WeakKeyDictionary()
+        self._clients: WeakKeyDictionary[SocketEndpoints, Client] = WeakKeyDictionary()
         self._sessions: WeakValueDictionary[tuple[Process, Session | None], Session] = WeakValueDictionary()
         self._opening: Singleflight[Session | None] = Singleflight(nursery, ())
-        self._listed: BoundedDict[object, tuple[dict[str, Any], Tally]] = BoundedDict(limits.listed)
+        self._recent_commands: BoundedDict[object, tuple[dict[str, Any], SessionStats]] = BoundedDict(
+            limits.max_recent_commands
+        )
 
-    def known(self, ends: Ends | None, given: Access) -> Access | None:
+    def identified_access(self, endpoints: SocketEndpoints | None, token_access: Access) -> Access | None:
         """Return the client's access, or None if the client still has to be identified.
 
         The result is `token_access`, with the client's session if the client is a `go` command.
         """
-        client = None if ends is None else self._askers.get(ends)
-        if client is not None and client.given is given:
-            return client.access if client.known.is_set() else None
-        is_local = ends is not None and ends.client.address.is_loopback
-        return None if is_local and (given.session is None or given.session.is_launcher) else given
+        client = None if endpoints is None else self._clients.get(endpoints)
+        if client is not None and client.token_access is token_access:
+            return client.access if client.identified.is_set() else None
+        is_local = endpoints is not None and endpoints.client.address.is_loopback
+        return (
+            None if is_local and (token_access.session is None or token_access.session.is_launcher) else token_access
+        )
 
-    async def wait_known(self, ends: Ends | None, given: Access, is_same_for_all: Callable[[], bool]) -> Access:
+    async def identify(
+        self, endpoints: SocketEndpoints | None, token_access: Access, is_same_for_all: Callable[[], bool]
+    ) -> Access:
         """Identify the client if necessary, and return its access.
 
         If `is_same_for_all()` says that the response does not depend on the client, wait only briefly and then return
         a provisional access. That does not apply under `p2pmods run`, whose summary must also report a file that
         go.sum rejects.
         """
-        if (access := self.known(ends, given)) is not None:
+        if (access := self.identified_access(endpoints, token_access)) is not None:
             return access
-        assert ends is not None
-        client = self._askers.get(ends)
-        if client is None or client.given is not given:
-            provisional_stats = Tally()
-            access = replace(given, session=Session(provisional_stats), is_early=True)
-            client = self._askers[ends] = Asker(given, access, trio.current_time() + self._limits.unknown_client)
-            self._nursery.start_soon(self._look_at, ends, client, provisional_stats)
-        with trio.move_on_at(client.patient_until):
-            await client.known.wait()
-        if not client.known.is_set() and (given.session is not None or not is_same_for_all()):
-            await client.known.wait()
+        assert endpoints is not None
+        client = self._clients.get(endpoints)
+        if client is None or client.token_access is not token_access:
+            provisional_stats = SessionStats()
+            access = replace(token_access, session=Session(provisional_stats), is_provisional=True)
+            client = self._clients[endpoints] = Client(
+                token_access, access, trio.current_time() + self._limits.identify_grace
+            )
+            self._nursery.start_soon(self._identify_client, endpoints, client, provisional_stats)
+        with trio.move_on_at(client.grace_deadline):
+            await client.identified.wait()
+        if not client.identified.is_set() and (token_access.session is not None or not is_same_for_all()):
+            await client.identified.wait()
         return client.access
 
-    async def _look_at(self, ends: Ends, asker: Asker, early: Tally) -> None:
-        session, run_session = None, asker.given.session
+    async def _identify_client(
+        self, endpoints: SocketEndpoints, client: Client, provisional_stats: SessionStats
+    ) -> None:
+        session, run_session = None, client.token_access.session
         try:
-            with trio.move_on_after(self._limits.hung_client):
+            with trio.move_on_after(self._limits.identify_timeout):
                 known_pids = [process.pid for (process, _), other in self._sessions.items() if not other.has_ended]
-                find = partial(self._processes.find, ends, reversed(known_pids))
-                process = await trio.to_thread.run_sync(find, limiter=self._searching, abandon_on_cancel=True)
+                find = partial(self._processes.find, endpoints, reversed(known_pids))
+                process = await trio.to_thread.run_sync(find, limiter=self._search_limiter, abandon_on_cancel=True)
                 if process is not None:
                     key = process, run_session
                     session = self._sessions.get(key) or await self._opening.get(key, partial(self._open, *key))
         finally:
             if session is not None:
-                early.count_for(session.tally)
-            asker.access = replace(asker.given, session=session or run_session)
-            asker.known.set()
+                provisional_stats.merge_into(session.stats)
+            client.access = replace(client.token_access, session=session or run_session)
+            client.identified.set()
 
-    async def _open(self, process: Process, run: Session | None) -> Session | None:
+    async def _open(self, process: Process, run_session: Session | None) -> Session | None:
         """Open the session of a `go` process. `run_session` belongs to the `p2pmods run` that started it, if any."""
-        found = await trio.to_thread.run_sync(self._read, process, run, limiter=self._reading, abandon_on_cancel=True)
+        found = await trio.to_thread.run_sync(
+            self._read_process, process, run_session, limiter=self._read_limiter, abandon_on_cancel=True
+        )
         if found is None:
             return None
         session, command, editor = found
-        await self._tokens.end_finished(lambda other: other.private not in ((), session.private))
-        self._tokens.add(session)
+        await self._registry.end_finished(lambda other: other.private not in ((), session.private))
+        self._registry.add(session)
         if session.private:
             await trio.to_thread.run_sync(self._privacy.remember, session.private)
-        self._list(session, command, editor)
-        session.tally.record_targets(command.targets if command.name in ("get", "install", "run") else ())
-        plan, has_go_sum = Plan(on_fetched=session.tally.record_ahead), trio.Event()
-        session.ahead = None if session.is_offline else plan
+        self._record_command(session, command, editor)
+        session.stats.record_targets(command.targets if command.name in ("get", "install", "run") else ())
+        plan, has_go_sum = PrefetchPlan(on_fetched=session.stats.record_prefetch), trio.Event()
+        session.prefetch_plan = None if session.is_offline else plan
         self.searches.add(session, command)
         self._nursery.start_soon(self._read_project, session, command, plan, has_go_sum)
         await self._project_reader.wait_briefly(command.directory, has_go_sum)
-        self._sessions[process, run] = session  # Only now may the process's other connections proceed.
+        self._sessions[process, run_session] = session  # Only now may the process's other connections proceed.
         return session
 
-    async def _read_project(self, session: Session, command: GoCommand, plan: Plan, has_go_sum: trio.Event) -> None:
+    async def _read_project(
+        self, session: Session, command: GoCommand, plan: PrefetchPlan, has_go_sum: trio.Event
+    ) -> None:
         """Give the session its go.sum, even if that arrives after its first requests, and then plan the prefetch."""
         read = partial(self._project_reader.read, command.directory)
         try:
             files, pins = await read(partial(_read_go_sum, command)) or (None, None)
             if files is not None and pins is not None:
                 session.pins, session.origin = pins, os.fsencode(files.sums[0]).decode(errors="replace")
-                plan.h1_to_ask_by = pins.h1_to_ask_by
+                plan.request_h1 = pins.request_h1
         finally:
             has_go_sum.set()
         # Until the command has a cache miss, only the dashboard needs the result, so there is no hurry.
-        with trio.move_on_after(self._limits.look):
-            await plan.is_wanted.wait()
-        plan.expect(await read(partial(self._needs, files if command.loads_project else None)) or [])
+        with trio.move_on_after(self._limits.session_poll_interval):
+            await plan.head_start_over.wait()
+        plan.expect(await read(partial(self._required_files, files if command.loads_project else None)) or [])
 
-    def _read(self, process: Process, run: Session | None) -> tuple[Session, GoCommand, str | None] | None:
+    def _read_process(
+        self, process: Process, run_session: Session | None
+    ) -> tuple[Session, GoCommand, str | None] | None:
         """Read the command's environment, which has its private patterns. Blocks.
 
         Return None for `go` commands that the node itself has started.
         """
-        parent_environ = run.shell.environ if run is not None and run.shell is not None else self._environ
-        command = command_of(process, parent_environ)
+        parent_environ = (
+            run_session.client_env.environ
+            if run_session is not None and run_session.client_env is not None
+            else self._environ
+        )
+        command = read_go_command(process, parent_environ)
         scratch = (self._config.data / "tmp", self._config.data.resolve() / "tmp")
         if command is None or any(map(command.directory.is_relative_to, scratch)):
             return None
-        session = Session(lives=partial(is_alive, process))
+        session = Session(is_running=partial(is_alive, process))
         settings = dict(command.settings)
-        if run is not None:
-            session.tally.above, session.is_offline, session.tells_why = run.tally, run.is_offline, run.tells_why
-            session.private = run.private
+        if run_session is not None:
+            session.stats.parent, session.is_offline, session.reports_failures = (
+                run_session.stats,
+                run_session.is_offline,
+                run_session.reports_failures,
+            )
+            session.private = run_session.private
             # Set by `p2pmods run`; it does not mean that every path may be sent to proxies.
             if settings.get("GONOPROXY") == "none":
                 settings["GONOPROXY"] = GoSettings(parent_environ).get("GONOPROXY")
         if command.environment is not self._environ:
-            session.private += tuple(filter(None, [lists_of_go(settings)]))
+            session.private += tuple(filter(None, [lists_from_go_env(settings)]))
             # With `vcs_credentials`, the user has chosen the node's own credentials.
-            if run is not None or not self._config.vcs_credentials:
+            if run_session is not None or not self._config.vcs_credentials:
                 credentials = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
-                environ = command.environment if run else {**credentials, **command.environment}
-                session.shell = CommandShell(environ, partial(self._privacy.is_private_to, said=session.private))
-        return session, command, editor_of(process)
+                environ = command.environment if run_session else {**credentials, **command.environment}
+                session.client_env = ClientEnvironment(
+                    environ, partial(self._privacy.is_private_to, client_lists=session.private)
+                )
+        return session, command, parent_editor(process)
 
-    def _needs(self, files: GoFiles | None) -> list[FileKey]:
+    def _required_files(self, files: GoFiles | None) -> list[FileKey]:
         """Return the files that the project needs. Blocks.
 
         Return none unless its go.mod files could be read completely, because they may replace modules with private
         ones.
         """
         with suppress(P2pmodsError, OSError):
-            project = None if files is None else files.read(MAX_MOD_READ)
+            project = None if files is None else files.read(MAX_GO_MOD_BYTES)
             if project is not None and project.mods and all(mod.module_path for mod in project.mods):
                 if project.directory is not None and project.files.sums:
-                    self._projects.note(project.directory, project.sums, project.selected)
-                return files_of(project.sums, project.required)
+                    self._projects.record(project.directory, project.sums, project.selected)
+                return project_files(project.sums, project.required)
         return []
 
-    def _list(self, session: Session, command: GoCommand, editor: str | None) -> None:
+    def _record_command(self, session: Session, command: GoCommand, editor: str | None) -> None:
         """Add the command to the recent commands. An editor's commands in one directory share one entry."""
         directory = printable(str(command.directory), 1000)
-        key = (editor, directory, session.tally.above) if editor else session.tally
+        key = (editor, directory, session.stats.parent) if editor else session.stats
         new = {"command": editor or printable(str(command)), "directory": directory, "count": 0}
-        entry, session.tally = self._listed.get(key, (new, session.tally))
-        self._listed[key] = {**entry, "at": time.time(), "count": entry["count"] + 1}, session.tally
+        entry, session.stats = self._recent_commands.get(key, (new, session.stats))
+        self._recent_commands[key] = {**entry, "at": time.time(), "count": entry["count"] + 1}, session.stats
 
     def report(self) -> list[dict[str, Any]]:
         """Return `commands` of `status --json`, newest first."""
-        running = {session.tally for session in self._sessions.values() if not session.has_ended}
+        running = {session.stats for session in self._sessions.values() if not session.has_ended}
         return [
-            {**entry, **stats.brief(), "givers": self._tell_apart(stats.givers), "running": stats in running}
-            for entry, stats in reversed(self._listed.values())
+            {**entry, **stats.summary(), "givers": self._classify_peers(stats.providers), "running": stats in running}
+            for entry, stats in reversed(self._recent_commands.values())
         ]
 
-    async def pass_on(self, run: Session) -> bool:
+    async def extend_to_descendants(self, run_session: Session) -> bool:
         """Keep the session of a `p2pmods run`, and this node, alive while programs that it started are running.
 
         Return False if there are no such programs.
         """
-        descendant = await trio.to_thread.run_sync(find_heir, run.token)
+        descendant = await trio.to_thread.run_sync(find_process_using_token, run_session.token)
         if descendant is None:
             return False
         lease = await trio.to_thread.run_sync(NodeLease, self._config.data)
 
         def is_running() -> bool:
             nonlocal descendant
-            if descendant is not None and not is_alive(descendant) and (descendant := find_heir(run.token)) is None:
+            if (
+                descendant is not None
+                and not is_alive(descendant)
+                and (descendant := find_process_using_token(run_session.token)) is None
+            ):
                 lease.release()
             return descendant is not None
 
-        run.lives, run.tells_why = is_running, False
+        run_session.is_running, run_session.reports_failures = is_running, False
         return True
 
 

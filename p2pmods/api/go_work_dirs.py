@@ -30,7 +30,7 @@ _READ_SIZE: Final = 64 << 10
 _READ_INTERVAL: Final = 0.01  # seconds
 
 
-class Created(NamedTuple):
+class NewWorkDirs(NamedTuple):
     """Work directories that were created `after` a time, in nanoseconds since the epoch."""
 
     directories: list[Path]
@@ -49,7 +49,7 @@ class PollingWatcher:
         """Watch a temporary directory. Beyond MAX_WATCHED, the least recently passed directory is dropped."""
         self._watched[directory] = self._watched.get(directory, (0, set()))
 
-    async def wait(self, timeout: float, *, is_precise: bool = False) -> Created:
+    async def wait(self, timeout: float, *, is_precise: bool = False) -> NewWorkDirs:
         """Return the work directories created since the last call, or none after about `timeout` seconds.
 
         With `is_precise`, a watcher that can do so cheaply narrows down the time of their creation.
@@ -59,7 +59,7 @@ class PollingWatcher:
             await trio.sleep(self._interval)
             after, self._polled_at = self._polled_at, time.time_ns()
             if (created := await trio.to_thread.run_sync(self._poll)) or trio.current_time() >= deadline:
-                return Created(created, after)
+                return NewWorkDirs(created, after)
 
     def _poll(self) -> list[Path]:
         created = []
@@ -99,7 +99,7 @@ class InotifyWatcher:
             del self._watched[oldest := next(iter(self._watched))]
             self._libc.inotify_rm_watch(self._descriptor, oldest)
 
-    async def wait(self, timeout: float, *, is_precise: bool = False) -> Created:
+    async def wait(self, timeout: float, *, is_precise: bool = False) -> NewWorkDirs:
         deadline = trio.current_time() + timeout
         while True:
             # Events have no timestamps. Only a read that finds none proves that they happened later.
@@ -107,7 +107,7 @@ class InotifyWatcher:
                 await trio.lowlevel.wait_readable(self._descriptor)
             after, self._read_at = self._read_at, time.time_ns()
             if (created := self._read()) or trio.current_time() >= deadline:
-                return Created(created, after)
+                return NewWorkDirs(created, after)
             if not is_precise:
                 await trio.sleep(_READ_INTERVAL)  # Other programs may be creating many temporary files.
 

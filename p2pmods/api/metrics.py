@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from p2pmods.fetch.recent_failures import Failures
+    from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.httpd.server import ServerStatistics
     from p2pmods.store.store import StoreStatistics
-    from p2pmods.sumdb_client.interface import ChecksumStatistics
+    from p2pmods.sumdb_client.interface import SumdbStatistics
     from p2pmods.upstream.goproxy_list import UpstreamStatistics
 
-ALIVE: Final = ("alive", "suspect", "leaf", "linked")  # peer states that count as online
+ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")  # peer states that count as online
 
 
 class Metrics:
@@ -24,10 +24,10 @@ class Metrics:
         store: Callable[[], StoreStatistics],
         server: Callable[[], ServerStatistics],
         upstream: Callable[[], UpstreamStatistics],
-        checksums: Callable[[], ChecksumStatistics],
+        sumdb: Callable[[], SumdbStatistics],
         unproven: Callable[[], int | None],
         peers: Callable[[], dict[str, Any]],
-        failures: Failures,
+        failures: RecentFailures,
         unstored: Callable[[], int],
     ) -> None:
         """`peers` returns the report of `p2pmods peers --json`. `unstored` counts files served but not cached."""
@@ -36,7 +36,7 @@ class Metrics:
         self._store = store
         self._server = server
         self._upstream = upstream
-        self._checksums = checksums
+        self._sumdb = sumdb
         self._unproven = unproven
         self._peers = peers
 
@@ -52,7 +52,7 @@ class Metrics:
         """Yield the metric families. prometheus_client calls this."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-        store, server, upstream, sumdb = self._store(), self._server(), self._upstream(), self._checksums()
+        store, server, upstream, sumdb = self._store(), self._server(), self._upstream(), self._sumdb()
         unproven = self._unproven()
         gauges = {
             "held_modules": ("Module versions in the cache, including those with only a go.mod file", store.modules),
@@ -65,7 +65,7 @@ class Metrics:
             "alarms": ("Alarms that have not been cleared", sum(not alarm.acknowledged for alarm in store.alarms)),
             "store_writable": (
                 "1 when new files are cached, 0 when the disk is full, nearly full or failing",
-                int(store.trouble is None),
+                int(store.disk_error is None),
             ),
             "open_connections": ("Open HTTP client connections", server.open),
             "upstream_online": ("1 when the upstream is reachable", int(upstream.state == "online")),
@@ -79,18 +79,18 @@ class Metrics:
             yield GaugeMetricFamily(f"p2pmods_{name}", text, value)
         files = CounterMetricFamily("p2pmods_answered_files", "Files served to clients, by source", labels=["source"])
         size = CounterMetricFamily("p2pmods_answered_bytes", "Bytes served to clients, by source", labels=["source"])
-        for source, traffic in store.traffic_now.items():
+        for source, traffic in store.traffic_since_start.items():
             files.add_metric([source], traffic.files)
             size.add_metric([source], traffic.bytes)
         yield from (files, size)
-        yield CounterMetricFamily("p2pmods_requests", "HTTP requests handled", server.handled + server.ready_made)
+        yield CounterMetricFamily("p2pmods_requests", "HTTP requests handled", server.handled + server.prerendered)
         yield CounterMetricFamily(
             "p2pmods_request_errors", "HTTP requests that failed with an internal error", server.errors
         )
-        yield from self._of_failures(upstream)
-        yield from self._of_mesh(store)
+        yield from self._failure_metrics(upstream)
+        yield from self._mesh_metrics(store)
 
-    def _of_failures(self, upstream: UpstreamStatistics) -> Iterator[Any]:
+    def _failure_metrics(self, upstream: UpstreamStatistics) -> Iterator[Any]:
         from prometheus_client.core import CounterMetricFamily
 
         # There is no label for the host, because the metrics can be read without a token.
@@ -114,7 +114,7 @@ class Metrics:
             failed.add_metric([verdict.name.lower()], count)
         yield failed
 
-    def _of_mesh(self, held: StoreStatistics) -> Iterator[Any]:
+    def _mesh_metrics(self, store: StoreStatistics) -> Iterator[Any]:
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
         report = self._peers()
@@ -126,15 +126,15 @@ class Metrics:
                 int(mesh.get("role") == "director"),
             ),
             "mesh_links": ("Open peer connections", sum(peer["linked"] for peer in peers)),
-            "mesh_peers": ("Known peers that are online", sum(peer["state"] in ALIVE for peer in peers)),
+            "mesh_peers": ("Known peers that are online", sum(peer["state"] in ONLINE_STATES for peer in peers)),
             "mesh_offered_files": ("Files offered to peers", mesh.get("offered", 0)),
             "mesh_giving": ("Uploads to peers in progress", mesh.get("given_now", 0)),
         }
         for name, (text, value) in gauges.items():
             yield GaugeMetricFamily(f"p2pmods_{name}", text, value)
         received = mesh.get("received", {"files": 0, "bytes": 0})
-        yield CounterMetricFamily("p2pmods_given_files", "Files uploaded to peers", held.given_now.files)
-        yield CounterMetricFamily("p2pmods_given_bytes", "Bytes uploaded to peers", held.given_now.bytes)
+        yield CounterMetricFamily("p2pmods_given_files", "Files uploaded to peers", store.uploaded_since_start.files)
+        yield CounterMetricFamily("p2pmods_given_bytes", "Bytes uploaded to peers", store.uploaded_since_start.bytes)
         yield CounterMetricFamily("p2pmods_received_files", "Files downloaded from peers", received["files"])
         yield CounterMetricFamily("p2pmods_received_bytes", "Bytes downloaded from peers", received["bytes"])
         claims = CounterMetricFamily(

@@ -4,34 +4,34 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.api.response_cache import Ready, ResponseCache
-from p2pmods.api.responses import failure_answer, file_answer, listing_answer
+from p2pmods.api.response_cache import CachedResponse, ResponseCache
+from p2pmods.api.responses import failure_response, file_response, listing_response
 from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
-from p2pmods.fetch.local_files import settled_file
+from p2pmods.fetch.local_files import final_file
 from p2pmods.fetch.prefix_probes import may_be_probe
 from p2pmods.fetch.version_lists import list_name, query_name
-from p2pmods.httpd.message import ready_made
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, Served
+from p2pmods.httpd.message import prerender
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.trust.evidence import Pin, SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from p2pmods.alarms.raising import Receivers
+    from p2pmods.alarms.raising import UnprovenDeliveries
     from p2pmods.api.sessions import Access, Session
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.prefetch import LookAhead
-    from p2pmods.fetch.recent_failures import Failures
-    from p2pmods.fetch.version_lists import Listings
+    from p2pmods.fetch.prefetch import Prefetcher
+    from p2pmods.fetch.recent_failures import RecentFailures
+    from p2pmods.fetch.version_lists import VersionLists
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.message import Response
     from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.store.store import Store
 
 
-class DownloadApi:
+class ModuleProxyApi:
     """The handler for module proxy requests.
 
     It gets each file from the `Fetcher`, checks it against the session's go.sum, and records it in the statistics.
@@ -41,40 +41,40 @@ class DownloadApi:
         self,
         store: Store,
         fetcher: Fetcher,
-        listings: Listings,
-        receivers: Receivers,
+        version_lists: VersionLists,
+        unproven_deliveries: UnprovenDeliveries,
         write_behind: WriteBehind,
-        failures: Failures,
-        look_ahead: LookAhead,
+        failures: RecentFailures,
+        prefetcher: Prefetcher,
         *,
         is_proof_wanted: Callable[[FileKey], bool],
     ) -> None:
         self._store = store
         self._fetcher = fetcher
-        self._listings = listings
-        self._receivers = receivers
+        self._version_lists = version_lists
+        self._unproven_deliveries = unproven_deliveries
         self._write_behind = write_behind
         self._failures = failures
-        self._look_ahead = look_ahead
+        self._prefetcher = prefetcher
         self._is_proof_wanted = is_proof_wanted
         self._pin_log = FailureLog("failed to record go.sum pin")
-        self._small = ResponseCache(lambda: store.generation)
+        self._response_cache = ResponseCache(lambda: store.generation)
 
-    def ready(self, target: str, session: Session | None) -> bytes | None:
+    def cached_response(self, target: str, session: Session | None) -> bytes | None:
         """Return the cached response for a metadata file, or None if `respond` has to handle the request."""
-        ready = self._small.get(target)
+        ready = self._response_cache.get(target)
         if ready is None:
             return None
-        if session is not None and not session.take(ready.served):
+        if session is not None and not session.accept(ready.result):
             return None
-        self._store.count(SourceKind.STORE, ready.served.size)
-        return ready.answer
+        self._store.count(SourceKind.STORE, ready.result.size)
+        return ready.data
 
-    def is_settled(self, route: object) -> bool:
+    def is_final(self, route: object) -> bool:
         """Report whether the route names a cached file that is final: no client's go.sum could select another."""
-        return isinstance(route, FileRoute) and settled_file(self._store, route.key) is not None
+        return isinstance(route, FileRoute) and final_file(self._store, route.key) is not None
 
-    async def answer(
+    async def respond(
         self,
         route: FileRoute | ListRoute | QueryRoute,
         access: Access,
@@ -90,18 +90,18 @@ class DownloadApi:
         if they are known.
         """
         try:
-            return await self._answer(route, access, only_held, client, target)
+            return await self._respond(route, access, only_held, client, target)
         except FetchFailed as failure:
             may_be_package = failure.verdict is FailureVerdict.UNAVAILABLE and (
                 access.strict or may_be_probe(failure.name)
             )
-            is_package = may_be_package and await self.is_no_module(route)
+            is_package = may_be_package and await self.is_package_path(route)
             self._failures.annotate(failure.name, import_paths, is_package=is_package and may_be_probe(failure.name))
             if access.strict and is_package:
-                return failure_answer(failure, alone=False)
+                return failure_response(failure, strict=False)
             is_probe = bool(import_paths) and failure.name.endswith(".info")
-            if is_probe and failure.verdict is FailureVerdict.NOT_FOUND and await self.is_no_module(route):
-                return failure_answer(failure, alone=access.strict)  # `go` may have the module in its own cache.
+            if is_probe and failure.verdict is FailureVerdict.NOT_FOUND and await self.is_package_path(route):
+                return failure_response(failure, strict=access.strict)  # `go` may have the module in its own cache.
             if not only_held:
                 self._failures.count(failure)
             is_reported = False
@@ -112,60 +112,60 @@ class DownloadApi:
                 # After a `|` in GOPROXY, `go` prints only the next proxy's error. Record this one for `status`.
                 if failure.advice:
                     self._failures.add(failure)
-            return failure_answer(failure, alone=access.strict, is_told=is_reported)
+            return failure_response(failure, strict=access.strict, is_reported=is_reported)
         except StoreError as error:
             store_failure = FetchFailed(
                 target.removeprefix("/"), FailureVerdict.UNAVAILABLE, [Unavailable("cache", str(error))]
             )
             self._failures.count(store_failure)
-            return failure_answer(store_failure, alone=access.strict)
+            return failure_response(store_failure, strict=access.strict)
 
-    async def is_no_module(self, route: FileRoute | ListRoute | QueryRoute) -> bool:
+    async def is_package_path(self, route: FileRoute | ListRoute | QueryRoute) -> bool:
         """Report whether the path is a directory inside a cached module, and so probably not a module itself."""
         try:
             if isinstance(route, FileRoute):
-                return await self._listings.lies_in_held_module(route.key.module.path, route.key.module.version)
-            return await self._listings.lies_in_held_module(route.path, None)
+                return await self._version_lists.is_in_cached_module(route.key.module.path, route.key.module.version)
+            return await self._version_lists.is_in_cached_module(route.path, None)
         except (FetchFailed, StoreError, ZipRefused, OSError):
             return False
 
-    async def _answer(
+    async def _respond(
         self, route: FileRoute | ListRoute | QueryRoute, access: Access, only_held: bool, client: str, target: str
     ) -> Response:
         match route:
             case FileRoute(key):
                 result, pinned = await self._get(key, access.session, only_held=only_held)
                 try:
-                    response = self._file_answer(result, target)
+                    response = self._file_response(result, target)
                 except StoreChanged:  # The file was removed before it could be opened, so this is a cache miss.
                     result, pinned = await self._get(key, access.session, only_held=only_held)
-                    response = self._file_answer(result, target)
-                self._failures.note_success(str(key))
-                self._account(result, access.session, client, pinned=pinned)
+                    response = self._file_response(result, target)
+                self._failures.record_success(str(key))
+                self._record_served(result, access.session, client, pinned=pinned)
                 return response
             case ListRoute(path):
-                listing = await self._listings.versions(path, only_held=only_held)
-                self._record_listing(access.session, list_name(path), listing.held_back)
-                return listing_answer(listing, "text/plain; charset=utf-8")
+                listing = await self._version_lists.versions(path, cached_only=only_held)
+                self._record_listing(access.session, list_name(path), listing.withheld)
+                return listing_response(listing, "text/plain; charset=utf-8")
             case QueryRoute(path, query):
-                listing = await self._listings.query(path, query, only_held=only_held)
+                listing = await self._version_lists.query(path, query, cached_only=only_held)
                 self._record_listing(access.session, query_name(path, query))
-                return listing_answer(listing, "application/json")
+                return listing_response(listing, "application/json")
 
-    async def _get(self, key: FileKey, session: Session | None, *, only_held: bool) -> tuple[Served, bool]:
+    async def _get(self, key: FileKey, session: Session | None, *, only_held: bool) -> tuple[FetchResult, bool]:
         """Fetch the file, and report whether the session's go.sum lists its hash.
 
         Raises FetchFailed, also if go.sum lists a different hash.
         """
-        plan = self._look_ahead.plan_of_unknown() if session is None else session.ahead
-        if plan is not None and plan.is_begun and self._store.shortage() is not None:
+        plan = self._prefetcher.sessionless_plan() if session is None else session.prefetch_plan
+        if plan is not None and plan.is_started and self._store.low_space_message() is not None:
             plan.stop()  # A prefetched file would be dropped, and then downloaded a second time.
         if only_held or plan is None:
             result = await self._fetcher.get(
-                key, only_held=only_held, h1=session.h1_to_ask_by(key) if session else None
+                key, cached_only=only_held, h1=session.h1_to_ask_by(key) if session else None
             )
         else:
-            result = await self._look_ahead.get(plan, key)
+            result = await self._prefetcher.get(plan, key)
         if session is None:
             return result, False
         try:
@@ -174,35 +174,35 @@ class DownloadApi:
             refusal = Refused("go.sum", str(error))
             raise FetchFailed(str(result.key), FailureVerdict.REFUSED, [refusal], str(error)) from error
 
-    def _account(self, served: Served, session: Session | None, client: str, *, pinned: bool) -> None:
+    def _record_served(self, result: FetchResult, session: Session | None, client: str, *, pinned: bool) -> None:
         if session is not None:
-            session.tally.record(served, pinned=pinned)
-            if pinned and not served.proven:
-                self._pin(served, Pin(session.origin))
-        if not served.proven:
-            self._receivers.note(served.key, session.origin or client if session else client)
-        self._store.count(served.source, served.size)
+            session.stats.record(result, pinned=pinned)
+            if pinned and not result.proven:
+                self._pin(result, Pin(session.origin))
+        if not result.proven:
+            self._unproven_deliveries.record(result.key, session.origin or client if session else client)
+        self._store.count(result.source, result.size)
 
-    def _pin(self, served: Served, pin: Pin) -> None:
+    def _pin(self, result: FetchResult, pin: Pin) -> None:
         """Record the go.sum as evidence for the stored file, provided that it is the file that was served."""
-        if self._write_behind.pin(served, pin):
+        if self._write_behind.pin(result, pin):
             return
         try:
-            for stored in self._store.held(served.key):
-                if stored.h1 == served.h1:
+            for stored in self._store.indexed_copies(result.key):
+                if stored.h1 == result.h1:
                     self._store.add_evidence(stored, pin)
         except StoreError as error:
-            self._pin_log.failed(str(error), file=str(served.key))
+            self._pin_log.failed(str(error), file=str(result.key))
 
-    def _file_answer(self, served: Served, target: str) -> Response:
-        response = file_answer(served)
+    def _file_response(self, result: FetchResult, target: str) -> Response:
+        response = file_response(result)
         # Do not cache an unverified response: `UnprovenDeliveries` must learn of every client that receives it.
-        is_final = served.proven or not self._is_proof_wanted(served.key)
-        if is_final and served.body is not None and served.lasting and served.source is SourceKind.STORE:
-            self._small.put(target, Ready(ready_made(response), served))
+        is_final = result.proven or not self._is_proof_wanted(result.key)
+        if is_final and result.body is not None and result.cacheable and result.source is SourceKind.STORE:
+            self._response_cache.put(target, CachedResponse(prerender(response), result))
         return response
 
-    def _record_listing(self, session: Session | None, name: str, held_back: str | None = None) -> None:
-        self._failures.note_success(name)
+    def _record_listing(self, session: Session | None, name: str, withheld: str | None = None) -> None:
+        self._failures.record_success(name)
         if session is not None:
-            session.tally.record_listing(name, held_back)
+            session.stats.record_listing(name, withheld)

@@ -29,12 +29,12 @@ class PrefixSearches:
     """Holds one search for each identified `go` command, and one for each address with unidentified clients."""
 
     def __init__(self) -> None:
-        self._of_command: weakref.WeakKeyDictionary[Session, PrefixSearch] = weakref.WeakKeyDictionary()
-        self._of_address: BoundedDict[str, PrefixSearch] = BoundedDict(MAX_UNIDENTIFIED)
+        self._by_session: weakref.WeakKeyDictionary[Session, PrefixSearch] = weakref.WeakKeyDictionary()
+        self._by_address: BoundedDict[str, PrefixSearch] = BoundedDict(MAX_UNIDENTIFIED)
 
     def add(self, session: Session, command: GoCommand) -> None:
         """Start the search of a command. It is dropped together with the session."""
-        self._of_command[session] = PrefixSearch(
+        self._by_session[session] = PrefixSearch(
             command.targets if command.name in ("get", "install", "run") else (),
             has_fallback=re.search(r"[,|]\s*(?!off\b)[^\s,|]", command.settings.get("GOPROXY", "")) is not None,
             is_listed=partial(_is_listed, weakref.ref(session)),
@@ -42,7 +42,7 @@ class PrefixSearches:
 
     def targets(self, session: Session | None) -> frozenset[str]:
         """Return the import paths whose prefixes the session's command probes."""
-        search = None if session is None else self._of_command.get(session)
+        search = None if session is None else self._by_session.get(session)
         return frozenset(() if search is None else (path for path, _ in search.targets))
 
     def handling(
@@ -53,9 +53,9 @@ class PrefixSearches:
         is_package: Callable[[ModuleRoute], Awaitable[bool]],
     ) -> AbstractContextManager[None]:
         """Return the context in which to handle `route`. See `PrefixSearch.probing` for `is_package`."""
-        search = None if session is None else self._of_command.get(session)
+        search = None if session is None else self._by_session.get(session)
         if search is None:
-            search = self._of_address[client] = self._of_address.get(client) or PrefixSearch()
+            search = self._by_address[client] = self._by_address.get(client) or PrefixSearch()
         match route:
             case FileRoute(key) if key.kind is not FileKind.INFO:
                 if key.kind is FileKind.MOD:

@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from p2pmods.concurrency.lag_timeout import waiting
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -37,7 +37,7 @@ class ProjectReader:
 
     def __init__(self, limits: ApiLimits) -> None:
         self._limits = limits
-        self._threads = trio.CapacityLimiter(limits.project_threads)
+        self._threads = trio.CapacityLimiter(limits.max_project_threads)
         self._directories: WeakValueDictionary[Path, _Directory] = WeakValueDictionary()
 
     async def read(self, directory: Path, read: Callable[[], T]) -> T | None:
@@ -57,7 +57,7 @@ class ProjectReader:
         state = self._directories.setdefault(directory, _Directory())
         while not (done.is_set() or state.is_stuck):
             before = state.reads_finished
-            with waiting(self._limits.project_read_timeout):
+            with lag_tolerant_timeout(self._limits.project_read_timeout):
                 await done.wait()
             if state.lock.locked() and state.reads_finished == before:
                 state.is_stuck = True

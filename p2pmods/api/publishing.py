@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qs
 
 from p2pmods.config.publish_token import read_publish_token
-from p2pmods.control.publishing import NotPublishable, VersionTaken
+from p2pmods.control.publishing import NotPublishable, VersionConflict
 from p2pmods.errors import MalformedData, StoreError, Unavailable, ZipRefused, ZipTooLarge, printable
 from p2pmods.gomod.info import time_in_utc
 from p2pmods.gomod.zipdirectory import MAX_ZIP
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from p2pmods.store.files.temp import TempFile
     from p2pmods.store.store import Store
 
-MAX_NAME: Final = 100  # characters
+MAX_PUBLISHER_NAME: Final = 100  # characters
 _UPLOAD: Final = re.compile(r"(?:/[^/]+)?/api/packages/[^/]+/go/upload")
 
 
@@ -53,8 +53,8 @@ class ZipUpload:
     def write(self, data: bytes, /) -> None:
         """Append `data`. Raises StoreError, also if the file spilled to another disk and so cannot be stored."""
         self.temp.write(data)
-        if self.temp.trouble is not None:
-            raise self.temp.trouble
+        if self.temp.spill_error is not None:
+            raise self.temp.spill_error
 
     def discard(self) -> None:
         self.temp.discard()
@@ -84,7 +84,7 @@ class PublishApi:
 
     def receive(self, headers: Headers) -> ZipUpload | Refusal:
         """Return the sink for the request body, or the reason why the upload is refused."""
-        if not self._is_authorised(headers):
+        if not self._is_authorized(headers):
             return Refusal(
                 401,
                 "missing or invalid publish token\n"
@@ -99,14 +99,14 @@ class PublishApi:
         except StoreError as error:
             return Refusal(507, str(error))
 
-    def _is_authorised(self, headers: Headers) -> bool:
+    def _is_authorized(self, headers: Headers) -> bool:
         token = _credentials(headers)[1].encode()
         publish_token = read_publish_token(self._data)
         return hmac.compare_digest(token, self._secret.encode()) or (
             publish_token is not None and hmac.compare_digest(token, publish_token.encode())
         )
 
-    async def answer(self, request: Request) -> Response:
+    async def respond(self, request: Request) -> Response:
         """Publish the uploaded zip. Respond with 201 if the version is new, and 200 if it had the same content.
 
         The optional query parameters are `time`, `public` and `go_mod`.
@@ -119,7 +119,7 @@ class PublishApi:
         try:
             published = await self._publisher.publish(
                 upload.temp,
-                printable(_credentials(request.headers)[0], MAX_NAME),
+                printable(_credentials(request.headers)[0], MAX_PUBLISHER_NAME),
                 at=time_in_utc(time) if time else None,
                 is_public=query.get("public") == ["yes"],
                 mod_h1=query["go_mod"][0] if "go_mod" in query else None,
@@ -128,7 +128,7 @@ class PublishApi:
             return text(413, str(error))
         except (ZipRefused, MalformedData, NotPublishable) as error:
             return text(400, str(error))
-        except VersionTaken as error:
+        except VersionConflict as error:
             return text(409, str(error))
         except Unavailable as error:
             return text(503, str(error))

@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.ingest.outcome import Served
+    from p2pmods.ingest.outcome import FetchResult
 
 MAX_BYTES: Final = 16 << 20  # in total; enough for the metadata of about ten large builds
-MAX_ONE: Final = 64 << 10
+MAX_RESPONSE_BYTES: Final = 64 << 10
 
 
 @dataclass(frozen=True, slots=True)
-class Ready:
+class CachedResponse:
     """The serialized response to a plain GET request, and the file that it contains."""
 
-    answer: bytes
-    served: Served
+    data: bytes
+    result: FetchResult
 
 
 class ResponseCache:
@@ -31,32 +31,32 @@ class ResponseCache:
 
     def __init__(self, generation: Callable[[], int]) -> None:
         self._generation = generation
-        self._seen = generation()
-        self._held: OrderedDict[str, Ready] = OrderedDict()
+        self._valid_generation = generation()
+        self._entries: OrderedDict[str, CachedResponse] = OrderedDict()
         self.bytes = 0
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._entries)
 
-    def get(self, target: str) -> Ready | None:
-        if self._seen != self._generation():
+    def get(self, target: str) -> CachedResponse | None:
+        if self._valid_generation != self._generation():
             self.clear()
-        response = self._held.get(target)
+        response = self._entries.get(target)
         if response is not None:
-            self._held.move_to_end(target)
+            self._entries.move_to_end(target)
         return response
 
-    def put(self, target: str, ready: Ready) -> None:
-        if len(ready.answer) > MAX_ONE or self._seen != self._generation():
+    def put(self, target: str, response: CachedResponse) -> None:
+        if len(response.data) > MAX_RESPONSE_BYTES or self._valid_generation != self._generation():
             return
-        old = self._held.pop(target, None)
-        self._held[target] = ready
-        self.bytes += len(ready.answer) - (len(old.answer) if old else 0)
+        old = self._entries.pop(target, None)
+        self._entries[target] = response
+        self.bytes += len(response.data) - (len(old.data) if old else 0)
         while self.bytes > MAX_BYTES:
-            _, oldest = self._held.popitem(last=False)
-            self.bytes -= len(oldest.answer)
+            _, oldest = self._entries.popitem(last=False)
+            self.bytes -= len(oldest.data)
 
     def clear(self) -> None:
-        self._held.clear()
+        self._entries.clear()
         self.bytes = 0
-        self._seen = self._generation()
+        self._valid_generation = self._generation()

@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.gomod.module import FileKind
 from p2pmods.httpd.message import FileBody, Response, text
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, Served
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, FetchResult
 
 if TYPE_CHECKING:
-    from p2pmods.fetch.version_lists import Listing
+    from p2pmods.fetch.version_lists import VersionResponse
 
 SOURCE_HEADER: Final = "P2pmods-Source"
-_WEEK: Final = ("Cache-Control", "public, max-age=604800, immutable")
-MINUTE: Final = ("Cache-Control", "public, max-age=60")
+_CACHE_ONE_WEEK: Final = ("Cache-Control", "public, max-age=604800, immutable")
+CACHE_ONE_MINUTE: Final = ("Cache-Control", "public, max-age=60")
 _CONTENT_TYPES: Final = {
     FileKind.INFO: "application/json",
     FileKind.MOD: "text/plain; charset=utf-8",
@@ -21,38 +21,38 @@ _CONTENT_TYPES: Final = {
 }
 
 
-def file_answer(served: Served) -> Response:
+def file_response(result: FetchResult) -> Response:
     """Return a 200 response with the file. The server handles HEAD and Range requests."""
     headers = [
-        ("Content-Type", _CONTENT_TYPES[served.key.kind]),
-        _WEEK if served.lasting else MINUTE,
-        ("ETag", f'"{served.sha256}"'),
-        (SOURCE_HEADER, served.source.value),
+        ("Content-Type", _CONTENT_TYPES[result.key.kind]),
+        _CACHE_ONE_WEEK if result.cacheable else CACHE_ONE_MINUTE,
+        ("ETag", f'"{result.sha256}"'),
+        (SOURCE_HEADER, result.source.value),
     ]
-    if served.body is not None:
-        return Response(200, headers, served.body)
-    assert served.open is not None
-    return Response(200, headers, FileBody(served.open(), served.size))
+    if result.body is not None:
+        return Response(200, headers, result.body)
+    assert result.open is not None
+    return Response(200, headers, FileBody(result.open(), result.size))
 
 
-def listing_answer(listing: Listing, content_type: str) -> Response:
+def listing_response(listing: VersionResponse, content_type: str) -> Response:
     """Return a 200 response with a version list or the result of a query such as `@latest`."""
-    headers = [("Content-Type", content_type), MINUTE, (SOURCE_HEADER, listing.source.value)]
+    headers = [("Content-Type", content_type), CACHE_ONE_MINUTE, (SOURCE_HEADER, listing.source.value)]
     return Response(200, headers, listing.body)
 
 
-def failure_answer(failure: FetchFailed, *, alone: bool, is_told: bool = False) -> Response:
+def failure_response(failure: FetchFailed, *, strict: bool, is_reported: bool = False) -> Response:
     """Return the error response for `failure`. The status tells the `go` command whether to try the next proxy.
 
     With `strict`, no other proxy follows this one, so a temporary failure is a 503, which stops the client, and not a
     404. With `is_reported`, the user learns the reason in another way, so the body is empty. Otherwise the body is
     short enough for `go` to print.
     """
-    reason = "" if is_told else failure.text()
+    reason = "" if is_reported else failure.text()
     match failure.verdict:
         case FailureVerdict.NOT_FOUND:
-            return text(404, reason, [MINUTE])
+            return text(404, reason, [CACHE_ONE_MINUTE])
         case FailureVerdict.REFUSED:
             return text(403, reason, [("Cache-Control", "no-store")])
         case FailureVerdict.UNAVAILABLE:
-            return text(503 if alone else 404, reason, [("Cache-Control", "no-store")])
+            return text(503 if strict else 404, reason, [("Cache-Control", "no-store")])

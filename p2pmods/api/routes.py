@@ -60,7 +60,7 @@ class NodeRoute:
 Route = FileRoute | ListRoute | QueryRoute | SumdbRoute | NodeRoute
 
 
-def wanted_by(route: Route) -> str:
+def describe_route(route: Route) -> str:
     """Return a short description of what is requested, for progress output."""
     match route:
         case FileRoute(key):

@@ -16,68 +16,68 @@ from p2pmods.trust.evidence import SourceKind
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator
 
-    from p2pmods.ingest.outcome import FetchFailed, Served
+    from p2pmods.ingest.outcome import FetchFailed, FetchResult
 
 MAX_MISSING: Final = 200  # failures, and versions withheld by the cooldown, that are kept for one command
-MAX_NAMED: Final = 3  # pending or failed requests that a one-line summary lists
+MAX_NAMES_IN_SUMMARY: Final = 3  # pending or failed requests that a one-line summary lists
 MAX_LISTINGS: Final = 20_000  # names of version lists and queries that are kept for one command
 MAX_TARGETS: Final = 200  # import paths from command lines that are kept for one command
 
 
 @dataclass(slots=True, eq=False)
-class Tally:
+class SessionStats:
     """The statistics of one command.
 
     Everything recorded here also counts toward `parent`, the statistics of the `p2pmods run` that started the
     command.
     """
 
-    above: Tally | None = None
+    parent: SessionStats | None = None
     requests: int = 0
-    givers: set[str] = field(default_factory=set)  # IDs of the peers that sent files
+    providers: set[str] = field(default_factory=set)  # IDs of the peers that sent files
     # Maps each file served to its source, its size and whether it is verified.
     _files: dict[FileKey, tuple[SourceKind, int, bool]] = field(default_factory=dict)
-    _giver_of: dict[FileKey, str] = field(default_factory=dict)
+    _provider_by_file: dict[FileKey, str] = field(default_factory=dict)
     _targets: set[str] = field(default_factory=set)
-    _ahead: dict[FileKey, int] = field(default_factory=dict)
+    _prefetched: dict[FileKey, int] = field(default_factory=dict)
     _missing: dict[str, dict[str, Any]] = field(default_factory=dict)
     _listings: set[str] = field(default_factory=set)
-    _held_back: set[str] = field(default_factory=set)
-    _awaited: list[str] = field(default_factory=list)
-    _waits_since: float = 0.0
-    _waited: float = 0.0  # seconds during which at least one request was pending
-    _brief: dict[str, Any] | None = None
+    _withheld: set[str] = field(default_factory=set)
+    _pending: list[str] = field(default_factory=list)
+    _pending_since: float = 0.0
+    _total_wait: float = 0.0  # seconds during which at least one request was pending
+    _cached_report: dict[str, Any] | None = None
 
-    def _changed(self) -> list[Tally]:
+    def _invalidate(self) -> list[SessionStats]:
         """Drop the cached reports of these statistics and their ancestors, and return all of them for updating."""
-        self._brief = None
-        return [self] if self.above is None else [self, *self.above._changed()]
+        self._cached_report = None
+        return [self] if self.parent is None else [self, *self.parent._invalidate()]
 
-    def count_for(self, other: Tally) -> None:
+    def merge_into(self, other: SessionStats) -> None:
         """Count the files recorded so far, and everything recorded from now on, toward `other`."""
-        other._files, other._brief, self.above = self._files | other._files, None, other
+        other._files, other._cached_report, self.parent = self._files | other._files, None, other
 
-    def record(self, served: Served, *, pinned: bool) -> None:
-        proven = served.proven or pinned or served.key.kind is FileKind.INFO
-        for stats in self._changed():
+    def record(self, result: FetchResult, *, pinned: bool) -> None:
+        proven = result.proven or pinned or result.key.kind is FileKind.INFO
+        for stats in self._invalidate():
             stats.requests += 1
-            stats._missing.pop(str(served.key), None)
-            stats._files.setdefault(served.key, (served.source, served.size, proven))
-            if served.source is SourceKind.PEER and served.giver:
-                stats.givers.add(served.giver)
-                stats._giver_of.setdefault(served.key, served.giver)
+            stats._missing.pop(str(result.key), None)
+            stats._files.setdefault(result.key, (result.source, result.size, proven))
+            if result.source is SourceKind.PEER and result.provider:
+                stats.providers.add(result.provider)
+                stats._provider_by_file.setdefault(result.key, result.provider)
 
     def record_targets(self, targets: Collection[str]) -> None:
         """Record the `PATH[@QUERY]` arguments for which the command probes every path prefix."""
-        for stats in self._changed():
+        for stats in self._invalidate():
             for target in targets:
                 if len(stats._targets) < MAX_TARGETS:
                     stats._targets.add(target.partition("@")[0].removesuffix("/..."))
 
-    def record_ahead(self, served: Served) -> None:
+    def record_prefetch(self, result: FetchResult) -> None:
         """Record a file that was fetched before the command requested it."""
-        for stats in self._changed():
-            stats._ahead[served.key] = served.size
+        for stats in self._invalidate():
+            stats._prefetched[result.key] = result.size
 
     def unproven(self) -> list[FileKey]:
         """Return the files that were neither verified nor listed in go.sum when they were served."""
@@ -89,18 +89,18 @@ class Tally:
             source, size, _ = self._files[key]
             self._files[key] = source, size, True
 
-    def record_listing(self, name: str, held_back: str | None = None) -> None:
+    def record_listing(self, name: str, withheld: str | None = None) -> None:
         """Record a successful version list or query. `withheld` describes a version that the cooldown hid from it."""
-        for stats in self._changed():
+        for stats in self._invalidate():
             stats._missing.pop(name, None)
             if len(stats._listings) < MAX_LISTINGS:
                 stats._listings.add(name)
-            if held_back and len(stats._held_back) < MAX_MISSING:
-                stats._held_back.add(held_back)
+            if withheld and len(stats._withheld) < MAX_MISSING:
+                stats._withheld.add(withheld)
 
     def record_failure(self, failure: FetchFailed) -> bool:
         """Record a failure for the report. Return False if the outermost statistics have no room for it."""
-        for stats in self._changed():
+        for stats in self._invalidate():
             stats.requests += 1
             if is_recorded := len(stats._missing) < MAX_MISSING:
                 stats._missing[failure.name] = {
@@ -113,41 +113,45 @@ class Tally:
         return is_recorded
 
     @contextmanager
-    def awaiting(self, name: str) -> Iterator[None]:
+    def pending_request(self, name: str) -> Iterator[None]:
         """Record that the command is waiting for `name` for the duration of the block."""
-        if not self._awaited:
-            self._waits_since = trio.current_time()
-        self._awaited.append(name)
+        if not self._pending:
+            self._pending_since = trio.current_time()
+        self._pending.append(name)
         try:
-            with nullcontext() if self.above is None else self.above.awaiting(name):
+            with nullcontext() if self.parent is None else self.parent.pending_request(name):
                 yield
         finally:
-            self._awaited.remove(name)
-            if not self._awaited:
-                self._waited += trio.current_time() - self._waits_since
+            self._pending.remove(name)
+            if not self._pending:
+                self._total_wait += trio.current_time() - self._pending_since
 
     def progress(self) -> dict[str, Any]:
         """Return the pending requests, oldest first, and the totals so far. This is cheap even for many files."""
         files = self._files.copy()
         return {
-            "awaited": self._awaited[:MAX_NAMED],
+            "awaited": self._pending[:MAX_NAMES_IN_SUMMARY],
             "modules": len({key.module for key in files}),
             "zip_count": sum(key.kind is FileKind.ZIP for key in files),
             "bytes": sum(size for _, size, _ in files.values()),
         }
 
-    def served(self) -> list[list[str | int]]:
+    def served_files(self) -> list[list[str | int]]:
         """Return the path, version, kind and size of each file served."""
         files = self._files.copy().items()
         return [[key.module.path, key.module.version, key.kind.value, size] for key, (_, size, _) in files]
 
-    def brief(self) -> dict[str, Any]:
+    def summary(self) -> dict[str, Any]:
         """Return the part of `report` that `status` shows. It is recomputed only after a change."""
-        self._brief = self._brief or self.report()
-        counts = {name: self._brief[name] for name in ("modules", "bytes", "sources")}
+        self._cached_report = self._cached_report or self.report()
+        counts = {name: self._cached_report[name] for name in ("modules", "bytes", "sources")}
         for name in ("zips", "go_mods"):
-            counts[name] = {part: self._brief[name][part] for part in ("count", "sources", "peers")}
-        return {**counts, "missing": self._brief["missing"][:MAX_NAMED], "waited_s": round(self._waited, 3)}
+            counts[name] = {part: self._cached_report[name][part] for part in ("count", "sources", "peers")}
+        return {
+            **counts,
+            "missing": self._cached_report["missing"][:MAX_NAMES_IN_SUMMARY],
+            "waited_s": round(self._total_wait, 3),
+        }
 
     def report(self, is_public: Callable[[str], bool] = lambda _: True) -> dict[str, Any]:
         """Return the data for the summary line of `p2pmods run`. Safe to call in a worker thread during requests.
@@ -155,7 +159,7 @@ class Tally:
         A module is attributed to the source of its zip, or else of its go.mod. Modules whose paths are not
         `is_public` can never be verified, so they count as `private` and not as `unproven`.
         """
-        files, prefetched = self._files.copy(), self._ahead.copy()
+        files, prefetched = self._files.copy(), self._prefetched.copy()
         unused_sizes = [size for key, size in prefetched.items() if key not in files]
         sources: dict[str, dict[str, int]] = {}
         source_by_module: dict[tuple[str, str], SourceKind] = {}
@@ -172,10 +176,10 @@ class Tally:
         zips = [key for key in files if key.kind is FileKind.ZIP]
         with_zip = {key.module for key in zips}
         go_mods = [key for key in files if key.kind is FileKind.MOD and key.module not in with_zip]
-        provider_by_file = self._giver_of.copy()
+        provider_by_file = self._provider_by_file.copy()
         # The cooldown did not withhold a version that the command then downloaded by its exact name.
         downloaded = {str(key.module) for key in (*zips, *go_mods)}
-        withheld = [text for text in sorted(self._held_back) if text.partition(" ")[0] not in downloaded]
+        withheld = [text for text in sorted(self._withheld) if text.partition(" ")[0] not in downloaded]
 
         def count(keys: list[FileKey]) -> dict[str, Any]:
             return {
@@ -195,9 +199,9 @@ class Tally:
             "go_mods": count(go_mods),
             "private": sum(path in private for path, _ in source_by_module),
             "unproven": sum(not proven and key.module.path not in private for key, (_, _, proven) in files.items()),
-            "missing": self._telling(files, self._missing.copy()),
+            "missing": self._without_probes(files, self._missing.copy()),
             "held_back": withheld,
-            "waited_s": round(self._waited, 3),
+            "waited_s": round(self._total_wait, 3),
             "ahead": {
                 "files": len(prefetched),
                 "bytes": sum(prefetched.values()),
@@ -206,7 +210,7 @@ class Tally:
             },
         }
 
-    def _telling(self, files: Collection[FileKey], missing: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
+    def _without_probes(self, files: Collection[FileKey], missing: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
         """Return the failures without the path prefixes that `go` probed while looking for a package's module."""
         found = [*(str(key) for key in files if key.kind is FileKind.INFO), *self._listings.copy()]
         causes, targets = {name: failure["reason"] for name, failure in missing.items()}, self._targets.copy()

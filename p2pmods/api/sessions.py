@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from p2pmods.api.session_stats import Tally
+from p2pmods.api.session_stats import SessionStats
 from p2pmods.errors import HashMismatch
 
 if TYPE_CHECKING:
@@ -27,32 +27,32 @@ if TYPE_CHECKING:
 
     from p2pmods.api.limits import ApiLimits
     from p2pmods.config.private_lists import PrivateLists
-    from p2pmods.fetch.prefetch import Plan
+    from p2pmods.fetch.prefetch import PrefetchPlan
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.module import FileKey
-    from p2pmods.ingest.outcome import FetchFailed, Served
-    from p2pmods.upstream.proxy.client_env import CommandShell
+    from p2pmods.ingest.outcome import FetchFailed, FetchResult
+    from p2pmods.upstream.proxy.client_env import ClientEnvironment
 
 
 @dataclass(eq=False, repr=False)
 class Session:
     """The state of one command that uses the node."""
 
-    tally: Tally = field(default_factory=Tally)
+    stats: SessionStats = field(default_factory=SessionStats)
     # the command's go.sum
     pins: GoSum | None = None
     origin: str = ""  # the file name of `pins`, for messages and evidence
     private: tuple[PrivateLists, ...] = ()  # the private patterns in the command's environment
     is_offline: bool = False  # treat the node as offline for this command
     uses_reserve: bool = False  # cache its files even when the disk is low on space
-    shell: CommandShell | None = None  # has credentials, so this is the only lasting reference to it
-    ahead: Plan | None = None
-    lives: Callable[[], bool] | None = None  # reports whether the command is still running; blocks
-    tells_why: bool = False  # the command prints failures when it ends, so responses omit the reason
+    client_env: ClientEnvironment | None = None  # has credentials, so this is the only lasting reference to it
+    prefetch_plan: PrefetchPlan | None = None
+    is_running: Callable[[], bool] | None = None  # reports whether the command is still running; blocks
+    reports_failures: bool = False  # the command prints failures when it ends, so responses omit the reason
     is_launcher: bool = False  # `go` commands that use this session's token get child sessions
     token: str = ""
-    started: float = 0.0  # monotonic seconds
-    used: float = 0.0
+    started_at: float = 0.0  # monotonic seconds
+    last_used_at: float = 0.0
     has_ended: bool = False
 
     def listed_h1(self, key: FileKey) -> str | None:
@@ -61,7 +61,7 @@ class Session:
 
     def h1_to_ask_by(self, key: FileKey) -> str | None:
         """Return the go.sum hash by which the file may be requested from peers, if any."""
-        return None if self.pins is None else self.pins.h1_to_ask_by(key)
+        return None if self.pins is None else self.pins.request_h1(key)
 
     def check(self, key: FileKey, h1: str | None) -> bool:
         """Report whether go.sum lists this hash. Raises HashMismatch if it lists a different one."""
@@ -72,18 +72,18 @@ class Session:
             raise HashMismatch(str(key), pin, h1, self.origin or "go.sum")
         return True
 
-    def take(self, served: Served) -> bool:
+    def accept(self, result: FetchResult) -> bool:
         """Record that the file is being served, or return False if go.sum lists a different hash."""
         try:
-            pinned = self.check(served.key, served.h1)
+            pinned = self.check(result.key, result.h1)
         except HashMismatch:
             return False
-        self.tally.record(served, pinned=pinned)
+        self.stats.record(result, pinned=pinned)
         return True
 
     def record_failure(self, failure: FetchFailed) -> bool:
         """Record the failure. Return True if the command will report it, so that the response need not."""
-        return self.tally.record_failure(failure) and self.tells_why
+        return self.stats.record_failure(failure) and self.reports_failures
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,7 @@ class Access:
 
     session: Session | None = None
     strict: bool = False
-    is_early: bool = False
+    is_provisional: bool = False
 
     @property
     def is_offline(self) -> bool:
@@ -106,16 +106,16 @@ class Access:
     def uses_reserve(self) -> bool:
         return self.session is not None and self.session.uses_reserve
 
-    def awaiting(self, name: str) -> AbstractContextManager[None]:
+    def pending_request(self, name: str) -> AbstractContextManager[None]:
         """Return a context in which the session, if there is one, counts `name` as pending."""
-        return nullcontext() if self.session is None else self.session.tally.awaiting(name)
+        return nullcontext() if self.session is None else self.session.stats.pending_request(name)
 
     @property
-    def shell(self) -> CommandShell | None:
-        return None if self.session is None else self.session.shell
+    def client_env(self) -> ClientEnvironment | None:
+        return None if self.session is None else self.session.client_env
 
 
-class Tokens:
+class SessionRegistry:
     """All running sessions, and all valid path tokens.
 
     A token belongs to a session, to `p2pmods setup --strict`, or to the `api_token` setting (`api`). If `api` is set,
@@ -135,13 +135,13 @@ class Tokens:
         self._fixed: dict[str, Access] = {} if api is None else {api: self._strict}
         self.is_required = api is not None
 
-    def open(self, pins: GoSum | None, origin: str, **more: Any) -> Session:
+    def open(self, pins: GoSum | None, origin: str, **fields: Any) -> Session:
         """Open a session with a new token, closing the oldest if there are too many. `fields` go to `Session`."""
         self._end_abandoned()
-        while len(self._sessions) >= self._limits.sessions:
+        while len(self._sessions) >= self._limits.max_sessions:
             self.close(next(iter(self._sessions)))
         token, now = "run-" + secrets.token_urlsafe(16), self._monotonic()
-        session = Session(pins=pins, origin=origin, token=token, started=now, used=now, **more)
+        session = Session(pins=pins, origin=origin, token=token, started_at=now, last_used_at=now, **fields)
         self._sessions[token] = Access(session, strict=True)
         self.add(session)
         return session
@@ -158,22 +158,29 @@ class Tokens:
         """End the sessions of commands that have exited or gone idle, until canceled."""
         task_status.started()
         while True:
-            await trio.sleep(self._limits.look)
+            await trio.sleep(self._limits.session_poll_interval)
             await self.end_finished()
             self._end_abandoned()
 
     async def end_finished(self, among: Callable[[Session], bool] = lambda _: True) -> None:
         """End those sessions selected by `among` whose commands have exited."""
-        if checks := [(other, other.lives) for other in self._running if other.lives is not None and among(other)]:
+        if checks := [
+            (other, other.is_running) for other in self._running if other.is_running is not None and among(other)
+        ]:
             for session, is_running in await trio.to_thread.run_sync(
                 lambda: [check for check in checks if not check[1]()]
             ):
-                if session.lives is is_running:  # Otherwise the session was extended to descendants in the meantime.
+                if (
+                    session.is_running is is_running
+                ):  # Otherwise the session was extended to descendants in the meantime.
                     self._end(session)
 
     def _end_abandoned(self) -> None:
         for session in list(self._running):
-            if session.lives is None and self._monotonic() - session.used > self._limits.abandoned:
+            if (
+                session.is_running is None
+                and self._monotonic() - session.last_used_at > self._limits.session_idle_timeout
+            ):
                 self._end(session)
 
     def _end(self, session: Session) -> None:
@@ -182,9 +189,9 @@ class Tokens:
         The token stays valid, because programs that a killed command started may still be using it.
         """
         self._running.discard(session)
-        session.has_ended, session.shell = True, None
-        if session.ahead is not None:
-            session.ahead.stop()
+        session.has_ended, session.client_env = True, None
+        if session.prefetch_plan is not None:
+            session.prefetch_plan.stop()
 
     def session(self, token: str) -> Session | None:
         access = self._sessions.get(token)
@@ -196,16 +203,16 @@ class Tokens:
             del self._sessions[token]
             self._end(session)
 
-    def find(self, first: str) -> Access | None:
+    def find(self, candidate: str) -> Access | None:
         """Return the access that `candidate` grants if it is a valid token. Comparisons take constant time."""
         for token, access in (*self._sessions.items(), *self._fixed.items()):
-            if hmac.compare_digest(token.encode(), first.encode()):
+            if hmac.compare_digest(token.encode(), candidate.encode()):
                 if access.session is not None:
-                    access.session.used = self._monotonic()
-                    if access.session.lives is None:  # Revive the session if it had ended as idle.
+                    access.session.last_used_at = self._monotonic()
+                    if access.session.is_running is None:  # Revive the session if it had ended as idle.
                         self.add(access.session)
                 return access
         setup = self._setup()
-        if setup is not None and hmac.compare_digest(setup.encode(), first.encode()):
+        if setup is not None and hmac.compare_digest(setup.encode(), candidate.encode()):
             return self._strict
         return None

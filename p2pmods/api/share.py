@@ -18,11 +18,11 @@ import structlog
 import trio
 
 from p2pmods.api.routes import BadRoute, FileRoute, ListRoute, QueryRoute, SumdbRoute, parse_route
-from p2pmods.api.share_page import PROGRAM, page, session_lines
+from p2pmods.api.share_page import BINARY_PATH, export_commands, instructions_page
 from p2pmods.api.sumdb import parse_lookup_name
-from p2pmods.concurrency.supervision import log_fault
+from p2pmods.concurrency.supervision import log_internal_error
 from p2pmods.errors import MalformedData, SourceError, SumdbError, UserError
-from p2pmods.gomod.info import format_info, synthesise_info
+from p2pmods.gomod.info import format_info, synthesize_info
 from p2pmods.gomod.listing import format_list, latest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import TOOLCHAIN_PATH, is_toolchain
@@ -32,11 +32,11 @@ from p2pmods.httpd.listening import CannotListen, address, listen
 from p2pmods.httpd.message import FileBody, Response, text
 from p2pmods.httpd.parser import ServerLimits
 from p2pmods.httpd.server import Server
-from p2pmods.mesh.discovery.interfaces import presence, read_interfaces
+from p2pmods.mesh.discovery.interfaces import read_interfaces, select_addresses
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, RecordBundle, TileBytes
 from p2pmods.sumdb.records import Record, format_lookup
 from p2pmods.sumdb.tiles import parse_tile_path
-from p2pmods.system.onefile import one_file
+from p2pmods.system.onefile import standalone_binary
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -47,12 +47,18 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.httpd.message import Request
-    from p2pmods.ingest.peer_prover import ChecksumsForPeers
+    from p2pmods.ingest.peer_prover import PeerSumdbClient
     from p2pmods.sharing.files import PeerFiles
-    from p2pmods.sumdb_client.interface import Checksums
+    from p2pmods.sumdb_client.interface import SumdbClient
 
 PORT: Final = 3080  # preferred; if it is in use, any free port is chosen
-LIMITS: Final = ServerLimits(connections=400, connections_of_one=40, leaving=100, idle_timeout=60.0, grace=60.0)
+LIMITS: Final = ServerLimits(
+    max_connections=400,
+    max_connections_per_client=40,
+    max_surplus_connections=100,
+    idle_timeout=60.0,
+    shutdown_timeout=60.0,
+)
 _WORDS: Final = """
 acorn alder amber apple april arrow aspen badger bamboo barley basil beach beetle berry birch bison breeze brook
 candle canyon cedar cello cherry cider clover cobalt comet copper coral cotton cricket crystal daisy delta dolphin
@@ -67,7 +73,7 @@ log = structlog.get_logger()
 
 
 @dataclass(slots=True)
-class Taken:
+class GuestDownloads:
     """What one guest has downloaded: the names of the modules, and the number and total size of all files."""
 
     modules: BoundedDict[str, None]
@@ -85,8 +91,8 @@ class Share:
         self,
         files: PeerFiles,
         policy_check: PolicyCheck,
-        checksums: Checksums,
-        checksums_for_peers: ChecksumsForPeers,
+        sumdb: SumdbClient,
+        peer_sumdb: PeerSumdbClient,
         nursery: Tasks,
         node_id: str,
         limits: ApiLimits,
@@ -94,15 +100,15 @@ class Share:
         """The word in the URL is derived from `node_id`, so that a URL that was passed around survives a restart."""
         self._files = files
         self._policy_check = policy_check
-        self._checksums = checksums
-        self._checksums_for_peers = checksums_for_peers
+        self._sumdb = sumdb
+        self._peer_sumdb = peer_sumdb
         self._nursery = nursery
         self._limits = limits
         words = _WORDS.split()
-        self._word = words[int.from_bytes(hashlib.sha256(node_id.encode()).digest()) % len(words)]
+        self._url_word = words[int.from_bytes(hashlib.sha256(node_id.encode()).digest()) % len(words)]
         self._scope: trio.CancelScope | None = None
         self._urls: list[str] = []
-        self._clients: BoundedDict[str, Taken] = BoundedDict(limits.share_guests)
+        self._guests: BoundedDict[str, GuestDownloads] = BoundedDict(limits.max_share_guests)
         self._tiles_left = 0
 
     async def open(self, host: str | None) -> None:
@@ -112,24 +118,24 @@ class Share:
             raise UserError(f"this machine is already sharing{where}\nhint: stop the other `share` command first")
         self._scope = scope = trio.CancelScope()
         try:
-            with trio.move_on_after(self._limits.share_head), suppress(SourceError, SumdbError):
-                await self._checksums.latest()  # Obtain a tree head with all signatures.
-            listeners = await _listen([host] if host else await trio.to_thread.run_sync(_hosts))
+            with trio.move_on_after(self._limits.share_tree_head_timeout), suppress(SourceError, SumdbError):
+                await self._sumdb.latest()  # Obtain a tree head with all signatures.
+            listeners = await _listen([host] if host else await trio.to_thread.run_sync(_lan_addresses))
         except BaseException as error:
             self._scope = None
             if isinstance(error, CannotListen):
                 raise UserError(str(error)) from error
             raise
-        self._urls = [f"http://{address(*listener.getsockname()[:2])}/{self._word}" for listener in listeners]
-        self._clients.clear()
-        self._tiles_left = self._limits.share_tiles
+        self._urls = [f"http://{address(*listener.getsockname()[:2])}/{self._url_word}" for listener in listeners]
+        self._guests.clear()
+        self._tiles_left = self._limits.max_share_tiles
         self.keep_open()
         self._nursery.start_soon(self._serve, scope, list(zip(self._urls, listeners, strict=True)))
 
     def keep_open(self) -> None:
         """Extend the share's lifetime by `limits.share_keepalive_timeout`."""
         if self._scope is not None:
-            self._scope.deadline = trio.current_time() + self._limits.share_silence
+            self._scope.deadline = trio.current_time() + self._limits.share_keepalive_timeout
 
     def close(self) -> None:
         """Stop accepting requests. Downloads in progress get up to a minute to finish."""
@@ -143,30 +149,30 @@ class Share:
             return None
         clients = [
             {"address": host, "modules": list(downloads.modules), "files": downloads.files, "bytes": downloads.bytes}
-            for host, downloads in self._clients.items()
+            for host, downloads in self._guests.items()
         ]
-        return {"urls": self._urls, "line": session_lines(self._urls[0])[0][1], "clients": clients}
+        return {"urls": self._urls, "line": export_commands(self._urls[0])[0][1], "clients": clients}
 
     async def _serve(self, scope: trio.CancelScope, listeners: list[tuple[str, socket.socket]]) -> None:
         with scope:
             async with trio.open_nursery() as nursery:
                 for url, listener in listeners:
-                    server = Server(partial(self._answer, url), limits=LIMITS, on_error=_log_error)
+                    server = Server(partial(self._respond, url), limits=LIMITS, on_error=_log_error)
                     nursery.start_soon(server.run, [listener])
         if self._scope is scope:  # The keepalive timed out.
             self.close()
 
-    async def _answer(self, url: str, request: Request) -> Response:
+    async def _respond(self, url: str, request: Request) -> Response:
         """Respond to a guest. Every miss gets the same 404, so that private modules look like unknown ones."""
         word, _, rest = request.path.removeprefix("/").partition("/")
-        if not hmac.compare_digest(word.lower().encode(), self._word.encode()):
+        if not hmac.compare_digest(word.lower().encode(), self._url_word.encode()):
             return text(404, "not found: incomplete URL\nhint: use the full URL that `p2pmods share` prints")
         if not is_read(request.method):
             return text(405, "method not allowed: only GET and HEAD are supported", [("Allow", "GET, HEAD")])
-        program = one_file()
+        program = standalone_binary()
         if not rest:
-            return page(url, await self._toolchains(), has_program=program is not None)
-        if rest == PROGRAM and program is not None:
+            return instructions_page(url, await self._toolchains(), has_binary=program is not None)
+        if rest == BINARY_PATH and program is not None:
             return Response(200, [("Content-Type", "application/octet-stream")], FileBody.open(program))
         try:
             route, _ = parse_route(decode_path(f"/{rest}"))
@@ -187,26 +193,28 @@ class Share:
             case QueryRoute(path, None):
                 newest = latest(await trio.to_thread.run_sync(self._files.versions, path))
                 return None if newest is None else await self._info(ModuleVersion(path, newest))
-            case SumdbRoute(name, endpoint) if name == self._checksums.name:
-                return await self._checksum(endpoint)
+            case SumdbRoute(name, endpoint) if name == self._sumdb.name:
+                return await self._sumdb_response(endpoint)
         return None
 
     async def _file(self, key: FileKey, request: Request) -> Response | None:
         if key.kind is FileKind.INFO:
             return await self._info(key.module)
         found = self._files.open_file(key, None)
-        if found is None and await self._files.look_again(key.module):
+        if found is None and await self._files.reverify(key.module):
             found = self._files.open_file(key, None)
         # A guest's `go` cannot check the upstream's policy itself.
-        if found is not None and self._policy_check.is_due(key):
+        if found is not None and self._policy_check.needs_probe(key):
             with found:
                 await self._policy_check.refresh(key)
             found = self._files.open_file(key, None)
         if found is None:
             return None
         if request.method == "GET":
-            downloads = self._clients.get(request.client) or Taken(BoundedDict(self._limits.share_modules))
-            self._clients[request.client] = downloads
+            downloads = self._guests.get(request.client) or GuestDownloads(
+                BoundedDict(self._limits.max_modules_per_guest)
+            )
+            self._guests[request.client] = downloads
             downloads.files += 1
             downloads.bytes += found.size
             if key.kind is FileKind.ZIP:
@@ -219,16 +227,16 @@ class Share:
     async def _info(self, module: ModuleVersion) -> Response | None:
         body = self._files.info(module)
         # On every system, `go` checks that a release exists by requesting the `.info` of its Linux toolchain.
-        if body is None and is_toolchain(module.path) and _toolchain(module.version) in await self._toolchains():
-            body = format_info(synthesise_info(module))
+        if body is None and is_toolchain(module.path) and _toolchain_name(module.version) in await self._toolchains():
+            body = format_info(synthesize_info(module))
         return None if body is None else Response(200, [("Content-Type", "application/json")], body)
 
     async def _toolchains(self) -> list[str]:
         """Return the names of the toolchains cached for any platform, such as `go1.26.5`, newest last."""
         versions = await trio.to_thread.run_sync(self._files.versions, TOOLCHAIN_PATH)
-        return list(dict.fromkeys(map(_toolchain, versions)))
+        return list(dict.fromkeys(map(_toolchain_name, versions)))
 
-    async def _checksum(self, endpoint: str) -> Response | None:
+    async def _sumdb_response(self, endpoint: str) -> Response | None:
         """Serve a checksum database endpoint from the cache.
 
         Each record is sent with the oldest tree head that includes it. A `go` command that already knows a newer head
@@ -236,17 +244,17 @@ class Share:
         were not yet full, or that end at a record that this node never looked up.
         """
         kind, _, rest = endpoint.partition("/")
-        name, body = self._checksums.name, None
+        name, body = self._sumdb.name, None
         if kind in ("supported", "latest"):
-            head = self._checksums.reply(AskHead(name, None))
+            head = self._sumdb.reply(AskHead(name, None))
             if isinstance(head, HeadBundle):
                 body = b"" if kind == "supported" else head.note
         elif kind == "lookup":
             with suppress(SourceError, ValueError):
                 module = parse_lookup_name(rest)
-                found = self._checksums.reply(AskRecord(name, module.path, module.version, 0, 0))
+                found = self._sumdb.reply(AskRecord(name, module.path, module.version, 0, 0))
                 if isinstance(found, RecordBundle):
-                    body = format_lookup(Record(found.id, found.text), self._checksums.oldest_head(found.id))
+                    body = format_lookup(Record(found.id, found.text), self._sumdb.oldest_head(found.id))
         elif kind == "tile":
             body = await self._tile(rest)
         return None if body is None else Response(200, [("Content-Type", "application/octet-stream")], body)
@@ -259,7 +267,7 @@ class Share:
         """
         try:
             tile = parse_tile_path(path)
-            cached = self._checksums.reply(AskTile(self._checksums.name, tile.level, tile.index, tile.width))
+            cached = self._sumdb.reply(AskTile(self._sumdb.name, tile.level, tile.index, tile.width))
         except (MalformedData, ValueError):
             return None
         if isinstance(cached, TileBytes):
@@ -267,22 +275,22 @@ class Share:
         if self._tiles_left > 0:
             self._tiles_left -= 1
             with suppress(SourceError, SumdbError):
-                return await self._checksums_for_peers.tile(path)
+                return await self._peer_sumdb.tile(path)
         return None
 
 
 def _log_error(_request: Request | None, error: BaseException) -> None:
-    log_fault("the share request handler", error)
+    log_internal_error("the share request handler", error)
 
 
-def _toolchain(version: str) -> str:
+def _toolchain_name(version: str) -> str:
     """Return the release name in a toolchain version: `go1.26.5` for `v0.0.1-go1.26.5.linux-amd64`."""
     return version.partition("-")[2].rpartition(".")[0]
 
 
-def _hosts() -> list[str]:
+def _lan_addresses() -> list[str]:
     """Return this machine's IPv4 addresses, the most widely reachable first. Raises UserError without a network."""
-    found = presence(read_interfaces(), "0.0.0.0", PORT)  # noqa: S104 - not bound
+    found = select_addresses(read_interfaces(), "0.0.0.0", PORT)  # noqa: S104 - not bound
     if found.is_loopback_only:
         raise UserError(
             "cannot share: this machine is not connected to a LAN\n"

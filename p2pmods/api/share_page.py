@@ -11,7 +11,7 @@ from p2pmods.httpd.message import Response
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-PROGRAM: Final = "p2pmods"  # the URL of the standalone binary, relative to the page
+BINARY_PATH: Final = "p2pmods"  # the URL of the standalone binary, relative to the page
 _HEADERS: Final = [
     ("Content-Type", "text/html; charset=utf-8"),
     ("Cache-Control", "no-store"),
@@ -22,7 +22,7 @@ _SHELLS: Final = (
     ("Windows (PowerShell)", '$env:{name}="{value}"'),
     ("Windows (cmd)", "set {name}={value}"),
 )
-_ANEW: Final = (
+_FRESH_GOPATH_COMMANDS: Final = (
     ("Linux and macOS (bash, zsh, fish)", 'export GOPATH="$HOME/go-here"'),
     ("Windows (PowerShell)", '$env:GOPATH="$HOME\\go-here"'),
     ("Windows (cmd)", "set GOPATH=%USERPROFILE%\\go-here"),
@@ -49,33 +49,38 @@ Use a fresh GOPATH in this terminal:</p>
 <p>Undo this before you leave the network:</p>
 <pre>go env -u GOPROXY</pre>
 """
-_TOOLCHAINS: Final = """<h2>Go toolchains</h2>
+_TOOLCHAINS_SECTION: Final = """<h2>Go toolchains</h2>
 <p>This proxy also serves these toolchains: {names}. The <code>go</code> command downloads one automatically when a
 project requires that exact version. If it reports “toolchain not available”, also run:</p>
 {lines}"""
-_PROGRAM: Final = """<h2>Get p2pmods</h2>
+_BINARY_SECTION: Final = """<h2>Get p2pmods</h2>
 <p>To share modules yourself, download the standalone binary for {system} and make it executable with
 <code>chmod +x</code>. It needs no installation.</p>
 <pre><a href="{url}">{url}</a></pre>"""
 
 
-def session_lines(url: str, name: str = "GOPROXY") -> list[tuple[str, str]]:
+def export_commands(url: str, name: str = "GOPROXY") -> list[tuple[str, str]]:
     """Return each shell's name and the command that sets the variable `name` until the terminal is closed."""
     return [(shell, line.format(name=name, value=url)) for shell, line in _SHELLS]
 
 
-def page(url: str, toolchains: Iterable[str], *, has_program: bool) -> Response:
+def instructions_page(url: str, toolchains: Iterable[str], *, has_binary: bool) -> Response:
     """Return the page for the share at `url`. `toolchains` are names such as `go1.26.5`, newest last."""
     names, more = list(toolchains), ""
     if names:
-        lines = _shown(session_lines(f"{names[-1]}+auto", "GOTOOLCHAIN"))
-        more += _TOOLCHAINS.format(names=escape(", ".join(names)), lines=lines)
-    if has_program:
+        lines = _commands_html(export_commands(f"{names[-1]}+auto", "GOTOOLCHAIN"))
+        more += _TOOLCHAINS_SECTION.format(names=escape(", ".join(names)), lines=lines)
+    if has_binary:
         system = f"{platform.system()} {platform.machine()}"
-        more += _PROGRAM.format(system=escape(system), url=escape(f"{url}/{PROGRAM}"))
-    text = _PAGE.format(url=escape(url), lines=_shown(session_lines(url)), anew=_shown(_ANEW), more=more)
+        more += _BINARY_SECTION.format(system=escape(system), url=escape(f"{url}/{BINARY_PATH}"))
+    text = _PAGE.format(
+        url=escape(url),
+        lines=_commands_html(export_commands(url)),
+        anew=_commands_html(_FRESH_GOPATH_COMMANDS),
+        more=more,
+    )
     return Response(200, _HEADERS, text.encode())
 
 
-def _shown(lines: Iterable[tuple[str, str]]) -> str:
+def _commands_html(lines: Iterable[tuple[str, str]]) -> str:
     return "".join(f"<p>{escape(shell)}</p><pre>{escape(line)}</pre>" for shell, line in lines)

@@ -33,9 +33,9 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from p2pmods.buildcache.builds import Build, Listing, Package
-    from p2pmods.buildcache.index import CompiledIndex
-    from p2pmods.buildcache.limits import CompiledLimits
+    from p2pmods.buildcache.builds import Build, Package, PackageListing
+    from p2pmods.buildcache.index import BuildCacheIndex
+    from p2pmods.buildcache.limits import BuildCacheLimits
     from p2pmods.buildcache.provenance import BuildHistory
 
 log = structlog.get_logger()
@@ -44,23 +44,27 @@ log = structlog.get_logger()
 class Attester:
     """Selects the packages of a build that may be attested, and remembers which archives it could reproduce."""
 
-    def __init__(self, index: CompiledIndex, history: BuildHistory, limits: CompiledLimits) -> None:
+    def __init__(self, index: BuildCacheIndex, history: BuildHistory, limits: BuildCacheLimits) -> None:
         self._index = index
         self._history = history
-        self._is_reproducible: BoundedDict[bytes, bool] = BoundedDict(limits.own)  # Keyed by the archive's hash.
+        self._is_reproducible: BoundedDict[bytes, bool] = BoundedDict(
+            limits.max_compiled_packages
+        )  # Keyed by the archive's hash.
         self._recompiling = trio.Lock()
 
     async def select(
-        self, build: Build, listing: Listing, *, may_recompile: bool, in_background: bool
+        self, build: Build, listing: PackageListing, *, may_recompile: bool, in_background: bool
     ) -> list[Package]:
         """Return the packages that may be signed. Raises StoreError."""
         rows = await trio.to_thread.run_sync(
-            self._index.own, [package.compiled.action for package in listing.packages]
+            self._index.compiled_by_action, [package.compiled.action for package in listing.packages]
         )
         signed = {row.compiled.output for row in rows}
         was_seen = self._history.witness(build.cache)
         new = [
-            package for package in listing.packages if not package.is_taken and package.compiled.output not in signed
+            package
+            for package in listing.packages
+            if not package.is_downloaded and package.compiled.output not in signed
         ]
         unobserved = await trio.to_thread.run_sync(
             lambda: {package.name for package in new if not was_seen(package.entry)}
@@ -79,7 +83,7 @@ class Attester:
         return await trio.to_thread.run_sync(_eligible, build, listing, signed, unknown)
 
     async def _reproduce(
-        self, build: Build, listing: Listing, doubtful: Sequence[Package], *, in_background: bool
+        self, build: Build, listing: PackageListing, doubtful: Sequence[Package], *, in_background: bool
     ) -> None:
         """Recompile the `doubtful` packages in a private cache, and record whether each archive is identical."""
         packages = [one for one in doubtful if one.entry.output not in self._is_reproducible]
@@ -96,11 +100,13 @@ class Attester:
             self._is_reproducible[package.entry.output] = entry is not None and entry.output == package.entry.output
 
 
-def _eligible(build: Build, listing: Listing, signed: Collection[bytes], unknown: Collection[str]) -> list[Package]:
+def _eligible(
+    build: Build, listing: PackageListing, signed: Collection[bytes], unknown: Collection[str]
+) -> list[Package]:
     """Return the packages that are already `signed`, and those that qualify now. Blocks."""
     checker, excluded, eligible = SourceChecker(build, build.cache), {*unknown, *listing.missing}, []
     for package in listing.packages:
-        if package.is_taken:
+        if package.is_downloaded:
             continue
         if package.compiled.output in signed:
             eligible.append(package)

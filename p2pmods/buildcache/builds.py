@@ -15,44 +15,44 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
 
-from p2pmods.buildcache.eligibility import is_stock_toolchain, why_not_shared
+from p2pmods.buildcache.eligibility import is_stock_toolchain, unshareable_reason
 from p2pmods.buildcache.gocache import GoCache
 from p2pmods.buildcache.scratch_caches import linked_view, scratch_directory
-from p2pmods.concurrency.subprocesses import Overrun, run_bounded
-from p2pmods.errors import P2pmodsError, UserError, printable, words
+from p2pmods.concurrency.subprocesses import LimitExceeded, run_bounded
+from p2pmods.errors import P2pmodsError, UserError, describe_error, printable
 from p2pmods.gocmd.project import read_bounded
 from p2pmods.gomod.modfile import MAX_GO_MOD, read_statements, unquote
-from p2pmods.protocol.buildcache import MAX_NAME, STANDARD, Compiled, tag_of
+from p2pmods.protocol.buildcache import MAX_NAME, STDLIB, CompiledPackage, make_tag
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 
     from p2pmods.buildcache.gocache import Entry
-    from p2pmods.buildcache.limits import CompiledLimits
+    from p2pmods.buildcache.limits import BuildCacheLimits
     from p2pmods.gocmd.arguments import GoCommand
 
-_COMPILING: Final = ("build", "fix", "install", "run", "test", "vet")
-OWN_FORMAT: Final = "p2pmods"  # Passed to `go list -f`, so that the node can recognize its own compilations.
+_COMPILING_COMMANDS: Final = ("build", "fix", "install", "run", "test", "vet")
+RECOMPILE_MARKER: Final = "p2pmods"  # Passed to `go list -f`, so that the node can recognize its own compilations.
 # Only these flags are passed on when the node runs `go` itself. It therefore never finds entries that contain
 # anything of the project, as those built with -overlay, -pgo or -cover do.
-_SWITCHES: Final = ("trimpath", "race", "msan", "asan")
-_PER_PACKAGE: Final = ("gcflags", "asmflags")
-_FLAGS: Final = (*_PER_PACKAGE, "tags", "buildmode", "modfile", "mod")
-_SETTINGS: Final = (
+_BOOLEAN_FLAGS: Final = ("trimpath", "race", "msan", "asan")
+_PER_PACKAGE_FLAGS: Final = ("gcflags", "asmflags")
+_VALUE_FLAGS: Final = (*_PER_PACKAGE_FLAGS, "tags", "buildmode", "modfile", "mod")
+_VARIANT_SETTINGS: Final = (
     *("GOVERSION", "GOHOSTOS", "GOHOSTARCH", "GOOS", "GOARCH", "GOEXPERIMENT", "GOFIPS140", "CGO_ENABLED"),
     *("GO386", "GOAMD64", "GOARM", "GOARM64", "GOMIPS", "GOMIPS64", "GOPPC64", "GORISCV64", "GOWASM"),
 )
 _DIRECTORIES: Final = ("GOCACHE", "GOROOT", "GOMODCACHE", "GOTOOLDIR")
 # The variables that are kept from a command's environment: only what `go` needs, and no credentials or network
 # settings.
-_KEPT: Final = re.compile(
+_ALLOWED_VARIABLES: Final = re.compile(
     r"GO(?!AUTH)[A-Z0-9]+|CGO_.*|CC|CXX|FC|PKG_CONFIG.*|SDKROOT"
     r"|PATH|PATHEXT|PWD|HOME|USERPROFILE|(LOCAL)?APPDATA|XDG_(CACHE|CONFIG)_HOME|TMP|TMPDIR|TEMP|SYSTEMROOT",
     re.IGNORECASE,
 )
-_OF_C: Final = {"CgoFiles", "SwigFiles", "SwigCXXFiles"}
-_FILES: Final = ("GoFiles", "SFiles", "HFiles", "SysoFiles", "EmbedFiles", *sorted(_OF_C))
-_FIELDS: Final = ",".join(("ImportPath", "Name", "Dir", "Standard", "Module", "Imports", *_FILES))
+_CGO_FIELDS: Final = {"CgoFiles", "SwigFiles", "SwigCXXFiles"}
+_FILE_FIELDS: Final = ("GoFiles", "SFiles", "HFiles", "SysoFiles", "EmbedFiles", *sorted(_CGO_FIELDS))
+_FIELDS: Final = ",".join(("ImportPath", "Name", "Dir", "Standard", "Module", "Imports", *_FILE_FIELDS))
 _MAX_ZIPHASH: Final = 100  # Bytes.
 
 
@@ -70,10 +70,10 @@ def compiles(command: GoCommand) -> bool:
         return bool(command.targets)
     if command.name == "list":
         return command.is_set("export") and not command.is_set("n")
-    return command.name in _COMPILING and not command.is_set("n")
+    return command.name in _COMPILING_COMMANDS and not command.is_set("n")
 
 
-class Source(NamedTuple):
+class SourceModule(NamedTuple):
     """A module version and the hash of its zip, as in a line of go.sum."""
 
     path: str
@@ -93,10 +93,10 @@ class Package:
     module's zip in Go's module cache, and `files` maps names within the module to the files that were compiled.
     """
 
-    compiled: Compiled
+    compiled: CompiledPackage
     entry: Entry
     imports: Sequence[str]
-    sources: frozenset[Source]
+    sources: frozenset[SourceModule]
     uses_cgo: bool
     zip: Path | None
     files: Mapping[str, Path]
@@ -106,12 +106,12 @@ class Package:
         return self.compiled.package
 
     @property
-    def is_taken(self) -> bool:
-        return self.entry.is_taken
+    def is_downloaded(self) -> bool:
+        return self.entry.is_downloaded
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class PackageListing:
     """The packages of a build that may be shared.
 
     `packages` are in the cache, and are ordered so that each follows its dependencies. `missing` names those that are
@@ -144,7 +144,7 @@ class Build:
     flags: tuple[str, ...]
     targets: tuple[str, ...]
     environ: Mapping[str, str] = field(compare=False, repr=False)
-    limits: CompiledLimits = field(compare=False)
+    limits: BuildCacheLimits = field(compare=False)
     scratch: Path
     cache: GoCache = field(default=GoCache(Path()))
     goroot: Path = Path()
@@ -157,7 +157,7 @@ class Build:
         """Return whether the directories that `go list` needs, and would recreate, still exist. Blocks."""
         return self.cache.exists() and self.directory.is_dir() and (not self.modules or self.module_cache.is_dir())
 
-    async def listing(self, *, in_background: bool = False) -> Listing:
+    async def list_packages(self, *, in_background: bool = False) -> PackageListing:
         """List the build's packages without compiling, and without writing to its cache. Raises UserError.
 
         `go list -export` would write to the cache even with -n. Asking for the field Stale makes `go` compute the
@@ -168,16 +168,16 @@ class Build:
             options = "-n", "-e", "-deps", f"-json={_FIELDS},Stale", f"-debug-actiongraph={graph}"
             settings = {"GOCACHE": str(view.directory), "GODEBUG": "goindex=0"}
             arguments = "list", *options, *self.flags, "--", *self.targets
-            output = await self.ask(*arguments, settings=settings, in_background=in_background)
-            return await trio.to_thread.run_sync(lambda: self._read(output, self._build_ids(graph)))
+            output = await self.run_go(*arguments, settings=settings, in_background=in_background)
+            return await trio.to_thread.run_sync(lambda: self._parse_listing(output, self._build_ids(graph)))
 
     async def create_cache(self) -> None:
         """Have `go` create the cache's directories. Raises UserError."""
-        await self.ask("list", "-n", "-export", "errors", settings={"GO111MODULE": "off"})
+        await self.run_go("list", "-n", "-export", "errors", settings={"GO111MODULE": "off"})
 
     @asynccontextmanager
     async def recompiled(
-        self, listing: Listing, packages: Sequence[Package], *, in_background: bool
+        self, listing: PackageListing, packages: Sequence[Package], *, in_background: bool
     ) -> AsyncIterator[GoCache]:
         """Recompile `packages` in a private cache that exists for the duration of the block. Raises UserError.
 
@@ -185,13 +185,13 @@ class Build:
         """
         async with scratch_directory(self.scratch) as scratch:
             private = GoCache(scratch / "cache")
-            await trio.to_thread.run_sync(self._seed, private, listing, packages)
+            await trio.to_thread.run_sync(self._copy_dependencies, private, listing, packages)
             # A flag without a package pattern applied only to the user's targets, not to these dependencies.
             flags = [flag for flag in self.flags if not re.match(r"-test$|-(gc|asm)flags=\s*-", flag)]
-            options = ["-e", "-export", f"-f={OWN_FORMAT}", *flags, *["-p=1"] * in_background, "--"]
+            options = ["-e", "-export", f"-f={RECOMPILE_MARKER}", *flags, *["-p=1"] * in_background, "--"]
             settings = {"GOCACHE": str(private.directory), "GOTMPDIR": str(scratch)}
             for names in _batches([package.name for package in packages]):
-                await self.ask(
+                await self.run_go(
                     *("list", *options, *names),
                     settings=settings,
                     timeout=self.limits.compile_timeout,
@@ -199,21 +199,21 @@ class Build:
                 )
             yield private
 
-    def _seed(self, private: GoCache, listing: Listing, packages: Sequence[Package]) -> None:
+    def _copy_dependencies(self, private: GoCache, listing: PackageListing, packages: Sequence[Package]) -> None:
         """Copy the dependencies of `packages` into the `private` cache. Raises UserError."""
         needed, names = listing.with_dependencies(packages), {package.name for package in packages}
         try:
             # Each archive exists twice while `go` runs: in its work directory and in the cache.
             size = 2 * sum(package.compiled.size for package in needed)
-            if shutil.disk_usage(self.scratch).free - size < self.limits.free:
+            if shutil.disk_usage(self.scratch).free - size < self.limits.min_free_bytes:
                 raise UserError(f"cannot check compiled packages: low disk space in {self.scratch}")
             for package in needed:
                 if package.name not in names:
                     self.cache.copy_entry(package.compiled, private)
         except OSError as error:
-            raise UserError(f"cannot copy packages from {self.cache.directory}: {words(error)}") from error
+            raise UserError(f"cannot copy packages from {self.cache.directory}: {describe_error(error)}") from error
 
-    async def ask(
+    async def run_go(
         self,
         *arguments: str,
         settings: Mapping[str, str] | None = None,
@@ -226,12 +226,12 @@ class Build:
                 [self.go, *arguments],
                 cwd=self.directory,
                 env={**self.environ, **(settings or {})},
-                deadline=timeout or self.limits.go,
-                max_output=self.limits.listed,
-                in_background=in_background,
+                timeout=timeout or self.limits.go_timeout,
+                max_output=self.limits.max_go_output,
+                low_priority=in_background,
             )
-        except (Overrun, OSError) as error:
-            raise UserError(f"`go {arguments[0]}` failed: {words(error)}") from error
+        except (LimitExceeded, OSError) as error:
+            raise UserError(f"`go {arguments[0]}` failed: {describe_error(error)}") from error
         if result.status != 0:
             raise UserError(
                 f"`go {arguments[0]}` failed: {printable(result.stderr[-500:].decode(errors='replace').strip(), 500)}"
@@ -242,7 +242,7 @@ class Build:
         """Read the build ID of each package from an action graph. Raises UserError."""
         found = defaultdict(set)
         try:
-            for action in json.loads(read_bounded(graph, self.limits.listed)):
+            for action in json.loads(read_bounded(graph, self.limits.max_go_output)):
                 if action["Mode"] == "build" and "BuildID" in action:
                     found[action["Package"]].add(action["BuildID"])
         except (ValueError, TypeError, KeyError) as error:
@@ -250,20 +250,20 @@ class Build:
         # A package that is also compiled for a test appears twice, and the graph does not say which is which.
         return {name: ids.pop() for name, ids in found.items() if len(ids) == 1}
 
-    def _read(self, listed: str, build_ids: Mapping[str, str]) -> Listing:
+    def _parse_listing(self, output: str, build_ids: Mapping[str, str]) -> PackageListing:
         """Parse the output of `go list`, and match each shareable package with its cache entry."""
         # Only packages that contain no code from the project itself.
-        sources_by_package: dict[str, frozenset[Source]] = {"C": frozenset()}
-        listing, read_source = Listing([], set()), cache(_source_of)
-        for package in _objects(listed):
-            name, module, imports = package["ImportPath"], self._module_of(package), package.get("Imports", ())
+        sources_by_package: dict[str, frozenset[SourceModule]] = {"C": frozenset()}
+        listing, read_source = PackageListing([], set()), cache(_read_source)
+        for package in _parse_json_stream(output):
+            name, module, imports = package["ImportPath"], self._shareable_module(package), package.get("Imports", ())
             if (
                 module is None
                 or max(len(name), len(module)) > MAX_NAME
                 or not all(map(sources_by_package.__contains__, imports))
             ):
                 continue
-            module_zip = None if module == STANDARD else Path(package["Module"]["GoMod"]).with_suffix(".zip")
+            module_zip = None if module == STDLIB else Path(package["Module"]["GoMod"]).with_suffix(".zip")
             direct_sources = read_source(module, module_zip) if module_zip else frozenset()
             if direct_sources is None:
                 continue
@@ -273,14 +273,14 @@ class Build:
             if (entry := self.cache.find(build_ids[name]) if name in build_ids else None) is None:
                 listing.missing.add(name)
                 continue
-            compiled = Compiled(self.variant, module, name, entry.action, entry.output, entry.size)
-            files, uses_cgo = _files_of(package) if module_zip else {}, bool(package.keys() & _OF_C)
+            compiled = CompiledPackage(self.variant, module, name, entry.action, entry.output, entry.size)
+            files, uses_cgo = _source_files(package) if module_zip else {}, bool(package.keys() & _CGO_FIELDS)
             listing.packages.append(
                 Package(compiled, entry, imports, sources_by_package[name], uses_cgo, module_zip, files)
             )
         return listing
 
-    def _module_of(self, package: Mapping[str, Any]) -> str | None:
+    def _shareable_module(self, package: Mapping[str, Any]) -> str | None:
         """Return the package's module as PATH@VERSION, STANDARD for the standard library, or None if it is not
         shared.
 
@@ -292,53 +292,59 @@ class Build:
             return None
         if package.get("Standard"):
             # GOFIPS140 puts part of the standard library into the module cache, whose path ends up in the archives.
-            return STANDARD if "-trimpath" in self.flags or directory.is_relative_to(self.goroot) else None
+            return STDLIB if "-trimpath" in self.flags or directory.is_relative_to(self.goroot) else None
         name = f"{module.get('Path')}@{module.get('Version')}"
         is_in_module_cache = "Dir" in module and "GoMod" in module and directory.is_relative_to(module["Dir"])
         return name if is_in_module_cache and name in self.modules else None
 
 
-async def describe(go: Path, command: GoCommand, scratch: Path, limits: CompiledLimits) -> Build:
+async def describe_build(go: Path, command: GoCommand, scratch: Path, limits: BuildCacheLimits) -> Build:
     """Return the Build that the executable `go` performs for `command`.
 
     Raises UserError, in particular NoCache and NotShared.
     """
-    environ = {name: value for name, value in command.environment.items() if _KEPT.fullmatch(name)}
+    environ = {name: value for name, value in command.environment.items() if _ALLOWED_VARIABLES.fullmatch(name)}
     # GOFLAGS must not be empty, or `go` would use the value in its env file.
     environ |= {"GOPROXY": "off", "GONOPROXY": "none", "GOFLAGS": "-buildvcs=false"}
-    flags = _flags_of(command)
+    flags = _build_flags(command)
     with_tests = command.name in ("test", "vet", "fix") or (command.name == "list" and command.is_set("test"))
     arguments = *(flag for repeated in flags.values() for flag in repeated), "-pgo=off", *["-test"] * with_tests
-    targets = await trio.to_thread.run_sync(_targets_of, command, abandon_on_cancel=True)
+    targets = await trio.to_thread.run_sync(_build_targets, command, abandon_on_cancel=True)
     build = Build(go, command.directory, arguments, targets, environ, limits, scratch)
-    go_env = next(_objects(await build.ask("env", "-json", "GOCACHEPROG", *_DIRECTORIES, *_SETTINGS)), {})
+    go_env = next(
+        _parse_json_stream(await build.run_go("env", "-json", "GOCACHEPROG", *_DIRECTORIES, *_VARIANT_SETTINGS)), {}
+    )
     gocache, goroot, module_cache, tools = (Path(go_env.get(name, "")) for name in _DIRECTORIES)
     if go_env.get("GOCACHEPROG") or not gocache.is_absolute():
         raise NoCache("no build cache directory: GOCACHE is off or GOCACHEPROG is set")
-    if reason := why_not_shared(command):
+    if reason := unshareable_reason(command):
         raise NotShared(reason)
     if not await trio.to_thread.run_sync(is_stock_toolchain, tools):
         raise NotShared(f"the compiler or assembler in {tools} has been replaced")
-    variant = [go_env.get(name, "") for name in _SETTINGS]
-    variant += [" ".join(flags.get(name, ())) for name in (*_SWITCHES, *_PER_PACKAGE)]
-    hashes = await trio.to_thread.run_sync(_selected, command, abandon_on_cancel=True) if "trimpath" in flags else {}
+    variant = [go_env.get(name, "") for name in _VARIANT_SETTINGS]
+    variant += [" ".join(flags.get(name, ())) for name in (*_BOOLEAN_FLAGS, *_PER_PACKAGE_FLAGS)]
+    hashes = (
+        await trio.to_thread.run_sync(_selected_modules, command, abandon_on_cancel=True)
+        if "trimpath" in flags
+        else {}
+    )
     return replace(
         build,
         cache=GoCache(gocache),
         goroot=goroot,
         module_cache=module_cache,
-        variant=tag_of("\n".join(variant)),
+        variant=make_tag("\n".join(variant)),
         modules=frozenset(hashes),
         hashes={name: h1 for name, h1 in hashes.items() if h1},
     )
 
 
-def _flags_of(command: GoCommand) -> dict[str, list[str]]:
+def _build_flags(command: GoCommand) -> dict[str, list[str]]:
     """Return the flags that select the command's packages and action IDs, by name."""
-    flags = {name: [f"-{name}"] for name in _SWITCHES if command.is_set(name)}
-    for name in _FLAGS:
+    flags = {name: [f"-{name}"] for name in _BOOLEAN_FLAGS if command.is_set(name)}
+    for name in _VALUE_FLAGS:
         values = [value for flag, value in command.all_flags if flag == name]
-        if any(values := values if name in _PER_PACKAGE else values[-1:]):
+        if any(values := values if name in _PER_PACKAGE_FLAGS else values[-1:]):
             flags[name] = [f"-{name}={value}" for value in values]
     if flags.get("mod") == ["-mod=mod"]:
         flags["mod"] = ["-mod=readonly"]
@@ -346,7 +352,7 @@ def _flags_of(command: GoCommand) -> dict[str, list[str]]:
     return {name: value for name, value in flags.items() if command.name != "tool" or name == "modfile"}
 
 
-def _targets_of(command: GoCommand) -> tuple[str, ...]:
+def _build_targets(command: GoCommand) -> tuple[str, ...]:
     if command.name == "tool":
         return tuple(_tool_package(command, name) for name in command.targets)
     return tuple(
@@ -366,7 +372,7 @@ def _tool_package(command: GoCommand, name: str) -> str:
     return f"cmd/{name}"
 
 
-def _selected(command: GoCommand) -> dict[str, str | None]:
+def _selected_modules(command: GoCommand) -> dict[str, str | None]:
     """Return the module versions that the build selects, with the go.sum hashes of their zips."""
     with suppress(P2pmodsError, OSError):  # The `go` command reports problems with these files itself.
         if (files := command.find_files()) is not None:
@@ -375,19 +381,21 @@ def _selected(command: GoCommand) -> dict[str, str | None]:
     return {}
 
 
-def _source_of(module: str, module_zip: Path) -> frozenset[Source] | None:
+def _read_source(module: str, module_zip: Path) -> frozenset[SourceModule] | None:
     """Return the module with the hash that `go` recorded beside its zip, or None if there is no hash."""
     path, _, version = module.partition("@")
     with suppress(UserError, ValueError):
         [h1] = read_bounded(module_zip.with_suffix(".ziphash"), _MAX_ZIPHASH).decode().split()
-        return frozenset([Source(path, version, h1)])
+        return frozenset([SourceModule(path, version, h1)])
     return None
 
 
-def _files_of(package: Mapping[str, Any]) -> dict[str, Path]:
+def _source_files(package: Mapping[str, Any]) -> dict[str, Path]:
     directory = Path(package["Dir"])
     subdirectory = directory.relative_to(package["Module"]["Dir"])
-    return {(subdirectory / name).as_posix(): directory / name for kind in _FILES for name in package.get(kind, ())}
+    return {
+        (subdirectory / name).as_posix(): directory / name for kind in _FILE_FIELDS for name in package.get(kind, ())
+    }
 
 
 def _batches(names: Sequence[str], max_length: int = 20_000) -> Iterator[list[str]]:
@@ -401,7 +409,7 @@ def _batches(names: Sequence[str], max_length: int = 20_000) -> Iterator[list[st
     yield batch
 
 
-def _objects(text: str) -> Iterator[dict[str, Any]]:
+def _parse_json_stream(text: str) -> Iterator[dict[str, Any]]:
     """Parse the stream of indented JSON objects that `go` prints. Raises UserError."""
     try:
         for chunk in text.split("\n}\n")[:-1]:

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.alarms.kinds import alarm_of_builds, builders_in
+from p2pmods.alarms.kinds import build_conflict_id, conflicting_builders
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import PeerError
-from p2pmods.protocol.buildcache import STANDARD, WordsDiffer, word_of
+from p2pmods.protocol.buildcache import STDLIB, AttestationConflict, sign_attestations
 from p2pmods.protocol.wire.codec import evolve
-from p2pmods.util.token_bucket import PeerLimits
+from p2pmods.util.token_bucket import PeerRateLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.alarms.raising import Alarms
-    from p2pmods.buildcache.client import Member
+    from p2pmods.buildcache.client import BuildCacheClient
     from p2pmods.buildcache.gocache import GoCache
-    from p2pmods.buildcache.index import CompiledIndex
-    from p2pmods.buildcache.limits import CompiledLimits
-    from p2pmods.protocol.buildcache import Compiled, Word
+    from p2pmods.buildcache.index import BuildCacheIndex
+    from p2pmods.buildcache.limits import BuildCacheLimits
+    from p2pmods.protocol.buildcache import Attestation, CompiledPackage
 
 
 class Disputes:
@@ -43,97 +43,109 @@ class Disputes:
 
     def __init__(
         self,
-        index: CompiledIndex,
+        index: BuildCacheIndex,
         alarms: Alarms,
         key: Callable[[], Ed25519PrivateKey],
-        members: Callable[[], Awaitable[dict[str, Member]]],
+        teammates: Callable[[], Awaitable[dict[str, BuildCacheClient]]],
         evict: Callable[[], Awaitable[None]],
-        limits: CompiledLimits,
+        limits: BuildCacheLimits,
     ) -> None:
         self.distrusted: set[str] = set()
         self._index = index
         self._alarms = alarms
         self._key = key
-        self._members = members
+        self._teammates = teammates
         self._evict = evict
         self._limits = limits
-        self._turn = trio.Lock()
-        self._notices = PeerLimits(limits.notices, limits.all_notices)
+        self._lock = trio.Lock()
+        self._report_rate_limit = PeerRateLimiter(limits.report_rate_limit_per_peer, limits.report_rate_limit)
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Update `distrusted` from the alarms, which the user may have cleared."""
-        async with self._turn:
-            await self._standing()
+        async with self._lock:
+            await self._active_alarms()
 
-    async def _standing(self) -> set[str]:
-        active = await trio.to_thread.run_sync(self._alarms.standing)
-        nodes = {node for alarm in active for node in builders_in(alarm)}
+    async def _active_alarms(self) -> set[str]:
+        active = await trio.to_thread.run_sync(self._alarms.active)
+        nodes = {node for alarm in active for node in conflicting_builders(alarm)}
         self.distrusted &= nodes
         self.distrusted |= nodes
         return active
 
-    async def compare(self, words: Iterable[Word], checked: Iterable[Compiled], cache: GoCache) -> None:
+    async def compare(
+        self, attestations: Iterable[Attestation], checked: Iterable[CompiledPackage], cache: GoCache
+    ) -> None:
         """Compare teammates' attestations with the `checked` packages, which were compiled here and are in `cache`.
 
         A mismatch is signed and published, so `checked` may contain only packages that are eligible for sharing.
         """
         by_action = {compiled.action: compiled for compiled in checked}
-        for attestation in words:
+        for attestation in attestations:
             compiled = by_action.get(attestation.compiled.action)
             if (
                 compiled is not None
                 and compiled.output != attestation.compiled.output
                 and attestation.node not in self.distrusted
             ):
-                [local] = word_of(
+                [local] = sign_attestations(
                     self._key(), [evolve(compiled, variant=attestation.compiled.variant)]
                 )  # Sign for the variant that was requested.
-                await self.judge(WordsDiffer(local, attestation), cache)
+                await self.report_conflict(AttestationConflict(local, attestation), cache)
 
-    async def judge(self, difference: WordsDiffer, cache: GoCache | None = None, *, peer: str | None = None) -> None:
+    async def report_conflict(
+        self, conflict: AttestationConflict, cache: GoCache | None = None, *, peer: str | None = None
+    ) -> None:
         """If `conflict` is valid and new, raise the alarm and notify teammates.
 
         `peer` is the teammate that reported it, if any. `cache` may contain one of the two archives.
         """
-        both = difference.first, difference.second
-        async with self._turn:
+        both = conflict.first, conflict.second
+        async with self._lock:
             if (
-                alarm_of_builds(*(attestation.node for attestation in both)) in await self._standing()
-                or not difference.is_true()
+                build_conflict_id(*(attestation.node for attestation in both)) in await self._active_alarms()
+                or not conflict.is_valid()
             ):
                 return
-            if peer is not None and not self._notices.admits(peer, now=trio.current_time()):
+            if peer is not None and not self._report_rate_limit.allow(peer, now=trio.current_time()):
                 return
             self.distrusted |= {attestation.node for attestation in both}
-            teammates, files = await self._members(), dict[bytes, bytes]()
-            with trio.move_on_after(self._limits.evidence):
+            teammates, files = await self._teammates(), dict[bytes, bytes]()
+            with trio.move_on_after(self._limits.evidence_timeout):
                 async with open_tasks() as tasks:
                     for attestation in both:
-                        tasks.start_soon(self._get, attestation, teammates.get(attestation.node), cache, files)
+                        tasks.start_soon(
+                            self._collect_evidence, attestation, teammates.get(attestation.node), cache, files
+                        )
             await self._evict()
-            await trio.to_thread.run_sync(self._alarms.compiled_otherwise, difference, files)
+            await trio.to_thread.run_sync(self._alarms.attestation_conflict, conflict, files)
         paths = [
             attestation.compiled.module.partition("@")[0]
             for attestation in both
-            if attestation.compiled.module != STANDARD
+            if attestation.compiled.module != STDLIB
         ]
         async with open_tasks() as tasks:
             for teammate in teammates.values():
                 if teammate.node != peer and all(map(teammate.mesh.policy.may_ask, paths)):
-                    tasks.start_soon(teammate.mesh.links.notify, teammate.node, difference)
+                    tasks.start_soon(teammate.mesh.links.notify, teammate.node, conflict)
 
-    async def _get(self, word: Word, member: Member | None, cache: GoCache | None, files: dict[bytes, bytes]) -> None:
+    async def _collect_evidence(
+        self,
+        attestation: Attestation,
+        teammate: BuildCacheClient | None,
+        cache: GoCache | None,
+        files: dict[bytes, bytes],
+    ) -> None:
         """Add the attested archive to `files`, keyed by its hash, if it is available here or from its signer."""
-        compiled = word.compiled
-        if compiled.size > self._limits.size:
+        compiled = attestation.compiled
+        if compiled.size > self._limits.max_package_size:
             return
-        rows = await trio.to_thread.run_sync(self._index.named, compiled.package)
+        rows = await trio.to_thread.run_sync(self._index.find_by_name, compiled.package)
         caches = {row.cache for row in rows}.union([cache] if cache else [])
         readers: list[Callable[[], Awaitable[bytes]]] = [
             partial(trio.to_thread.run_sync, candidate.read, compiled) for candidate in caches
         ]
-        if member is not None and not member.mesh.policy.is_metered:
-            readers.append(partial(member.package, compiled))
+        if teammate is not None and not teammate.mesh.policy.is_metered:
+            readers.append(partial(teammate.download, compiled))
         for read in readers:
             with suppress(OSError, PeerError):
                 if hashlib.sha256(content := await read()).digest() == compiled.output:

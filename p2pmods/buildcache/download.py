@@ -13,49 +13,53 @@ import structlog
 import trio
 
 from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.errors import MalformedData, PeerError, PeerRefused, words
-from p2pmods.protocol.buildcache import STANDARD, WordsDiffer
+from p2pmods.errors import MalformedData, PeerError, PeerRefused, describe_error
+from p2pmods.protocol.buildcache import STDLIB, AttestationConflict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from p2pmods.buildcache.builds import Build
-    from p2pmods.buildcache.client import Member
-    from p2pmods.protocol.buildcache import Compiled, Word
+    from p2pmods.buildcache.client import BuildCacheClient
+    from p2pmods.protocol.buildcache import Attestation, CompiledPackage
 
 log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class AttestedPackage:
     """A package to download, with the valid attestations that justify it and the teammates that offer it."""
 
-    words: list[Word]
-    givers: list[str]
+    attestations: list[Attestation]
+    providers: list[str]
 
     @property
-    def compiled(self) -> Compiled:
-        return self.words[0].compiled
+    def compiled(self) -> CompiledPackage:
+        return self.attestations[0].compiled
 
 
-async def ask_all(members: Collection[Member], build: Build, need: int) -> dict[str, list[Word]]:
+async def request_attestations(
+    teammates: Collection[BuildCacheClient], build: Build, need: int
+) -> dict[str, list[Attestation]]:
     """Request attestations from all teammates. Return those that arrive in time, by node ID."""
-    responses: dict[str, list[Word]] = {}
+    responses: dict[str, list[Attestation]] = {}
 
-    async def ask(teammate: Member) -> None:
+    async def ask(teammate: BuildCacheClient) -> None:
         with suppress(PeerError):
-            responses[teammate.node] = await teammate.words(build)
+            responses[teammate.node] = await teammate.attestations(build)
             if len(responses) >= need:
-                scope.deadline = min(scope.deadline, trio.current_time() + build.limits.others)
+                scope.deadline = min(scope.deadline, trio.current_time() + build.limits.straggler_timeout)
 
-    with trio.move_on_after(build.limits.asking) as scope:
+    with trio.move_on_after(build.limits.attestation_timeout) as scope:
         async with open_tasks() as tasks:
-            for teammate in members:
+            for teammate in teammates:
                 tasks.start_soon(ask, teammate)
     return responses
 
 
-def choose(said: Iterable[Sequence[Word]], build: Build, need: int) -> tuple[list[Wanted], list[WordsDiffer]]:
+def choose_downloads(
+    responses: Iterable[Sequence[Attestation]], build: Build, need: int
+) -> tuple[list[AttestedPackage], list[AttestationConflict]]:
     """Return the packages to download, and the conflicts that were found. Blocks.
 
     A package is chosen if the cache lacks it and `need` nodes have attested the same output. Attestations from nodes
@@ -63,19 +67,19 @@ def choose(said: Iterable[Sequence[Word]], build: Build, need: int) -> tuple[lis
     the order in which its builds needed the packages.
     """
     ranked = [
-        (attestation.compiled.module != STANDARD, position, attestation)
-        for attestations in said
+        (attestation.compiled.module != STDLIB, position, attestation)
+        for attestations in responses
         for position, attestation in enumerate(attestations)
     ]
-    by_action: dict[bytes, dict[str, Word]] = defaultdict(dict)
+    by_action: dict[bytes, dict[str, Attestation]] = defaultdict(dict)
     for _, _, attestation in sorted(ranked, key=lambda item: item[:2]):
         by_action[attestation.compiled.action].setdefault(attestation.node, attestation)
-    conflicts: dict[frozenset[str], WordsDiffer] = {}
-    wanted, free_bytes = [], build.limits.taken
+    conflicts: dict[frozenset[str], AttestationConflict] = {}
+    wanted, free_bytes = [], build.limits.max_downloaded_bytes
     for action, by_node in by_action.items():
         attestations = list(by_node.values())
         if len({attestation.compiled for attestation in attestations}) > 1:
-            attestations = [attestation for attestation in attestations if attestation.is_genuine()]
+            attestations = [attestation for attestation in attestations if attestation.has_valid_signature()]
             if other := next(
                 (
                     attestation
@@ -85,7 +89,7 @@ def choose(said: Iterable[Sequence[Word]], build: Build, need: int) -> tuple[lis
                 None,
             ):
                 conflicts.setdefault(
-                    frozenset((attestations[0].node, other.node)), WordsDiffer(attestations[0], other)
+                    frozenset((attestations[0].node, other.node)), AttestationConflict(attestations[0], other)
                 )
                 continue
             attestations = [
@@ -93,28 +97,28 @@ def choose(said: Iterable[Sequence[Word]], build: Build, need: int) -> tuple[lis
             ]
         if (
             len(attestations) < need
-            or attestations[0].compiled.size > min(build.limits.size, free_bytes)
-            or build.cache.knows(action)
+            or attestations[0].compiled.size > min(build.limits.max_package_size, free_bytes)
+            or build.cache.has_action(action)
         ):
             continue
         if (
             len(
                 genuine := list(
-                    islice((attestation for attestation in attestations if attestation.is_genuine()), need)
+                    islice((attestation for attestation in attestations if attestation.has_valid_signature()), need)
                 )
             )
             == need
         ):
-            wanted.append(Wanted(genuine, [attestation.node for attestation in attestations]))
+            wanted.append(AttestedPackage(genuine, [attestation.node for attestation in attestations]))
             free_bytes -= attestations[0].compiled.size
     disputed = frozenset[str]().union(*conflicts)
-    return [item for item in wanted if disputed.isdisjoint(attestation.node for attestation in item.words)], list(
-        conflicts.values()
-    )
+    return [
+        item for item in wanted if disputed.isdisjoint(attestation.node for attestation in item.attestations)
+    ], list(conflicts.values())
 
 
 @dataclass(slots=True)
-class Taking:
+class BuildDownload:
     """The download of packages for one build. A teammate that fails or sends bad data is not asked again.
 
     `attestations` lists everything that teammates attested. Nothing is written once `may_write` returns False. It is
@@ -123,43 +127,45 @@ class Taking:
 
     build: Build
     may_write: Callable[[], bool]
-    members: Mapping[str, Member] = field(default_factory=dict)
-    words: list[Word] = field(default_factory=list)
-    taken: list[Wanted] = field(default_factory=list)
+    teammates: Mapping[str, BuildCacheClient] = field(default_factory=dict)
+    attestations: list[Attestation] = field(default_factory=list)
+    downloaded: list[AttestedPackage] = field(default_factory=list)
     _failed: set[str] = field(default_factory=set)
-    _under_way: Counter[str] = field(default_factory=Counter)
+    _in_flight: Counter[str] = field(default_factory=Counter)
 
-    async def run(self, wanted: Iterable[Wanted], is_allowed: Callable[[Wanted], bool]) -> None:
+    async def run(self, packages: Iterable[AttestedPackage], is_allowed: Callable[[AttestedPackage], bool]) -> None:
         """Download the packages in order. `is_allowed` is called for each when its turn comes."""
-        queue = deque(wanted)
+        queue = deque(packages)
 
         async def work() -> None:
             while queue:
                 package = queue.popleft()
                 try:
                     if is_allowed(package):
-                        await self._take(package)
+                        await self._download(package)
                 except OSError as error:  # For example after `go clean -cache`.
                     log.warning(
                         "failed to write to the build cache",
                         cache=str(self.build.cache.directory),
-                        reason=words(error),
+                        reason=describe_error(error),
                     )
                     queue.clear()
 
         async with open_tasks() as tasks:
-            for _ in range(self.build.limits.under_way):
+            for _ in range(self.build.limits.max_in_flight):
                 tasks.start_soon(work)
 
-    async def _take(self, wanted: Wanted) -> None:
-        compiled, cache = wanted.compiled, self.build.cache
-        for node in sorted(wanted.givers, key=self._under_way.__getitem__):
-            if node in self._failed or await trio.to_thread.run_sync(cache.knows, compiled.action):
+    async def _download(self, package: AttestedPackage) -> None:
+        compiled, cache = package.compiled, self.build.cache
+        for node in sorted(package.providers, key=self._in_flight.__getitem__):
+            if node in self._failed or await trio.to_thread.run_sync(cache.has_action, compiled.action):
                 continue
-            self._under_way[node] += 1
+            self._in_flight[node] += 1
             try:
-                content = await self.members[node].package(compiled)
-                put = partial(cache.put, compiled, content, free=self.build.limits.free, may_write=self.may_write)
+                content = await self.teammates[node].download(compiled)
+                put = partial(
+                    cache.put, compiled, content, free=self.build.limits.min_free_bytes, may_write=self.may_write
+                )
                 is_cached = await trio.to_thread.run_sync(put)
             except PeerRefused:
                 continue  # The teammate's `go` command has trimmed this package, or the teammate is busy.
@@ -167,7 +173,7 @@ class Taking:
                 log.warning("failed to download a compiled package", peer=node, reason=str(error))
                 self._failed.add(node)
             else:
-                self.taken += [wanted] if is_cached else []
+                self.downloaded += [package] if is_cached else []
                 return
             finally:
-                self._under_way[node] -= 1
+                self._in_flight[node] -= 1

@@ -32,7 +32,7 @@ _BUILD_SETTING: Final = re.compile(rb"^build\t-(?:gcflags|trimpath)=.*$", re.MUL
 _MAX_BUILD_INFO: Final = 16 << 10  # Bytes.
 
 
-def why_not_ordinary(command: GoCommand) -> str | None:
+def untrusted_reason(command: GoCommand) -> str | None:
     """Return the flag or setting that makes the command's archives untrustworthy, if there is one."""
     for name in ("toolexec", "overlay"):
         if command.flags.get(name):
@@ -42,7 +42,7 @@ def why_not_ordinary(command: GoCommand) -> str | None:
     return "the build uses GOCACHEPROG" if command.settings.get("GOCACHEPROG") else None
 
 
-def why_not_shared(command: GoCommand) -> str | None:
+def unshareable_reason(command: GoCommand) -> str | None:
     """Return why the command must neither download nor offer packages, or None if it may."""
     for name, value in command.all_flags:
         if name in ("gcflags", "asmflags"):
@@ -53,7 +53,7 @@ def why_not_shared(command: GoCommand) -> str | None:
         return "a compiler debugging variable is set"
     if "gocacheverify=1" in command.environment.get("GODEBUG", ""):
         return "GODEBUG contains gocacheverify=1"
-    return why_not_ordinary(command)
+    return untrusted_reason(command)
 
 
 def find_tools(go: Path, settings: Mapping[str, str]) -> list[Path]:

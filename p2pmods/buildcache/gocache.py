@@ -24,13 +24,13 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import MalformedData
 from p2pmods.store.datadir import fs
-from p2pmods.system.files import open_file, pwrite, remote_kind
+from p2pmods.system.files import network_file_system_type, open_file, pwrite
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from p2pmods.protocol.buildcache import Compiled
+    from p2pmods.protocol.buildcache import CompiledPackage
 
 _LINE: Final = re.compile(rb"v1 ([0-9a-f]{64}) ([0-9a-f]{64}) +([0-9]+) +([0-9]+)\n")
 _LINE_SIZE: Final = 175
@@ -38,7 +38,7 @@ _LINE_SIZE: Final = 175
 # hash.
 _HEAD: Final = re.compile(rb'!<arch>\n__\.PKGDEF[^\n]*\ngo object [^\n]*\nbuild id "(([\w-]{20})/([\w-]{20}))"\n')
 _HEAD_SIZE: Final = 1024
-_HALF: Final = 15  # Bytes of each hash in a build ID.
+_BUILD_ID_HASH_BYTES: Final = 15  # Bytes of each hash in a build ID.
 SUBDIRECTORIES: Final = tuple(f"{number:02x}" for number in range(256))
 
 
@@ -50,10 +50,10 @@ class Entry:
     output: bytes
     size: int
     written: int
-    is_other_users: bool = False
+    is_owned_by_other_user: bool = False
 
     @property
-    def is_taken(self) -> bool:
+    def is_downloaded(self) -> bool:
         return self.written == 0
 
 
@@ -77,16 +77,16 @@ class GoCache:
                 return entry if self._path(entry.output, "d").stat().st_size == entry.size else None
         return None
 
-    def knows(self, action: bytes) -> bool:
+    def has_action(self, action: bytes) -> bool:
         return self.entry(action) is not None
 
-    def has(self, compiled: Compiled, *, is_taken: bool) -> bool:
+    def has(self, compiled: CompiledPackage, *, is_downloaded: bool) -> bool:
         """Return whether the cache has exactly this package, and whether it was downloaded matches
         `is_downloaded`.
         """
         entry = self.entry(compiled.action)
-        expected = compiled.output, compiled.size, is_taken
-        return entry is not None and (entry.output, entry.size, entry.is_taken) == expected
+        expected = compiled.output, compiled.size, is_downloaded
+        return entry is not None and (entry.output, entry.size, entry.is_downloaded) == expected
 
     def find(self, build_id: str) -> Entry | None:
         """Return the entry of the action whose hash begins with the first half of `build_id`."""
@@ -97,7 +97,7 @@ class GoCache:
                     return self.entry(bytes.fromhex(name[:-2]))
         return None
 
-    def read(self, compiled: Compiled) -> bytes:
+    def read(self, compiled: CompiledPackage) -> bytes:
         """Return the package's archive. Raises OSError."""
         with fs.stream_regular(self._path(compiled.output, "d")) as file:
             return file.read(compiled.size)
@@ -114,7 +114,7 @@ class GoCache:
             return any((self.directory / name).stat().st_mtime_ns >= time_ns for name in SUBDIRECTORIES)
         return False
 
-    def why_not(self) -> str | None:
+    def unusable_reason(self) -> str | None:
         """Return why the node must not write to this cache, or None if it may.
 
         The node never creates the directories itself.
@@ -123,10 +123,10 @@ class GoCache:
             return "its layout is not supported by this version of p2pmods"
         if not os.access(self.directory / "00", os.W_OK):
             return "it is not writable"
-        kind = remote_kind(self.directory)
+        kind = network_file_system_type(self.directory)
         return kind and f"it is on a network file system ({kind})"
 
-    def put(self, compiled: Compiled, content: bytes, *, free: int, may_write: Callable[[], bool]) -> bool:
+    def put(self, compiled: CompiledPackage, content: bytes, *, free: int, may_write: Callable[[], bool]) -> bool:
         """Add a downloaded package, and return whether the cache now has it.
 
         `may_write` is called right before each file is created. Raises MalformedData if the archive is invalid, and
@@ -139,26 +139,26 @@ class GoCache:
         archive = self._path(compiled.output, "d")
         if _create(archive, content, may_write) or (archive.exists() and self.read(compiled) == content):
             _create(self._path(compiled.action, "a"), line, may_write)
-        return self.knows(compiled.action)
+        return self.has_action(compiled.action)
 
-    def forget(self, compiled: Compiled) -> None:
+    def forget(self, compiled: CompiledPackage) -> None:
         """Make `go` compile a downloaded package the next time. Its archive stays, for builds that are running."""
-        if self.has(compiled, is_taken=True):
+        if self.has(compiled, is_downloaded=True):
             fs.remove(self._path(compiled.action, "a"))
 
-    def has_orphan(self, compiled: Compiled) -> bool:
+    def has_orphan(self, compiled: CompiledPackage) -> bool:
         """Return whether the package's archive is still on disk although its entry is gone."""
         entry = self.entry(compiled.action)
         with suppress(OSError):
             return (entry is None or entry.output != compiled.output) and self._path(compiled.output, "d").exists()
         return False
 
-    def delete_orphan(self, compiled: Compiled) -> None:
+    def delete_orphan(self, compiled: CompiledPackage) -> None:
         """Delete the archive of a forgotten package. No build may be using the cache."""
         if self.has_orphan(compiled):
             fs.remove(self._path(compiled.output, "d"))
 
-    def copy_entry(self, compiled: Compiled, target: GoCache) -> None:
+    def copy_entry(self, compiled: CompiledPackage, target: GoCache) -> None:
         """Copy an entry into a private cache, as a hard link where possible. Raises OSError."""
         archive, copy = self._path(compiled.output, "d"), target._path(compiled.output, "d")
         entry = target._path(compiled.action, "a")
@@ -198,7 +198,7 @@ def _create(path: Path, content: bytes, may_write: Callable[[], bool]) -> bool:
     return True
 
 
-def check_archive(compiled: Compiled, content: bytes) -> None:
+def check_archive(compiled: CompiledPackage, content: bytes) -> None:
     """Raise MalformedData unless `content` has the attested hash and a correct build ID for the action.
 
     The `go` command trusts the build ID, and derives the action IDs of all importers from it. If a forged archive
@@ -208,7 +208,7 @@ def check_archive(compiled: Compiled, content: bytes) -> None:
     if len(content) != compiled.size or hashlib.sha256(content).digest() != compiled.output:
         raise MalformedData(compiled.package, "hash does not match the signed hash")
     head = _HEAD.match(content[:_HEAD_SIZE])
-    if head is None or head[2] != _half(compiled.action):
+    if head is None or head[2] != _build_id_half(compiled.action):
         raise MalformedData(compiled.package, "build ID does not match the signed action ID")
     # As in cmd/internal/buildid.FindAndHash, the ID is hashed as zeros. It occurs in the export data and in the
     # object file.
@@ -219,9 +219,9 @@ def check_archive(compiled: Compiled, content: bytes) -> None:
         hasher.update(bytes(len(head[1])))
         at = start + len(head[1])
     hasher.update(view[at:])
-    if head[3] != _half(hasher.digest()):
+    if head[3] != _build_id_half(hasher.digest()):
         raise MalformedData(compiled.package, "build ID does not match the content")
 
 
-def _half(digest: bytes) -> bytes:
-    return base64.urlsafe_b64encode(digest[:_HALF])
+def _build_id_half(digest: bytes) -> bytes:
+    return base64.urlsafe_b64encode(digest[:_BUILD_ID_HASH_BYTES])

@@ -16,10 +16,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.buildcache.builds import Source
+from p2pmods.buildcache.builds import SourceModule
 from p2pmods.buildcache.gocache import GoCache
 from p2pmods.errors import MalformedData, StoreError
-from p2pmods.protocol.buildcache import STANDARD, Compiled, Word, join_words, split_words, tag_of
+from p2pmods.protocol.buildcache import (
+    STDLIB,
+    Attestation,
+    CompiledPackage,
+    make_tag,
+    pack_attestations,
+    unpack_attestations,
+)
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
@@ -38,7 +45,7 @@ _SCHEMA: Final = """
     );
     CREATE INDEX IF NOT EXISTS of_module ON packages (variant, tag);
 """
-_ROWS: Final = (
+_SELECT: Final = (
     "SELECT variant, module, package, action, output, size, cache, paths, words, at, place FROM packages WHERE "
 )
 _PUT: Final = "REPLACE INTO packages VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
@@ -46,85 +53,88 @@ _DROP: Final = "DELETE FROM packages WHERE action = ? AND cache = ? AND variant 
 # `paths` has this header, then the go.sum line of each source. Earlier releases wrote no header. They did not check
 # how a package had been compiled, so their rows are not offered.
 _SOURCES_HEADER: Final = "#"
-_COMPILED_HERE, _TAKEN = "words = x''", "words != x''"
-_OWN: Final = f"{_COMPILED_HERE} AND paths GLOB '{_SOURCES_HEADER}*'"
+_COMPILED_HERE, _DOWNLOADED = "words = x''", "words != x''"
+_OFFERED: Final = f"{_COMPILED_HERE} AND paths GLOB '{_SOURCES_HEADER}*'"
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class IndexRow:
     """A row of the index. See Package for `sources`. `attestations` is empty for a package that was compiled here."""
 
-    compiled: Compiled
+    compiled: CompiledPackage
     cache: GoCache
-    sources: list[Source]
-    words: list[Word]
+    sources: list[SourceModule]
+    attestations: list[Attestation]
     at: float
 
-    def is_there(self) -> bool:
-        return self.cache.has(self.compiled, is_taken=bool(self.words))
+    def is_cached(self) -> bool:
+        return self.cache.has(self.compiled, is_downloaded=bool(self.attestations))
 
 
 @dataclass(frozen=True, slots=True)
-class Tidied:
+class EvictionResult:
     """The result of `evict`: how many packages it evicted, and the busy caches in which archives remain."""
 
     evicted: int
     busy: set[GoCache]
 
 
-class CompiledIndex:
+class BuildCacheIndex:
     """The index of compiled packages in one data directory. Its methods raise StoreError."""
 
     def __init__(self, data: Path) -> None:
         self._file = data / FILE_NAME
         self._lock = threading.Lock()
 
-    def note_own(self, cache: GoCache, packages: Sequence[Package], most: int) -> None:
+    def record_compiled(self, cache: GoCache, packages: Sequence[Package], max_rows: int) -> None:
         """Record the packages that were compiled here, and keep only the newest `max_rows` of all such rows.
 
         For the downloaded packages among `packages`, only the names are corrected.
         """
         rows = [
-            _row(package.compiled, cache, package.sources, (), position)
+            _encode_row(package.compiled, cache, package.sources, (), position)
             for position, package in enumerate(packages)
-            if not package.is_taken
+            if not package.is_downloaded
         ]
-        self._do(_PUT, rows)
+        self._execute(_PUT, rows)
         names = [
             (package.compiled.module, package.compiled.package, package.compiled.action)
             for package in packages
-            if package.is_taken
+            if package.is_downloaded
         ]
-        self._do(
+        self._execute(
             "UPDATE packages SET module = ?, package = ? WHERE action = ?", names
         )  # A malicious teammate may have given false names.
         oldest = f"SELECT rowid FROM packages WHERE {_COMPILED_HERE} ORDER BY at DESC LIMIT -1 OFFSET ?"  # noqa: S608
-        self._do(f"DELETE FROM packages WHERE rowid IN ({oldest})", [(most,)])  # noqa: S608
+        self._execute(f"DELETE FROM packages WHERE rowid IN ({oldest})", [(max_rows,)])  # noqa: S608
 
-    def note_taken(self, cache: GoCache, words: Iterable[Sequence[Word]]) -> None:
+    def record_downloaded(self, cache: GoCache, attestations: Iterable[Sequence[Attestation]]) -> None:
         """Record downloads. Call this before writing them, so that a crash cannot leave a package without a row."""
-        self._do(_PUT, [_row(agreeing[0].compiled, cache, (), agreeing, 0) for agreeing in words])
+        self._execute(_PUT, [_encode_row(agreeing[0].compiled, cache, (), agreeing, 0) for agreeing in attestations])
 
-    def own_of(self, variant: bytes, tags: Collection[bytes]) -> list[Row]:
+    def compiled_by_module(self, variant: bytes, tags: Collection[bytes]) -> list[IndexRow]:
         """Return the packages compiled here for the modules in `tags`, in build order, standard library first."""
-        found = self._do(f"{_ROWS}variant = ? AND tag = ? AND {_OWN}", [(variant, tag) for tag in tags])
-        return _there(sorted(found, key=lambda row: (row[1] != STANDARD, row[-1])))
+        found = self._execute(f"{_SELECT}variant = ? AND tag = ? AND {_OFFERED}", [(variant, tag) for tag in tags])
+        return _cached_rows(sorted(found, key=lambda row: (row[1] != STDLIB, row[-1])))
 
-    def own(self, actions: Iterable[bytes]) -> list[Row]:
+    def compiled_by_action(self, actions: Iterable[bytes]) -> list[IndexRow]:
         """Return the packages compiled here for these actions."""
-        return _there(self._do(f"{_ROWS}action = ? AND {_OWN}", [(action,) for action in actions]))
+        return _cached_rows(self._execute(f"{_SELECT}action = ? AND {_OFFERED}", [(action,) for action in actions]))
 
-    def said_of(self, actions: Iterable[bytes]) -> list[Word]:
+    def attestations_for(self, actions: Iterable[bytes]) -> list[Attestation]:
         """Return the attestations recorded for downloads of these actions, even if the packages are not in the
         cache.
         """
-        found = self._do(f"{_ROWS}action = ? AND {_TAKEN}", [(action,) for action in actions])
-        return [attestation for row in _read(found) for attestation in row.words]
+        found = self._execute(f"{_SELECT}action = ? AND {_DOWNLOADED}", [(action,) for action in actions])
+        return [attestation for row in _decode_rows(found) for attestation in row.attestations]
 
-    def named(self, name: str) -> list[Row]:
+    def find_by_name(self, name: str) -> list[IndexRow]:
         """Return the rows for a package, or for all packages of a PATH@VERSION."""
-        rows = _there(
-            self._do(f"{_ROWS}(package = ?1 OR module = ?1) AND ({_OWN} OR {_TAKEN}) ORDER BY package, at", [(name,)])
+        rows = _cached_rows(
+            self._execute(
+                f"{_SELECT}(package = ?1 OR module = ?1) AND ({_OFFERED} OR {_DOWNLOADED}) ORDER BY package, at",
+                [(name,)],
+            )
         )
         # An entry may be indexed under two variants.
         return list({(row.compiled.action, row.cache): row for row in rows}.values())
@@ -133,19 +143,19 @@ class CompiledIndex:
         """Return the number and total size of the packages compiled here ("own") and downloaded ("taken")."""
         sums = "SELECT count(*), total(size) FROM (SELECT DISTINCT action, cache, size FROM packages WHERE "
         found = {
-            name: self._do(f"{sums}{condition})", [()]) or [(0, 0)]
-            for name, condition in (("own", _OWN), ("taken", _TAKEN))
+            name: self._execute(f"{sums}{condition})", [()]) or [(0, 0)]
+            for name, condition in (("own", _OFFERED), ("taken", _DOWNLOADED))
         }
         return {name: {"packages": count, "bytes": int(size)} for name, ((count, size),) in found.items()}
 
-    def tidy(
+    def evict(
         self,
-        most: int,
+        max_bytes: int,
         in_use: Callable[[set[GoCache]], set[GoCache]],
         *,
         distrusted: Collection[str] = (),
         withdrawn: Collection[str] = (),
-    ) -> Tidied:
+    ) -> EvictionResult:
         """Evict downloaded packages.
 
         This evicts the oldest beyond `max_bytes`, those attested by `distrusted` nodes, and those of `withdrawn`
@@ -155,13 +165,13 @@ class CompiledIndex:
         later call. It is called after the entries are gone, so a build that starts later cannot find the archives.
         """
         gone, evicted = [], 0
-        for row in _read(self._do(f"{_ROWS}{_TAKEN} ORDER BY at DESC", [()])):
-            if row.is_there():
-                most -= row.compiled.size
+        for row in _decode_rows(self._execute(f"{_SELECT}{_DOWNLOADED} ORDER BY at DESC", [()])):
+            if row.is_cached():
+                max_bytes -= row.compiled.size
                 is_banned = row.compiled.module in withdrawn or any(
-                    attestation.node in distrusted for attestation in row.words
+                    attestation.node in distrusted for attestation in row.attestations
                 )
-                if most >= 0 and not is_banned:
+                if max_bytes >= 0 and not is_banned:
                     continue
                 row.cache.forget(row.compiled)
                 evicted += 1
@@ -172,11 +182,11 @@ class CompiledIndex:
             if row.cache in with_orphans - busy:
                 row.cache.delete_orphan(row.compiled)
         done = [row for row in gone if row.cache not in busy or not row.cache.has_orphan(row.compiled)]
-        keys = [(row.compiled.action, _name(row.cache), row.compiled.variant) for row in done]
-        self._do(f"{_DROP} AND {_TAKEN}", keys)
-        return Tidied(evicted, busy)
+        keys = [(row.compiled.action, _cache_key(row.cache), row.compiled.variant) for row in done]
+        self._execute(f"{_DROP} AND {_DOWNLOADED}", keys)
+        return EvictionResult(evicted, busy)
 
-    def _do(self, statement: str, arguments: Sequence[tuple[object, ...]]) -> list[Any]:
+    def _execute(self, statement: str, arguments: Sequence[tuple[object, ...]]) -> list[Any]:
         """Execute `statement` once for each tuple of `arguments`, in one transaction, and return all rows."""
         if not arguments or (statement != _PUT and not self._file.exists()):
             return []
@@ -193,27 +203,39 @@ class CompiledIndex:
                 raise StoreError(f"cannot use {self._file}: {error}") from error
 
 
-def _name(cache: GoCache) -> bytes:
+def _cache_key(cache: GoCache) -> bytes:
     return os.fsencode(cache.directory)
 
 
-def _row(
-    one: Compiled, cache: GoCache, sources: Iterable[Source], words: Iterable[Word], place: int
+def _encode_row(
+    compiled: CompiledPackage,
+    cache: GoCache,
+    sources: Iterable[SourceModule],
+    attestations: Iterable[Attestation],
+    position: int,
 ) -> tuple[object, ...]:
-    fields = one.variant, one.module, one.package, one.action, one.output, one.size
+    fields = compiled.variant, compiled.module, compiled.package, compiled.action, compiled.output, compiled.size
     paths = "\n".join([_SOURCES_HEADER, *map(" ".join, sources)])
-    return *fields, _name(cache), paths, join_words(words), tag_of(one.module), place, time.time()
+    return (
+        *fields,
+        _cache_key(cache),
+        paths,
+        pack_attestations(attestations),
+        make_tag(compiled.module),
+        position,
+        time.time(),
+    )
 
 
-def _read(rows: Iterable[Any]) -> list[Row]:
+def _decode_rows(rows: Iterable[Any]) -> list[IndexRow]:
     found = []
     for row in rows:
         with suppress(ValueError, TypeError, MalformedData):  # Skip a damaged row.
             cache = GoCache(Path(os.fsdecode(row[6])))
-            sources = [Source(*line.split()) for line in row[7].split("\n")[1:]]
-            found.append(Row(Compiled(*row[:6]), cache, sources, split_words(row[8]), row[9]))
+            sources = [SourceModule(*line.split()) for line in row[7].split("\n")[1:]]
+            found.append(IndexRow(CompiledPackage(*row[:6]), cache, sources, unpack_attestations(row[8]), row[9]))
     return found
 
 
-def _there(rows: Iterable[Any]) -> list[Row]:
-    return [row for row in _read(rows) if row.is_there()]
+def _cached_rows(rows: Iterable[Any]) -> list[IndexRow]:
+    return [row for row in _decode_rows(rows) if row.is_cached()]

@@ -56,6 +56,6 @@ class BuildHistory:
 
         def was_seen(entry: Entry) -> bool:
             writers = {period.is_ordinary for period in periods if period.start <= entry.written <= period.end}
-            return writers == {True} and entry.written > self._forgotten_until and not entry.is_other_users
+            return writers == {True} and entry.written > self._forgotten_until and not entry.is_owned_by_other_user
 
         return was_seen

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.buildcache.gocache import SUBDIRECTORIES, GoCache
-from p2pmods.errors import UserError, words
+from p2pmods.errors import UserError, describe_error
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ async def scratch_directory(parent: Path) -> AsyncIterator[Path]:
     try:
         directory = Path(tempfile.mkdtemp(prefix="build-", dir=parent.absolute()))
     except OSError as error:
-        raise UserError(f"cannot create a directory in {parent}: {words(error)}") from error
+        raise UserError(f"cannot create a directory in {parent}: {describe_error(error)}") from error
     try:
         yield directory
     finally:

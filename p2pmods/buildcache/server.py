@@ -16,9 +16,16 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.errors import StoreError
-from p2pmods.gomod.inflate import shrink
-from p2pmods.mesh.transfer.incoming_files import WINDOW
-from p2pmods.protocol.buildcache import CompiledFollows, GetCompiled, WhatCompiled, join_words, source_tag, word_of
+from p2pmods.gomod.inflate import compress_fast
+from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE
+from p2pmods.protocol.buildcache import (
+    CompiledFollows,
+    GetCompiled,
+    ListCompiled,
+    pack_attestations,
+    sign_attestations,
+    source_tag,
+)
 from p2pmods.protocol.transfer.messages import NOT_HELD
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.util.bounded_dict import BoundedDict
@@ -28,38 +35,38 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.buildcache.builds import Source
-    from p2pmods.buildcache.index import CompiledIndex, Row
-    from p2pmods.buildcache.limits import CompiledLimits
+    from p2pmods.buildcache.builds import SourceModule
+    from p2pmods.buildcache.index import BuildCacheIndex, IndexRow
+    from p2pmods.buildcache.limits import BuildCacheLimits
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
 
 MAX_GRANTS: Final = 50_000  # Remembered pairs of a teammate and a module whose hash they know.
 
 
-class Giving:
+class BuildCacheServer:
     """Handles teammates' requests for attestations and packages. `key` returns the node's current private key."""
 
     def __init__(
         self,
-        index: CompiledIndex,
+        index: BuildCacheIndex,
         key: Callable[[], Ed25519PrivateKey],
         is_on: Callable[[], bool],
-        limits: CompiledLimits,
+        limits: BuildCacheLimits,
     ) -> None:
         self._index = index
         self._key = key
         self._is_on = is_on
         self._limits = limits
-        self._threads = trio.CapacityLimiter(limits.under_way)
+        self._threads = trio.CapacityLimiter(limits.max_in_flight)
         self._grants: BoundedDict[bytes, None] = BoundedDict(MAX_GRANTS)
         self._grants_lock = threading.Lock()
 
     def serve(self, mesh: Mesh) -> None:
-        mesh.links.on(WhatCompiled, partial(self._answer, mesh, self._words))
-        mesh.links.on(GetCompiled, partial(self._answer, mesh, self._package))
+        mesh.links.on(ListCompiled, partial(self._respond, mesh, self._read_attestations))
+        mesh.links.on(GetCompiled, partial(self._respond, mesh, self._read_package))
 
-    async def _answer(self, mesh: Mesh, read: Callable[[Mesh, PeerRequest], bytes], call: PeerRequest) -> None:
+    async def _respond(self, mesh: Mesh, read: Callable[[Mesh, PeerRequest], bytes], call: PeerRequest) -> None:
         async def send() -> None:
             body = b""
             with suppress(OSError, StoreError):
@@ -68,8 +75,8 @@ class Giving:
                 await call.refuse(NOT_HELD, "compiled package not available")
                 return
             await call.reply_stream(CompiledFollows(), len(body))
-            for at in range(0, len(body), WINDOW):
-                await mesh.sender.rate_cap.take(len(part := body[at : at + WINDOW]))
+            for at in range(0, len(body), CHUNK_SIZE):
+                await mesh.sender.rate_limiter.acquire(len(part := body[at : at + CHUNK_SIZE]))
                 await call.send(part)
             await call.end()
 
@@ -78,32 +85,45 @@ class Giving:
         else:
             await call.refuse(NOT_HELD, "the shared build cache is disabled")
 
-    def _words(self, mesh: Mesh, call: PeerRequest) -> bytes:
+    def _read_attestations(self, mesh: Mesh, call: PeerRequest) -> bytes:
         tags = call.message.tags
-        rows = self._allowed(mesh, call.peer, self._index.own_of(call.message.variant, tags), tags)
-        while len(body := join_words(word_of(self._key(), [row.compiled for row in rows]))) > self._limits.words:
+        rows = self._allowed(mesh, call.peer, self._index.compiled_by_module(call.message.variant, tags), tags)
+        while (
+            len(body := pack_attestations(sign_attestations(self._key(), [row.compiled for row in rows])))
+            > self._limits.max_attestation_bytes
+        ):
             rows = rows[: len(rows) // 2]
         return body
 
-    def _package(self, mesh: Mesh, call: PeerRequest) -> bytes:
-        for row in self._allowed(mesh, call.peer, self._index.own([call.message.action])):
+    def _read_package(self, mesh: Mesh, call: PeerRequest) -> bytes:
+        for row in self._allowed(mesh, call.peer, self._index.compiled_by_action([call.message.action])):
             if row.compiled.output == call.message.output:
-                return shrink(row.cache.read(row.compiled))
+                return compress_fast(row.cache.read(row.compiled))
         return b""
 
-    def _allowed(self, mesh: Mesh, peer: str, rows: Iterable[Row], tags: Collection[bytes] = ()) -> list[Row]:
+    def _allowed(
+        self, mesh: Mesh, peer: str, rows: Iterable[IndexRow], tags: Collection[bytes] = ()
+    ) -> list[IndexRow]:
         """Return the rows that `peer` may get. `tags` are those of its request. This runs in a worker thread."""
         withdrawn = mesh.withdrawn_modules()
 
         @cache
-        def may_have(source: Source) -> bool:
+        def may_have(source: SourceModule) -> bool:
             if source.module in withdrawn or not mesh.policy.may_ask(source.path):
                 return False
-            return mesh.policy.owns(source.path) or self._knows_hash(peer, source, tags) or _is_verified(mesh, source)
+            return (
+                mesh.policy.is_team_module(source.path)
+                or self._knows_hash(peer, source, tags)
+                or _is_verified(mesh, source)
+            )
 
-        return [row for row in rows if row.compiled.size <= self._limits.size and all(map(may_have, row.sources))]
+        return [
+            row
+            for row in rows
+            if row.compiled.size <= self._limits.max_package_size and all(map(may_have, row.sources))
+        ]
 
-    def _knows_hash(self, peer: str, source: Source, tags: Collection[bytes]) -> bool:
+    def _knows_hash(self, peer: str, source: SourceModule, tags: Collection[bytes]) -> bool:
         """Return whether `peer` has shown that it knows the hash of `source`.
 
         A request for an archive carries no tags, so the tags of earlier requests are remembered.
@@ -115,8 +135,8 @@ class Giving:
             return tag in self._grants
 
 
-def _is_verified(mesh: Mesh, source: Source) -> bool:
+def _is_verified(mesh: Mesh, source: SourceModule) -> bool:
     """Return whether the node has a record from the swarm's checksum database with exactly this hash."""
     request = AskRecord(mesh.policy.database, source.path, source.version, size=0, levels=0)
-    record = trio.from_thread.run_sync(mesh.context.reply, request)
+    record = trio.from_thread.run_sync(mesh.context.answer_sumdb, request)
     return isinstance(record, RecordBundle) and " ".join(source).encode() in record.text.splitlines()

@@ -16,18 +16,18 @@ import structlog
 import trio
 
 from p2pmods.buildcache.attesting import Attester
-from p2pmods.buildcache.client import Member
+from p2pmods.buildcache.client import BuildCacheClient
 from p2pmods.buildcache.disputes import Disputes
-from p2pmods.buildcache.download import Taking, ask_all, choose
-from p2pmods.buildcache.index import CompiledIndex
+from p2pmods.buildcache.download import BuildDownload, choose_downloads, request_attestations
+from p2pmods.buildcache.index import BuildCacheIndex
 from p2pmods.buildcache.provenance import BuildHistory
-from p2pmods.buildcache.server import Giving
+from p2pmods.buildcache.server import BuildCacheServer
 from p2pmods.buildcache.source_checks import SourceChecker, Verdict
 from p2pmods.config.build_cache import is_on
 from p2pmods.errors import StoreError, UserError
 from p2pmods.hints import hint
-from p2pmods.mesh.membership.neighbors import neighbours
-from p2pmods.protocol.buildcache import STANDARD, WordsDiffer
+from p2pmods.mesh.membership.neighbors import neighbors
+from p2pmods.protocol.buildcache import STDLIB, AttestationConflict
 from p2pmods.protocol.wire.codec import evolve
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.util.bounded_dict import BoundedDict
@@ -40,13 +40,13 @@ if TYPE_CHECKING:
 
     from p2pmods.alarms.raising import Alarms
     from p2pmods.buildcache.builds import Build, Package
-    from p2pmods.buildcache.download import Wanted
+    from p2pmods.buildcache.download import AttestedPackage
     from p2pmods.buildcache.gocache import GoCache
-    from p2pmods.buildcache.limits import CompiledLimits
+    from p2pmods.buildcache.limits import BuildCacheLimits
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.protocol.buildcache import Compiled
+    from p2pmods.protocol.buildcache import CompiledPackage
     from p2pmods.trust.manifest import Signers
 
 log = structlog.get_logger()
@@ -84,7 +84,7 @@ class BuildCache:
         signers: Signers,
         alarms: Alarms,
         tasks: Tasks,
-        limits: CompiledLimits,
+        limits: BuildCacheLimits,
         *,
         caches_in_use: Callable[[set[GoCache]], set[GoCache]] = set,
     ) -> None:
@@ -96,16 +96,16 @@ class BuildCache:
         self._meshes = meshes
         self._signers = signers
         self._tasks = tasks
-        self._index = CompiledIndex(data)
-        self._giving = Giving(self._index, key, self.is_on, limits)
-        self._disputes = Disputes(self._index, alarms, key, self._members, self._evict_distrusted, limits)
+        self._index = BuildCacheIndex(data)
+        self._server = BuildCacheServer(self._index, key, self.is_on, limits)
+        self._disputes = Disputes(self._index, alarms, key, self._teammates, self._evict_distrusted, limits)
         self._attester = Attester(self._index, self.history, limits)
-        self._turn = trio.Lock()  # Concurrent builds need mostly the same packages.
+        self._lock = trio.Lock()  # Concurrent builds need mostly the same packages.
         # When each build was last listed, and its last package if none was missing then.
-        self._listed: BoundedDict[Build, tuple[float, Compiled | None]] = BoundedDict(100)
-        self._with_taken: Build | None = None  # The latest build that used downloaded packages.
+        self._listed: BoundedDict[Build, tuple[float, CompiledPackage | None]] = BoundedDict(100)
+        self._spot_check_build: Build | None = None  # The latest build that used downloaded packages.
         # Hashes of the downloaded archives that have been spot-checked.
-        self._compiled_again: BoundedDict[bytes, None] = BoundedDict(limits.own)
+        self._spot_checked: BoundedDict[bytes, None] = BoundedDict(limits.max_compiled_packages)
         self._cleanup_due = trio.Event()
 
     def is_on(self) -> bool:
@@ -114,36 +114,36 @@ class BuildCache:
     def serve(self, mesh: Mesh) -> None:
         """Handle build cache requests in `mesh`. In the public swarm, the node acts as if it did not know them."""
         if not mesh.policy.is_public:
-            self._giving.serve(mesh)
-            mesh.links.on(WordsDiffer, self._told)
+            self._server.serve(mesh)
+            mesh.links.on(AttestationConflict, self._on_conflict_report)
 
     async def follow(self, build: Build, activity: Activity) -> None:
         """Download packages for a running `go` command until it exits, then index what it compiled."""
         in_thread = trio.to_thread.run_sync
         at, last = self._listed.get(build, (-math.inf, None))
-        is_fresh = trio.current_time() < at + self.limits.fresh
-        is_complete = is_fresh and last is not None and await in_thread(build.cache.knows, last.action)
-        download = Taking(build, lambda: self.is_on() and activity.is_running())
+        is_fresh = trio.current_time() < at + self.limits.listing_ttl
+        is_complete = is_fresh and last is not None and await in_thread(build.cache.has_action, last.action)
+        download = BuildDownload(build, lambda: self.is_on() and activity.is_running())
         try:
             async with trio.open_nursery() as nursery:
                 if not is_complete:
                     nursery.start_soon(self._prefetch, download)
                 await activity.finished.wait()
                 nursery.cancel_scope.cancel()
-            await self._note_taken(download)
+            await self._record_downloads(download)
             # If the next command of a script deletes the caches, let it begin, so that `is_intact` notices.
-            await trio.sleep(self.limits.look)
+            await trio.sleep(self.limits.poll_interval)
             is_new = not is_fresh or await in_thread(build.cache.has_changed_since, activity.earliest_start)
             if is_new and self.is_on() and await in_thread(build.is_intact):
-                await self._learn(download, in_background=True)
+                await self._index_results(download, in_background=True)
         except* UserError:
             if await in_thread(build.is_intact):  # Otherwise the user has deleted it, which needs no warning.
                 raise
         finally:
-            if download.words:
+            if download.attestations:
                 self.request_cleanup()
 
-    async def bring(self, build: Build) -> dict[str, Any]:
+    async def fetch_for_build(self, build: Build) -> dict[str, Any]:
         """Download the packages that `build` needs, and offer those that its cache has, without running the build.
 
         This implements `p2pmods get --build`.
@@ -152,34 +152,39 @@ class BuildCache:
             raise UserError(f"the shared build cache is disabled\nhint: enable it with `{hint('build-cache on')}`")
         if not await trio.to_thread.run_sync(build.cache.exists):
             await build.create_cache()
-        download = Taking(build, self.is_on)
+        download = BuildDownload(build, self.is_on)
         try:
-            await self._take(download, only=(await build.listing()).missing if await self._is_metered() else None)
-            await self._note_taken(download)
+            await self._download(
+                download, only=(await build.list_packages()).missing if await self._is_metered() else None
+            )
+            await self._record_downloads(download)
             if await trio.to_thread.run_sync(build.cache.exists):
-                await self._learn(download, in_background=False)
+                await self._index_results(download, in_background=False)
         finally:
-            async with self._turn:
+            async with self._lock:
                 await self._evict()
-        return {"taken": len(download.taken), "bytes": sum(package.compiled.size for package in download.taken)}
+        return {
+            "taken": len(download.downloaded),
+            "bytes": sum(package.compiled.size for package in download.downloaded),
+        }
 
-    async def compile_again(self) -> None:
+    async def spot_check(self) -> None:
         """Recompile a few of the downloaded packages in a private cache, and compare the results."""
-        build, in_thread = self._with_taken, trio.to_thread.run_sync
-        if build is None or not self._may_spend_power() or not await in_thread(build.is_intact):
+        build, in_thread = self._spot_check_build, trio.to_thread.run_sync
+        if build is None or not self._may_compile_in_background() or not await in_thread(build.is_intact):
             return
-        listing = await build.listing()
+        listing = await build.list_packages()
         downloaded = [
             package
             for package in listing.packages
-            if package.is_taken and package.entry.output not in self._compiled_again
+            if package.is_downloaded and package.entry.output not in self._spot_checked
         ]
-        chosen = random.SystemRandom().sample(downloaded, min(len(downloaded), self.limits.again))
+        chosen = random.SystemRandom().sample(downloaded, min(len(downloaded), self.limits.spot_check_packages))
         if len(chosen) == len(downloaded):
-            self._with_taken = None
+            self._spot_check_build = None
         if chosen:
-            self._compiled_again.update(dict.fromkeys(package.entry.output for package in chosen))
-            attestations = await in_thread(self._index.said_of, [package.entry.action for package in chosen])
+            self._spot_checked.update(dict.fromkeys(package.entry.output for package in chosen))
+            attestations = await in_thread(self._index.attestations_for, [package.entry.action for package in chosen])
             async with build.recompiled(listing, chosen, in_background=True) as cache:
                 await self._disputes.compare(
                     attestations, await in_thread(_portable_results, build, chosen, cache), cache
@@ -194,8 +199,8 @@ class BuildCache:
             await trio.sleep(self.limits.cleanup_delay)
             self._cleanup_due = trio.Event()
             try:
-                await self._disputes.look()
-                async with self._turn:
+                await self._disputes.refresh()
+                async with self._lock:
                     busy = await self._evict()
             except StoreError as error:
                 log.warning("failed to evict compiled packages", reason=str(error))
@@ -209,8 +214,8 @@ class BuildCache:
     async def _evict(self) -> set[GoCache]:
         """Apply the size limit, alarms, withdrawals and `build-cache off`. Return the caches that are busy."""
         evict = partial(
-            self._index.tidy,
-            self.limits.taken if self.is_on() else 0,
+            self._index.evict,
+            self.limits.max_downloaded_bytes if self.is_on() else 0,
             self.caches_in_use,
             distrusted=set(self._disputes.distrusted),
             withdrawn=self._withdrawn(),
@@ -220,103 +225,109 @@ class BuildCache:
     def _withdrawn(self) -> set[str]:
         return {module for mesh in self._meshes() for module in mesh.withdrawn_modules()}
 
-    def _may_download(self, build: Build, wanted: Wanted) -> bool:
+    def _may_download(self, build: Build, package: AttestedPackage) -> bool:
         """Return whether no alarm or withdrawal rules out the package.
 
         Any module of the build may have inlined code from a withdrawn one, so a withdrawal leaves only the standard
         library.
         """
-        if any(attestation.node in self._disputes.distrusted for attestation in wanted.words):
+        if any(attestation.node in self._disputes.distrusted for attestation in package.attestations):
             return False
-        return wanted.compiled.module == STANDARD or build.modules.isdisjoint(self._withdrawn())
+        return package.compiled.module == STDLIB or build.modules.isdisjoint(self._withdrawn())
 
     async def _evict_distrusted(self) -> None:
         if await self._evict():
             self.request_cleanup()
 
-    def _may_spend_power(self) -> bool:
+    def _may_compile_in_background(self) -> bool:
         """Return whether background compilation is worthwhile, which requires a team that this node uploads to."""
-        return any(mesh.policy.gives and not mesh.policy.is_public for mesh in self._meshes())
+        return any(mesh.policy.is_uploading and not mesh.policy.is_public for mesh in self._meshes())
 
-    async def _members(self) -> dict[str, Member]:
-        teammates: dict[str, Member] = {}
+    async def _teammates(self) -> dict[str, BuildCacheClient]:
+        teammates: dict[str, BuildCacheClient] = {}
         for mesh in self._meshes():
             if not mesh.policy.is_public:
-                await mesh.zip_claims.settled()
-                for node in neighbours(mesh.links, mesh.peers.known):
-                    teammates.setdefault(node, Member(mesh, node, self.limits))
+                await mesh.zip_claims.wait_warmed_up()
+                for node in neighbors(mesh.links, mesh.lookups.other_directors):
+                    teammates.setdefault(node, BuildCacheClient(mesh, node, self.limits))
         return teammates
 
     async def _is_metered(self) -> bool:
         policies = [mesh.policy for mesh in self._meshes()]
         for policy in policies:
-            await policy.line_known.wait()
+            await policy.metered_known.wait()
         return any(policy.is_metered for policy in policies)
 
-    async def _prefetch(self, found: Taking) -> None:
+    async def _prefetch(self, download: BuildDownload) -> None:
         """Download for a running build. This is speculative, so a metered connection is not used for it."""
         if await self._is_metered():
             return
-        while not await trio.to_thread.run_sync(found.build.cache.exists):  # noqa: ASYNC110 - `go` creates it
+        while not await trio.to_thread.run_sync(download.build.cache.exists):  # noqa: ASYNC110 - `go` creates it
             await trio.sleep(CACHE_POLL_INTERVAL)
-        await self._take(found)
+        await self._download(download)
 
-    async def _take(self, found: Taking, only: Collection[str] | None = None) -> None:
+    async def _download(self, download: BuildDownload, only: Collection[str] | None = None) -> None:
         """Download what teammates have for the build. `only` restricts that to the packages with these names."""
-        build = found.build
-        in_thread, need, distrusted = trio.to_thread.run_sync, self._signers.need, self._disputes.distrusted
-        async with self._turn:
-            await self._disputes.look()
-            teammates = await self._members()
-            teammates = {node: teammates[node] for node in self._signers.counted(teammates) - distrusted}
-            responses = await ask_all(teammates.values(), build, need)
-            found.words = [attestation for response in responses.values() for attestation in response]
-            if not found.words:
+        build = download.build
+        in_thread, need, distrusted = trio.to_thread.run_sync, self._signers.required, self._disputes.distrusted
+        async with self._lock:
+            await self._disputes.refresh()
+            teammates = await self._teammates()
+            teammates = {node: teammates[node] for node in self._signers.trusted(teammates) - distrusted}
+            responses = await request_attestations(teammates.values(), build, need)
+            download.attestations = [attestation for response in responses.values() for attestation in response]
+            if not download.attestations:
                 return
-            if (reason := await in_thread(build.cache.why_not)) is not None:
+            if (reason := await in_thread(build.cache.unusable_reason)) is not None:
                 raise UserError(f"cannot use the build cache {build.cache.directory}: {reason}")
-            wanted, conflicts = await in_thread(choose, responses.values(), build, need)
+            wanted, conflicts = await in_thread(choose_downloads, responses.values(), build, need)
             wanted = [package for package in wanted if only is None or package.compiled.package in only]
             for conflict in conflicts:
-                self._tasks.start_soon(self._disputes.judge, conflict, build.cache)
-            await in_thread(self._index.note_taken, build.cache, [package.words for package in wanted])
-            found.members = teammates
-            await found.run(wanted, partial(self._may_download, build))
+                self._tasks.start_soon(self._disputes.report_conflict, conflict, build.cache)
+            await in_thread(self._index.record_downloaded, build.cache, [package.attestations for package in wanted])
+            download.teammates = teammates
+            await download.run(wanted, partial(self._may_download, build))
 
-    async def _note_taken(self, found: Taking) -> None:
+    async def _record_downloads(self, download: BuildDownload) -> None:
         """Index the downloads again. An alarm or `build-cache off` may have evicted rows while they were written."""
         await trio.to_thread.run_sync(
-            self._index.note_taken, found.build.cache, [package.words for package in found.taken]
+            self._index.record_downloaded,
+            download.build.cache,
+            [package.attestations for package in download.downloaded],
         )
 
-    async def _learn(self, found: Taking, *, in_background: bool) -> None:
+    async def _index_results(self, download: BuildDownload, *, in_background: bool) -> None:
         """Record the packages that may be signed, and compare them with what teammates have signed."""
-        build, in_thread = found.build, trio.to_thread.run_sync
-        listing = await build.listing(in_background=in_background and build in self._listed)
-        may_recompile = not in_background or self._may_spend_power()
+        build, in_thread = download.build, trio.to_thread.run_sync
+        listing = await build.list_packages(in_background=in_background and build in self._listed)
+        may_recompile = not in_background or self._may_compile_in_background()
         compiled_here = await self._attester.select(
             build, listing, may_recompile=may_recompile, in_background=in_background
         )
-        downloaded = [package for package in listing.packages if package.is_taken]
-        earlier = await in_thread(self._index.said_of, [package.compiled.action for package in compiled_here])
-        await in_thread(self._index.note_own, build.cache, [*compiled_here, *downloaded], self.limits.own)
+        downloaded = [package for package in listing.packages if package.is_downloaded]
+        earlier = await in_thread(
+            self._index.attestations_for, [package.compiled.action for package in compiled_here]
+        )
+        await in_thread(
+            self._index.record_compiled, build.cache, [*compiled_here, *downloaded], self.limits.max_compiled_packages
+        )
         await self._disputes.compare(
-            [*earlier, *found.words], [package.compiled for package in compiled_here], build.cache
+            [*earlier, *download.attestations], [package.compiled for package in compiled_here], build.cache
         )
         if downloaded:
-            self._with_taken = build
+            self._spot_check_build = build
         last = listing.packages[-1].compiled if listing.packages and not listing.missing else None
         self._listed[build] = trio.current_time(), last
         log.info("indexed the compiled packages of a build", compiled_here=len(compiled_here), taken=len(downloaded))
 
-    async def _told(self, call: PeerRequest) -> None:
-        conflict: WordsDiffer = call.message
+    async def _on_conflict_report(self, call: PeerRequest) -> None:
+        conflict: AttestationConflict = call.message
         nodes = {conflict.first.node, conflict.second.node}
-        if self.is_on() and self._signers.counted(nodes) == nodes:
-            await self._disputes.judge(conflict, peer=call.peer)
+        if self.is_on() and self._signers.trusted(nodes) == nodes:
+            await self._disputes.report_conflict(conflict, peer=call.peer)
 
 
-def _portable_results(build: Build, packages: Sequence[Package], cache: GoCache) -> list[Compiled]:
+def _portable_results(build: Build, packages: Sequence[Package], cache: GoCache) -> list[CompiledPackage]:
     """Return the results for `packages` in `cache` that every honest machine must agree on. Blocks."""
     checker, results = SourceChecker(build, cache), []
     for package in packages:

@@ -44,7 +44,7 @@ class SourceChecker:
 
     def __init__(self, build: Build, cache: GoCache) -> None:
         self._cache = cache
-        self._max_size = build.limits.size
+        self._max_size = build.limits.max_package_size
         names = {name for root in (build.goroot, build.module_cache) for name in (str(root), os.path.realpath(root))}
         self._local_paths = {
             os.fsencode(name.replace(os.sep, separator) + separator) for name in names for separator in ("/", os.sep)
@@ -65,7 +65,7 @@ class SourceChecker:
 
     def _check_files(self, package: Package, module_zip: Path) -> Verdict:
         """Compare the package's files in the module cache with the zip that they were extracted from."""
-        verdict, contents = Verdict.PORTABLE, self._contents_of(module_zip)
+        verdict, contents = Verdict.PORTABLE, self._zip_listing(module_zip)
         for name, path in package.files.items():
             size, checksum = contents.get(f"{package.compiled.module}/{name}", (0, None))
             with fs.stream_regular(path) as file:
@@ -77,7 +77,7 @@ class SourceChecker:
                 verdict = Verdict.MACHINE_SPECIFIC
         return verdict
 
-    def _contents_of(self, module_zip: Path) -> dict[str, tuple[int, int]]:
+    def _zip_listing(self, module_zip: Path) -> dict[str, tuple[int, int]]:
         if module_zip not in self._zip_contents:
             with fs.stream_regular(module_zip) as file, zipfile.ZipFile(file) as archive:
                 self._zip_contents[module_zip] = {

@@ -56,7 +56,7 @@ def app(ctx: click.Context, version: bool, licences: bool) -> None:
         click.echo(f"p2pmods {__version__}")
         ctx.exit()
     if licences:
-        from p2pmods.system.onefile import licences as all_licences
+        from p2pmods.system.onefile import licenses as all_licences
 
         click.echo(all_licences())
         ctx.exit()
@@ -92,9 +92,9 @@ def up(flags: Flags, with_parent: bool, service_file: Path | None) -> int:
         flags = enter_service(service_file)
     with paused_gc():
         from p2pmods.cli.commands.up import up
-        from p2pmods.cli.listen_port import keep_free_port
+        from p2pmods.cli.listen_port import ensure_free_port
 
-    keep_free_port(flags)
+    ensure_free_port(flags)
     return up(flags, with_parent=with_parent)
 
 
@@ -332,9 +332,9 @@ def open_(data: Path | None, show: bool) -> None:
       p2pmods open
       p2pmods open --print
     """
-    from p2pmods.cli.commands.open_dashboard import open_page
+    from p2pmods.cli.commands.open_dashboard import open_dashboard
 
-    open_page(data, show=show)
+    open_dashboard(data, show=show)
 
 
 @app.command()

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 # Commands that people expect, and the advice for each.
-_INSTEAD: Final = {
+_COMMAND_HINTS: Final = {
     **dict.fromkeys(("down", "quit"), ("stop the node", "stop")),
     **dict.fromkeys(("start", "serve"), ("start a node", "up")),
     **dict.fromkeys(("go", "build"), ("build through p2pmods", "run -- go build ./...")),
@@ -32,8 +32,8 @@ _EXAMPLES: Final = "Examples:\n"
 class DocumentedCommand(click.Command):
     """A command whose docstring ends with an `Examples:` section, which `--help` prints without rewrapping."""
 
-    def __init__(self, *args: Any, **more: Any) -> None:
-        super().__init__(*args, **more)
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
         self.help, _, examples = (self.help or "").partition(_EXAMPLES)
         self.examples = [line.strip() for line in examples.strip().splitlines()]
 
@@ -104,8 +104,8 @@ class CommandGroup(DocumentedCommand, click.Group):
 class AppGroup(CommandGroup):
     """The `p2pmods` command. Its help lists the commands in sections, and it redirects those in _COMMAND_HINTS."""
 
-    def __init__(self, *args: Any, sections: Mapping[str, tuple[str, ...]], **more: Any) -> None:
-        super().__init__(*args, **more)
+    def __init__(self, *args: Any, sections: Mapping[str, tuple[str, ...]], **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
         self._sections = sections
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -127,8 +127,8 @@ class AppGroup(CommandGroup):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        if args and args[0] in _INSTEAD:
-            advice, command = _INSTEAD[args[0]]
+        if args and args[0] in _COMMAND_HINTS:
+            advice, command = _COMMAND_HINTS[args[0]]
             raise UsageError(f"unknown command {args[0]!r}\nhint: {advice} with `{hint(command)}`")
         return super().resolve_command(ctx, args)
 

@@ -14,10 +14,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.cli.client.context import data_directory_of_flags
+from p2pmods.cli.client.context import data_directory_from_flags
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.go.goproxy import read_setting, write
-from p2pmods.cli.terminal.output import note, warn
+from p2pmods.cli.go.goproxy import read_goproxy, write_goproxy
+from p2pmods.cli.terminal.output import echo_err, warn
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
 from p2pmods.config.secret_files import make_data_directory
 from p2pmods.config.setup_record import read_setup_record, write_setup_record
@@ -27,7 +27,7 @@ from p2pmods.errors import UserError
 from p2pmods.hints import hint
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.store.datadir.prepare import is_locked
-from p2pmods.system.files import write_whole
+from p2pmods.system.files import write_atomic
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -36,19 +36,21 @@ if TYPE_CHECKING:
 SPARE_PORTS: Final = range(13070, 18070)  # Systems do not assign these to outgoing connections.
 
 
-def keep_free_port(flags: Mapping[str, object]) -> None:
+def ensure_free_port(flags: Mapping[str, object]) -> None:
     """If the node's port is in use by another program, save a free one and update the GOPROXY that `setup` wrote."""
     port = replacement_port(flags)
     if port is None:
         return
-    data = data_directory_of_flags(flags)
+    data = data_directory_from_flags(flags)
     old_port = _current_port(data)
     try:
         make_data_directory(data)
-        write_whole(data / LISTEN_PORT_FILE, f"{port}\n".encode())
+        write_atomic(data / LISTEN_PORT_FILE, f"{port}\n".encode())
     except OSError:
         return  # The command itself reports the unusable directory or the port.
-    note(f"p2pmods: port {old_port} is in use by another user or program, so your node uses port {port} from now on")
+    echo_err(
+        f"p2pmods: port {old_port} is in use by another user or program, so your node uses port {port} from now on"
+    )
     try:
         _move_goproxy(data, old_port, port)
     except UserError as error:
@@ -57,7 +59,7 @@ def keep_free_port(flags: Mapping[str, object]) -> None:
 
 def replacement_port(flags: Mapping[str, object]) -> int | None:
     """Return the port that the node should move to, or None if it should stay. This changes nothing."""
-    data = data_directory_of_flags(flags)
+    data = data_directory_from_flags(flags)
     current = _current_port(data)
     if "listen" in collect(flags, os.environ)[0] or is_free(current):
         return None
@@ -96,15 +98,15 @@ def _move_goproxy(data: Path, old_port: int, new_port: int) -> None:
     record = read_setup_record(data)
     if record is None or record.node != f"http://{DEFAULT_HOST}:{old_port}":
         return
-    setting = read_setting(os.environ)
+    setting = read_goproxy(os.environ)
     if setting.in_file != record.written:
         return
     node = f"http://{DEFAULT_HOST}:{new_port}"
     moved = replace(record, node=node, written=node + record.written.removeprefix(record.node))
     write_setup_record(data, moved)
     try:
-        write(setting, moved.written, os.environ)
+        write_goproxy(setting, moved.written, os.environ)
     except UserError:
         write_setup_record(data, record)
         raise
-    note(f"p2pmods: GOPROXY now points to {node}")
+    echo_err(f"p2pmods: GOPROXY now points to {node}")

@@ -11,22 +11,24 @@ from typing import Final, NoReturn
 
 import click
 
-from p2pmods.cli.signals import interrupted, treat_sigterm_as_ctrl_c
-from p2pmods.cli.terminal.output import FailureLine, shown
-from p2pmods.cli.terminal.streams import flush_or_give_up, give_up_stdout, has_lost_reader, prepare
-from p2pmods.errors import P2pmodsError, UsageError, UserError, leaves, printable, words
-from p2pmods.system.onefile import free_children, hold_unpacked
+from p2pmods.cli.signals import interrupted_status, treat_sigterm_as_ctrl_c
+from p2pmods.cli.terminal.output import FailureLine, render
+from p2pmods.cli.terminal.streams import discard_stdout, flush_or_discard_stdout, is_broken_pipe, prepare_streams
+from p2pmods.errors import P2pmodsError, UsageError, UserError, describe_error, leaf_exceptions, printable
+from p2pmods.system.onefile import lock_unpacked_directory, reset_child_environment
 
-COMPLETE: Final = "_P2PMODS_COMPLETE"  # The variable that a shell sets to request completions, as click names it.
-FAILED: Final = 1
-USAGE: Final = 2
+COMPLETION_VARIABLE: Final = (
+    "_P2PMODS_COMPLETE"  # The variable that a shell sets to request completions, as click names it.
+)
+EXIT_FAILURE: Final = 1
+EXIT_USAGE: Final = 2
 
 
 def main() -> NoReturn:
     """Run the command line of this process and exit."""
-    prepare()
-    free_children()
-    hold_unpacked()
+    prepare_streams()
+    reset_child_environment()
+    lock_unpacked_directory()
     treat_sigterm_as_ctrl_c()
     sys.exit(run(sys.argv[1:]))
 
@@ -40,27 +42,27 @@ def run(arguments: list[str]) -> int:
 
 
 def _run(arguments: list[str]) -> int:
-    set_user_directory()
+    ensure_home()
     try:
         from p2pmods.cli.app import app  # Inside `try`, because Ctrl-C may interrupt this import.
 
-        if instruction := os.environ.get(COMPLETE):
+        if instruction := os.environ.get(COMPLETION_VARIABLE):
             return _complete(app, instruction)
         with app.make_context("p2pmods", arguments) as context:
             status = app.invoke(context)
         sys.stdout.flush()
     except KeyboardInterrupt:
-        return interrupted()
+        return interrupted_status()
     except click.exceptions.Exit as exit_request:  # Raised after --help.
         status = exit_request.exit_code
     except SystemExit as error:
-        return error.code if isinstance(error.code, int) else FAILED
+        return error.code if isinstance(error.code, int) else EXIT_FAILURE
     except (click.UsageError, P2pmodsError, OSError, BaseExceptionGroup) as error:
-        return _explain(error)
+        return _report_error(error)
     return status if isinstance(status, int) else 0
 
 
-def set_user_directory() -> None:
+def ensure_home() -> None:
     """Set HOME if it is missing, as in many containers. Without it `go` cannot build and Git finds no settings.
 
     HOME becomes the user's home directory if that is writable, or else a directory in P2PMODS_DATA.
@@ -79,47 +81,49 @@ def _complete(app: click.Group, instruction: str) -> int:
     """Print the completions or, for `bash_source` and the like, the script that makes a shell request them."""
     from click.shell_completion import shell_complete
 
-    if shell_complete(app, {}, "p2pmods", COMPLETE, instruction):
+    if shell_complete(app, {}, "p2pmods", COMPLETION_VARIABLE, instruction):
         shells = "bash_source, zsh_source, fish_source, powershell_source"
-        raise UsageError(f"invalid value {printable(instruction)!r} for {COMPLETE}\nhint: use one of {shells}")
+        raise UsageError(
+            f"invalid value {printable(instruction)!r} for {COMPLETION_VARIABLE}\nhint: use one of {shells}"
+        )
     return 0
 
 
-def _explain(error: BaseException) -> int:
+def _report_error(error: BaseException) -> int:
     """Print the error and return the exit status. A bug (neither a P2pmodsError nor an OSError) is raised again."""
-    found = list(leaves(error))
+    found = list(leaf_exceptions(error))
     if any(isinstance(leaf, KeyboardInterrupt) for leaf in found):
-        return interrupted()
+        return interrupted_status()
     for leaf in found:
         if isinstance(leaf, click.UsageError):
             from p2pmods.cli.usage_errors import describe_usage_error
 
-            return _complain(describe_usage_error(leaf), USAGE)
+            return _print_error(describe_usage_error(leaf), EXIT_USAGE)
         if isinstance(leaf, P2pmodsError):
-            return _complain(str(leaf), leaf.exit_code if isinstance(leaf, UserError) else FAILED)
+            return _print_error(str(leaf), leaf.exit_code if isinstance(leaf, UserError) else EXIT_FAILURE)
         if isinstance(leaf, OSError):
-            return _explain_system(error, leaf)
+            return _report_os_error(error, leaf)
     raise error
 
 
-def _explain_system(error: BaseException, leaf: OSError) -> int:
+def _report_os_error(error: BaseException, leaf: OSError) -> int:
     """Print an unexpected OSError in one line and return the exit status. With debug logging, raise it instead."""
     from p2pmods.config.settings import LOG_VARIABLE
 
-    if has_lost_reader(leaf):  # The reader has exited, which needs no message.
-        give_up_stdout()
-        return FAILED
+    if is_broken_pipe(leaf):  # The reader has exited, which needs no message.
+        discard_stdout()
+        return EXIT_FAILURE
     if os.environ.get(LOG_VARIABLE) == "debug":
         raise error
-    flush_or_give_up()
+    flush_or_discard_stdout()
     name = f"{printable(str(leaf.filename))}: " if leaf.filename is not None else ""
-    return _complain(f"{name}{words(leaf)}", FAILED)
+    return _print_error(f"{name}{describe_error(leaf)}", EXIT_FAILURE)
 
 
-def _complain(text: str, status: int) -> int:
+def _print_error(text: str, status: int) -> int:
     problem, *hints = text.split("\nhint: ")
     with contextlib.suppress(OSError):  # stderr may be unwritable.
-        print(shown(FailureLine(f"p2pmods: {' '.join(problem.split())}"), sys.stderr), file=sys.stderr)
+        print(render(FailureLine(f"p2pmods: {' '.join(problem.split())}"), sys.stderr), file=sys.stderr)
         for advice in hints:
-            print(shown(f"hint: {' '.join(advice.split())}", sys.stderr), file=sys.stderr)
+            print(render(f"hint: {' '.join(advice.split())}", sys.stderr), file=sys.stderr)
     return status

@@ -80,12 +80,12 @@ def with_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     """
 
     @functools.wraps(command)
-    def wrapper(data: Path | None, **given: Any) -> Any:
+    def wrapper(data: Path | None, **kwargs: Any) -> Any:
         flags: dict[str, object] = {"data": None if data is None else str(data)}
         for option in setting_options():
-            value = given.pop(option.name)
+            value = kwargs.pop(option.name)
             flags[option.name] = (list(value) or None) if option.multiple else value
-        return command(flags=flags, **given)
+        return command(flags=flags, **kwargs)
 
     vars(wrapper)["takes_settings"] = True
     return data_option(wrapper)

@@ -10,14 +10,14 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.signals import ALL_END_SIGNALS, known, not_ignored
+from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS, available_signals, not_ignored
 from p2pmods.errors import UserError, printable
 from p2pmods.system.programs import invocation, look_path
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
-_FROM_TERMINAL: Final = known("SIGINT", "SIGQUIT", "SIGBREAK")
+_TERMINAL_SIGNALS: Final = available_signals("SIGINT", "SIGQUIT", "SIGBREAK")
 
 
 class NoSuchProgram(UserError):
@@ -37,7 +37,7 @@ def find_program(name: str, environ: Mapping[str, str]) -> str:
 
     Raises NoSuchProgram if there is none, and NotExecutable for a file that is not a program.
     """
-    found = look_path(name, environ, as_a_shell=True)
+    found = look_path(name, environ, like_shell=True)
     if found is None and name == "go":
         from p2pmods.gocmd.env import find_go
 
@@ -64,7 +64,7 @@ def execute(
     `on_signal` is called for each termination signal that arrives, even if the command handles it and exits normally.
     """
     running: list[subprocess.Popen[bytes]] = []
-    with _forwarding(running, on_signal):
+    with _forwarding_signals(running, on_signal):
         try:
             running.append(subprocess.Popen(invocation([program, *command[1:]], environ), env=dict(environ)))
         except OSError as error:
@@ -74,7 +74,7 @@ def execute(
 
 
 @contextlib.contextmanager
-def _forwarding(running: list[subprocess.Popen[bytes]], on_signal: Callable[[int], object]) -> Iterator[None]:
+def _forwarding_signals(running: list[subprocess.Popen[bytes]], on_signal: Callable[[int], object]) -> Iterator[None]:
     """Forward signals to the command during the block, except those that the terminal sends to both processes.
 
     Signals that this process ignores are ignored by the command too.
@@ -82,10 +82,10 @@ def _forwarding(running: list[subprocess.Popen[bytes]], on_signal: Callable[[int
 
     def forward(number: int, _frame: Any) -> None:
         on_signal(number)
-        if running and not (number in _FROM_TERMINAL and _in_foreground()):
+        if running and not (number in _TERMINAL_SIGNALS and _in_foreground()):
             running[0].send_signal(number)
 
-    old_handlers = {number: signal.signal(number, forward) for number in not_ignored(ALL_END_SIGNALS)}
+    old_handlers = {number: signal.signal(number, forward) for number in not_ignored(ALL_TERMINATION_SIGNALS)}
     try:
         yield
     finally:

@@ -13,13 +13,13 @@ if TYPE_CHECKING:
     import trio
 
 
-def known(*names: str) -> tuple[int, ...]:
+def available_signals(*names: str) -> tuple[int, ...]:
     """Return the numbers of those signals in `names` that exist on this system."""
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 
-END_SIGNALS: Final = known("SIGTERM", "SIGHUP", "SIGBREAK")  # SIGBREAK is Ctrl-Break on Windows.
-ALL_END_SIGNALS: Final = (*END_SIGNALS, *known("SIGINT", "SIGQUIT"))
+TERMINATION_SIGNALS: Final = available_signals("SIGTERM", "SIGHUP", "SIGBREAK")  # SIGBREAK is Ctrl-Break on Windows.
+ALL_TERMINATION_SIGNALS: Final = (*TERMINATION_SIGNALS, *available_signals("SIGINT", "SIGQUIT"))
 # Seconds in which a repeated signal counts as the same one. A launcher may forward a signal that its whole process
 # group also received.
 DUPLICATE_WINDOW: Final = 0.5
@@ -41,9 +41,9 @@ def treat_sigterm_as_ctrl_c() -> None:
     """
     if signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
         return
-    for number in END_SIGNALS:
+    for number in TERMINATION_SIGNALS:
         if signal.getsignal(number) is signal.SIG_DFL:
-            signal.signal(number, _pass_on)
+            signal.signal(number, _raise_as_sigint)
 
 
 def record_signal(number: int) -> None:
@@ -51,17 +51,17 @@ def record_signal(number: int) -> None:
     _received.append(number)
 
 
-def was_signalled() -> bool:
+def was_signaled() -> bool:
     """Return whether a signal has asked this process to terminate."""
     return bool(_received)
 
 
-def interrupted() -> int:
+def interrupted_status() -> int:
     """Return the exit status of a command that a signal terminated, as shells report it."""
     return 128 + (_received[0] if _received else signal.SIGINT)
 
 
-def _pass_on(number: int, _frame: Any) -> None:
+def _raise_as_sigint(number: int, _frame: Any) -> None:
     record_signal(number)
     signal.raise_signal(signal.SIGINT)
 
@@ -74,7 +74,7 @@ async def cancel_on_signal(on_repeat: Callable[[], None] = lambda: None) -> Asyn
     """
     import trio  # Imported late, so that other commands start quickly.
 
-    with trio.open_signal_receiver(signal.SIGINT, *not_ignored(END_SIGNALS)) as received:
+    with trio.open_signal_receiver(signal.SIGINT, *not_ignored(TERMINATION_SIGNALS)) as received:
         async with trio.open_nursery() as nursery:
             with trio.CancelScope() as block:
                 nursery.start_soon(_watch_signals, received, block, on_repeat)

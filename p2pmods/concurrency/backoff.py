@@ -25,11 +25,11 @@ class Backoff:
     """A delay in seconds that starts at `first` and doubles with every further failure, up to `max_delay`."""
 
     first: float
-    longest: float = 1800.0
+    max_delay: float = 1800.0
 
     def delay(self, failures: int) -> float:
         """Return the delay after `failures` consecutive failures, which must be at least one."""
-        return min(self.first * 2.0 ** min(failures - 1, _MAX_DOUBLINGS), self.longest)
+        return min(self.first * 2.0 ** min(failures - 1, _MAX_DOUBLINGS), self.max_delay)
 
 
 LOG_INTERVAL: Final = Backoff(60.0)
@@ -112,7 +112,7 @@ class Restarts:
 
     async def wait(self) -> None:
         """Log that the task has failed, and wait until it may start again."""
-        was_stable = trio.current_time() - self._started > self._backoff.longest
+        was_stable = trio.current_time() - self._started > self._backoff.max_delay
         self._crashes = 1 if was_stable else self._crashes + 1
         delay = self._backoff.delay(self._crashes)
         log.warning("background task failed; will restart it", task=self._task, retry_in_s=delay)

@@ -16,35 +16,35 @@ if TYPE_CHECKING:
 
 # Seconds of one event loop iteration that count toward a timeout; the rest is lag. Long-running work is split into
 # slices of this length.
-ROUND: Final = 0.01
-MOST: Final = 10  # lag extends a timeout to at most this multiple of its length
+TIME_SLICE: Final = 0.01
+MAX_EXTENSION_FACTOR: Final = 10  # lag extends a timeout to at most this multiple of its length
 
 
-class _Stalls(trio.abc.Instrument):
+class _LagMonitor(trio.abc.Instrument):
     """A trio instrument that extends the active timeouts by the lag of each event loop iteration.
 
     It is installed only while at least one timeout is active.
     """
 
     def __init__(self) -> None:
-        self.waits: dict[trio.CancelScope, float] = {}  # the latest allowed deadline of each active timeout
-        self._began: float | None = trio.current_time()
+        self.max_deadlines: dict[trio.CancelScope, float] = {}  # the latest allowed deadline of each active timeout
+        self._iteration_start: float | None = trio.current_time()
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
-        if self._began is None:
-            self._began = trio.current_time()
+        if self._iteration_start is None:
+            self._iteration_start = trio.current_time()
 
     def before_io_wait(self, timeout: float) -> None:
-        start, self._began = self._began, None
-        if start is not None and (lag := trio.current_time() - start - ROUND) > 0:
-            for scope, max_deadline in self.waits.items():
+        start, self._iteration_start = self._iteration_start, None
+        if start is not None and (lag := trio.current_time() - start - TIME_SLICE) > 0:
+            for scope, max_deadline in self.max_deadlines.items():
                 scope.deadline = min(scope.deadline + lag, max_deadline)
 
 
-_of_this_run = trio.lowlevel.RunVar[_Stalls | None]("stalls", default=None)
+_current_monitor = trio.lowlevel.RunVar[_LagMonitor | None]("stalls", default=None)
 
 
-class waiting:  # noqa: N801  # named like `trio.move_on_after`
+class lag_tolerant_timeout:  # noqa: N801  # named like `trio.move_on_after`
     """A context manager like `trio.move_on_after` whose deadline is extended by event loop lag.
 
     Use it for a block that waits for another machine.
@@ -52,21 +52,21 @@ class waiting:  # noqa: N801  # named like `trio.move_on_after`
 
     def __init__(self, seconds: float) -> None:
         self._scope = trio.move_on_after(seconds)
-        self._latest = trio.current_time() + seconds * MOST
-        self._stalls = _of_this_run.get() or _Stalls()
+        self._max_deadline = trio.current_time() + seconds * MAX_EXTENSION_FACTOR
+        self._monitor = _current_monitor.get() or _LagMonitor()
 
     def __enter__(self) -> trio.CancelScope:
-        if not self._stalls.waits:
-            _of_this_run.set(self._stalls)
-            trio.lowlevel.add_instrument(self._stalls)
-        self._stalls.waits[self._scope] = self._latest
+        if not self._monitor.max_deadlines:
+            _current_monitor.set(self._monitor)
+            trio.lowlevel.add_instrument(self._monitor)
+        self._monitor.max_deadlines[self._scope] = self._max_deadline
         return self._scope.__enter__()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool:
-        del self._stalls.waits[self._scope]
-        if not self._stalls.waits:
-            _of_this_run.set(None)
-            trio.lowlevel.remove_instrument(self._stalls)
+        del self._monitor.max_deadlines[self._scope]
+        if not self._monitor.max_deadlines:
+            _current_monitor.set(None)
+            trio.lowlevel.remove_instrument(self._monitor)
         return self._scope.__exit__(kind, error, traceback)

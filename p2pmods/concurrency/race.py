@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import trio
 
-from p2pmods.concurrency.lag_timeout import waiting
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Errors = type[Exception] | tuple[type[Exception], ...]
 
-ROUND_TRIP: Final = 0.25  # seconds; a head start within which a reachable machine responds (RFC 8305)
+DEFAULT_HEAD_START: Final = 0.25  # seconds; a head start within which a reachable machine responds (RFC 8305)
 
 
 class NoOffer(Exception):
@@ -44,19 +44,19 @@ class Attempt(Generic[T]):
 
     call: Callable[[], Awaitable[T]]
     head_start: float = math.inf
-    final: Errors = ()
-    lasting: Tasks | None = None
+    final_errors: Errors = ()
+    background: Tasks | None = None
 
 
 async def race(
-    attempts: Iterable[Attempt[T]], *, losing: Errors = (), close: Callable[[T], object] = lambda _: None
+    attempts: Iterable[Attempt[T]], *, recoverable: Errors = (), close: Callable[[T], object] = lambda _: None
 ) -> T:
     """Run `attempts` and return the first result. If there is none, raise the last error, or else NoOffer.
 
     An error in `recoverable` eliminates only the attempt that raised it; any other error ends the race. `close` is
     called for each result that is not returned, even after a cancellation.
     """
-    state, returned_count = _Race[T](losing), 0
+    state, returned_count = _Race[T](recoverable), 0
     try:
         with state.scope:
             async with trio.open_nursery() as nursery:
@@ -73,35 +73,35 @@ async def race(
 class _Race(Generic[T]):
     """The state of one race. Canceling `scope` ends the race."""
 
-    def __init__(self, losing: Errors) -> None:
+    def __init__(self, recoverable: Errors) -> None:
         self.scope = trio.CancelScope()
         self.results: list[T] = []
         self.error: Exception | None = None
-        self._losing = losing
-        self._ends: list[trio.Event] = []  # one for each attempt that runs in a task of its own
+        self._recoverable = recoverable
+        self._done_events: list[trio.Event] = []  # one for each attempt that runs in a task of its own
 
     async def run(self, attempts: Iterable[Attempt[T]], nursery: trio.Nursery) -> None:
         for attempt in attempts:
             done = trio.Event()
-            if attempt.head_start == math.inf and attempt.lasting is None:
+            if attempt.head_start == math.inf and attempt.background is None:
                 await self._try(attempt, done)
             else:
-                self._ends.append(done)
-                (attempt.lasting or nursery).start_soon(self._try, attempt, done)
+                self._done_events.append(done)
+                (attempt.background or nursery).start_soon(self._try, attempt, done)
             if attempt.head_start == math.inf:
                 await self._wait_all()
             elif attempt.head_start:
-                with waiting(attempt.head_start):
+                with lag_tolerant_timeout(attempt.head_start):
                     await done.wait()
             if self.scope.cancel_called:
                 return
         await self._wait_all()
 
     async def _wait_all(self) -> None:
-        while self._ends:
-            await self._ends.pop().wait()
+        while self._done_events:
+            await self._done_events.pop().wait()
 
-    async def _try(self, attempt: Attempt[T], end: trio.Event) -> None:
+    async def _try(self, attempt: Attempt[T], done: trio.Event) -> None:
         try:
             self.results.append(await attempt.call())
             self.scope.cancel()
@@ -110,7 +110,7 @@ class _Race(Generic[T]):
         except Exception as error:  # re-raised outside the nursery, which would wrap it in an ExceptionGroup
             if not self.scope.cancel_called:
                 self.error = error
-            if isinstance(error, attempt.final) or not isinstance(error, self._losing):
+            if isinstance(error, attempt.final_errors) or not isinstance(error, self._recoverable):
                 self.scope.cancel()
         finally:
-            end.set()
+            done.set()

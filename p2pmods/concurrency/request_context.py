@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _COMMAND_IS_OFFLINE: Final = ContextVar("command_is_offline", default=False)
-_HASTE: Final = ContextVar("haste", default=math.inf)
+_FAIL_FAST_TIMEOUT: Final = ContextVar("haste", default=math.inf)
 
 
 @contextmanager
@@ -30,25 +30,25 @@ def is_command_offline() -> bool:
 
 
 @contextmanager
-def in_haste(patience: float = 0.0) -> Iterator[None]:
+def fail_fast(timeout: float = 0.0) -> Iterator[None]:
     """Fail requests to an unresponsive host early, so that the caller can try another source.
 
     Applies to this block and to tasks started in it. `timeout` is how many seconds such a host gets for each step of
     connecting; the default, 0, fails at once. A caller with no source left should retry with `math.inf`, because the
     connection may only be slow.
     """
-    token = _HASTE.set(patience)
+    token = _FAIL_FAST_TIMEOUT.set(timeout)
     try:
         yield
     finally:
-        _HASTE.reset(token)
+        _FAIL_FAST_TIMEOUT.reset(token)
 
 
-def haste() -> float:
+def fail_fast_timeout() -> float:
     """Return the timeout of the enclosing `fail_fast` block, or infinity if there is none."""
-    return _HASTE.get()
+    return _FAIL_FAST_TIMEOUT.get()
 
 
-def is_in_haste() -> bool:
+def is_fail_fast() -> bool:
     """Return whether the calling task runs in a `fail_fast` block with a finite timeout."""
-    return haste() < math.inf
+    return fail_fast_timeout() < math.inf

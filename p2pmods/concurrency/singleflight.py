@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import trio
 
-from p2pmods.concurrency.request_context import haste, is_command_offline
-from p2pmods.concurrency.supervision import border
-from p2pmods.concurrency.waiters import Demand
+from p2pmods.concurrency.request_context import fail_fast_timeout, is_command_offline
+from p2pmods.concurrency.supervision import error_boundary
+from p2pmods.concurrency.waiters import Waiters
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable, Mapping
@@ -44,11 +44,11 @@ async def gather(calls: Mapping[K, Callable[[], Awaitable[V]]]) -> dict[K, V]:
 class SharedWork(Generic[T]):
     """A future that many tasks can wait for. Each `await wait()` returns the value or raises the error."""
 
-    __slots__ = ("_done", "_error", "_value", "demand")
+    __slots__ = ("_done", "_error", "_value", "waiters")
 
-    def __init__(self, demand: Demand | None = None) -> None:
+    def __init__(self, waiters: Waiters | None = None) -> None:
         """Pass `waiters` if the task that does the work is already running and has its own."""
-        self.demand = demand or Demand()
+        self.waiters = waiters or Waiters()
         self._done = trio.Event()
         self._value: T | None = None
         self._error: BaseException | None = None
@@ -67,7 +67,7 @@ class SharedWork(Generic[T]):
 
     async def wait(self) -> T:
         if not self.is_done:
-            with self.demand.shared():
+            with self.waiters.waiting():
                 await self._done.wait()
         if self._error is not None:
             # Reset the traceback, which would grow without bound as many tasks raise the same exception object.
@@ -86,43 +86,43 @@ class Singleflight(Generic[T]):
     def __init__(self, nursery: Tasks, expected: type[Exception] | tuple[type[Exception], ...]) -> None:
         self._nursery = nursery
         self._expected = expected
-        self._works: dict[Hashable, SharedWork[T]] = {}
+        self._in_flight: dict[Hashable, SharedWork[T]] = {}
 
     def __len__(self) -> int:
-        return len(self._works)
+        return len(self._in_flight)
 
-    def start(self, key: Hashable, make: Callable[[], Awaitable[T]]) -> SharedWork[T]:
+    def start(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> SharedWork[T]:
         """Return the work in progress for `key`, or start it with `call` if there is none."""
-        key = (key, is_command_offline(), haste())
-        work = self._works.get(key)
+        key = (key, is_command_offline(), fail_fast_timeout())
+        work = self._in_flight.get(key)
         if work is None:
-            work = self._works[key] = SharedWork()
-            self._nursery.start_soon(self._run, key, make, work)
+            work = self._in_flight[key] = SharedWork()
+            self._nursery.start_soon(self._run, key, call, work)
         return work
 
     def running(self, key: Hashable) -> SharedWork[T] | None:
         """Return the work in progress for `key`, or None."""
-        return self._works.get((key, is_command_offline(), haste()))
+        return self._in_flight.get((key, is_command_offline(), fail_fast_timeout()))
 
-    async def get(self, key: Hashable, make: Callable[[], Awaitable[T]]) -> T:
+    async def get(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
         """Start or join the work for `key` and wait for its value."""
-        return await self.start(key, make).wait()
+        return await self.start(key, call).wait()
 
-    async def _run(self, key: Hashable, make: Callable[[], Awaitable[Any]], work: SharedWork[T]) -> None:
-        boundary = border("a shared fetch", expected=self._expected, work=_first_of(key))
+    async def _run(self, key: Hashable, call: Callable[[], Awaitable[Any]], work: SharedWork[T]) -> None:
+        boundary = error_boundary("a shared fetch", expected=self._expected, work=_describe_key(key))
         try:
             with boundary:
-                work.demand.begin()
-                work.resolve(await make())
+                work.waiters.attach_current_task()
+                work.resolve(await call())
         except self._expected as error:
             work.fail(error)
         finally:
             if not work.is_done:
-                work.fail(boundary.fault or trio.RunFinishedError("the node is shutting down"))
-            del self._works[key]
+                work.fail(boundary.internal_error or trio.RunFinishedError("the node is shutting down"))
+            del self._in_flight[key]
 
 
-def _first_of(key: object) -> str:
+def _describe_key(key: object) -> str:
     """Return the first element of a possibly nested key, which identifies the work in the log."""
     while isinstance(key, tuple) and key:
         key = key[0]

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from p2pmods.concurrency.waiters import patience
+from p2pmods.concurrency.waiters import timeout_unless_client_waits
 from p2pmods.system.programs import invocation
 
 if TYPE_CHECKING:
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _READ_SIZE: Final = 64 << 10
-_PIPE_PATIENCE: Final = 2.0  # seconds to wait for more output after the program has exited
+_PIPE_DRAIN_TIMEOUT: Final = 2.0  # seconds to wait for more output after the program has exited
 _BACKGROUND_NICENESS: Final = 10  # at 19, a command makes almost no progress on a busy machine
 # Besides its own errors, psutil raises these for a process that is exiting, especially on macOS.
 EXITING_PROCESS_ERRORS: Final = (OSError, SystemError, RuntimeError)
 
 
-class Overrun(Exception):
+class LimitExceeded(Exception):
     """The program was killed because it ran too long or printed too much. The message says which."""
 
 
@@ -44,11 +44,11 @@ async def run_bounded(
     *,
     cwd: Path | None,
     env: Mapping[str, str],
-    deadline: float,
+    timeout: float,
     max_output: int,
     stdin: bytes = b"",
-    may_leave_some: bool = False,
-    in_background: bool = False,
+    allow_daemons: bool = False,
+    low_priority: bool = False,
 ) -> Completed:
     """Run `command` and return its exit status and output.
 
@@ -68,19 +68,19 @@ async def run_bounded(
         stderr=subprocess.PIPE,
         cwd=cwd,
         env=dict(env),
-        **_own_group(),
+        **_new_group_options(),
     )
     outputs = (bytearray(), bytearray())
     try:
-        if in_background:
+        if low_priority:
             _lower_priority(process.pid)
-        with patience(deadline) as scope:
-            await _converse(process, stdin, outputs, max_output)
+        with timeout_unless_client_waits(timeout) as scope:
+            await _communicate(process, stdin, outputs, max_output)
         if scope.cancelled_caught:
-            raise Overrun(f"timed out after {deadline:.0f} s")
+            raise LimitExceeded(f"timed out after {timeout:.0f} s")
     finally:
         with trio.CancelScope(shield=True):
-            if process.returncode is None or not may_leave_some:
+            if process.returncode is None or not allow_daemons:
                 await kill_tree(process)
             for stream in (process.stdin, process.stdout, process.stderr):
                 if stream is not None:
@@ -89,7 +89,7 @@ async def run_bounded(
     return Completed(process.returncode, bytes(outputs[0]), bytes(outputs[1]))
 
 
-async def _converse(
+async def _communicate(
     process: trio.Process, stdin: bytes, outputs: tuple[bytearray, bytearray], max_output: int
 ) -> None:
     assert process.stdout is not None
@@ -97,26 +97,26 @@ async def _converse(
     is_over_limit = False
     async with trio.open_nursery() as nursery:
 
-        async def read(stream: trio.abc.ReceiveStream, into: bytearray) -> None:
+        async def read(stream: trio.abc.ReceiveStream, buffer: bytearray) -> None:
             nonlocal is_over_limit
             while data := await stream.receive_some(_READ_SIZE):
-                into += data
-                if len(into) > max_output:
+                buffer += data
+                if len(buffer) > max_output:
                     is_over_limit = True
                     nursery.cancel_scope.cancel()
 
         if process.stdin is not None:
-            nursery.start_soon(_tell, process.stdin, stdin)
+            nursery.start_soon(_write_stdin, process.stdin, stdin)
         nursery.start_soon(read, process.stdout, outputs[0])
         nursery.start_soon(read, process.stderr, outputs[1])
         await process.wait()
         # A child process that outlives the program may keep the pipes open.
-        nursery.cancel_scope.deadline = trio.current_time() + _PIPE_PATIENCE
+        nursery.cancel_scope.deadline = trio.current_time() + _PIPE_DRAIN_TIMEOUT
     if is_over_limit:
-        raise Overrun(f"output exceeds {max_output} bytes")
+        raise LimitExceeded(f"output exceeds {max_output} bytes")
 
 
-async def _tell(stream: trio.abc.SendStream, data: bytes) -> None:
+async def _write_stdin(stream: trio.abc.SendStream, data: bytes) -> None:
     """Write `data` and close the stream. It is not an error if the program stops reading early."""
     with contextlib.suppress(trio.BrokenResourceError):
         await stream.send_all(data)
@@ -158,7 +158,7 @@ def _lower_priority(pid: int) -> None:
             os.setpriority(os.PRIO_PGRP, pid, _BACKGROUND_NICENESS)
 
 
-def _own_group() -> dict[str, Any]:
+def _new_group_options() -> dict[str, Any]:
     if sys.platform == "win32":
         return {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP | subprocess.CREATE_NO_WINDOW}
     return {"start_new_session": True}

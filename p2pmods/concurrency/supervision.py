@@ -22,27 +22,27 @@ import structlog
 import trio
 
 from p2pmods.concurrency.backoff import Backoff, Restarts
-from p2pmods.errors import leaves, words
+from p2pmods.errors import describe_error, leaf_exceptions
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
     from types import TracebackType
 
-AGAIN_AFTER: Final = 30.0  # seconds before the first restart of a failed task
-QUIET: Final = 10.0  # seconds during which further errors at the same location are only counted
-_PLACES: Final = 100
-_PLACE: Final = "logged_as_fault_at"  # marks an exception as logged, and stores its source location
+RESTART_DELAY: Final = 30.0  # seconds before the first restart of a failed task
+MIN_LOG_INTERVAL: Final = 10.0  # seconds during which further errors at the same location are only counted
+_MAX_LOCATIONS: Final = 100
+_LOCATION_ATTRIBUTE: Final = "logged_as_fault_at"  # marks an exception as logged, and stores its source location
 
 log = structlog.get_logger()
 # For each source location: when an error was last logged, and how many have been suppressed since.
-_seen: BoundedDict[str, tuple[float, int]] = BoundedDict(_PLACES)
+_logged_locations: BoundedDict[str, tuple[float, int]] = BoundedDict(_MAX_LOCATIONS)
 
 
-def place_of(error: BaseException) -> str:
+def source_location(error: BaseException) -> str:
     """Return the innermost p2pmods file and line in the traceback, such as `fetch/fetcher.py:120`."""
-    error = next(leaves(error))
-    if (logged := getattr(error, _PLACE, None)) is not None:
+    error = next(leaf_exceptions(error))
+    if (logged := getattr(error, _LOCATION_ATTRIBUTE, None)) is not None:
         return str(logged)
     location, frame = "?", error.__traceback__
     while frame is not None:
@@ -53,35 +53,42 @@ def place_of(error: BaseException) -> str:
     return location
 
 
-def log_fault(what: str, error: BaseException, **about: object) -> None:
+def log_internal_error(activity: str, error: BaseException, **details: object) -> None:
     """Log an unexpected exception with its source location and traceback.
 
     Each exception is logged only once, even if many tasks receive it.
     """
-    now, location, inner = time.monotonic(), place_of(error), next(leaves(error))
-    if hasattr(inner, _PLACE):
+    now, location, inner = time.monotonic(), source_location(error), next(leaf_exceptions(error))
+    if hasattr(inner, _LOCATION_ATTRIBUTE):
         return
-    setattr(inner, _PLACE, location)
-    logged_at, suppressed = _seen.get(location, (-QUIET, 0))
-    if now < logged_at + QUIET:
-        _seen[location] = logged_at, suppressed + 1
+    setattr(inner, _LOCATION_ATTRIBUTE, location)
+    logged_at, suppressed = _logged_locations.get(location, (-MIN_LOG_INTERVAL, 0))
+    if now < logged_at + MIN_LOG_INTERVAL:
+        _logged_locations[location] = logged_at, suppressed + 1
         return
-    _seen[location] = now, 0
+    _logged_locations[location] = now, 0
     repeats = {"times_before": suppressed} if suppressed else {}
-    log.error(f"internal error in {what}", reason=words(inner), at=location, **about, **repeats, exc_info=error)
+    log.error(
+        f"internal error in {activity}",
+        reason=describe_error(inner),
+        at=location,
+        **details,
+        **repeats,
+        exc_info=error,
+    )
 
 
-def internal_error(error: BaseException) -> str:
+def internal_error_message(error: BaseException) -> str:
     """Return the message that a client gets for an internal error."""
-    return f"internal error at {place_of(error)}; see the node's log for details"
+    return f"internal error at {source_location(error)}; see the node's log for details"
 
 
-def _is_fault(error: BaseException) -> bool:
+def _is_internal_error(error: BaseException) -> bool:
     # Return False for a group, so that `split` descends into it.
     return isinstance(error, Exception) and not isinstance(error, ExceptionGroup)
 
 
-class border:  # noqa: N801  # named like a function: `with error_boundary("a request"):`
+class error_boundary:  # noqa: N801  # named like a function: `with error_boundary("a request"):`
     """A context manager that catches and logs every unexpected Exception in its block.
 
     Afterward, `internal_error` is the exception, or None. It is logged as an error in `activity`, with `details` as
@@ -89,21 +96,21 @@ class border:  # noqa: N801  # named like a function: `with error_boundary("a re
     an exception and a cancellation, the exception is caught and the cancellation propagates.
     """
 
-    __slots__ = ("_about", "_expected", "_report", "_what", "fault")
+    __slots__ = ("_activity", "_details", "_expected", "_report", "internal_error")
 
     def __init__(
         self,
-        what: str,
+        activity: str,
         report: Callable[[BaseException], object] | None = None,
         *,
         expected: type[Exception] | tuple[type[Exception], ...] = (),
-        **about: object,
+        **details: object,
     ) -> None:
-        self.fault: BaseException | None = None
+        self.internal_error: BaseException | None = None
         self._expected = expected
-        self._what = what
+        self._activity = activity
         self._report = report
-        self._about = about
+        self._details = details
 
     def __enter__(self) -> Self:
         return self
@@ -115,21 +122,21 @@ class border:  # noqa: N801  # named like a function: `with error_boundary("a re
             return False
         rest: BaseException | None = None
         if isinstance(error, BaseExceptionGroup):
-            self.fault, rest = error.split(_is_fault)
-        elif _is_fault(error):
-            self.fault = error
-        if self.fault is None:
+            self.internal_error, rest = error.split(_is_internal_error)
+        elif _is_internal_error(error):
+            self.internal_error = error
+        if self.internal_error is None:
             return False
         if self._report is None:
-            log_fault(self._what, self.fault, **self._about)
+            log_internal_error(self._activity, self.internal_error, **self._details)
         else:
-            self._report(self.fault)
+            self._report(self.internal_error)
         if rest is not None:
             raise rest from None
         return True
 
 
-class Started:
+class OnceTaskStatus:
     """A TaskStatus whose `started` may be called again after a restart; only the first call counts."""
 
     def __init__(self, task_status: trio.TaskStatus[Any]) -> None:
@@ -154,14 +161,14 @@ class Tasks:
 
     def start_soon(self, work: Callable[..., Awaitable[object]], *args: object) -> None:
         """Run `work(*args)` in a new task, inside an error boundary."""
-        self._nursery.start_soon(_run_alone, work, args)
+        self._nursery.start_soon(_run_isolated, work, args)
 
     async def start(self, work: Callable[..., Awaitable[object]], *args: object) -> Any:
         """Run `work(*args, task_status=…)` in a new task, and return the value that it passes to `started`.
 
         An error that occurs before `started` is called propagates to the caller.
         """
-        return await self._nursery.start(_start_alone, work, args)
+        return await self._nursery.start(_start_isolated, work, args)
 
 
 @asynccontextmanager
@@ -173,21 +180,21 @@ async def open_tasks() -> AsyncIterator[Tasks]:
         yield Tasks(nursery)
 
 
-async def _run_alone(work: Callable[..., Awaitable[object]], args: tuple[object, ...]) -> None:
-    with border("background task", task=_name(work)):
+async def _run_isolated(work: Callable[..., Awaitable[object]], args: tuple[object, ...]) -> None:
+    with error_boundary("background task", task=_name(work)):
         await work(*args)
 
 
-async def _start_alone(
+async def _start_isolated(
     work: Callable[..., Awaitable[object]], args: tuple[object, ...], *, task_status: trio.TaskStatus[Any]
 ) -> None:
-    status = Started(task_status)
+    status = OnceTaskStatus(task_status)
     try:
         await work(*args, task_status=status)
     except BaseException:
         if not status.is_called:
             raise
-        with border("background task", task=_name(work)):
+        with error_boundary("background task", task=_name(work)):
             raise
 
 
@@ -202,7 +209,7 @@ def call_soon(
 
 
 def _call(call: Callable[..., object], *args: object) -> None:
-    with border("callback", of=_name(call)):
+    with error_boundary("callback", of=_name(call)):
         call(*args)
 
 
@@ -232,12 +239,12 @@ async def supervised(
     If `task_status` is given, `work` receives one too, and counts as started once it has called `started` or has
     failed.
     """
-    status = None if task_status is None else Started(task_status)
-    restarts = Restarts(name, Backoff(AGAIN_AFTER))
+    status = None if task_status is None else OnceTaskStatus(task_status)
+    restarts = Restarts(name, Backoff(RESTART_DELAY))
     while True:
-        with border(name) as boundary:
+        with error_boundary(name) as boundary:
             await (work(*args) if status is None else work(*args, task_status=status))
-        if boundary.fault is None:
+        if boundary.internal_error is None:
             return
         if status is not None:
             status.started()

@@ -7,6 +7,6 @@ import math
 import trio
 
 
-def seconds_until(moment: float) -> float:
+def seconds_until(deadline: float) -> float:
     """Return the seconds until `deadline`, clamped to between zero and one hour so that infinity is allowed too."""
-    return max(0.0, min(moment - trio.current_time(), 3600.0)) if moment < math.inf else 3600.0
+    return max(0.0, min(deadline - trio.current_time(), 3600.0)) if deadline < math.inf else 3600.0

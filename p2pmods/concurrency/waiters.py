@@ -24,91 +24,91 @@ import trio
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-_of_this_task: ContextVar[Demand | None] = ContextVar("demand", default=None)
+_current_waiters: ContextVar[Waiters | None] = ContextVar("demand", default=None)
 
 
-class Demand:
+class Waiters:
     """Counts the clients that wait for one piece of work, directly or through other work that waits for it."""
 
     def __init__(self) -> None:
         self._clients = 0
-        self._waits: dict[trio.CancelScope, float] = {}  # the deadline of each scope while no client is waiting
-        self._works: list[Demand] = []  # the work that this work is waiting for
+        self._deadlines: dict[trio.CancelScope, float] = {}  # the deadline of each scope while no client is waiting
+        self._dependencies: list[Waiters] = []  # the work that this work is waiting for
 
     @property
-    def is_there(self) -> bool:
+    def has_clients(self) -> bool:
         return self._clients > 0
 
-    def begin(self) -> None:
+    def attach_current_task(self) -> None:
         """Assign the calling task, and the tasks that it starts, to this work."""
-        _of_this_task.set(self)
+        _current_waiters.set(self)
 
     @contextmanager
-    def shared(self) -> Iterator[None]:
+    def waiting(self) -> Iterator[None]:
         """Count the calling task's clients as waiting for this work while the block runs."""
-        caller = _of_this_task.get()
+        caller = _current_waiters.get()
         if caller is None:
             yield
             return
-        caller._works.append(self)
-        self._change(+caller._clients)
+        caller._dependencies.append(self)
+        self._add_clients(+caller._clients)
         try:
             yield
         finally:
-            caller._works.remove(self)
-            self._change(-caller._clients)
+            caller._dependencies.remove(self)
+            self._add_clients(-caller._clients)
 
-    def _change(self, clients: int) -> None:
-        had_clients = self.is_there
-        self._clients += clients
-        if self.is_there != had_clients:
-            for scope, deadline in self._waits.items():
-                scope.deadline = math.inf if self.is_there else deadline
-        for dependency in self._works:
-            dependency._change(clients)
+    def _add_clients(self, delta: int) -> None:
+        had_clients = self.has_clients
+        self._clients += delta
+        if self.has_clients != had_clients:
+            for scope, deadline in self._deadlines.items():
+                scope.deadline = math.inf if self.has_clients else deadline
+        for dependency in self._dependencies:
+            dependency._add_clients(delta)
 
 
 @contextmanager
 def client_waits() -> Iterator[None]:
     """Mark this block, and the tasks started in it, as work that a client is waiting for."""
-    client = Demand()
-    client._change(+1)
-    token = _of_this_task.set(client)
+    client = Waiters()
+    client._add_clients(+1)
+    token = _current_waiters.set(client)
     try:
         yield
     finally:
-        _of_this_task.reset(token)
-        client._change(-1)
+        _current_waiters.reset(token)
+        client._add_clients(-1)
 
 
-def current_demand() -> Demand | None:
+def current_waiters() -> Waiters | None:
     """Return the `Waiters` of the work that the calling task belongs to, or None."""
-    return _of_this_task.get()
+    return _current_waiters.get()
 
 
-def is_awaited() -> bool:
+def has_waiting_client() -> bool:
     """Return whether a client is waiting for the calling task's work."""
-    return demand_check()()
+    return waiting_client_check()()
 
 
-def demand_check() -> Callable[[], bool]:
+def waiting_client_check() -> Callable[[], bool]:
     """Return a function that evaluates `has_waiting_client` for the calling task. Any task may call it later."""
-    waiters = _of_this_task.get()
-    return lambda: waiters is not None and waiters.is_there
+    waiters = _current_waiters.get()
+    return lambda: waiters is not None and waiters.has_clients
 
 
 @contextmanager
-def patience(seconds: float) -> Iterator[trio.CancelScope]:
+def timeout_unless_client_waits(seconds: float) -> Iterator[trio.CancelScope]:
     """Cancel the block after `seconds`, but not while a client is waiting for it."""
     deadline = trio.current_time() + seconds
-    waiters = _of_this_task.get()
+    waiters = _current_waiters.get()
     if waiters is None:
         with trio.CancelScope(deadline=deadline) as scope:
             yield scope
         return
-    with trio.CancelScope(deadline=math.inf if waiters.is_there else deadline) as scope:
-        waiters._waits[scope] = deadline
+    with trio.CancelScope(deadline=math.inf if waiters.has_clients else deadline) as scope:
+        waiters._deadlines[scope] = deadline
         try:
             yield scope
         finally:
-            del waiters._waits[scope]
+            del waiters._deadlines[scope]

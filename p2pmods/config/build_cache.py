@@ -7,9 +7,9 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.secret_files import make_data_directory, write_own
-from p2pmods.gocmd.settings import MAX_FILE
-from p2pmods.system.files import reading
+from p2pmods.config.secret_files import make_data_directory, write_private_json
+from p2pmods.gocmd.settings import MAX_ENV_FILE_SIZE
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -38,28 +38,31 @@ def is_on(data: Path) -> bool:
 
 def wrote_trimpath(data: Path) -> bool:
     """Return whether `p2pmods build-cache on` added -trimpath to Go's settings."""
-    return _recorded(data, "trimpath") is True
+    return _read_field(data, "trimpath") is True
 
 
 def goflags_edit(data: Path) -> GoflagsEdit | None:
     """Return the edit by which `build-cache on` added -trimpath, if one was recorded."""
     with suppress(TypeError):
-        return GoflagsEdit(**_recorded(data, "goflags"))
+        return GoflagsEdit(**_read_field(data, "goflags"))
     return None
 
 
-def _recorded(data: Path, key: str) -> Any:
-    with suppress(OSError, ValueError, TypeError, KeyError, RecursionError), reading(data / FILE_NAME) as file:
-        return json.loads(file.read(MAX_FILE))[key]
+def _read_field(data: Path, key: str) -> Any:
+    with (
+        suppress(OSError, ValueError, TypeError, KeyError, RecursionError),
+        open_for_reading(data / FILE_NAME) as file,
+    ):
+        return json.loads(file.read(MAX_ENV_FILE_SIZE))[key]
     return None
 
 
-def switch_on(data: Path, *, trimpath: bool, edit: GoflagsEdit | None = None) -> None:
+def enable(data: Path, *, trimpath: bool, edit: GoflagsEdit | None = None) -> None:
     """Enable sharing, and record any change made to GOFLAGS so that it can be undone. Raises OSError."""
     make_data_directory(data)
-    write_own(data / FILE_NAME, {"trimpath": trimpath, "goflags": edit and asdict(edit)})
+    write_private_json(data / FILE_NAME, {"trimpath": trimpath, "goflags": edit and asdict(edit)})
 
 
-def switch_off(data: Path) -> None:
+def disable(data: Path) -> None:
     """Disable sharing. Raises OSError."""
     (data / FILE_NAME).unlink(missing_ok=True)

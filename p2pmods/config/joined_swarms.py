@@ -22,12 +22,12 @@ import unicodedata
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.secret_files import make_data_directory, write_own
-from p2pmods.config.swarm_patterns import NO_PATTERNS, check_patterns, why_too_wide
+from p2pmods.config.secret_files import make_data_directory, write_private_json
+from p2pmods.config.swarm_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
 from p2pmods.config.values import Address, SwarmSetting, parse_peers, parse_swarm
 from p2pmods.errors import UserError
 from p2pmods.hints import hint
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -38,23 +38,30 @@ if TYPE_CHECKING:
 FILE_NAME: Final = "swarms.json"
 MAX_SWARMS: Final = 16  # Each team has its own port, sockets and tasks.
 MAX_ADDRESSES: Final = 4  # peer addresses in an invite
-MAX_FILE: Final = 64 << 10  # bytes
-MAX_PASTED: Final = 4096  # characters; an invite has about 250, plus 3 for every 2 characters of patterns
+MAX_FILE_SIZE: Final = 64 << 10  # bytes
+MAX_INVITE_LENGTH: Final = 4096  # characters; an invite has about 250, plus 3 for every 2 characters of patterns
 _FORMAT: Final = 1
 _FORMAT_WITH_PATTERNS: Final = 2
-_SECRET: Final = 32  # bytes
-_RANDOM: Final = 24  # random bytes in a rotated secret; the remaining bytes link it to the previous one
-_CHECK: Final = 4  # bytes
+_SECRET_SIZE: Final = 32  # bytes
+_RANDOM_SIZE: Final = 24  # random bytes in a rotated secret; the remaining bytes link it to the previous one
+_CHECKSUM_SIZE: Final = 4  # bytes
 _ADDRESS_SIZES: Final = (6, 18)  # bytes in an IPv4 and an IPv6 address, including the port
-_COMMAND: Final = re.compile(r".*\bswarm\s+join\s+", re.DOTALL)  # People often copy the whole command.
+_COMMAND_PREFIX: Final = re.compile(r".*\bswarm\s+join\s+", re.DOTALL)  # People often copy the whole command.
 # Characters that pasting adds: spaces, quotes, email quoting, emphasis and final punctuation.
-_AROUND: Final = re.compile(r"""[\s"'`<>*_]|[.,;!?]+$""")
-_QUOTES: Final = ("Cf", "Pi", "Pf", "Ps")  # Unicode categories of quotation marks and zero-width characters
-NOT_WHOLE: Final = "invalid invite: it is incomplete or mistyped\nhint: copy it again, from the team name to the end"
+_PASTE_NOISE: Final = re.compile(r"""[\s"'`<>*_]|[.,;!?]+$""")
+_IGNORED_CATEGORIES: Final = (
+    "Cf",
+    "Pi",
+    "Pf",
+    "Ps",
+)  # Unicode categories of quotation marks and zero-width characters
+INVALID_INVITE_MESSAGE: Final = (
+    "invalid invite: it is incomplete or mistyped\nhint: copy it again, from the team name to the end"
+)
 
 
 @dataclass(frozen=True, slots=True)
-class OwnSwarm:
+class PrivateSwarm:
     """A team that this node has created or joined.
 
     `peers` has up to MAX_ADDRESSES addresses of teammates. `patterns` match the private module paths that the
@@ -85,7 +92,7 @@ class OwnSwarm:
         }
 
     @classmethod
-    def from_json(cls, table: Any) -> OwnSwarm:
+    def from_json(cls, table: Any) -> PrivateSwarm:
         """Decode the output of `to_json`. Raises ValueError."""
         match table:
             case {"name": str(name), "secret": str(secret), "peers": list(peers)}:
@@ -100,14 +107,18 @@ def new_secret(old: bytes | None = None) -> bytes:
     If `old` is given, anyone who knows it can verify that the new secret is its successor. Nobody else learns
     anything from that link.
     """
-    return secrets.token_bytes(_SECRET) if old is None else _following(old, secrets.token_bytes(_RANDOM))
+    return (
+        secrets.token_bytes(_SECRET_SIZE)
+        if old is None
+        else _successor_secret(old, secrets.token_bytes(_RANDOM_SIZE))
+    )
 
 
-def _following(old: bytes, random: bytes) -> bytes:
-    return random + hmac.digest(old, b"p2pmods new secret" + random, hashlib.sha256)[: _SECRET - _RANDOM]
+def _successor_secret(old: bytes, random: bytes) -> bytes:
+    return random + hmac.digest(old, b"p2pmods new secret" + random, hashlib.sha256)[: _SECRET_SIZE - _RANDOM_SIZE]
 
 
-def format_invitation(swarm: OwnSwarm) -> str:
+def format_invite(swarm: PrivateSwarm) -> str:
     """Return the invite `NAME:CODE` for a team. Its `peers` must be IP addresses."""
     body = bytes([_FORMAT]) + swarm.secret
     if swarm.patterns:
@@ -116,49 +127,49 @@ def format_invitation(swarm: OwnSwarm) -> str:
     for peer in swarm.peers:
         packed = ipaddress.ip_address(peer.host).packed + peer.port.to_bytes(2, "big")
         body += bytes([len(packed)]) + packed
-    code = base64.b32encode(_check(swarm.name, body) + body)
+    code = base64.b32encode(_checksum(swarm.name, body) + body)
     return f"{swarm.name}:{code.decode().rstrip('=').lower()}"
 
 
-def parse_invitation(pasted: str) -> OwnSwarm:
+def parse_invite(pasted: str) -> PrivateSwarm:
     """Parse a pasted invite, which may be quoted, split over several lines, or part of the whole command.
 
     `NAME:SECRET`, as in the `swarm` setting, is also accepted. Raises UserError.
     """
-    if len(pasted) > MAX_PASTED:
-        raise UserError(NOT_WHOLE)
-    visible = "".join(c for c in pasted if unicodedata.category(c) not in _QUOTES)
-    text = _AROUND.sub("", _COMMAND.sub("", visible).strip()).lower()
+    if len(pasted) > MAX_INVITE_LENGTH:
+        raise UserError(INVALID_INVITE_MESSAGE)
+    visible = "".join(c for c in pasted if unicodedata.category(c) not in _IGNORED_CATEGORIES)
+    text = _PASTE_NOISE.sub("", _COMMAND_PREFIX.sub("", visible).strip()).lower()
     name, _, code = text.partition(":")
     try:
         setting = parse_swarm(text)
     except ValueError:
-        return _decoded(name, code)
+        return _decode_invite(name, code)
     if setting.secret is None:
         raise UserError("the public swarm needs no invite: nodes join it by default")
-    return OwnSwarm(setting.name, setting.secret)
+    return PrivateSwarm(setting.name, setting.secret)
 
 
-def _decoded(name: str, code: str) -> OwnSwarm:
+def _decode_invite(name: str, code: str) -> PrivateSwarm:
     try:
         data = base64.b32decode(code.upper() + "=" * (-len(code) % 8))
-        body = data[_CHECK:]
-        if not body or data[:_CHECK] != _check(name, body):
-            raise UserError(NOT_WHOLE)
+        body = data[_CHECKSUM_SIZE:]
+        if not body or data[:_CHECKSUM_SIZE] != _checksum(name, body):
+            raise UserError(INVALID_INVITE_MESSAGE)
         if body[0] not in (_FORMAT, _FORMAT_WITH_PATTERNS):
             raise UserError("cannot read the invite: it is from a newer version of p2pmods\nhint: upgrade p2pmods")
-        secret, rest = body[1 : 1 + _SECRET], body[1 + _SECRET :]
+        secret, rest = body[1 : 1 + _SECRET_SIZE], body[1 + _SECRET_SIZE :]
         patterns = ""
         if body[0] == _FORMAT_WITH_PATTERNS:
             end = 2 + int.from_bytes(rest[:2], "big")
             if len(rest) < end:
                 raise ValueError("truncated patterns")
             patterns, rest = rest[2:end].decode("ascii"), rest[end:]
-        swarm = OwnSwarm(name, secret, tuple(_addresses(rest)), check_patterns(patterns))
+        swarm = PrivateSwarm(name, secret, tuple(_decode_addresses(rest)), check_patterns(patterns))
     except ValueError as error:
-        raise UserError(NOT_WHOLE) from error
+        raise UserError(INVALID_INVITE_MESSAGE) from error
     for pattern in str(swarm.patterns).split(","):
-        if (problem := why_too_wide(pattern)) is not None:
+        if (problem := overbroad_pattern_error(pattern)) is not None:
             cause = problem.partition("\nhint: ")[0]  # That hint is for the person who chose the pattern.
             raise UserError(
                 f"cannot join the team: its private pattern {cause}\n"
@@ -167,11 +178,11 @@ def _decoded(name: str, code: str) -> OwnSwarm:
     return swarm
 
 
-def _check(name: str, body: bytes) -> bytes:
-    return hashlib.sha256(name.encode() + b"\0" + body).digest()[:_CHECK]
+def _checksum(name: str, body: bytes) -> bytes:
+    return hashlib.sha256(name.encode() + b"\0" + body).digest()[:_CHECKSUM_SIZE]
 
 
-def _addresses(data: bytes) -> Iterable[Address]:
+def _decode_addresses(data: bytes) -> Iterable[Address]:
     """Yield the addresses at the end of an invite. Raises ValueError."""
     while data:
         size, packed, data = data[0], data[1 : 1 + data[0]], data[1 + data[0] :]
@@ -181,18 +192,18 @@ def _addresses(data: bytes) -> Iterable[Address]:
         yield Address(str(ipaddress.ip_address(packed[:-2])), port)
 
 
-def read_own_swarms(data: Path) -> dict[str, OwnSwarm]:
+def read_joined_swarms(data: Path) -> dict[str, PrivateSwarm]:
     """Return the teams in DATA/swarms.json by name, or none if it is missing. Raises UserError if it is corrupt."""
     path = data / FILE_NAME
     try:
-        with reading(path) as file:
-            raw = file.read(MAX_FILE + 1)
+        with open_for_reading(path) as file:
+            raw = file.read(MAX_FILE_SIZE + 1)
     except (FileNotFoundError, NotADirectoryError):
         return {}
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}") from error
     try:
-        swarms = [OwnSwarm.from_json(table) for table in json.loads(raw)["swarms"]]
+        swarms = [PrivateSwarm.from_json(table) for table in json.loads(raw)["swarms"]]
         if len(swarms) > MAX_SWARMS:
             raise ValueError("too many teams")
         return {swarm.name: swarm for swarm in swarms}
@@ -200,16 +211,18 @@ def read_own_swarms(data: Path) -> dict[str, OwnSwarm]:
         raise UserError(f"{path} is damaged\nhint: delete it, then join your teams again") from error
 
 
-def write_own_swarms(data: Path, swarms: Iterable[OwnSwarm]) -> None:
+def write_joined_swarms(data: Path, swarms: Iterable[PrivateSwarm]) -> None:
     """Replace DATA/swarms.json, readable only by its owner. Raises UserError if that fails."""
     try:
         make_data_directory(data)
-        write_own(data / FILE_NAME, {"swarms": [swarm.to_json() for swarm in swarms]})
+        write_private_json(data / FILE_NAME, {"swarms": [swarm.to_json() for swarm in swarms]})
     except OSError as error:
         raise UserError(f"cannot write {data / FILE_NAME}: {error.strerror or error}") from error
 
 
-def with_own_swarm(swarms: dict[str, OwnSwarm], new: OwnSwarm, setting: SwarmSetting) -> dict[str, OwnSwarm]:
+def with_joined_swarm(
+    swarms: dict[str, PrivateSwarm], new: PrivateSwarm, setting: SwarmSetting
+) -> dict[str, PrivateSwarm]:
     """Return `swarms` with `new` added.
 
     `new` replaces a team of the same name if it has the same secret or that secret's successor. If the secret is the
@@ -225,7 +238,7 @@ def with_own_swarm(swarms: dict[str, OwnSwarm], new: OwnSwarm, setting: SwarmSet
             f"cannot join team {new.name}: the `swarm` setting has a different team with that name\n"
             "hint: change that setting, or use another team name"
         )
-    if old is not None and new.secret not in (old.secret, _following(old.secret, new.secret[:_RANDOM])):
+    if old is not None and new.secret not in (old.secret, _successor_secret(old.secret, new.secret[:_RANDOM_SIZE])):
         raise UserError(
             f"cannot join team {new.name}: this node is in a different team with that name\n"
             f"hint: leave it first with `{hint(f'swarm leave {new.name}')}`"

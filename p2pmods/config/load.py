@@ -8,12 +8,12 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, lists_of_go, problems_of_go
+from p2pmods.config.private_lists import GO_NAMES, KEYS, PrivateLists, go_env_problems, lists_from_go_env
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
-from p2pmods.config.self_address import OwnAddresses, without_own
+from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.settings import BY_KEY, DERIVED, SETTINGS, Config
 from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.sources import Given, collect, data_path, default_data, parse_given
+from p2pmods.config.sources import RawValue, collect, data_path, default_data, parse_raw_value
 from p2pmods.config.values import AUTO_LIMIT, AUTO_SEED_LIMIT, DEFAULT_HOST, Address, SwarmSetting, unit_warning
 from p2pmods.errors import UsageError, UserError
 from p2pmods.gocmd.settings import GoSettings
@@ -56,14 +56,14 @@ def load_private(flags: Mapping[str, object], environ: Mapping[str, str]) -> tup
     """
     given, notices = collect(flags, environ)
     settings = _Loader(given, environ, lambda: None, notices).private_lists()
-    shell = lists_of_go({name: environ.get(name, "") for name in GO_NAMES})
+    shell = lists_from_go_env({name: environ.get(name, "") for name in GO_NAMES})
     return tuple(lists for lists in dict.fromkeys((settings, shell)) if lists)
 
 
 def load_offline(flags: Mapping[str, object], environ: Mapping[str, str]) -> bool:
     """Return whether a command with these flags and environment has the `offline` setting enabled."""
     given, _ = collect(flags, environ)
-    return "offline" in given and parse_given(BY_KEY["offline"], given["offline"]) is True
+    return "offline" in given and parse_raw_value(BY_KEY["offline"], given["offline"]) is True
 
 
 class _Loader:
@@ -71,7 +71,7 @@ class _Loader:
 
     def __init__(
         self,
-        given: dict[str, Given],
+        given: dict[str, RawValue],
         environ: Mapping[str, str],
         go: Callable[[], Mapping[str, str] | None],
         notices: list[str],
@@ -84,31 +84,31 @@ class _Loader:
         self.texts: dict[str, str] = {}
         self._go = go
         self._go_values: Mapping[str, str] | None = None
-        self._go_asked = False
+        self._has_run_go = False
 
     def config(self) -> Config:
         if self.environ.get("CI"):  # Other machines on a CI network may belong to anyone.
-            self.given.setdefault("mdns", Given(False, "environment CI"))
+            self.given.setdefault("mdns", RawValue(False, "environment CI"))
         if port := read_port(data_path(self.given["data"]) / LISTEN_PORT_FILE):
-            self.given.setdefault("listen", Given(f"{DEFAULT_HOST}:{port}", LISTEN_PORT_FILE))
+            self.given.setdefault("listen", RawValue(f"{DEFAULT_HOST}:{port}", LISTEN_PORT_FILE))
         for key, default in (
             (setting.key, setting.default) for setting in SETTINGS if setting.default is not DERIVED
         ):
             if key not in self.given and (default is None or isinstance(default, tuple)):
-                self._put(key, default, "default", "")
+                self._set(key, default, "default", "")
             else:
-                self._take(key, self.given.get(key, Given(default, "default")))
-        self._take("data", self.given["data"])
+                self._parse_and_set(key, self.given.get(key, RawValue(default, "default")))
+        self._parse_and_set("data", self.given["data"])
         if self.values["seed"] and self.values["disk_limit"] == AUTO_LIMIT:
             self.values["disk_limit"] = AUTO_SEED_LIMIT
         self._check_units()
         self._check_listen()
         self._check_signers()
         record = read_setup_record(self.values["data"])
-        self._upstream(record)
-        self._sumdb()
-        self._patterns()
-        self._directories()
+        self._load_upstream(record)
+        self._load_sumdb()
+        self._load_patterns()
+        self._load_directories()
         return Config(
             **self.values,
             origins=MappingProxyType(self.origins),
@@ -118,26 +118,26 @@ class _Loader:
 
     def private_lists(self) -> PrivateLists:
         """Load only the settings `private`, `no_proxy` and `no_sumdb`."""
-        self._patterns()
+        self._load_patterns()
         private, no_proxy, no_sumdb = (self.values[key] for key in KEYS)
         return PrivateLists(private, no_proxy, no_sumdb, is_explicit="private" in self.given)
 
-    def _put(self, key: str, value: object, origin: str, text: str) -> None:
+    def _set(self, key: str, value: object, origin: str, text: str) -> None:
         self.values[key], self.origins[key], self.texts[key] = value, origin, text
 
-    def _take(self, key: str, given: Given) -> None:
-        value = parse_given(BY_KEY[key], given)
-        self._put(key, value, given.origin, _text_of(value, given.raw))
+    def _parse_and_set(self, key: str, given: RawValue) -> None:
+        value = parse_raw_value(BY_KEY[key], given)
+        self._set(key, value, given.origin, _format_value(value, given.raw))
 
     def _go_value(self, name: str) -> str | None:
         """Return a value from `go env`, or None if there is no `go` command."""
-        if not self._go_asked:
-            self._go_asked = True
+        if not self._has_run_go:
+            self._has_run_go = True
             try:
                 self._go_values = self._go()
             except UserError as error:  # For example, a version manager's `go` fails outside a project.
                 self.notices.append(f"reading Go's settings from its env files instead of `go env`: {error}")
-                self._go_values = self._go_files.like_go_env()
+                self._go_values = self._go_files.emulate_go_env()
         return None if self._go_values is None else self._go_values.get(name, "")
 
     def _check_units(self) -> None:
@@ -163,54 +163,58 @@ class _Loader:
                 f"node{'s' * (signer_count != 1)}\nhint: list at least {need} node IDs in signers, or lower need"
             )
 
-    def _upstream(self, record: SetupRecord | None) -> None:
+    def _load_upstream(self, record: SetupRecord | None) -> None:
         if "upstream" in self.given:
-            self._take("upstream", self.given["upstream"])
+            self._parse_and_set("upstream", self.given["upstream"])
         elif record is not None:
-            self._take("upstream", Given(record.upstream or "off", "setup record"))
+            self._parse_and_set("upstream", RawValue(record.upstream or "off", "setup record"))
         else:
             goproxy = self._go_value("GOPROXY")
             if not goproxy:
                 reason = "the `go` command was not found" if goproxy is None else "GOPROXY is unknown"
                 self.notices.append(f"upstream is off: {reason}\nhint: set one with --upstream or P2PMODS_UPSTREAM")
-            self._take("upstream", Given(goproxy or "off", "default" if goproxy is None else "go env GOPROXY"))
-        self_addresses = OwnAddresses(self.values["listen"], record.node if record else None)
-        remaining, removed = without_own(self.values["upstream"], self_addresses)
+            self._parse_and_set(
+                "upstream", RawValue(goproxy or "off", "default" if goproxy is None else "go env GOPROXY")
+            )
+        self_addresses = SelfAddresses(self.values["listen"], record.node if record else None)
+        remaining, removed = without_self(self.values["upstream"], self_addresses)
         if removed:
-            self._drop_own(remaining)
+            self._remove_self_from_upstream(remaining)
 
-    def _drop_own(self, kept: tuple[ProxyStep, ...]) -> None:
+    def _remove_self_from_upstream(self, remaining: tuple[ProxyStep, ...]) -> None:
         origin = self.origins["upstream"]
-        if kept:
-            self._put("upstream", kept, origin, _text_of(kept, None))
+        if remaining:
+            self._set("upstream", remaining, origin, _format_value(remaining, None))
         else:
-            self._take("upstream", Given("off", origin))
+            self._parse_and_set("upstream", RawValue("off", origin))
             self.notices.append(
                 f"upstream is off: its value ({origin}) lists only this node\n"
                 "hint: set another one with --upstream or P2PMODS_UPSTREAM"
             )
 
-    def _sumdb(self) -> None:
+    def _load_sumdb(self) -> None:
         if "sumdb" in self.given:
-            self._take("sumdb", self.given["sumdb"])
+            self._parse_and_set("sumdb", self.given["sumdb"])
             return
         gosumdb = self._go_value("GOSUMDB")
         if gosumdb is None:
             gosumdb = self._go_files.get("GOSUMDB")
-        self._take("sumdb", Given(gosumdb, "go env GOSUMDB") if gosumdb else Given(DEFAULT_SUMDB, "default"))
+        self._parse_and_set(
+            "sumdb", RawValue(gosumdb, "go env GOSUMDB") if gosumdb else RawValue(DEFAULT_SUMDB, "default")
+        )
 
-    def _patterns(self) -> None:
+    def _load_patterns(self) -> None:
         values = {} if "private" in self.given else {name: self._go_or_files(name) for name in GO_NAMES}
-        go_lists = lists_of_go(values)
-        self.notices += problems_of_go(values)
+        go_lists = lists_from_go_env(values)
+        self.notices += go_env_problems(values)
         for key, name in zip(KEYS, ("GOPRIVATE, GONOPROXY, GONOSUMDB", *GO_NAMES[1:]), strict=True):
             if key in self.given:
-                self._take(key, self.given[key])
+                self._parse_and_set(key, self.given[key])
             elif "private" in self.given:
-                self._take(key, Given(self.given["private"].raw, "private"))
+                self._parse_and_set(key, RawValue(self.given["private"].raw, "private"))
             else:
                 patterns = getattr(go_lists, key)
-                self._put(key, patterns, f"go env {name}", str(patterns))
+                self._set(key, patterns, f"go env {name}", str(patterns))
 
     def _go_or_files(self, name: str) -> str:
         """Return a Go setting. Without a `go` command, read its env files so that private paths still do not leak."""
@@ -221,10 +225,10 @@ class _Loader:
     def _go_files(self) -> GoSettings:
         return GoSettings(self.environ)
 
-    def _directories(self) -> None:
+    def _load_directories(self) -> None:
         for key, name in (("module_cache", "GOMODCACHE"), ("gopath", "GOPATH")):
             if key in self.given:
-                self._take(key, self.given[key])
+                self._parse_and_set(key, self.given[key])
                 continue
             value = self._go_value(name)
             first = value or ""
@@ -232,12 +236,12 @@ class _Loader:
                 first = first.split(os.pathsep)[0]
             origin = "default" if value is None else f"go env {name}"
             if Path(first).is_absolute():
-                self._take(key, Given(first, origin))
+                self._parse_and_set(key, RawValue(first, origin))
             else:
-                self._put(key, None, origin, "off" if key == "module_cache" else "")
+                self._set(key, None, origin, "off" if key == "module_cache" else "")
 
 
-def _text_of(value: Any, raw: object) -> str:
+def _format_value(value: Any, raw: object) -> str:
     """Format a value for `p2pmods config`, in the syntax that config.toml and the environment accept."""
     match value:
         case bool():

@@ -7,19 +7,19 @@ import re
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from pathlib import Path
 
 FILE_NAME: Final = "names.json"
-MAX_NAME: Final = 63  # characters, the limit for a DNS label
-MAX_FILE: Final = 1 << 20  # bytes; enough for 1024 escaped names
-SHORT: Final = 8  # characters of a node ID; enough to distinguish a few thousand nodes
+MAX_NAME_LENGTH: Final = 63  # characters, the limit for a DNS label
+MAX_FILE_SIZE: Final = 1 << 20  # bytes; enough for 1024 escaped names
+SHORT_ID_LENGTH: Final = 8  # characters of a node ID; enough to distinguish a few thousand nodes
 _MARKUP: Final = frozenset('<>&"\\')
 # Words that already have a meaning in command output and on the dashboard.
-_TAKEN: Final = ("here", "this machine", "this node", "localhost", "outside", "upstream")
+_RESERVED_NAMES: Final = ("here", "this machine", "this node", "localhost", "outside", "upstream")
 _NODE_ID: Final = re.compile(r"\b[a-z2-7]{52}\b")
 
 
@@ -27,12 +27,12 @@ def is_machine_name(text: str) -> bool:
     """Return whether `text` is one readable line that a web page or terminal cannot interpret as markup."""
     # This excludes control, bidirectional and other format characters.
     is_line = text == " ".join(text.split()) and text.isprintable()
-    return is_line and 0 < len(text) <= MAX_NAME and _MARKUP.isdisjoint(text)
+    return is_line and 0 < len(text) <= MAX_NAME_LENGTH and _MARKUP.isdisjoint(text)
 
 
-def name_of_host(host: str) -> str:
+def name_from_hostname(host: str) -> str:
     """Return a machine name derived from a host name without its domain, or "" if it would not be distinctive."""
-    label = host.partition(".")[0][:MAX_NAME]
+    label = host.partition(".")[0][:MAX_NAME_LENGTH]
     name = "".join(c if is_machine_name(c) else "-" for c in label).strip("-")
     return "" if name.isdigit() or name.lower() == "localhost" else name
 
@@ -40,8 +40,8 @@ def name_of_host(host: str) -> str:
 def read_names(data: Path) -> dict[str, str]:
     """Return the saved names by node ID, or an empty dict if the file is missing or corrupt."""
     try:
-        with reading(data / FILE_NAME) as file:
-            saved = json.loads(file.read(MAX_FILE))
+        with open_for_reading(data / FILE_NAME) as file:
+            saved = json.loads(file.read(MAX_FILE_SIZE))
         return {node: name for node, name in saved.items() if is_machine_name(name)}
     except (OSError, ValueError, AttributeError, TypeError, RecursionError):
         return {}
@@ -49,10 +49,10 @@ def read_names(data: Path) -> dict[str, str]:
 
 def short_id(node: str) -> str:
     """Return the prefix of a node ID that is shown to users."""
-    return node[:SHORT]
+    return node[:SHORT_ID_LENGTH]
 
 
-def told_apart(names: Mapping[str, str], nodes: Iterable[str], own: str = "") -> dict[str, str]:
+def unambiguous_names(names: Mapping[str, str], nodes: Iterable[str], local_name: str = "") -> dict[str, str]:
     """Return unambiguous display names for those of `nodes` that have a name.
 
     The short ID is appended to any name that could also refer to another of these nodes, to this machine
@@ -60,13 +60,15 @@ def told_apart(names: Mapping[str, str], nodes: Iterable[str], own: str = "") ->
     """
     nodes = set(nodes)
     named = {node: names[node] for node in nodes if names.get(node)}
-    occurrences = Counter(name.casefold() for name in (*named.values(), *map(short_id, nodes), *_TAKEN, own))
+    occurrences = Counter(
+        name.casefold() for name in (*named.values(), *map(short_id, nodes), *_RESERVED_NAMES, local_name)
+    )
     return {
-        node: name if occurrences[name.casefold()] == 1 else identified(node, names) for node, name in named.items()
+        node: name if occurrences[name.casefold()] == 1 else node_label(node, names) for node, name in named.items()
     }
 
 
-def identified(node: str, names: Mapping[str, str]) -> str:
+def node_label(node: str, names: Mapping[str, str]) -> str:
     """Return a label such as `ada-laptop (ne67g2eu)`, or just the short ID if the node has no name.
 
     The ID is always included, because names are not authenticated.
@@ -76,4 +78,4 @@ def identified(node: str, names: Mapping[str, str]) -> str:
 
 def with_names(text: str, names: Mapping[str, str]) -> str:
     """Replace each full node ID in `text` with its `node_label`, if the node's name is known."""
-    return _NODE_ID.sub(lambda match: identified(match[0], names) if names.get(match[0]) else match[0], text)
+    return _NODE_ID.sub(lambda match: node_label(match[0], names) if names.get(match[0]) else match[0], text)

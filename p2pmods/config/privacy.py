@@ -26,12 +26,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from p2pmods.config.private_lists import EVERYTHING, KEYS, PrivateLists, lists_of_go, problems_of_go
-from p2pmods.config.secret_files import write_own
+from p2pmods.config.private_lists import EVERYTHING, KEYS, PrivateLists, go_env_problems, lists_from_go_env
+from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.shared_paths import SharedPaths
-from p2pmods.config.swarm_patterns import without
+from p2pmods.config.swarm_patterns import subtract_patterns
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -42,9 +42,9 @@ if TYPE_CHECKING:
     from p2pmods.gocmd.settings import GoSettings
 
 FILE_NAME: Final = "private.json"
-MAX_FILE: Final = 64 << 20
-MAX_REMEMBERED: Final = 1000  # distinct saved lists; beyond this, every path is treated as private
-MAX_ASKED: Final = 100_000  # module paths
+MAX_FILE_SIZE: Final = 64 << 20
+MAX_REMEMBERED_LISTS: Final = 1000  # distinct saved lists; beyond this, every path is treated as private
+MAX_REQUESTED_PATHS: Final = 100_000  # module paths
 
 # Whether a path belongs to a list whose own patterns do not match it. None means that the clients' environments
 # decide. The entry "set" applies to a list that the user set explicitly, which then also decides which private paths
@@ -74,19 +74,19 @@ class Privacy:
     ) -> None:
         self._go = go
         self._from_go = tuple(key for key in KEYS if config.origins[key].startswith("go env"))
-        self._decided = frozenset(KEYS[1:]).difference(
+        self._explicit_keys = frozenset(KEYS[1:]).difference(
             self._from_go, (key for key in KEYS if config.origins[key] == "private")
         )
         self._settings = PrivateLists(config.private, config.no_proxy, config.no_sumdb)
-        self._values = go.current()
-        self._own = self._lists_of(self._values)
+        self._go_values = go.current()
+        self._node_lists = self._merge_go_values(self._go_values)
         # `go` may be a wrapper script that reports settings that differ from Go's env files.
-        self._fixed = () if self._own == (self._settings,) else (self._settings,)
-        self._own += self._fixed
+        self._startup_lists = () if self._node_lists == (self._settings,) else (self._settings,)
+        self._node_lists += self._startup_lists
         self._file = config.data / FILE_NAME
-        self._remembered = _read(self._file)
-        self._writing = threading.Lock()
-        self._asked: set[str] = set()
+        self._remembered = _read_saved_lists(self._file)
+        self._write_lock = threading.Lock()
+        self._requested: set[str] = set()
         self.shared = SharedPaths()  # the paths shared by this node's teams; `set_shared` replaces it
         # Returns the lists of the commands that are running.
         self.sessions = sessions
@@ -94,11 +94,15 @@ class Privacy:
 
     def is_private(self, path: str) -> bool:
         """Return whether `path` is in any list, and so must not be sent to peers outside the team that shares it."""
-        return self.shared.matches(path) or any(lists.hides(path) for lists in (*self._now(), *self._said(path)))
+        return self.shared.matches(path) or any(
+            lists.hides(path) for lists in (*self._current_node_lists(), *self._client_lists_for(path))
+        )
 
-    def is_private_to(self, path: str, said: Iterable[PrivateLists]) -> bool:
+    def is_private_to(self, path: str, client_lists: Iterable[PrivateLists]) -> bool:
         """Return whether the settings or `client_lists` make `path` private, so that a local user chose it."""
-        return self.shared.matches(path) or any(lists.hides(path) for lists in (*self._now(), *said))
+        return self.shared.matches(path) or any(
+            lists.hides(path) for lists in (*self._current_node_lists(), *client_lists)
+        )
 
     def owner(self, path: str) -> SwarmSetting | None:
         """Return the team that shares `path`, as `SharedPaths.owner` does.
@@ -110,80 +114,86 @@ class Privacy:
             return None
         return owner
 
-    def note_asked(self, path: str) -> None:
+    def record_request(self, path: str) -> None:
         """Record that a command requested `path`. It stops being private if only an exited command made it so."""
-        if path in self._asked or not any(lists.hides(path) for lists in self._remembered):
+        if path in self._requested or not any(lists.hides(path) for lists in self._remembered):
             return
-        if not any(lists.hides(path) for lists in (*self._now(), *self.sessions())):
-            if len(self._asked) >= MAX_ASKED:
-                self._asked = set()
-            self._asked.add(path)
+        if not any(lists.hides(path) for lists in (*self._current_node_lists(), *self.sessions())):
+            if len(self._requested) >= MAX_REQUESTED_PATHS:
+                self._requested = set()
+            self._requested.add(path)
 
-    def share(self, shared: SharedPaths) -> None:
+    def set_shared(self, shared: SharedPaths) -> None:
         """Replace the shared paths. Blocks.
 
         A path that no team shares any longer stays private like a path of an exited command, because its files are
         still cached.
         """
-        unshared = without(Patterns(self.shared.patterns()), Patterns(shared.patterns()))
+        unshared = subtract_patterns(Patterns(self.shared.patterns()), Patterns(shared.patterns()))
         if unshared:
             self.remember([PrivateLists(unshared, unshared, unshared)])
         self.shared = shared
 
-    def remember(self, said: Sequence[PrivateLists]) -> None:
+    def remember(self, client_lists: Sequence[PrivateLists]) -> None:
         """Save the private lists of a running command, so that they outlive it and survive a restart. Blocks."""
-        with self._writing:
-            new = tuple(lists for lists in said if lists not in self._remembered)
+        with self._write_lock:
+            new = tuple(lists for lists in client_lists if lists not in self._remembered)
             if new:
                 combined = (*self._remembered, *new)
-                self._remembered = combined if len(combined) <= MAX_REMEMBERED else (EVERYTHING,)
-            self._asked -= {path for path in self._asked.copy() if any(lists.hides(path) for lists in said)}
+                self._remembered = combined if len(combined) <= MAX_REMEMBERED_LISTS else (EVERYTHING,)
+            self._requested -= {
+                path for path in self._requested.copy() if any(lists.hides(path) for lists in client_lists)
+            }
             if new:
                 try:
-                    write_own(self._file, [lists.to_json() for lists in self._remembered])
+                    write_private_json(self._file, [lists.to_json() for lists in self._remembered])
                 except OSError as error:
                     log.warning("failed to save private patterns; they last only until a restart", reason=str(error))
 
     @property
     def state(self) -> tuple[object, ...]:
         """A value that changes whenever the set of private paths may have changed."""
-        return self._now(), self._remembered, len(self._asked), self.shared
+        return self._current_node_lists(), self._remembered, len(self._requested), self.shared
 
     def to_json(self) -> dict[str, Any]:
         """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
-        node_lists = self._now()
+        node_lists = self._current_node_lists()
         remembered = dict.fromkeys(str(lists.private) for lists in self._remembered)
         return {
             "patterns": str(node_lists[0].private),
             "shells": [text for text in remembered if text and text != str(node_lists[0].private)],
-            "problems": list(problems_of_go(self._values[0])) if self._from_go else [],
+            "problems": list(go_env_problems(self._go_values[0])) if self._from_go else [],
         }
 
     def _is_listed(self, key: str, path: str) -> bool:
-        node_lists = self._now()
+        node_lists = self._current_node_lists()
         if any(getattr(lists, key).matches(path) for lists in node_lists):
             return True
         row = _IS_LISTED[any(lists.private.matches(path) for lists in node_lists), self.shared.matches(path)]
-        verdict = row["set" if key in self._decided else key]
-        return any(getattr(lists, key).matches(path) for lists in self._said(path)) if verdict is None else verdict
+        verdict = row["set" if key in self._explicit_keys else key]
+        return (
+            any(getattr(lists, key).matches(path) for lists in self._client_lists_for(path))
+            if verdict is None
+            else verdict
+        )
 
-    def _said(self, path: str) -> Iterable[PrivateLists]:
-        return self.sessions() if path in self._asked else self._remembered
+    def _client_lists_for(self, path: str) -> Iterable[PrivateLists]:
+        return self.sessions() if path in self._requested else self._remembered
 
-    def _now(self) -> tuple[PrivateLists, ...]:
+    def _current_node_lists(self) -> tuple[PrivateLists, ...]:
         """Return the lists from the node's settings, using Go's current values for those that are left unset."""
         if not self._from_go:
-            return self._own
+            return self._node_lists
         values = self._go.current()
-        if values is not self._values:
-            node_lists = (*self._lists_of(values), *self._fixed)
-            if node_lists[0] != self._own[0]:
+        if values is not self._go_values:
+            node_lists = (*self._merge_go_values(values), *self._startup_lists)
+            if node_lists[0] != self._node_lists[0]:
                 log.info("private patterns changed in Go's settings", private=str(node_lists[0].private) or "none")
-            self._own, self._values = node_lists, values
-        return self._own
+            self._node_lists, self._go_values = node_lists, values
+        return self._node_lists
 
-    def _lists_of(self, readings: Sequence[Mapping[str, str]]) -> tuple[PrivateLists, ...]:
-        go_lists = map(lists_of_go, readings)
+    def _merge_go_values(self, readings: Sequence[Mapping[str, str]]) -> tuple[PrivateLists, ...]:
+        go_lists = map(lists_from_go_env, readings)
         return tuple(
             replace(self._settings, **{key: getattr(lists, key) for key in self._from_go}) for lists in go_lists
         )
@@ -196,11 +206,11 @@ class _Matcher:
         self.matches = matches
 
 
-def _read(file: Path) -> tuple[PrivateLists, ...]:
+def _read_saved_lists(file: Path) -> tuple[PrivateLists, ...]:
     """Read the client lists saved by earlier runs. If the file is unreadable, treat every path as private."""
     try:
-        with reading(file) as opened:
-            table = json.loads(opened.read(MAX_FILE))
+        with open_for_reading(file) as opened:
+            table = json.loads(opened.read(MAX_FILE_SIZE))
         return tuple(map(PrivateLists.from_json, table))
     except FileNotFoundError:
         return ()

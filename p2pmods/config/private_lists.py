@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.private_patterns import BY_NODE, parse_gos, problem_of_gos
+from p2pmods.config.private_patterns import VIA_NODE, go_pattern_problem, parse_go_patterns
 from p2pmods.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 # the settings, and also the field names of PrivateLists
 KEYS: Final = ("private", "no_proxy", "no_sumdb")
 GO_NAMES: Final = ("GOPRIVATE", "GONOPROXY", "GONOSUMDB")
-MAX_TEXT: Final = 64 << 10  # characters in one list
-_NONE: Final = Patterns()
+MAX_LIST_LENGTH: Final = 64 << 10  # characters in one list
+_EMPTY: Final = Patterns()
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,9 +26,9 @@ class PrivateLists:
     then hidden even from teammates.
     """
 
-    private: Patterns = _NONE
-    no_proxy: Patterns = _NONE
-    no_sumdb: Patterns = _NONE
+    private: Patterns = _EMPTY
+    no_proxy: Patterns = _EMPTY
+    no_sumdb: Patterns = _EMPTY
     is_explicit: bool = False
 
     def __bool__(self) -> bool:
@@ -48,8 +48,8 @@ class PrivateLists:
         """Decode the output of `to_json`. Raises ValueError."""
         if not isinstance(table, dict) or not set(table) <= set(KEYS):
             raise ValueError("private must be an object with only the keys private, no_proxy and no_sumdb")
-        if not all(isinstance(text, str) and len(text) <= MAX_TEXT for text in table.values()):
-            raise ValueError(f"a pattern list must be a string of at most {MAX_TEXT} characters")
+        if not all(isinstance(text, str) and len(text) <= MAX_LIST_LENGTH for text in table.values()):
+            raise ValueError(f"a pattern list must be a string of at most {MAX_LIST_LENGTH} characters")
         private, no_proxy, no_sumdb = (Patterns(table.get(key, "")) for key in KEYS)
         return cls(private, no_proxy, no_sumdb)
 
@@ -57,19 +57,19 @@ class PrivateLists:
 EVERYTHING: Final = PrivateLists(Patterns("*"), Patterns("*"), Patterns("*"))
 
 
-def lists_of_go(values: Mapping[str, str]) -> PrivateLists:
+def lists_from_go_env(values: Mapping[str, str]) -> PrivateLists:
     """Build the lists from GOPRIVATE, GONOPROXY and GONOSUMDB. The last two default to GOPRIVATE."""
     private = values.get("GOPRIVATE", "")
     no_proxy, no_sumdb = values.get("GONOPROXY") or private, values.get("GONOSUMDB") or private
-    no_proxy = private if no_proxy == BY_NODE else no_proxy
+    no_proxy = private if no_proxy == VIA_NODE else no_proxy
     combined = ",".join(dict.fromkeys(filter(None, (private, no_proxy, no_sumdb))))
-    return PrivateLists(parse_gos(combined), parse_gos(no_proxy), parse_gos(no_sumdb))
+    return PrivateLists(parse_go_patterns(combined), parse_go_patterns(no_proxy), parse_go_patterns(no_sumdb))
 
 
-def problems_of_go(values: Mapping[str, str]) -> Iterator[str]:
+def go_env_problems(values: Mapping[str, str]) -> Iterator[str]:
     """Yield an error message for each of the three variables that has a pattern that `go` can never match."""
     texts = {values.get(name, ""): name for name in reversed(GO_NAMES)}
     for text, name in texts.items():
-        problem = problem_of_gos(name, text)
+        problem = go_pattern_problem(name, text)
         if problem is not None:
             yield problem

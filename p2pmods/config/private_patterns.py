@@ -17,83 +17,89 @@ if TYPE_CHECKING:
 
 # A GONOPROXY value that matches nothing, so that `go` requests private modules from the node too. The node treats it
 # as unset. `none` would not do, because it would allow the node to send private paths to upstream proxies.
-BY_NODE: Final = "p2pmods"
-NOTHING: Final = frozenset({"none", "off", BY_NODE})  # values that mean "no paths", as in GONOPROXY=none
-_BETWEEN: Final = re.compile(r"[\s,;|]+")
+VIA_NODE: Final = "p2pmods"
+EMPTY_VALUES: Final = frozenset({"none", "off", VIA_NODE})  # values that mean "no paths", as in GONOPROXY=none
+_SEPARATORS: Final = re.compile(r"[\s,;|]+")
 _INVISIBLE: Final = re.compile("[\x00\u00ad\u200b-\u200f\u2060\ufeff]")
 _QUOTES: Final = "\"'`<>\u2018\u2019\u201c\u201d"
-_COMMAND: Final = re.compile(
+_ASSIGNMENT: Final = re.compile(
     r"(?:\b(?:export|set|go\s+env\s+-w)\s+)?\b(?:GOPRIVATE|GONOPROXY|GONOSUMDB|P2PMODS_[A-Z_]+)="
 )
 _ARRAY: Final = re.compile(r"""\[(?=["'])|(?<=["'])\]""")  # the brackets of a JSON or TOML list
 _SCHEME: Final = re.compile(r"(?:[a-z][a-z0-9+.-]*:)?//", re.IGNORECASE)
 _VERSION: Final = re.compile(r"@(?:v[0-9][^/]*|latest)$")
-_PAGE: Final = re.compile(r"/(?:-|_git|tree|blob)/.*")  # the part of a code host's web URL after the repository
+_WEB_PAGE_SUFFIX: Final = re.compile(
+    r"/(?:-|_git|tree|blob)/.*"
+)  # the part of a code host's web URL after the repository
 _ESCAPED: Final = re.compile(r"\\([.*?\[\]])")  # escapes for a shell or a regular expression
-_FOREIGN: Final = re.compile(r"[^A-Za-z0-9*?/._~-]")  # characters that neither module paths nor patterns use
-_OTHER_NAMES: Final = ("www.", "ssh.", "altssh.")  # host name prefixes that code hosts use for web pages and SSH
+_INVALID_CHARACTERS: Final = re.compile(
+    r"[^A-Za-z0-9*?/._~-]"
+)  # characters that neither module paths nor patterns use
+_HOST_PREFIXES: Final = ("www.", "ssh.", "altssh.")  # host name prefixes that code hosts use for web pages and SSH
 
 
-class Understood(NamedTuple):
+class ParsedPatterns(NamedTuple):
     """Normalized `patterns` in Go's syntax, and `errors`, which has a message for each part that matches nothing."""
 
     patterns: tuple[str, ...]
-    refused: tuple[str, ...]
+    errors: tuple[str, ...]
 
 
-def parse_typed(text: str) -> Patterns:
+def parse_user_patterns(text: str) -> Patterns:
     """Parse a pattern list from the node's settings. Raises ValueError for a part that can match no module path."""
-    if text.strip().lower() in NOTHING:
+    if text.strip().lower() in EMPTY_VALUES:
         return Patterns()
-    parsed = understand(text)
-    if parsed.refused:
-        raise ValueError(parsed.refused[0])
+    parsed = normalize_patterns(text)
+    if parsed.errors:
+        raise ValueError(parsed.errors[0])
     return Patterns(",".join(parsed.patterns))
 
 
-def parse_gos(text: str) -> Patterns:
+def parse_go_patterns(text: str) -> Patterns:
     """Parse a Go variable such as GOPRIVATE, both as `go` reads it and as it was probably meant. Never raises."""
     as_go_reads_it = text.split(",")
-    return Patterns(text, ",".join(pattern for pattern in understand(text).patterns if pattern not in as_go_reads_it))
+    return Patterns(
+        text, ",".join(pattern for pattern in normalize_patterns(text).patterns if pattern not in as_go_reads_it)
+    )
 
 
-def problem_of_gos(name: str, text: str) -> str | None:
+def go_pattern_problem(name: str, text: str) -> str | None:
     """Return an error message if the Go variable `name` has a pattern that can match no module path, else None."""
     unmatchable = [
         pattern
         for pattern in text.split(",")
-        if pattern and pattern.strip().lower() not in NOTHING and not can_match(pattern)
+        if pattern and pattern.strip().lower() not in EMPTY_VALUES and not can_match(pattern)
     ]
     if not unmatchable:
         return None
-    intended = ",".join(understand(text).patterns)
+    intended = ",".join(normalize_patterns(text).patterns)
     hint = f"\nhint: set {name}={intended}" if intended else ""
     return f"{name} contains {unmatchable[0]!r}, which can never match a module path{hint}"
 
 
-def understand(text: str) -> Understood:
+def normalize_patterns(text: str) -> ParsedPatterns:
     """Rewrite each part of a list as the patterns that match what the user meant."""
     patterns: dict[str, None] = {}
     errors = []
-    plain = _ARRAY.sub("", _COMMAND.sub("", _INVISIBLE.sub("", text)))
-    for part in filter(None, _BETWEEN.split(plain)):
+    plain = _ARRAY.sub("", _ASSIGNMENT.sub("", _INVISIBLE.sub("", text)))
+    for part in filter(None, _SEPARATORS.split(plain)):
         spellings = list(_spellings(part))
         if any(map(can_match, spellings)):
             patterns.update(dict.fromkeys(spellings))
-        elif part.lower() not in NOTHING and part.strip(_QUOTES):
-            errors.append(_advice(part))
-    return Understood(tuple(patterns), tuple(errors))
+        elif part.lower() not in EMPTY_VALUES and part.strip(_QUOTES):
+            errors.append(_explain_no_match(part))
+    return ParsedPatterns(tuple(patterns), tuple(errors))
 
 
-def _advice(part: str) -> str:
+def _explain_no_match(part: str) -> str:
     """Return a message that says why `part` matches nothing and what to write instead."""
     host, colon, rest = part.partition(":")
     if colon and can_match(host) and can_match(rest):
         return f"{part!r} matches no module path (did you mean {host},{rest}?)"
-    cleaned = _FOREIGN.sub("", part)
+    cleaned = _INVALID_CHARACTERS.sub("", part)
     if can_match(cleaned):
         return f"{part!r} matches no module path (did you mean {cleaned}?)"
-    name = _FOREIGN.sub("", _split(part)[0]).lower()
+    name = _INVALID_CHARACTERS.sub("", _split(part)[0]).lower()
     if name and can_match(f"*.{name}"):
         return f"{part!r} matches no module path: {name} is not a full host name, like {name}.example or *.{name}"
     return f"{part!r} matches no module path: a pattern must start with a host name, like git.corp.example"
@@ -118,7 +124,7 @@ def _split(part: str) -> tuple[str, str]:
     """
     scheme = _SCHEME.match(part)
     if scheme is not None:
-        part = _PAGE.sub("", re.split(r"[?#]", part[scheme.end() :])[0])
+        part = _WEB_PAGE_SUFFIX.sub("", re.split(r"[?#]", part[scheme.end() :])[0])
     authority, _, path = _VERSION.sub("", part).partition("/")
     user, _, host_and_port = authority.rpartition("@")
     host, _, after = host_and_port.partition(":")
@@ -135,7 +141,7 @@ def _hosts(host: str) -> Iterator[str]:
         host = host.lstrip(".")
         yield f"*.{host}"
     yield host
-    for prefix in _OTHER_NAMES:
+    for prefix in _HOST_PREFIXES:
         if host.startswith(prefix) and "." in host.removeprefix(prefix):
             yield host.removeprefix(prefix)
     if not host.isascii():

@@ -6,28 +6,28 @@ import json
 import secrets
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.secret_files import make_data_directory, write_own
+from p2pmods.config.secret_files import make_data_directory, write_private_json
 from p2pmods.errors import UserError
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 FILE_NAME: Final = "publish.json"
-MAX_FILE: Final = 4 << 10
+MAX_FILE_SIZE: Final = 4 << 10
 
 
 def read_publish_token(data: Path) -> str | None:
     """Return the token, or None if there is none or the file is corrupt."""
     try:
-        with reading(data / FILE_NAME) as file:
-            token = json.loads(file.read(MAX_FILE))["token"]
+        with open_for_reading(data / FILE_NAME) as file:
+            token = json.loads(file.read(MAX_FILE_SIZE))["token"]
     except (OSError, ValueError, KeyError, TypeError, RecursionError):
         return None
     return token if isinstance(token, str) and token else None
 
 
-def make_publish_token(data: Path) -> str:
+def ensure_publish_token(data: Path) -> str:
     """Return the token, creating it if needed. It stays valid until the file is deleted.
 
     Raises UserError if the file cannot be written.
@@ -37,7 +37,7 @@ def make_publish_token(data: Path) -> str:
         token = secrets.token_urlsafe(32)
         try:
             make_data_directory(data)
-            write_own(data / FILE_NAME, {"token": token})
+            write_private_json(data / FILE_NAME, {"token": token})
         except OSError as error:
             raise UserError(
                 f"cannot write {data / FILE_NAME}: {error.strerror or error}\n"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -15,7 +15,7 @@ LISTEN_PORT_FILE: Final = "listen.port"  # It exists only if the default port wa
 def read_port(file: Path) -> int | None:
     """Return the port in `file`, or None if the file is missing or damaged."""
     try:
-        with reading(file) as opened:
+        with open_for_reading(file) as opened:
             port = int(opened.read(6))
     except (OSError, ValueError):
         return None

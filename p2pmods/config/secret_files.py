@@ -11,13 +11,13 @@ import stat
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import StoreError
-from p2pmods.system.files import write_whole
+from p2pmods.system.files import write_atomic
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 NODE_FILE: Final = "node.json"
-MAX_NODE_FILE: Final = 64 << 10  # bytes
+MAX_NODE_FILE_SIZE: Final = 64 << 10  # bytes
 
 
 def make_data_directory(data: Path) -> None:
@@ -60,12 +60,12 @@ def hide_from_git(data: Path) -> None:
         file.write("*\n")
 
 
-def write_own(path: Path, value: object) -> None:
+def write_private_json(path: Path, value: object) -> None:
     """Write `value` to `path` as JSON, atomically, with mode 0600. Raises OSError."""
-    write_whole(path, json.dumps(value, indent=1).encode())
+    write_atomic(path, json.dumps(value, indent=1).encode())
 
 
-def warn_of_readers(path: Path) -> str | None:
+def permissions_warning(path: Path) -> str | None:
     """Return a warning, with the command that fixes it, if other users can read `path`. Otherwise return None.
 
     This checks the modes of the file and its directory, but not of the directories above, which may change at any

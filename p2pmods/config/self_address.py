@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class OwnAddresses:
+class SelfAddresses:
     """This node's addresses: the one it listens on, and the URL that `p2pmods setup` put in GOPROXY, if any."""
 
     listen: Address
@@ -32,9 +32,9 @@ class OwnAddresses:
         return self.listen.port != 0 and target[1] == self.listen.port and target[0] in hosts
 
 
-def without_own(steps: tuple[ProxyStep, ...], own: OwnAddresses) -> tuple[tuple[ProxyStep, ...], bool]:
+def without_self(steps: tuple[ProxyStep, ...], addresses: SelfAddresses) -> tuple[tuple[ProxyStep, ...], bool]:
     """Return `steps` without this node, and whether it was among them."""
-    remaining = tuple(step for step in steps if step.url is None or not own.matches(step.url))
+    remaining = tuple(step for step in steps if step.url is None or not addresses.matches(step.url))
     return remaining, len(remaining) != len(steps)
 
 

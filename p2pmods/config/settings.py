@@ -10,8 +10,8 @@ from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config import values
-from p2pmods.config.machine_names import MAX_NAME
-from p2pmods.config.private_patterns import parse_typed
+from p2pmods.config.machine_names import MAX_NAME_LENGTH
+from p2pmods.config.private_patterns import parse_user_patterns
 from p2pmods.errors import MalformedData, P2pmodsError
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.gosumdb import parse_gosumdb
@@ -79,24 +79,24 @@ class Setting:
         return PREFIX + self.key.upper()
 
 
-def setting(parse: Callable[[Any], object], allowed: str, **more: Any) -> Any:
+def setting(parse: Callable[[Any], object], allowed: str, **options: Any) -> Any:
     """Declare a field of Config. The arguments are those of Setting."""
-    return field(metadata={"parse": parse, "allowed": allowed, **more})
+    return field(metadata={"parse": parse, "allowed": allowed, **options})
 
 
 def _parse_goproxy(raw: object) -> object:
-    return _reworded(parse_goproxy, values.parse_text(raw))
+    return _parse_or_value_error(parse_goproxy, values.parse_text(raw))
 
 
 def _parse_gosumdb(raw: object) -> object:
-    return _reworded(parse_gosumdb, values.parse_text(raw))
+    return _parse_or_value_error(parse_gosumdb, values.parse_text(raw))
 
 
 def _parse_patterns(raw: object) -> object:
-    return parse_typed(values.parse_patterns_text(raw))
+    return parse_user_patterns(values.parse_patterns_text(raw))
 
 
-def _reworded(parse: Callable[[str], object], text: str) -> object:
+def _parse_or_value_error(parse: Callable[[str], object], text: str) -> object:
     try:
         return parse(text)
     except MalformedData as error:
@@ -364,7 +364,7 @@ class Config:
     )
     name: str | None = setting(  # None means the host name, and "" means no name.
         values.parse_name,
-        f'auto, off, or one line of up to {MAX_NAME} characters without < > & " or \\',
+        f'auto, off, or one line of up to {MAX_NAME_LENGTH} characters without < > & " or \\',
         default="auto",
         option=Flag("--name", "NAME", "Show this name to teammates and peers on your subnet, or 'off'.", "host name"),
         unset="`auto`: the host name without its domain",

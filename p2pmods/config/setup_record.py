@@ -6,15 +6,15 @@ import json
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.secret_files import make_data_directory, write_own
+from p2pmods.config.secret_files import make_data_directory, write_private_json
 from p2pmods.errors import UserError
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 FILE_NAME: Final = "setup.json"
-MAX_RECORD: Final = 256 << 10
+MAX_FILE_SIZE: Final = 256 << 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +43,8 @@ def read_setup_record(data: Path) -> SetupRecord | None:
     """Return the record, or None if setup was never run or was undone. Raises UserError if it is corrupt."""
     path = data / FILE_NAME
     try:
-        with reading(path) as file:
-            raw = file.read(MAX_RECORD + 1)
+        with open_for_reading(path) as file:
+            raw = file.read(MAX_FILE_SIZE + 1)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
@@ -67,7 +67,7 @@ def write_setup_record(data: Path, record: SetupRecord) -> None:
     """Write the record with mode 0600, because it may contain a token. Raises UserError if that fails."""
     try:
         make_data_directory(data)
-        write_own(data / FILE_NAME, asdict(record))
+        write_private_json(data / FILE_NAME, asdict(record))
     except OSError as error:
         raise UserError(
             f"cannot write {data / FILE_NAME}: {error.strerror or error}\n"

@@ -8,13 +8,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from p2pmods.config.swarm_patterns import NO_PATTERNS, split, without
+from p2pmods.config.swarm_patterns import NO_PATTERNS, split_patterns, subtract_patterns
 from p2pmods.gomod.patterns import Patterns
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from p2pmods.config.joined_swarms import OwnSwarm
+    from p2pmods.config.joined_swarms import PrivateSwarm
     from p2pmods.config.settings import Config
     from p2pmods.config.values import SwarmSetting
 
@@ -23,8 +23,8 @@ def _overlap(patterns: Patterns, others: Patterns) -> str:
     """Return the patterns in `patterns` that cover, or are covered by, one of `others`."""
     return ",".join(
         pattern
-        for pattern in split(patterns)
-        if others.matches(pattern) or any(map(Patterns(pattern).matches, split(others)))
+        for pattern in split_patterns(patterns)
+        if others.matches(pattern) or any(map(Patterns(pattern).matches, split_patterns(others)))
     )
 
 
@@ -36,11 +36,11 @@ class SharedPaths:
     shared with no team.
     """
 
-    closed: Patterns = NO_PATTERNS
-    swarms: tuple[OwnSwarm, ...] = ()
+    excluded: Patterns = NO_PATTERNS
+    swarms: tuple[PrivateSwarm, ...] = ()
 
     @classmethod
-    def of(cls, config: Config, swarms: Iterable[OwnSwarm]) -> SharedPaths:
+    def from_config(cls, config: Config, swarms: Iterable[PrivateSwarm]) -> SharedPaths:
         """Build the shared paths for a node. A `private` value that comes from Go's settings excludes nothing."""
         is_explicit = not config.origins["private"].startswith("go env")
         return cls(config.private if is_explicit else NO_PATTERNS, tuple(swarms))
@@ -51,14 +51,16 @@ class SharedPaths:
 
     def owner(self, path: str) -> SwarmSetting | None:
         """Return the team that `path` belongs to, or None if it is public or must stay on this machine."""
-        if self.closed.matches(path):
+        if self.excluded.matches(path):
             return None
         return next((swarm.setting for swarm in self.swarms if swarm.patterns.matches(path)), None)
 
     def patterns(self) -> str:
         """Return the patterns of all teams, except those that the `private` setting excludes."""
-        combined = ",".join(dict.fromkeys(pattern for swarm in self.swarms for pattern in split(swarm.patterns)))
-        return str(without(Patterns(combined), self.closed))
+        combined = ",".join(
+            dict.fromkeys(pattern for swarm in self.swarms for pattern in split_patterns(swarm.patterns))
+        )
+        return str(subtract_patterns(Patterns(combined), self.excluded))
 
     def notes(self, name: str) -> list[str]:
         """Return a message for each reason why some patterns of the team `name` are not shared with it."""
@@ -69,6 +71,6 @@ class SharedPaths:
             for swarm in earlier
             if (overlapping := _overlap(swarm.patterns, team.patterns))
         ]
-        if excluded := _overlap(self.closed, team.patterns):
+        if excluded := _overlap(self.excluded, team.patterns):
             notes.append(f"{excluded} is not shared, because it matches the `private` setting")
         return notes

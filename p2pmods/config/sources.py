@@ -15,25 +15,25 @@ from typing import TYPE_CHECKING, Final
 
 import platformdirs
 
-from p2pmods.config.secret_files import warn_of_readers
+from p2pmods.config.secret_files import permissions_warning
 from p2pmods.config.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Setting
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.hints import quoted
-from p2pmods.system.files import reading
-from p2pmods.util.redact import without_login
+from p2pmods.system.files import open_for_reading
+from p2pmods.util.redact import redact_invalid_url
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 APP: Final = "p2pmods"
-MAX_CONFIG_FILE: Final = 1 << 20
-_WITH_URLS: Final = ("upstream", "sumdb")
-MAX_PLACE: Final = 4096  # characters; the longest path that Linux accepts
+MAX_CONFIG_FILE_SIZE: Final = 1 << 20
+_URL_SETTINGS: Final = ("upstream", "sumdb")
+MAX_PATH_LENGTH: Final = 4096  # characters; the longest path that Linux accepts
 _UTF16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 
 @dataclass(frozen=True, slots=True)
-class Given:
+class RawValue:
     """An unparsed setting value, and its origin as `p2pmods config` shows it."""
 
     raw: object
@@ -45,15 +45,15 @@ def default_data() -> Path:
 
     Raises UserError if there is no home directory, as in many containers.
     """
-    return _of_user(platformdirs.user_data_path)
+    return _user_directory(platformdirs.user_data_path)
 
 
 def user_config_file() -> Path:
     """Return the path of config.toml in the platform's config directory. Raises UserError if there is no home."""
-    return _of_user(platformdirs.user_config_path) / "config.toml"
+    return _user_directory(platformdirs.user_config_path) / "config.toml"
 
 
-def _of_user(directory: Callable[..., Path]) -> Path:
+def _user_directory(directory: Callable[..., Path]) -> Path:
     try:
         path = directory(APP, appauthor=False)
     except RuntimeError:
@@ -63,7 +63,7 @@ def _of_user(directory: Callable[..., Path]) -> Path:
     return path
 
 
-def read_user_config() -> dict[str, Given] | None:
+def read_user_config() -> dict[str, RawValue] | None:
     """Return the settings in `user_config_file`, or None if there is no such file or no home directory."""
     try:
         path = user_config_file()
@@ -72,13 +72,13 @@ def read_user_config() -> dict[str, Given] | None:
     return read_config_file(path)
 
 
-def closest(name: str, known: list[str]) -> str:
+def did_you_mean(name: str, known: list[str]) -> str:
     """Return " (did you mean X?)" for the known name closest to `name`, or "" if none is similar."""
     near = difflib.get_close_matches(name, known, n=1, cutoff=0.6)
     return f" (did you mean {near[0]}?)" if near else ""
 
 
-def from_flags(flags: Mapping[str, object]) -> dict[str, Given]:
+def from_flags(flags: Mapping[str, object]) -> dict[str, RawValue]:
     """Return the flags that were given. None or an empty list means that a flag was not given."""
     values = {}
     for key, raw in flags.items():
@@ -87,37 +87,37 @@ def from_flags(flags: Mapping[str, object]) -> dict[str, Given]:
         flag = BY_KEY[key].flag
         if raw is False:
             flag = f"--no-{flag.removeprefix('--')}"
-        values[key] = Given(raw, f"flag {flag}")
+        values[key] = RawValue(raw, f"flag {flag}")
     return values
 
 
-def from_environment(environ: Mapping[str, str]) -> tuple[dict[str, Given], list[str]]:
+def from_environment(environ: Mapping[str, str]) -> tuple[dict[str, RawValue], list[str]]:
     """Return the settings from `P2PMODS_*` variables, and a notice for each unknown variable with that prefix."""
-    values: dict[str, Given] = {}
+    values: dict[str, RawValue] = {}
     for setting in SETTINGS:
         text = environ.get(setting.variable)
         if text is not None and (text or setting.may_be_empty):
-            values[setting.key] = Given(text, f"environment {setting.variable}")
+            values[setting.key] = RawValue(text, f"environment {setting.variable}")
     known = [LOG_VARIABLE, *(setting.variable for setting in SETTINGS)]
     notices = [
-        f"unknown environment variable {printable(name)}{closest(name, known)}"
+        f"unknown environment variable {printable(name)}{did_you_mean(name, known)}"
         for name in sorted(environ)
         if name.startswith(PREFIX) and name not in known
     ]
     return values, notices
 
 
-def read_config_file(path: Path) -> dict[str, Given] | None:
+def read_config_file(path: Path) -> dict[str, RawValue] | None:
     """Return the settings in the config.toml at `path`, or None if it is missing. Raises UsageError if invalid."""
     try:
-        with reading(path) as file:
-            data = file.read(MAX_CONFIG_FILE + 1)
+        with open_for_reading(path) as file:
+            data = file.read(MAX_CONFIG_FILE_SIZE + 1)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}") from error
-    if len(data) > MAX_CONFIG_FILE:
-        raise UsageError(f"cannot read {path}: larger than {MAX_CONFIG_FILE} bytes")
+    if len(data) > MAX_CONFIG_FILE_SIZE:
+        raise UsageError(f"cannot read {path}: larger than {MAX_CONFIG_FILE_SIZE} bytes")
     try:
         table = tomllib.loads(data.decode("utf-8-sig"))  # Some editors add a byte order mark.
     except UnicodeDecodeError as error:
@@ -129,9 +129,9 @@ def read_config_file(path: Path) -> dict[str, Given] | None:
     for key in table:
         if key not in BY_KEY:
             raise UsageError(
-                f"{path}: unknown setting {printable(key)}{closest(key, list(BY_KEY))}\nhint: correct or remove it"
+                f"{path}: unknown setting {printable(key)}{did_you_mean(key, list(BY_KEY))}\nhint: correct or remove it"
             )
-    return {key: Given(raw, str(path)) for key, raw in table.items()}
+    return {key: RawValue(raw, str(path)) for key, raw in table.items()}
 
 
 def _syntax_hint(data: bytes, error: Exception) -> str:
@@ -145,7 +145,7 @@ def _syntax_hint(data: bytes, error: Exception) -> str:
     return '\nhint: write one setting per line and put text in quotes, as in upload_limit = "50Mbit"'
 
 
-def collect(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[dict[str, Given], list[str]]:
+def collect(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[dict[str, RawValue], list[str]]:
     """Return all given settings, and notices for the user.
 
     The first source that has a key wins. The key `data` is always present.
@@ -155,7 +155,7 @@ def collect(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[di
     user_config = None
     if "data" not in overrides:
         user_config = read_user_config()
-        overrides["data"] = (user_config or {}).get("data", Given(str(default_data()), "default"))
+        overrides["data"] = (user_config or {}).get("data", RawValue(str(default_data()), "default"))
     data = data_path(overrides["data"])
     data_config = read_config_file(data / "config.toml")
     if data_config is not None and "data" in data_config:
@@ -170,20 +170,20 @@ def collect(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[di
         Path(value.origin)
         for file in (data_config, user_config)
         for key, value in (file or {}).items()
-        if holds_secret(key, value.raw)
+        if contains_secret(key, value.raw)
     ]
-    notices += filter(None, map(warn_of_readers, dict.fromkeys(secrets)))
+    notices += filter(None, map(permissions_warning, dict.fromkeys(secrets)))
     return {**file_values, **overrides}, notices
 
 
-def holds_secret(key: str, raw: object) -> bool:
+def contains_secret(key: str, raw: object) -> bool:
     """Return whether a setting's value contains a secret: a token, a team's secret, or a password in a URL."""
     if BY_KEY[key].secret:
         return raw != "public"
-    return key in _WITH_URLS and ("@" in str(raw) or "?" in str(raw))
+    return key in _URL_SETTINGS and ("@" in str(raw) or "?" in str(raw))
 
 
-def data_directory_of(flags: Mapping[str, object], environ: Mapping[str, str]) -> Path:
+def find_data_directory(flags: Mapping[str, object], environ: Mapping[str, str]) -> Path:
     """Return the data directory that `collect` would choose, without parsing any other setting."""
     only_data = {name: text for name, text in environ.items() if name == BY_KEY["data"].variable}
     overrides, _ = from_environment(only_data)
@@ -192,56 +192,56 @@ def data_directory_of(flags: Mapping[str, object], environ: Mapping[str, str]) -
     return default_data() if given is None else data_path(given)
 
 
-def selection_of(data: Path, environ: Mapping[str, str]) -> tuple[str, str]:
+def node_selector(data: Path, environ: Mapping[str, str]) -> tuple[str, str]:
     """Return the prefix and suffix that a command line needs in order to use the node of `data`.
 
     Both are empty if a command would find that directory anyway. The prefix sets P2PMODS_DATA if that variable chose
     the directory; otherwise the suffix is a `--data` flag.
     """
-    in_this_shell, in_clean_shell = _found_in(environ), _found_in({})
+    in_this_shell, in_clean_shell = _data_directory_or_none(environ), _data_directory_or_none({})
     if data == in_this_shell == in_clean_shell:
         return "", ""
-    argument = quoted(printable(str(data), MAX_PLACE))
+    argument = quoted(printable(str(data), MAX_PATH_LENGTH))
     if data == in_this_shell and os.name != "nt":
         return f"{BY_KEY['data'].variable}={argument} ", ""
     return "", f" --data {argument}"
 
 
-def _found_in(environ: Mapping[str, str]) -> Path | None:
+def _data_directory_or_none(environ: Mapping[str, str]) -> Path | None:
     """Return the data directory of a command without flags, or None if finding it would fail."""
     try:
-        return data_directory_of({}, environ)
+        return find_data_directory({}, environ)
     except UserError:
         return None
 
 
-def data_path(given: Given) -> Path:
+def data_path(given: RawValue) -> Path:
     """Parse the `data` setting as a path."""
-    path = parse_given(BY_KEY["data"], given)
+    path = parse_raw_value(BY_KEY["data"], given)
     if not isinstance(path, Path):
         raise TypeError("the data setting parses to a path")
     return path
 
 
-def parse_given(setting: Setting, given: Given) -> object:
+def parse_raw_value(setting: Setting, given: RawValue) -> object:
     """Parse a raw value. Raises UsageError, which names the key, the value and the allowed values."""
     try:
         if given.origin.endswith("config.toml"):
-            return setting.parse(_from_file(setting, given))
+            return setting.parse(_resolve_relative_path(setting, given))
         return setting.parse(given.raw)
     except ValueError as error:
         text = ",".join(map(str, given.raw)) if isinstance(given.raw, list) else str(given.raw)
-        if setting.key in _WITH_URLS:
-            text = without_login(text)
+        if setting.key in _URL_SETTINGS:
+            text = redact_invalid_url(text)
         shown = "" if setting.secret else f" {printable(text)!r}"
         reason, _, advice = str(error).partition("\nhint: ")
         raise UsageError(
             f"invalid value{shown} for {setting.key} ({given.origin}): {printable(reason)}\n"
-            f"hint: {printable(advice, MAX_PLACE) or f'use {setting.allowed}'}"
+            f"hint: {printable(advice, MAX_PATH_LENGTH) or f'use {setting.allowed}'}"
         ) from error
 
 
-def _from_file(setting: Setting, given: Given) -> object:
+def _resolve_relative_path(setting: Setting, given: RawValue) -> object:
     """Resolve a relative path in a config.toml against that file's directory."""
     if not setting.is_path or not isinstance(given.raw, str) or given.raw in ("", "off") or given.raw.startswith("~"):
         return given.raw

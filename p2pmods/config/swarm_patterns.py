@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.private_patterns import parse_typed, understand
+from p2pmods.config.private_patterns import normalize_patterns, parse_user_patterns
 from p2pmods.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 NO_PATTERNS: Final = Patterns()
-MAX_PATTERNS: Final = 2000  # characters; the invite then has about 3500, within MAX_INVITE_LENGTH
+MAX_PATTERNS_LENGTH: Final = 2000  # characters; the invite then has about 3500, within MAX_INVITE_LENGTH
 # Hosts where anyone can publish under their own name.
 _OPEN_HOSTS: Final = ("github.com", "gitlab.com", "bitbucket.org", "codeberg.org", "gitee.com", "git.sr.ht")
 # Hosts where all modules are public.
@@ -26,8 +26,8 @@ def check_patterns(text: object) -> Patterns:
 
     Raises ValueError if one of them matches no module path.
     """
-    if not isinstance(text, str) or len(text) > MAX_PATTERNS:
-        raise ValueError(f"patterns must be a string of at most {MAX_PATTERNS} characters")
+    if not isinstance(text, str) or len(text) > MAX_PATTERNS_LENGTH:
+        raise ValueError(f"patterns must be a string of at most {MAX_PATTERNS_LENGTH} characters")
     if not text.isascii() or not text.isprintable() or " " in text:
         raise ValueError("a pattern contains an invalid character")
     if text and not all(map(can_match, text.split(","))):
@@ -35,32 +35,34 @@ def check_patterns(text: object) -> Patterns:
     return Patterns(text)
 
 
-def parse_shared(text: str) -> Patterns:
+def parse_team_patterns(text: str) -> Patterns:
     """Parse the patterns that a user typed for a team. Raises ValueError, which says what to write instead."""
-    patterns = list(filter(can_match, split(parse_typed(text))))
+    patterns = list(filter(can_match, split_patterns(parse_user_patterns(text))))
     for pattern in patterns:
-        if (problem := why_too_wide(pattern)) is not None:
+        if (problem := overbroad_pattern_error(pattern)) is not None:
             raise ValueError(problem)
     combined = ",".join(patterns)
-    if len(combined) > MAX_PATTERNS:
-        raise ValueError(f"the patterns are too long for an invite (at most {MAX_PATTERNS} characters)")
+    if len(combined) > MAX_PATTERNS_LENGTH:
+        raise ValueError(f"the patterns are too long for an invite (at most {MAX_PATTERNS_LENGTH} characters)")
     return check_patterns(combined)
 
 
-def shared_by_go(text: str) -> tuple[Patterns, list[str]]:
+def team_patterns_from_goprivate(text: str) -> tuple[Patterns, list[str]]:
     """Return the patterns in a GOPRIVATE value that a team can share, and a message for each that it cannot."""
-    patterns = list(filter(can_match, understand(text).patterns))
+    patterns = list(filter(can_match, normalize_patterns(text).patterns))
     notes = [
-        f"a GOPRIVATE pattern is not shared: {error}" for pattern in patterns if (error := why_too_wide(pattern))
+        f"a GOPRIVATE pattern is not shared: {error}"
+        for pattern in patterns
+        if (error := overbroad_pattern_error(pattern))
     ]
-    combined = ",".join(pattern for pattern in patterns if why_too_wide(pattern) is None)
-    if len(combined) > MAX_PATTERNS:
+    combined = ",".join(pattern for pattern in patterns if overbroad_pattern_error(pattern) is None)
+    if len(combined) > MAX_PATTERNS_LENGTH:
         advice = "choose the patterns to share with `--private`"
         return NO_PATTERNS, [f"GOPRIVATE is not shared: it is too long for an invite\nhint: {advice}"]
     return check_patterns(combined), notes
 
 
-def why_too_wide(pattern: str) -> str | None:
+def overbroad_pattern_error(pattern: str) -> str | None:
     """Return an error message if `pattern` matches public modules, or None.
 
     A team with such a pattern would exempt widely used modules from the checksum database.
@@ -74,10 +76,10 @@ def why_too_wide(pattern: str) -> str | None:
     return None
 
 
-def split(patterns: Patterns) -> Iterator[str]:
+def split_patterns(patterns: Patterns) -> Iterator[str]:
     return filter(None, str(patterns).split(","))
 
 
-def without(patterns: Patterns, others: Patterns) -> Patterns:
+def subtract_patterns(patterns: Patterns, others: Patterns) -> Patterns:
     """Return `patterns` except those that `others` cover. Each pattern is matched as if it were a path."""
-    return Patterns(",".join(pattern for pattern in split(patterns) if not others.matches(pattern)))
+    return Patterns(",".join(pattern for pattern in split_patterns(patterns) if not others.matches(pattern)))

@@ -15,13 +15,13 @@ from typing import Final
 from p2pmods.config.machine_names import is_machine_name
 from p2pmods.hints import hint
 
-MAX_VALUE: Final = 64 << 10  # characters; a GOPROXY or pattern list typically has a few hundred
-MAX_LIST: Final = 1000
+MAX_VALUE_LENGTH: Final = 64 << 10  # characters; a GOPROXY or pattern list typically has a few hundred
+MAX_LIST_ITEMS: Final = 1000
 DEFAULT_HOST: Final = "127.0.0.1"
 DEFAULT_PORT: Final = 3070
 PEER_PORT: Final = 3071  # default port for peer connections
-MIN_RATE: Final = 64e3  # bytes per second; a slower transfer counts as stalled
-MIN_SIZE: Final = 10**9  # bytes; fits two zips of the maximum size
+MIN_UPLOAD_RATE: Final = 64e3  # bytes per second; a slower transfer counts as stalled
+MIN_DISK_LIMIT: Final = 10**9  # bytes; fits two zips of the maximum size
 
 # Reject only control characters. A directory name may have other unprintable characters, or not be UTF-8.
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
@@ -36,7 +36,7 @@ _SIZES: Final = {"m": 1e6, "g": 1e9, "t": 1e12}
 _SHARE: Final = re.compile(r"([0-9]{1,3}(?:\.[0-9]{1,3})?) ?%")
 MIN_PERCENT: Final = 1
 _DAYS: Final = re.compile(r"([0-9]{1,3}) ?(?:(d)(?:ays?)?|w(?:eeks?)?)")
-MAX_COOLDOWN: Final = 365  # days
+MAX_COOLDOWN_DAYS: Final = 365  # days
 _NODE_ID: Final = re.compile(r"[a-z2-7]{52}")
 _SWARM_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _SWARM_SECRET: Final = re.compile(r"[0-9a-fA-F]{64}")
@@ -85,7 +85,7 @@ class DiskLimit:
         if self.share is not None and not 0 < self.share <= 1:
             raise ValueError(f"invalid share of the disk: {self.share}")
 
-    def of(self, total: int | None) -> int | None:
+    def in_bytes(self, total: int | None) -> int | None:
         """Return the limit in bytes on a file system of `total` bytes (None if unknown), or None if unlimited."""
         share = None if self.share is None or total is None else int(total * self.share)
         return min((limit for limit in (self.size, share) if limit is not None), default=None)
@@ -121,7 +121,7 @@ def parse_text(raw: object) -> str:
     """Parse a string that has no control characters."""
     if not isinstance(raw, str):
         raise ValueError("not a string")  # noqa: TRY004  # All parsers raise ValueError.
-    if len(raw) > MAX_VALUE:
+    if len(raw) > MAX_VALUE_LENGTH:
         raise ValueError("too long")
     if _CONTROL.search(raw):
         raise ValueError("contains a control character")
@@ -151,8 +151,8 @@ def parse_list(raw: object) -> tuple[str, ...]:
         raw = raw.split(",")
     if not isinstance(raw, (list, tuple)):
         raise ValueError("not a list")  # noqa: TRY004
-    if len(raw) > MAX_LIST:
-        raise ValueError(f"more than {MAX_LIST} elements")
+    if len(raw) > MAX_LIST_ITEMS:
+        raise ValueError(f"more than {MAX_LIST_ITEMS} elements")
     return tuple(item for item in (parse_text(element).strip() for element in raw) if item)
 
 
@@ -277,11 +277,11 @@ def parse_upload_limit(raw: object) -> UploadLimit:
     amount = float(match[1]) * _SCALES[match[2].lower()]
     rate = amount / 8 if _means_bits(match) else amount
     # Earlier releases read every `b` as bytes. A value that they accepted is raised to the minimum, not rejected.
-    if (amount if len(match[3]) == 1 else rate) < MIN_RATE:
+    if (amount if len(match[3]) == 1 else rate) < MIN_UPLOAD_RATE:
         raise ValueError(
             f"below the minimum of 64 kB/s\nhint: use a higher rate, or stop uploads with `{hint('pause')}`"
         )
-    return UploadLimit(max(rate, MIN_RATE), is_automatic=False)
+    return UploadLimit(max(rate, MIN_UPLOAD_RATE), is_automatic=False)
 
 
 def _means_bits(rate: re.Match[str]) -> bool:
@@ -300,7 +300,7 @@ def unit_warning(text: str, *, is_rate: bool) -> str | None:
         return None
     number, prefix, unit, per_second = match.groups()
     if _means_bits(match):
-        is_raised = float(number) * _SCALES[prefix.lower()] / 8 < MIN_RATE
+        is_raised = float(number) * _SCALES[prefix.lower()] / 8 < MIN_UPLOAD_RATE
         return "is below the minimum, so 512kbit applies\nhint: write 512kbit or more" if is_raised else None
     if unit == "b" or per_second == "PS":
         scaled = number + prefix.upper()
@@ -316,7 +316,7 @@ def parse_size(raw: object) -> int:
     if match is None:
         raise ValueError("unrecognized format")
     size = int(float(match[1]) * _SIZES[match[2]])
-    if size < MIN_SIZE:
+    if size < MIN_DISK_LIMIT:
         raise ValueError("below the minimum of 1GB")
     return size
 
@@ -346,8 +346,8 @@ def parse_cooldown(raw: object) -> int:
     if match is None:
         raise ValueError("not a number of days or weeks")
     days = int(match[1]) * (1 if match[2] else 7)
-    if days > MAX_COOLDOWN:
-        raise ValueError(f"longer than {MAX_COOLDOWN} days")
+    if days > MAX_COOLDOWN_DAYS:
+        raise ValueError(f"longer than {MAX_COOLDOWN_DAYS} days")
     return days
 
 

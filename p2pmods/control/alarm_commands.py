@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.alarms.kinds import Known, kind_of, what_happened, what_to_do
+from p2pmods.alarms.kinds import AlarmContext, alarm_advice, alarm_kind, alarm_summary
 from p2pmods.control.reports import alarm_json
 from p2pmods.errors import UserError, printable
 from p2pmods.hints import hint
@@ -18,23 +18,23 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.store.types import Alarm
 
-SHORTEST: Final = 4  # characters of a short ID that are accepted as an abbreviation
-MAX_NAMED: Final = 5
+MIN_ID_PREFIX: Final = 4  # characters of a short ID that are accepted as an abbreviation
+MAX_ALARMS_IN_ERROR: Final = 5
 
 
 class NoSuchAlarm(UserError):
     """The given ID matches no alarm, or more than one."""
 
 
-def open_alarms(store: Store, *, frozen: str | None = None) -> dict[str, Any]:
+def list_alarms(store: Store, *, frozen: str | None = None) -> dict[str, Any]:
     """Return `alarms --json`: the alarms that have not been cleared, oldest first. Blocks to read their evidence."""
-    context = Known(store, store.alarms(), frozen)
+    context = AlarmContext(store, store.alarms(), frozen)
     return {"alarms": [_report(alarm, context) for alarm in context.alarms if not alarm.acknowledged]}
 
 
-def one_alarm(store: Store, name: str, *, frozen: str | None = None) -> dict[str, Any]:
+def show_alarm(store: Store, name: str, *, frozen: str | None = None) -> dict[str, Any]:
     """Return `alarms show --json` for an alarm, even a cleared one. Raises NoSuchAlarm."""
-    context = Known(store, store.alarms(), frozen)
+    context = AlarmContext(store, store.alarms(), frozen)
     return _report(_find(_with_short_ids(context.alarms), name), context)
 
 
@@ -43,10 +43,10 @@ def clear_alarms(store: Store, names: Iterable[str], *, frozen: str | None = Non
 
     Alarms that cannot be cleared are listed under `frozen`. Raises NoSuchAlarm, in which case none is cleared.
     """
-    context = Known(store, store.alarms(), frozen)
+    context = AlarmContext(store, store.alarms(), frozen)
     alarms = _with_short_ids(context.alarms)
     named = {(alarm := _find(alarms, name)).id: alarm for name in names}.values()
-    unclearable = {alarm.id for alarm in named if kind_of(alarm.id).must_stay(alarm, context)}
+    unclearable = {alarm.id for alarm in named if alarm_kind(alarm.id).must_stay_active(alarm, context)}
     cleared = [alarm for alarm in named if not alarm.acknowledged and alarm.id not in unclearable]
     store.acknowledge(cleared)
     return {
@@ -59,29 +59,31 @@ def clear_alarms(store: Store, names: Iterable[str], *, frozen: str | None = Non
 
 
 def _with_short_ids(alarms: Iterable[Alarm]) -> list[tuple[str, Alarm]]:
-    return [(alarm.short, alarm) for alarm in alarms]
+    return [(alarm.short_id, alarm) for alarm in alarms]
 
 
 def _find(alarms: Sequence[tuple[str, Alarm]], name: str) -> Alarm:
     """Return the alarm with this ID, or the only one whose short ID starts with `name`."""
     found = [alarm for _, alarm in alarms if alarm.id == name]
-    if not found and len(name) >= SHORTEST:
+    if not found and len(name) >= MIN_ID_PREFIX:
         found = [alarm for short, alarm in alarms if short.startswith(name)]
     if len(found) == 1:
         return found[0]
     if not found:
         raise NoSuchAlarm(f"no alarm with ID {printable(name)!r}\nhint: list the alarms with `{hint('alarms')}`")
-    several = ", ".join(alarm.short for alarm in found[:MAX_NAMED]) + (", …" if len(found) > MAX_NAMED else "")
+    several = ", ".join(alarm.short_id for alarm in found[:MAX_ALARMS_IN_ERROR]) + (
+        ", …" if len(found) > MAX_ALARMS_IN_ERROR else ""
+    )
     raise NoSuchAlarm(f"ambiguous alarm ID {name}: it matches {len(found)} alarms ({several})\nhint: use the full ID")
 
 
-def _report(alarm: Alarm, known: Known) -> dict[str, Any]:
+def _report(alarm: Alarm, context: AlarmContext) -> dict[str, Any]:
     """Return the alarm as in `status --json`, plus its `facts`, a description (`what`) and `advice`."""
-    kind = kind_of(alarm.id)
+    kind = alarm_kind(alarm.id)
     report = {
         **alarm_json(alarm),
-        "evidence": kind.evidence(alarm, known),
+        "evidence": kind.evidence(alarm, context),
         "cleared": alarm.acknowledged,
-        "facts": kind.facts(alarm, known),
+        "facts": kind.facts(alarm, context),
     }
-    return {**report, "what": what_happened(report), "advice": what_to_do(report)}
+    return {**report, "what": alarm_summary(report), "advice": alarm_advice(report)}

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import trio
 
-from p2pmods.buildcache.report import status_of_builds, who_compiled
-from p2pmods.config.joined_swarms import OwnSwarm
-from p2pmods.control.alarm_commands import clear_alarms, one_alarm, open_alarms
+from p2pmods.buildcache.report import build_cache_status, who_compiled
+from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.control.alarm_commands import clear_alarms, list_alarms, show_alarm
 from p2pmods.control.reports import held_report, refused_report, why_report
-from p2pmods.control.store_commands import StoreState, verify_files
+from p2pmods.control.store_commands import StoreCommands, verify_files
 from p2pmods.errors import InvalidPath, InvalidVersion, P2pmodsError, UserError
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 MAX_MODULES: Final = 100_000  # in one request
 
 
-class Swarms(Protocol):
+class SwarmControl(Protocol):
     """The operations on a node's swarms that commands need. `p2pmods.node.swarms` implements them."""
 
     problem: str | None  # why the node is in none of its saved swarms, if that is so
@@ -43,13 +43,13 @@ class Swarms(Protocol):
     def notes(self, name: str) -> list[str]:
         """Return the reasons why some patterns of the swarm `name` share nothing."""
 
-    async def join(self, swarm: OwnSwarm) -> list[str]:
+    async def join(self, swarm: PrivateSwarm) -> list[str]:
         """Join the swarm, and return the addresses at which teammates can reach this node. Raises UserError."""
 
     async def leave(self, name: str) -> bool:
         """Leave the swarm. Return False if the node was not in it. Raises UserError."""
 
-    def find(self, name: str) -> OwnSwarm | None:
+    def find(self, name: str) -> PrivateSwarm | None:
         """Return the swarm as it appears in an invite, or None if the node is not in it."""
 
     async def rotate(self, name: str, without: str | None) -> tuple[str | None, dict[str, str | None]]:
@@ -64,22 +64,22 @@ class BadRequest(P2pmodsError):
     """The request is invalid. The message says what is expected."""
 
 
-class Subject(Protocol):
+class CommandTarget(Protocol):
     """What a command operates on: a running node, or the data directory of a stopped one."""
 
     @property
-    def held(self) -> StoreState: ...
+    def commands(self) -> StoreCommands: ...
 
     @property
-    def swarms(self) -> Swarms: ...
+    def swarms(self) -> SwarmControl: ...
 
 
-class Unknown(UserError):
+class UnknownModule(UserError):
     """The node knows nothing about the requested module version. The control API responds with 404."""
 
 
 @dataclass(frozen=True)
-class Asked:
+class CommandRequest:
     """The arguments of a command. `rest` is the part of the path after the command's name."""
 
     rest: str
@@ -91,7 +91,7 @@ class Asked:
         return parse_body(self.content)
 
 
-Command = Callable[[Subject, Asked], Awaitable[object]]
+Command = Callable[[CommandTarget, CommandRequest], Awaitable[object]]
 COMMANDS: Final[dict[tuple[str, str], Command]] = {}
 
 
@@ -101,53 +101,57 @@ def command(method: str, name: str) -> Callable[[Command], Command]:
 
 
 @command("GET", "status")
-async def _status(node: Subject, _asked: Asked) -> object:
-    await node.held.count_held()
-    builds = await trio.to_thread.run_sync(status_of_builds, node.held.store.data)
-    return {**node.held.status(), **builds}
+async def _status(node: CommandTarget, _request: CommandRequest) -> object:
+    await node.commands.count_held()
+    builds = await trio.to_thread.run_sync(build_cache_status, node.commands.store.data)
+    return {**node.commands.status(), **builds}
 
 
 @command("GET", "why")
-async def _why(node: Subject, asked: Asked) -> object:
-    module = _module(f"{asked.query.get('module', '')}@{asked.query.get('version', '')}")
-    report = await trio.to_thread.run_sync(why_report, node.held.store, module, await node.held.held_back(module))
+async def _why(node: CommandTarget, request: CommandRequest) -> object:
+    module = _parse_module(f"{request.query.get('module', '')}@{request.query.get('version', '')}")
+    report = await trio.to_thread.run_sync(
+        why_report, node.commands.store, module, await node.commands.cooldown_report(module)
+    )
     if report is None:
-        raise Unknown(f"{module} is not in the cache")
-    compiled = await trio.to_thread.run_sync(who_compiled, node.held.store.data, str(module))
-    return {**report, "private": not node.held.is_public(module.path), **compiled}
+        raise UnknownModule(f"{module} is not in the cache")
+    compiled = await trio.to_thread.run_sync(who_compiled, node.commands.store.data, str(module))
+    return {**report, "private": not node.commands.is_public(module.path), **compiled}
 
 
 @command("GET", "held")
-async def _search(node: Subject, asked: Asked) -> object:
-    store, text = node.held.store, asked.query.get("text", "")
+async def _search(node: CommandTarget, request: CommandRequest) -> object:
+    store, text = node.commands.store, request.query.get("text", "")
     return await trio.to_thread.run_sync(lambda: {**held_report(store, text), **who_compiled(store.data, text)})
 
 
 @command("GET", "refused")
-async def _refused(node: Subject, _asked: Asked) -> object:
-    return await trio.to_thread.run_sync(refused_report, node.held.store)
+async def _refused(node: CommandTarget, _request: CommandRequest) -> object:
+    return await trio.to_thread.run_sync(refused_report, node.commands.store)
 
 
 @command("GET", "alarms")
-async def _alarms(node: Subject, asked: Asked) -> object:
-    store, frozen = node.held.store, node.held.frozen()
-    if "id" in asked.query:
-        return await trio.to_thread.run_sync(partial(one_alarm, store, asked.query["id"], frozen=frozen))
-    return await trio.to_thread.run_sync(partial(open_alarms, store, frozen=frozen))
+async def _alarms(node: CommandTarget, request: CommandRequest) -> object:
+    store, frozen = node.commands.store, node.commands.frozen()
+    if "id" in request.query:
+        return await trio.to_thread.run_sync(partial(show_alarm, store, request.query["id"], frozen=frozen))
+    return await trio.to_thread.run_sync(partial(list_alarms, store, frozen=frozen))
 
 
 @command("POST", "clear")
-async def _clear(node: Subject, asked: Asked) -> object:
-    names = asked.body.get("alarms")
+async def _clear(node: CommandTarget, request: CommandRequest) -> object:
+    names = request.body.get("alarms")
     if not isinstance(names, list) or len(names) > MAX_MODULES:
         raise BadRequest('invalid request: "alarms" must be a list of alarm IDs')
-    clear = partial(clear_alarms, node.held.store, map(str, names), frozen=node.held.frozen())
+    clear = partial(clear_alarms, node.commands.store, map(str, names), frozen=node.commands.frozen())
     return await trio.to_thread.run_sync(clear)
 
 
 @command("POST", "verify")
-async def _verify(node: Subject, asked: Asked) -> object:
-    parts = verify_files(node.held.store, None if asked.body.get("all") is True else await modules_of(asked.body))
+async def _verify(node: CommandTarget, request: CommandRequest) -> object:
+    parts = verify_files(
+        node.commands.store, None if request.body.get("all") is True else await parse_modules(request.body)
+    )
     checked, bad = 0, []
     while (part := await trio.to_thread.run_sync(next, parts, None)) is not None:
         checked += part[0]
@@ -156,37 +160,37 @@ async def _verify(node: Subject, asked: Asked) -> object:
 
 
 @command("POST", "rm")
-async def _remove(node: Subject, asked: Asked) -> object:
+async def _remove(node: CommandTarget, request: CommandRequest) -> object:
     """Remove and block module versions. Those that are not cached are reported as `missing` and not blocked."""
     report: dict[str, list[str]] = {"removed": [], "missing": []}
-    for module in await modules_of(asked.body):
-        if kinds := await trio.to_thread.run_sync(node.held.holdings.kinds_of, module):
-            await trio.to_thread.run_sync(node.held.store.remove, module)
+    for module in await parse_modules(request.body):
+        if kinds := await trio.to_thread.run_sync(node.commands.local_files.version_kinds, module):
+            await trio.to_thread.run_sync(node.commands.store.remove, module)
         report["removed" if kinds else "missing"].append(str(module))
     return report
 
 
 @command("POST", "allow")
-async def _allow(node: Subject, asked: Asked) -> object:
+async def _allow(node: CommandTarget, request: CommandRequest) -> object:
     """Unblock module versions that were removed, because the user wants them again."""
-    store, modules = node.held.store, await modules_of(asked.body)
+    store, modules = node.commands.store, await parse_modules(request.body)
     return await trio.to_thread.run_sync(
         lambda: {"allowed": [str(module) for module in modules if store.allow(module)]}
     )
 
 
 @command("GET", "swarms")
-async def _swarms(node: Subject, asked: Asked) -> object:
-    if asked.rest:
-        found = node.swarms.find(asked.rest)
+async def _swarms(node: CommandTarget, request: CommandRequest) -> object:
+    if request.rest:
+        found = node.swarms.find(request.rest)
         return {"swarm": found and found.to_json(), "problem": node.swarms.problem}
     return {"swarms": node.swarms.report(), "patterns": node.swarms.patterns()}
 
 
 @command("POST", "swarms")
-async def _join(node: Subject, asked: Asked) -> object:
+async def _join(node: CommandTarget, request: CommandRequest) -> object:
     try:
-        swarm = OwnSwarm.from_json(asked.body)
+        swarm = PrivateSwarm.from_json(request.body)
     except ValueError as error:
         raise BadRequest(str(error)) from error
     addresses = await node.swarms.join(swarm)
@@ -194,16 +198,16 @@ async def _join(node: Subject, asked: Asked) -> object:
 
 
 @command("DELETE", "swarms")
-async def _leave(node: Subject, asked: Asked) -> object:
-    return {"left": await node.swarms.leave(asked.rest)}
+async def _leave(node: CommandTarget, request: CommandRequest) -> object:
+    return {"left": await node.swarms.leave(request.rest)}
 
 
 @command("POST", "rotate")
-async def _rotate(node: Subject, asked: Asked) -> object:
-    without = asked.body.get("without")
+async def _rotate(node: CommandTarget, request: CommandRequest) -> object:
+    without = request.body.get("without")
     if not isinstance(without, str | None) or (without is not None and not 0 < len(without) <= NODE_ID_SIZE):
         raise BadRequest('invalid request: "without" must be a node ID, a prefix of one, or null')
-    revoked, notified = await node.swarms.rotate(asked.rest, without)
+    revoked, notified = await node.swarms.rotate(request.rest, without)
     return {"out": revoked, "told": notified}
 
 
@@ -218,16 +222,16 @@ def parse_body(content: bytes) -> dict[str, Any]:
     return value
 
 
-async def modules_of(body: dict[str, Any], name: str = "modules") -> list[ModuleVersion]:
+async def parse_modules(body: dict[str, Any], name: str = "modules") -> list[ModuleVersion]:
     """Parse the list of MODULE@VERSION strings in `body[name]`. Raises BadRequest."""
     names = body.get(name, [] if name in ("build", "selected") else None)
     if not isinstance(names, list) or len(names) > MAX_MODULES:
         raise BadRequest(f'invalid request: "{name}" must be a list of MODULE@VERSION')
     # Parsing MAX_MODULES names takes a second.
-    return await trio.to_thread.run_sync(lambda: list(map(_module, names)))
+    return await trio.to_thread.run_sync(lambda: list(map(_parse_module, names)))
 
 
-def _module(name: object) -> ModuleVersion:
+def _parse_module(name: object) -> ModuleVersion:
     path, at, version = str(name).rpartition("@")
     try:
         if not at:

@@ -64,25 +64,29 @@ class MeshCommands:
         for mesh in self._meshes()[1:]:
             for peer in peer_reports(mesh):
                 known = found.get(peer["node_id"])
-                found[peer["node_id"]] = peer if known is None else _together(known, peer)
+                found[peer["node_id"]] = peer if known is None else _merge_peer_reports(known, peer)
         return {**report, "peers": list(found.values()), "given": given}
 
-    def tell_apart(self, nodes: Collection[str]) -> dict[str, int]:
+    def classify_peers(self, nodes: Collection[str]) -> dict[str, int]:
         """Count the `colleagues` (team or LAN peers), `teammates` (a subset of those) and `strangers` in `nodes`."""
-        nearby = len(self.colleagues(nodes))
+        nearby = len(self.team_or_lan_peers(nodes))
         teams = [mesh for mesh in self._meshes() if not mesh.policy.is_public]
-        teammates = sum(any(team.is_colleague(node) for team in teams) for node in nodes)
+        teammates = sum(any(team.is_team_or_lan_peer(node) for team in teams) for node in nodes)
         return {"colleagues": nearby, "strangers": len(nodes) - nearby, "teammates": teammates}
 
-    def colleagues(self, nodes: Iterable[str]) -> set[str]:
+    def team_or_lan_peers(self, nodes: Iterable[str]) -> set[str]:
         """Return those of `nodes` that are teammates or are in this machine's subnet."""
         meshes = self._meshes()
-        return {node for node in nodes if any(mesh.is_colleague(node) for mesh in meshes)}
+        return {node for node in nodes if any(mesh.is_team_or_lan_peer(node) for mesh in meshes)}
 
-    def count_colleagues(self) -> int:
+    def count_team_or_lan_peers(self) -> int:
         """Return the number of team or LAN peers that are online."""
         meshes = self._meshes()
-        return len(self.colleagues({node for mesh in meshes for node in (*mesh.peers.known, *mesh.links.linked())}))
+        return len(
+            self.team_or_lan_peers(
+                {node for mesh in meshes for node in (*mesh.lookups.other_directors, *mesh.links.linked())}
+            )
+        )
 
     def _seed(self) -> dict[str, Any] | None:
         return None if self.replicator is None else asdict(self.replicator.statistics())
@@ -90,8 +94,8 @@ class MeshCommands:
     async def offered(self) -> dict[str, Any]:
         """Return `offered --json`: the files that peers can download from this node."""
         mesh = self._first()
-        files = {} if mesh is None else mesh.offers.offered()
-        listed = await trio.to_thread.run_sync(_listed, files)
+        files = {} if mesh is None else mesh.store_advertiser.offered()
+        listed = await trio.to_thread.run_sync(_list_files, files)
         return {"mesh": self.peers()["mesh"], "files": listed, "bytes": sum(file["bytes"] for file in listed)}
 
     def pause(self, paused: bool) -> dict[str, Any]:
@@ -99,17 +103,17 @@ class MeshCommands:
         for mesh in self._meshes():
             if mesh.policy.paused != paused:
                 mesh.policy.paused = paused
-                mesh.offers.reconsider()
+                mesh.store_advertiser.reconsider()
         return {"mesh": self.peers()["mesh"]}
 
     async def locate(self, keys: Iterable[FileKey]) -> dict[FileKey, list[str]]:
         """Return the peers that have each of these zips and go.mod files. Private paths are not looked up."""
         mesh = self._first()
-        if mesh is None or mesh.peers.is_alone:
+        if mesh is None or mesh.lookups.is_alone:
             return {}
         may_look_up = mesh.policy.may_look_up
         wanted = await trio.to_thread.run_sync(lambda: [key for key in keys if may_look_up(key.module.path)])
-        found = await mesh.peers.locate_all(wanted)
+        found = await mesh.lookups.locate_all(wanted)
         nodes = {
             key: [holder.node for holder in holders if holder.node != mesh.node_id] for key, holders in found.items()
         }
@@ -130,17 +134,17 @@ class MeshCommands:
         return located
 
 
-def _together(one: dict[str, Any], other: dict[str, Any]) -> dict[str, Any]:
+def _merge_peer_reports(first: dict[str, Any], second: dict[str, Any]) -> dict[str, Any]:
     """Merge the two reports on a machine that is in two swarms."""
     counts = {
-        direction: {unit: one[direction][unit] + other[direction][unit] for unit in one[direction]}
+        direction: {unit: first[direction][unit] + second[direction][unit] for unit in first[direction]}
         for direction in ("given", "received")
     }
-    details = {key: other[key] or one[key] for key in ("name", "giving", "receiving")}
-    return {**(one if one["linked"] else other), **details, **counts}
+    details = {key: second[key] or first[key] for key in ("name", "giving", "receiving")}
+    return {**(first if first["linked"] else second), **details, **counts}
 
 
-def _listed(files: dict[FileKey, Holding]) -> list[dict[str, Any]]:
+def _list_files(files: dict[FileKey, Holding]) -> list[dict[str, Any]]:
     """Return the files in sorted order. This is slow for a large cache, so call it in a worker thread."""
     return [
         {"module": key.module.path, "version": key.module.version, "kind": key.kind.value, "bytes": files[key].size}

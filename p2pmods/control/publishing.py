@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.waiters import patience
+from p2pmods.concurrency.waiters import timeout_unless_client_waits
 from p2pmods.errors import (
     HashMismatch,
     NotFound,
@@ -24,12 +24,12 @@ from p2pmods.errors import (
     ZipRefused,
 )
 from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.info import Info, format_info, synthesise_info
+from p2pmods.gomod.info import Info, format_info, synthesize_info
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.gomod.zipcheck import module_of_zip
-from p2pmods.ingest.manifests import opened, read_go_mod
+from p2pmods.ingest.manifests import open_content, read_go_mod
 from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.trust.files import CheckedFile, NeedsProof, admit, check_info, check_mod, check_zip
@@ -37,23 +37,23 @@ from p2pmods.trust.manifest import Manifest
 
 if TYPE_CHECKING:
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.peers.private_modules import Colleagues
-    from p2pmods.ingest.manifests import Manifests
-    from p2pmods.ingest.prover import Proofs
+    from p2pmods.fetch.peers.private_modules import PrivateModuleFetcher
+    from p2pmods.ingest.manifests import ManifestVerifier
+    from p2pmods.ingest.prover import Prover
     from p2pmods.store.commit import Content
     from p2pmods.store.files.temp import TempFile
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
     from p2pmods.trust.files import VerifiedFile
 
-RECORD_TIME: Final = 60.0  # seconds to wait for the checksum database's record
+RECORD_TIMEOUT: Final = 60.0  # seconds to wait for the checksum database's record
 
 
 class NotPublishable(P2pmodsError):
     """The `go` command would not accept this zip, or its module path or version, from this node."""
 
 
-class VersionTaken(P2pmodsError):
+class VersionConflict(P2pmodsError):
     """The version already exists with different content, and versions are immutable."""
 
 
@@ -72,7 +72,7 @@ class Published:
 
 
 @dataclass(frozen=True, slots=True)
-class _Parts:
+class _VersionFiles:
     """The three checked files of one version, with the contents of its metadata."""
 
     zip: CheckedFile
@@ -90,17 +90,17 @@ class Publisher:
         store: Store,
         module_cache: ModuleCache | None,
         fetcher: Fetcher,
-        proofs: Proofs,
-        manifests: Manifests,
-        colleagues: Colleagues | None,
+        prover: Prover,
+        manifests: ManifestVerifier,
+        private_modules: PrivateModuleFetcher | None,
     ) -> None:
         self._manifests = manifests
         self._module_cache = module_cache
-        self._colleagues = colleagues
+        self._private_modules = private_modules
         self._store = store
         self._fetcher = fetcher
-        self._proofs = proofs
-        self._one_by_one = trio.CapacityLimiter(1)
+        self._prover = prover
+        self._single_thread = trio.CapacityLimiter(1)
 
     async def publish(
         self, content: TempFile, publisher: str, *, at: str | None, is_public: bool, mod_h1: str | None = None
@@ -115,35 +115,35 @@ class Publisher:
         nothing is stored, and a removed version stays blocked.
         """
         at = at or time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-        parts = await trio.to_thread.run_sync(_check, content, at, mod_h1, limiter=self._one_by_one)
+        parts = await trio.to_thread.run_sync(_check, content, at, mod_h1, limiter=self._single_thread)
         module = parts.zip.key.module
-        if self._proofs.is_wanted(parts.zip.key):
-            await self._fetch_record(module, may_ask=is_public)
+        if self._prover.needs_proof(parts.zip.key):
+            await self._fetch_record(module, may_look_up=is_public)
         source = Source(SourceKind.PUBLISHED, publisher, time.time())
         files = [self._admit(checked, source) for checked in (parts.zip, parts.mod, parts.info)]
         is_new = not all([await self._is_held(verified) for verified in files[:2]])
-        mesh = None if self._colleagues is None else self._colleagues.mesh_for(module.path)
+        mesh = None if self._private_modules is None else self._private_modules.mesh_for(module.path)
         assert parts.mod.h1 is not None
-        if is_new and await self._manifests.have_other(mesh, Manifest(module, parts.mod.h1, parts.zip.h1)):
-            raise _taken(module, "in your team")
+        if is_new and await self._manifests.has_conflict(mesh, Manifest(module, parts.mod.h1, parts.zip.h1)):
+            raise _conflict(module, "in your team")
         contents: list[Content] = [content, parts.mod_text, parts.info_text]
-        await trio.to_thread.run_sync(self._commit, files, contents, limiter=self._one_by_one)
+        await trio.to_thread.run_sync(self._commit, files, contents, limiter=self._single_thread)
         assert parts.zip.h1 is not None
         return Published(module, parts.zip.h1, is_new, files[0].proven)
 
-    async def _fetch_record(self, module: ModuleVersion, *, may_ask: bool) -> None:
+    async def _fetch_record(self, module: ModuleVersion, *, may_look_up: bool) -> None:
         """Fetch the record of a public version. Without one, `go` would reject the version, so publishing fails."""
-        if self._proofs.known(FileKey(module, FileKind.ZIP)):
+        if self._prover.cached_hashes(FileKey(module, FileKind.ZIP)):
             return
         advice = "hint: if the module is private, add its path to GOPRIVATE"
-        if not may_ask:
+        if not may_look_up:
             raise NotPublishable(
                 f"{module.path} is not marked as private, so `go` would send its path to the checksum database\n"
                 f"{advice}\nhint: if it is public, pass `--public` to verify it against the checksum database"
             )
         try:
-            with patience(RECORD_TIME):
-                await self._proofs.start(module).wait()
+            with timeout_unless_client_waits(RECORD_TIMEOUT):
+                await self._prover.start(module).wait()
                 return
         except NotFound as error:
             raise NotPublishable(
@@ -156,9 +156,11 @@ class Publisher:
     def _admit(self, checked: CheckedFile, source: Source) -> VerifiedFile:
         key = checked.key
         try:
-            return admit(checked, source, self._proofs.known(key), require_proof=is_toolchain(key.module.path))
+            return admit(
+                checked, source, self._prover.cached_hashes(key), require_proof=is_toolchain(key.module.path)
+            )
         except HashMismatch as error:
-            raise VersionTaken(
+            raise VersionConflict(
                 f"{key.module}: checksum mismatch: the checksum database has a different hash"
             ) from error
         except NeedsProof as error:
@@ -169,26 +171,26 @@ class Publisher:
         key = verified.key
         try:
             self._store.check_allowed(key.module)
-            held = await self._fetcher.get(key, only_held=True)
+            held = await self._fetcher.get(key, cached_only=True)
         except Poisoned as error:
-            raise VersionTaken(str(error)) from error
+            raise VersionConflict(str(error)) from error
         except Tombstoned:
-            return await trio.to_thread.run_sync(self._is_cached, verified)
+            return await trio.to_thread.run_sync(self._is_in_module_cache, verified)
         except FetchFailed as failure:
             if failure.verdict is FailureVerdict.REFUSED:
-                raise VersionTaken(failure.hint) from failure
+                raise VersionConflict(failure.hint) from failure
             return False
         if held.h1 != verified.file.h1 and not verified.proven:
-            raise _taken(
+            raise _conflict(
                 key.module, "in Go's module cache" if held.source is SourceKind.MODULE_CACHE else "on this node"
             )
         return held.h1 == verified.file.h1
 
-    def _is_cached(self, verified: VerifiedFile) -> bool:
+    def _is_in_module_cache(self, verified: VerifiedFile) -> bool:
         """Like `_is_held`, for a removed version, of which only Go's module cache can still have files."""
-        h1 = None if self._module_cache is None else self._module_cache.h1_of(verified.key)
+        h1 = None if self._module_cache is None else self._module_cache.read_h1(verified.key)
         if h1 not in (None, verified.file.h1) and not verified.proven:
-            raise _taken(verified.key.module, "in Go's module cache")
+            raise _conflict(verified.key.module, "in Go's module cache")
         return h1 == verified.file.h1
 
     def _commit(self, files: list[VerifiedFile], contents: list[Content]) -> None:
@@ -197,28 +199,28 @@ class Publisher:
             for verified, content in zip(files, contents, strict=True):
                 stored = self._store.commit(verified, content)
                 if stored.h1 != verified.file.h1:
-                    raise _taken(verified.key.module, "on this node")
+                    raise _conflict(verified.key.module, "on this node")
             self._store.allow(files[0].key.module)
         except BaseException:
-            self._store.take_back(files)
+            self._store.roll_back(files)
             raise
 
 
-def _taken(module: ModuleVersion, place: str) -> VersionTaken:
-    return VersionTaken(
-        f"{module} already exists {place} with different content\n"
+def _conflict(module: ModuleVersion, location: str) -> VersionConflict:
+    return VersionConflict(
+        f"{module} already exists {location} with different content\n"
         "hint: publish a new version, because versions are immutable"
     )
 
 
-def _check(content: TempFile, at: str, mod_h1: str | None) -> _Parts:
+def _check(content: TempFile, at: str, mod_h1: str | None) -> _VersionFiles:
     """Check the zip and derive its metadata files. Blocks while it reads the whole zip."""
     module = module_of_zip(content.size, content.pread)
     key = FileKey(module, FileKind.ZIP)
     if module.version.endswith("+incompatible"):
         raise NotPublishable(f"{module}: a module with a go.mod file cannot have a +incompatible version")
-    checked = check_zip(key, content.size, content.pread, from_stranger=True)
-    mod_text = read_go_mod(module, opened(content))
+    checked = check_zip(key, content.size, content.pread, untrusted=True)
+    mod_text = read_go_mod(module, open_content(content))
     if mod_text is None:
         raise ZipRefused(f"missing {module}/go.mod")
     if mod_h1 not in (None, hash_go_mod(mod_text)):
@@ -228,11 +230,11 @@ def _check(content: TempFile, at: str, mod_h1: str | None) -> _Parts:
     declared_path = parse_go_mod(mod_text).module_path
     if declared_path != module.path:
         raise NotPublishable(f"go.mod declares {declared_path or 'no module path'}, but the zip is for {module.path}")
-    info = synthesise_info(module)
+    info = synthesize_info(module)
     if info.time is None:
         info = Info(module.version, at)
     info_text = format_info(info)
-    return _Parts(
+    return _VersionFiles(
         checked,
         check_mod(FileKey(module, FileKind.MOD), mod_text),
         check_info(FileKey(module, FileKind.INFO), info_text),

@@ -5,15 +5,15 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.alarms.kinds import kind_of, name_in
+from p2pmods.alarms.kinds import alarm_kind, alarm_subject
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.eviction import is_above
+from p2pmods.store.eviction import is_above_high_water
 from p2pmods.store.types import FileTraffic
 from p2pmods.trust.evidence import source_to_json
 
 if TYPE_CHECKING:
     from p2pmods.store.store import Store, StoreStatistics
-    from p2pmods.store.types import Alarm, Amount, StoredFile
+    from p2pmods.store.types import Alarm, StoredFile, Usage
 
 MAX_LISTED: Final = 100  # entries in one list
 
@@ -22,7 +22,7 @@ def status_report(
     held: StoreStatistics,
     unproven: int | None,
     limit: int | None,
-    cached: Amount | None = None,
+    cached: Usage | None = None,
     zips: tuple[int, int] | None = None,
 ) -> dict[str, Any]:
     """The part of `status --json` that is known without a running node. `limit` is in bytes.
@@ -31,7 +31,7 @@ def status_report(
     `Store.zip_counts`, if known.
     """
     stored_zips, cached_zips = zips or (None, None)
-    over = limit is not None and is_above(held.bytes, limit)
+    over = limit is not None and is_above_high_water(held.bytes, limit)
     return {
         "node_id": None,
         "name": None,
@@ -51,7 +51,7 @@ def status_report(
         },
         "quarantined": held.quarantined,
         "traffic": {name: _traffic(traffic) for name, traffic in held.traffic.items()},
-        "given": _traffic(held.given),
+        "given": _traffic(held.uploaded),
         "today": {name: _traffic(held.traffic_today.get(name, FileTraffic())) for name in held.traffic},
         "commands": [],
         "upstream": {"state": "offline"},
@@ -60,19 +60,19 @@ def status_report(
         "swarms": [],
         "failures": [],
         "alarms": [alarm_json(alarm) for alarm in held.alarms if not alarm.acknowledged],
-        "trouble": held.trouble,
+        "trouble": held.disk_error,
     }
 
 
-def why_report(store: Store, module: ModuleVersion, held_back: dict[str, Any] | None = None) -> dict[str, Any] | None:
+def why_report(store: Store, module: ModuleVersion, cooldown: dict[str, Any] | None = None) -> dict[str, Any] | None:
     """Return `why --json`: each file's source and evidence, or None if the version is unknown. Blocks.
 
     `cooldown` is the result of `Cooldown.report`.
     """
-    files = [_file(stored) for kind in FileKind for stored in store.held(FileKey(module, kind))[:1]]
+    files = [_file(stored) for kind in FileKind for stored in store.indexed_copies(FileKey(module, kind))[:1]]
     pinned = [
         {"name": file.key.kind.value, "size": file.size, "h1": file.h1, "source": source_to_json(file.source)}
-        for file in store.pinned.of(module)
+        for file in store.pinned.files_for(module)
     ]
     refusals = [
         {"name": r.key.kind.value, "source": source_to_json(r.source), "reason": r.reason}
@@ -80,10 +80,10 @@ def why_report(store: Store, module: ModuleVersion, held_back: dict[str, Any] | 
     ]
     marks = [{"state": m.state.value, "name": m.kind, "reason": m.reason, "at": m.at} for m in store.marks(module)]
     open_alarms = [alarm for alarm in store.alarms() if not alarm.acknowledged]
-    related = [a for a in open_alarms if kind_of(a.id).is_told_by_why(name_in(a.id), module)]
+    related = [a for a in open_alarms if alarm_kind(a.id).concerns_module(alarm_subject(a.id), module)]
     alarms = list(map(alarm_json, related))
     given = [{"to": node, "at": at} for node, at in store.receivers(module).items()]
-    if not (files or pinned or refusals or marks or alarms or held_back or given):
+    if not (files or pinned or refusals or marks or alarms or cooldown or given):
         return None
     return {
         "module": module.path,
@@ -93,7 +93,7 @@ def why_report(store: Store, module: ModuleVersion, held_back: dict[str, Any] | 
         "refused": refusals,
         "marks": marks,
         "alarms": alarms,
-        "cooldown": held_back,
+        "cooldown": cooldown,
         "given": given,
     }
 
@@ -131,15 +131,15 @@ def alarm_json(alarm: Alarm) -> dict[str, Any]:
     """Return the alarm as it appears in `status --json`."""
     return {
         "id": alarm.id,
-        "short": alarm.short,
+        "short": alarm.short_id,
         "since": alarm.since,
         "text": alarm.text,
         "evidence": alarm.evidence,
     }
 
 
-def _file(held: StoredFile) -> dict[str, Any]:
-    return {"name": held.key.kind.value, "sha256": held.sha256, **held.facts(), "proven": held.proven}
+def _file(stored: StoredFile) -> dict[str, Any]:
+    return {"name": stored.key.kind.value, "sha256": stored.sha256, **stored.to_json(), "proven": stored.proven}
 
 
 def _traffic(traffic: FileTraffic) -> dict[str, int]:

@@ -13,12 +13,12 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
-    from p2pmods.fetch.local_files import HeldVersions
+    from p2pmods.fetch.local_files import LocalFiles
     from p2pmods.store.store import Store
-    from p2pmods.store.types import Amount, StoredFile
+    from p2pmods.store.types import StoredFile, Usage
 
 
-class StoreState:
+class StoreCommands:
     """A store as commands see it, with or without a running node.
 
     `is_public` reports whether a path may be sent to the checksum database. `limit` returns the disk limit in bytes.
@@ -28,24 +28,24 @@ class StoreState:
     def __init__(
         self,
         store: Store,
-        holdings: HeldVersions,
+        local_files: LocalFiles,
         *,
         is_public: Callable[[str], bool],
-        has_database: bool,
-        in_module_cache: Callable[[], Amount | None],
+        has_sumdb: bool,
+        in_module_cache: Callable[[], Usage | None],
         is_scanned: Callable[[], bool],
         limit: Callable[[], int | None],
         about: Callable[[], dict[str, Any]],
     ) -> None:
         self.store = store
-        self.holdings = holdings
+        self.local_files = local_files
         self.is_public = is_public
-        self._has_database = has_database
-        self._count_cached = in_module_cache
+        self._has_sumdb = has_sumdb
+        self._module_cache_usage = in_module_cache
         self._about = about
         self.is_scanned = is_scanned
         self._limit = limit
-        self.held_back: Callable[[ModuleVersion], Awaitable[dict[str, Any] | None]] = _not_held_back
+        self.cooldown_report: Callable[[ModuleVersion], Awaitable[dict[str, Any] | None]] = _no_cooldown
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
 
     async def count_held(self) -> None:
@@ -53,7 +53,7 @@ class StoreState:
         self._counted = await trio.to_thread.run_sync(self._count)
 
     def _count(self) -> tuple[int | None]:
-        self.store.count_held()
+        self.store.refresh_counts()
         return (self._count_unproven(),)
 
     def status(self) -> dict[str, Any]:
@@ -66,10 +66,10 @@ class StoreState:
         """Return the name of the checksum database if a running node has frozen it."""
         return None
 
-    def _in_module_cache(self) -> Amount | None:
+    def _in_module_cache(self) -> Usage | None:
         """Return the usage of the files that only Go's module cache has, or None until it has been scanned."""
         try:
-            return self._count_cached() if self.is_scanned() else None
+            return self._module_cache_usage() if self.is_scanned() else None
         except StoreError:
             return None
 
@@ -83,12 +83,12 @@ class StoreState:
             return None
         try:
             counts = self.store.unproven_by_path()
-            return sum(count for path, count in counts.items() if not self._has_database or self.is_public(path))
+            return sum(count for path, count in counts.items() if not self._has_sumdb or self.is_public(path))
         except StoreError:
             return None
 
 
-async def _not_held_back(module: ModuleVersion) -> None:
+async def _no_cooldown(module: ModuleVersion) -> None:
     """Stands in for `Cooldown.report` until there is one."""
 
 
@@ -97,8 +97,8 @@ def verify_files(store: Store, modules: Sequence[ModuleVersion] | None) -> Itera
 
     Each step blocks, and yields the number of files read and the damaged ones. Raises StoreError.
     """
-    for page in store.pages() if modules is None else _held_of(store, modules):
-        for files in _parts(page, store.limits.verified_bytes):
+    for page in store.pages() if modules is None else _stored_files(store, modules):
+        for files in _batches(page, store.limits.verify_batch_bytes):
             bad = store.find_damaged(files)
             yield (
                 len(files),
@@ -106,18 +106,18 @@ def verify_files(store: Store, modules: Sequence[ModuleVersion] | None) -> Itera
             )
 
 
-def _held_of(store: Store, modules: Sequence[ModuleVersion]) -> Iterator[list[StoredFile]]:
+def _stored_files(store: Store, modules: Sequence[ModuleVersion]) -> Iterator[list[StoredFile]]:
     for module in modules:
-        found = [held for kind in FileKind for held in store.held(FileKey(module, kind))]
+        found = [held for kind in FileKind for held in store.indexed_copies(FileKey(module, kind))]
         yield [held for held in found if not held.in_module_cache]
 
 
-def _parts(files: list[StoredFile], most: int) -> Iterator[list[StoredFile]]:
+def _batches(files: list[StoredFile], max_bytes: int) -> Iterator[list[StoredFile]]:
     """Split `files`, in order, into batches of up to `max_bytes`. A larger file is a batch by itself."""
     batch: list[StoredFile] = []
     size = 0
     for file in files:
-        if batch and size + file.size > most:
+        if batch and size + file.size > max_bytes:
             yield batch
             batch, size = [], 0
         batch.append(file)

@@ -24,7 +24,7 @@ from p2pmods.concurrency.singleflight import gather
 from p2pmods.errors import MalformedData, SourceError, StoreError, SumdbError
 from p2pmods.gomod import semver
 from p2pmods.gomod.info import parse_info, parse_time
-from p2pmods.gomod.latest_version import INCOMPATIBLE, preferred, without_retracted
+from p2pmods.gomod.latest_version import INCOMPATIBLE, prefer_compatible, without_retracted
 from p2pmods.gomod.listing import latest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
@@ -36,12 +36,16 @@ if TYPE_CHECKING:
 
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.limits import SearchLimits
-    from p2pmods.sumdb_client.interface import Checksums
+    from p2pmods.sumdb_client.interface import SumdbClient
     from p2pmods.upstream.goproxy_list import Upstream
 
-EARLIER: Final = 3  # How many minor versions below the newest visible one are also checked for recent patches.
-ONE_BY_ONE: Final = 255  # How many young versions are checked individually before switching to a binary search.
-TIMES: Final = 10_000  # The maximum number of `.info` dates to remember.
+MAX_EARLIER_MINORS: Final = (
+    3  # How many minor versions below the newest visible one are also checked for recent patches.
+)
+MAX_LINEAR_SEARCH: Final = (
+    255  # How many young versions are checked individually before switching to a binary search.
+)
+MAX_CACHED_DATES: Final = 10_000  # The maximum number of `.info` dates to remember.
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +75,7 @@ class Cooldown:
     def __init__(
         self,
         days: int,
-        checksums: Checksums,
+        sumdb: SumdbClient,
         fetcher: Fetcher,
         upstream: Upstream,
         *,
@@ -81,12 +85,12 @@ class Cooldown:
     ) -> None:
         self._limits = limits
         self._days = days
-        self._checksums = checksums
+        self._sumdb = sumdb
         self._fetcher = fetcher
         self._upstream = upstream
         self._is_private = is_private
         self._clock = clock
-        self._times: BoundedDict[ModuleVersion, int] = BoundedDict(TIMES)
+        self._info_days: BoundedDict[ModuleVersion, int] = BoundedDict(MAX_CACHED_DATES)
 
     def covers(self, path: str) -> bool:
         """Return whether the cooldown applies to the module `path`."""
@@ -102,7 +106,7 @@ class Cooldown:
         remaining = [version for version in versions if version not in young]
         if remaining and young:
             try:
-                highest = latest(await preferred(path, list(versions), self.read_mod))
+                highest = latest(await prefer_compatible(path, list(versions), self.read_mod))
                 if highest in young:
                     return await without_retracted(path, highest, remaining, self.read_mod)
             except (FetchFailed, StoreError, MalformedData):
@@ -116,16 +120,16 @@ class Cooldown:
 
     async def age(self, module: ModuleVersion) -> Age:
         """Determine the age of a version, from the checksum database or else from its `.info` file."""
-        growth, today = self._checksums.growth, self._today()
+        growth, today = self._sumdb.growth, self._today()
         oldest = growth.first_day(0, today=today)
-        with trio.move_on_after(self._limits.age):
+        with trio.move_on_after(self._limits.age_timeout):
             if oldest is None or today <= oldest + self._days:
-                return Age(await self._day_of_info(module))
+                return Age(await self._info_day(module))
             try:
-                record = (self._checksums.held_proof(module) or await self._checksums.prove(module)).record_id
+                record = (self._sumdb.cached_proof(module) or await self._sumdb.prove(module)).record_id
             except (SourceError, SumdbError):
                 return Age(None)
-            return Age(self._checksums.growth.first_day(record, today=today), record)
+            return Age(self._sumdb.growth.first_day(record, today=today), record)
         return Age(None)
 
     async def report(self, module: ModuleVersion) -> dict[str, Any] | None:
@@ -133,19 +137,24 @@ class Cooldown:
         age = await self.age(module) if self.covers(module.path) else Age(None)
         if age.day is None or self._today() > age.day + self._days:
             return None
-        return {"days": self._days, "until": self._end(age.day), "since": _date(age.day), "record": age.record}
+        return {
+            "days": self._days,
+            "until": self._visible_from(age.day),
+            "since": _date(age.day),
+            "record": age.record,
+        }
 
     async def describe(self, module: ModuleVersion) -> str:
         """Return a phrase that names a hidden version and says until when it is hidden."""
-        return f"{module} {await self._how_long(module)}"
+        return f"{module} {await self._describe_duration(module)}"
 
-    async def _how_long(self, module: ModuleVersion) -> str:
+    async def _describe_duration(self, module: ModuleVersion) -> str:
         day = (await self.age(module)).day
-        return "because its age is unknown" if day is None else f"until {self._end(day)}"
+        return "because its age is unknown" if day is None else f"until {self._visible_from(day)}"
 
     async def refusal(self, name: str, newest: ModuleVersion) -> AllTooYoung:
         """Return the error for the request `name` when all versions, up to `newest`, are hidden."""
-        hidden = f"the newest, {newest}, is hidden {await self._how_long(newest)}"
+        hidden = f"the newest, {newest}, is hidden {await self._describe_duration(newest)}"
         hint = f"the cooldown setting ({self._days}d) hides all versions; {hidden}"
         advice = f"to use it now, request the exact version with `go get {newest}`"
         return AllTooYoung(name, FailureVerdict.NOT_FOUND, [], hint, advice)
@@ -169,23 +178,23 @@ class Cooldown:
             for version in newest_first
             if semver.prerelease(version) and semver.compare(version, highest.get(_minor(version), "")) > 0
         ]
-        return young | await self._young_first(path, candidates)
+        return young | await self._leading_young(path, candidates)
 
     async def _young_releases(self, path: str, newest_first: Sequence[str]) -> set[str]:
-        young = await self._young_first(path, newest_first)
+        young = await self._leading_young(path, newest_first)
         remaining = [version for version in newest_first if version not in young]
-        minors = [list(patches) for _, patches in groupby(remaining, _minor)][1 : EARLIER + 1]
-        late = await gather({patches[0]: partial(self._young_first, path, patches) for patches in minors})
+        minors = [list(patches) for _, patches in groupby(remaining, _minor)][1 : MAX_EARLIER_MINORS + 1]
+        late = await gather({patches[0]: partial(self._leading_young, path, patches) for patches in minors})
         return young.union(*late.values())
 
-    async def _young_first(self, path: str, versions: Sequence[str]) -> set[str]:
+    async def _leading_young(self, path: str, versions: Sequence[str]) -> set[str]:
         """Return the young versions at the start of `versions`, up to the first one that is old enough.
 
         Versions are checked in batches of doubling size, so the result may include a few young ones after that.
         """
         young: set[str] = set()
         start, count = 0, 1
-        while start < min(len(versions), ONE_BY_ONE):
+        while start < min(len(versions), MAX_LINEAR_SEARCH):
             part = versions[start : start + count]
             is_young = await gather({v: partial(self.is_young, ModuleVersion(path, v)) for v in part})
             young |= {version for version in part if is_young[version]}
@@ -201,17 +210,17 @@ class Cooldown:
                 high = middle
         return young.union(versions[start:low])
 
-    async def _day_of_info(self, module: ModuleVersion) -> int | None:
+    async def _info_day(self, module: ModuleVersion) -> int | None:
         """Return the day in the version's `.info` file, or None if it is unavailable or has no time."""
-        if module not in self._times:
+        if module not in self._info_days:
             try:
                 time = parse_info(await self._read_info(module)).time
             except (FetchFailed, StoreError, MalformedData):
                 return None
             if time is None:
                 return None
-            self._times[module] = parse_time(time).toordinal()
-        return self._times[module]
+            self._info_days[module] = parse_time(time).toordinal()
+        return self._info_days[module]
 
     async def _read_info(self, module: ModuleVersion) -> bytes:
         """Return the `.info` file from the upstream, because a peer could claim any time.
@@ -226,7 +235,7 @@ class Cooldown:
     def _today(self) -> int:
         return datetime.fromtimestamp(self._clock(), UTC).toordinal()
 
-    def _end(self, day: int) -> str:
+    def _visible_from(self, day: int) -> str:
         """Return the date on which a version published on `day` becomes visible. A future day counts as today."""
         return _date(min(day, self._today()) + self._days + 1)
 

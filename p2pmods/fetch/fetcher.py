@@ -33,10 +33,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.concurrency.race import Attempt, NoOffer, race
-from p2pmods.concurrency.request_context import in_haste
+from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import Singleflight
-from p2pmods.concurrency.supervision import border
-from p2pmods.concurrency.waiters import is_awaited
+from p2pmods.concurrency.supervision import error_boundary
+from p2pmods.concurrency.waiters import has_waiting_client
 from p2pmods.errors import (
     P2pmodsError,
     Poisoned,
@@ -48,76 +48,76 @@ from p2pmods.errors import (
     Unavailable,
     Withdrawn,
 )
-from p2pmods.fetch.peers.by_hash import named_from_upstream
-from p2pmods.fetch.sources import Search, Sources, synthesised
+from p2pmods.fetch.peers.by_hash import download_by_hash
+from p2pmods.fetch.sources import Search, Sources, synthesized_info
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.hints import hint
-from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, Served, verdict_of
+from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.store.index.side_tables import UPSTREAM_STATES
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import PolicyRefusal
-from p2pmods.upstream.proxy.client_env import shell_for
+from p2pmods.upstream.proxy.client_env import client_env_for
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.fetch.local_files import HeldVersions
-    from p2pmods.fetch.recent_failures import Failures
+    from p2pmods.fetch.local_files import LocalFiles
+    from p2pmods.fetch.recent_failures import RecentFailures
 
 # The maximum number of prefetched files whose source is remembered until a client requests them.
-UNSERVED: Final = 10_000
+MAX_PREFETCH_SOURCES: Final = 10_000
 
-Table = Iterator[Attempt[Served]]
+SourceTable = Iterator[Attempt[FetchResult]]
 
 # The tables of sources. Each method of `Search` says when its source has something to offer.
 
 
-def on_this_machine(search: Search) -> Table:
+def local_sources(search: Search) -> SourceTable:
     """Yield the sources on this machine, other than the store's verified files."""
     yield _source(search.pinned)
     yield _source(search.module_cache)
 
 
-def shared_in_a_swarm(search: Search) -> Table:
+def team_sources(search: Search) -> SourceTable:
     """Yield the sources of a private module that a team shares."""
     yield _source(search.running_search)
-    yield _source(search.colleagues)
+    yield _source(search.teammates)
     yield _source(search.origin)
 
 
-def any_other(search: Search) -> Table:
+def default_sources(search: Search) -> SourceTable:
     """Yield the sources of a module that no team shares."""
-    yield _source(search.neighbours_in_an_outage)
+    yield _source(search.neighbors_during_outage)
     yield _source(search.running_search)
-    yield _source(search.kept_for_peers, is_hasty=True, head_start=search.limits.upstream)
-    yield _source(search.home, is_hasty=True)
-    yield _source(search.upstream, is_hasty=True, head_start=search.limits.upstream)
-    yield _source(search.providers, is_hasty=True)
-    yield _source(search.neighbours)
-    if search.forget_silence():  # no peer has the file, and the connection may only be slow
+    yield _source(search.metadata_cache, is_fail_fast=True, head_start=search.limits.upstream_head_start)
+    yield _source(search.home, is_fail_fast=True)
+    yield _source(search.upstream, is_fail_fast=True, head_start=search.limits.upstream_head_start)
+    yield _source(search.providers, is_fail_fast=True)
+    yield _source(search.neighbors)
+    if search.retry_unresponsive_upstream():  # no peer has the file, and the connection may only be slow
         yield _source(search.home)
-        yield _source(search.upstream, head_start=search.limits.upstream)
+        yield _source(search.upstream, head_start=search.limits.upstream_head_start)
         yield _source(search.providers)
-    yield _source(search.fetch_of_another)
+    yield _source(search.peer_download)
 
 
 def _source(
-    ask: Callable[[], Awaitable[Served | None]], *, is_hasty: bool = False, head_start: float = math.inf
-) -> Attempt[Served]:
+    fetch: Callable[[], Awaitable[FetchResult | None]], *, is_fail_fast: bool = False, head_start: float = math.inf
+) -> Attempt[FetchResult]:
     """Turn a method of `Search` into an attempt for `race`.
 
     With `is_fail_fast`, an unresponsive upstream counts as failed. The next source starts in parallel after
     `head_start` seconds. A policy refusal ends the race.
     """
 
-    async def call() -> Served:
-        with in_haste() if is_hasty else nullcontext():
-            if (found := await ask()) is None:
+    async def call() -> FetchResult:
+        with fail_fast() if is_fail_fast else nullcontext():
+            if (found := await fetch()) is None:
                 raise NoOffer
             return found
 
-    return Attempt(call, head_start, final=PolicyRefusal)
+    return Attempt(call, head_start, final_errors=PolicyRefusal)
 
 
 def _not_allowed(key: FileKey, error: Poisoned | Tombstoned) -> FetchFailed:
@@ -132,26 +132,26 @@ def _not_allowed(key: FileKey, error: Poisoned | Tombstoned) -> FetchFailed:
 class Fetcher:
     """Gets the immutable files (`.info`, `.mod` and zip) of module versions from the store or from `sources`."""
 
-    def __init__(self, sources: Sources, holdings: HeldVersions, failures: Failures) -> None:
-        self.held = sources.held
+    def __init__(self, sources: Sources, local_files: LocalFiles, failures: RecentFailures) -> None:
+        self.local_by_hash = sources.local_by_hash
         self.get_uncommitted = sources.get_uncommitted
-        self.attach_proof = sources.proofs.attach_proof  # for a proof that was fetched on behalf of a peer
+        self.attach_proof = sources.prover.attach_proof  # for a proof that was fetched on behalf of a peer
         self._sources = sources
         self._store = sources.store
         self._upstream = sources.upstream
         self._peers = sources.peers
-        self._proofs = sources.proofs
-        self._intake = sources.intake
+        self._prover = sources.prover
+        self._ingester = sources.ingester
         self._write_behind = sources.write_behind
         self._policy_check = sources.policy_check
-        self._holdings = holdings
+        self._local_files = local_files
         self._failures = failures
-        self._unasked: set[FileKey] = set()  # fetches in flight that began without a waiting client
+        self._prefetching: set[FileKey] = set()  # fetches in flight that began without a waiting client
         # The source and provider of each prefetched file that no client has requested yet.
-        self._unserved: BoundedDict[FileKey, tuple[SourceKind, str]] = BoundedDict(UNSERVED)
-        self._singleflight: Singleflight[Served] = Singleflight(sources.nursery, (FetchFailed, StoreError))
+        self._prefetch_sources: BoundedDict[FileKey, tuple[SourceKind, str]] = BoundedDict(MAX_PREFETCH_SOURCES)
+        self._singleflight: Singleflight[FetchResult] = Singleflight(sources.nursery, (FetchFailed, StoreError))
 
-    async def get(self, key: FileKey, *, only_held: bool = False, h1: str | None = None) -> Served:
+    async def get(self, key: FileKey, *, cached_only: bool = False, h1: str | None = None) -> FetchResult:
         """Return the file from the first source that has it.
 
         With `cached_only`, look only in the store and in Go's module cache.
@@ -164,83 +164,85 @@ class Fetcher:
         Raises FetchFailed, and StoreError if the index is unavailable.
         """
         try:
-            if not only_held and (fresh := await self._bypass_withdrawal(key)) is not None:
+            if not cached_only and (fresh := await self._bypass_withdrawal(key)) is not None:
                 return fresh
-            result = await self._find(key, only_held=only_held, h1=h1)
-            if not only_held:
+            result = await self._find(key, cached_only=cached_only, h1=h1)
+            if not cached_only:
                 await self._policy_check.enforce(result)
         except (Poisoned, Tombstoned) as error:
             raise _not_allowed(key, error) from error
         return result
 
-    async def _bypass_withdrawal(self, key: FileKey) -> Served | None:
+    async def _bypass_withdrawal(self, key: FileKey) -> FetchResult | None:
         """Handle a client's request for a withdrawn version as `go` alone would, by asking the upstream again.
 
         Returns an `.info` or `.mod` file if the upstream still serves it. For a zip, this may reinstate the version.
         """
-        if not any(mark.state in UPSTREAM_STATES for mark in self._store.marks(key)) or not is_awaited():
+        if not any(mark.state in UPSTREAM_STATES for mark in self._store.marks(key)) or not has_waiting_client():
             return None
         if key.kind is FileKind.ZIP:
             await self._policy_check.reconsider(key.module)
             return None
-        with suppress(SourceError), in_haste():
+        with suppress(SourceError), fail_fast():
             if (result := await Search(self._sources, key, None).upstream()) is not None:
-                return replace(result, lasting=False)
+                return replace(result, cacheable=False)
         return None
 
-    async def _find(self, key: FileKey, *, only_held: bool, h1: str | None) -> Served:
-        joined_prefetch = is_awaited() and key in self._unasked
+    async def _find(self, key: FileKey, *, cached_only: bool, h1: str | None) -> FetchResult:
+        joined_prefetch = has_waiting_client() and key in self._prefetching
         try:
-            result = await self._get(key, only_held=only_held, h1=h1)
+            result = await self._get(key, cached_only=cached_only, h1=h1)
         except FetchFailed as failure:
             self._store.check_allowed(key)  # if the search led to a withdrawal, that is the better error
             if not joined_prefetch or failure.verdict is not FailureVerdict.UNAVAILABLE:
                 raise
             # We joined a prefetch that was already running. It ran at low priority among many others, so its failure
             # says little. Retry once, now that a client is waiting.
-            result = await self._get(key, only_held=only_held, h1=h1)
-        if is_awaited() and (prefetched_from := self._unserved.pop(key, None)) is not None:
-            result = replace(result, source=prefetched_from[0], giver=prefetched_from[1])
+            result = await self._get(key, cached_only=cached_only, h1=h1)
+        if has_waiting_client() and (prefetched_from := self._prefetch_sources.pop(key, None)) is not None:
+            result = replace(result, source=prefetched_from[0], provider=prefetched_from[1])
         if h1 is None or result.h1 in (None, h1) or result.proven:
             return result
-        flight_key = "named", key, only_held, h1, shell_for(key.module.path)
-        return await self._singleflight.get(flight_key, partial(self._named, result, h1, only_held))
+        flight_key = "named", key, cached_only, h1, client_env_for(key.module.path)
+        return await self._singleflight.get(flight_key, partial(self._fetch_by_hash, result, h1, cached_only))
 
-    async def _get(self, key: FileKey, *, only_held: bool, h1: str | None) -> Served:
+    async def _get(self, key: FileKey, *, cached_only: bool, h1: str | None) -> FetchResult:
         try:
             self._store.check_allowed(key)
             pending = self._pending(key)
             if pending is not None:  # if its prefetch is just finishing, join it to learn the file's source
-                return await self._join_fetch(key, only_held, h1) if key in self._unasked else pending
-            with border("a cache read", expected=P2pmodsError, file=str(key)):  # an internal error is a cache miss
+                return await self._join_fetch(key, cached_only, h1) if key in self._prefetching else pending
+            with error_boundary(
+                "a cache read", expected=P2pmodsError, file=str(key)
+            ):  # an internal error is a cache miss
                 stored = await self._store.get(key)
-                if stored is not None and self._store.still_counts(stored):
-                    if stored.source.kind is SourceKind.PEER and not only_held:
-                        self._proofs.keep_record(key)
-                    return self._intake.from_store(stored)
+                if stored is not None and self._store.is_still_trusted(stored):
+                    if stored.source.kind is SourceKind.PEER and not cached_only:
+                        self._prover.store_record(key)
+                    return self._ingester.from_store(stored)
         except (StoreChanged, StoreError):
             pass  # the file changed or the disk failed since the lookup: treat it as a miss
-        return await self._join_fetch(key, only_held, h1)
+        return await self._join_fetch(key, cached_only, h1)
 
-    async def _join_fetch(self, key: FileKey, only_held: bool, h1: str | None) -> Served:
+    async def _join_fetch(self, key: FileKey, cached_only: bool, h1: str | None) -> FetchResult:
         # The key includes the client's environment, so that no command gets another command's "access denied".
-        flight_key = key, only_held, h1, shell_for(key.module.path)
-        return await self._singleflight.get(flight_key, partial(self._fetch, key, only_held, h1))
+        flight_key = key, cached_only, h1, client_env_for(key.module.path)
+        return await self._singleflight.get(flight_key, partial(self._fetch, key, cached_only, h1))
 
-    async def _named(self, other: Served, h1: str, only_held: bool) -> Served:
+    async def _fetch_by_hash(self, other: FetchResult, h1: str, cached_only: bool) -> FetchResult:
         """Return the file with the hash `h1` from any source, or else `other`, the local file with a different hash.
 
         The result is only for commands whose go.sum has that hash, so it is not cacheable.
         """
         key, found = other.key, None
-        if not any(proof.h1 != h1 for proof in self._proofs.known(key)):
-            found = await self.held.find(key, h1)
-            if found is None and not only_held:
-                found = await Search(self._sources, key, h1).neighbours()
-                found = found or await named_from_upstream(self._intake, self._upstream, key, h1)
-        return other if found is None else replace(found, lasting=False)
+        if not any(proof.h1 != h1 for proof in self._prover.cached_hashes(key)):
+            found = await self.local_by_hash.find(key, h1)
+            if found is None and not cached_only:
+                found = await Search(self._sources, key, h1).neighbors()
+                found = found or await download_by_hash(self._ingester, self._upstream, key, h1)
+        return other if found is None else replace(found, cacheable=False)
 
-    async def get_for_peer(self, key: FileKey) -> Served:
+    async def get_for_peer(self, key: FileKey) -> FetchResult:
         """Return an `.info` or `.mod` file that a peer requests from this node as its home. Raises FetchFailed.
 
         A cached file is not fetched again, even if it is still unverified. See PeerMetadataCache.
@@ -254,17 +256,17 @@ class Fetcher:
         cached = None
         with suppress(StoreError, Poisoned, Tombstoned):
             stored = await self._store.get(key)
-            body = None if stored is None else self._intake.from_store(stored).body
+            body = None if stored is None else self._ingester.from_store(stored).body
             if stored is not None and body is not None:
                 cached = (body, stored.source)
         return await self._peers.metadata_cache.fetch(key, cached)
 
-    def _pending(self, key: FileKey) -> Served | None:
+    def _pending(self, key: FileKey) -> FetchResult | None:
         """Return the file if it is waiting to be written to the store."""
         pending = self._write_behind.get(key)
         return None if pending is None else replace(pending, source=SourceKind.STORE)
 
-    async def _fetch(self, key: FileKey, only_held: bool, h1: str | None) -> Served:
+    async def _fetch(self, key: FileKey, cached_only: bool, h1: str | None) -> FetchResult:
         """Try all sources of a file that is not in the store. Raises FetchFailed."""
         pending = self._pending(key)
         if pending is not None:
@@ -272,51 +274,56 @@ class Fetcher:
         tried: list[SourceError] = []
         try:
             with suppress(NoOffer):
-                return await race(on_this_machine(Search(self._sources, key, h1)), losing=SourceError)
+                return await race(local_sources(Search(self._sources, key, h1)), recoverable=SourceError)
         except SourceError as error:
             tried.append(error)
-        if only_held:
+        if cached_only:
             tried.append(Unavailable("cache", CACHED_ONLY_MISS))
         else:
             try:
-                return await self._from_outside(key, h1)
+                return await self._fetch_remote(key, h1)
             except SourceError as error:
                 if self._peers is not None:
                     tried.append(self._peers.fetcher.explain_miss(key))
                 tried.append(error)  # must be last, because the last error decides the verdict
         if key.kind is FileKind.INFO:
             await self._write_behind.wait_empty()
-            if self._holdings.has_any(key.module):
-                return synthesised(key)
-        raise self._failed(key, tried, self._advice(key, h1))
+            if self._local_files.has_any(key.module):
+                return synthesized_info(key)
+        raise self._record_failure(key, tried, self._team_advice(key, h1))
 
-    async def _from_outside(self, key: FileKey, h1: str | None) -> Served:
+    async def _fetch_remote(self, key: FileKey, h1: str | None) -> FetchResult:
         """Fetch the file from peers or the upstream, and remember the source of a prefetch. Raises SourceError."""
-        if is_awaited():
-            return await self._search_outside(key, h1)
-        self._unasked.add(key)
+        if has_waiting_client():
+            return await self._search_remote(key, h1)
+        self._prefetching.add(key)
         try:
-            result = await self._search_outside(key, h1)
+            result = await self._search_remote(key, h1)
         finally:
-            self._unasked.discard(key)
-        if not is_awaited():
-            self._unserved[key] = result.source, result.giver
+            self._prefetching.discard(key)
+        if not has_waiting_client():
+            self._prefetch_sources[key] = result.source, result.provider
         return result
 
-    async def _search_outside(self, key: FileKey, h1: str | None) -> Served:
+    async def _search_remote(self, key: FileKey, h1: str | None) -> FetchResult:
         is_shared = self._peers is not None and self._peers.private_modules.mesh_for(key.module.path) is not None
-        table = shared_in_a_swarm if is_shared else any_other
+        table = team_sources if is_shared else default_sources
         search, result = Search(self._sources, key, h1), None
         try:
-            result = await race(table(search), losing=SourceError)
+            result = await race(table(search), recoverable=SourceError)
         finally:
             search.finish(result)
         return result
 
-    def _advice(self, key: FileKey, h1: str | None) -> str:
+    def _team_advice(self, key: FileKey, h1: str | None) -> str:
         """Return the advice to create a team if only a peer's cache could still have the file, or else ""."""
         peers = self._peers
-        if h1 is None or peers is None or not self._upstream.is_offline or not peers.fetcher.lacks_colleagues(key):
+        if (
+            h1 is None
+            or peers is None
+            or not self._upstream.is_offline
+            or not peers.fetcher.has_only_public_peers(key)
+        ):
             return ""
         return f"to get it from a peer's cache, run `{hint('swarm create NAME')}` and have the peer join the team"
 
@@ -326,13 +333,15 @@ class Fetcher:
         This is for a client whose go.sum is unknown. Without it, the node cannot request the file by hash.
         """
         peers, is_unavailable = self._peers, failure.verdict is FailureVerdict.UNAVAILABLE
-        if peers is None or not (is_unavailable and self._upstream.is_offline and peers.fetcher.has_colleagues(key)):
+        if peers is None or not (
+            is_unavailable and self._upstream.is_offline and peers.fetcher.has_private_peers(key)
+        ):
             return failure
         advice = f"build with `{hint('run -- go build ./...')}` to request it from teammates by its go.sum hash"
         return FetchFailed(failure.name, failure.verdict, failure.tried, failure.hint, advice)
 
-    def _failed(self, key: FileKey, tried: list[SourceError], advice: str) -> FetchFailed:
-        failure = FetchFailed(str(key), verdict_of(tried), tried, advice=advice)
-        if is_awaited():  # a failed prefetch is not worth reporting
+    def _record_failure(self, key: FileKey, tried: list[SourceError], advice: str) -> FetchFailed:
+        failure = FetchFailed(str(key), failure_verdict(tried), tried, advice=advice)
+        if has_waiting_client():  # a failed prefetch is not worth reporting
             self._failures.add(failure)
         return failure

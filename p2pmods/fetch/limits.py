@@ -9,38 +9,48 @@ from dataclasses import dataclass
 class SearchLimits:
     """How long a search waits for each source. Longer waits save upstream traffic; shorter ones speed up builds."""
 
-    home: float = 0.05  # The timeout for a home's first response is the upstream's usual latency, but at least this.
+    min_home_timeout: float = (
+        0.05  # The timeout for a home's first response is the upstream's usual latency, but at least this.
+    )
     # The upper bound of the home timeout. A dead home adds this delay to each metadata file until it is banned.
-    home_at_most: float = 0.3
+    max_home_timeout: float = 0.3
     # The home timeout when no client is waiting. It is long, so that a busy uplink carries each file only once.
-    home_unhurried: float = 2.0
-    upstream: float = 10.0  # The upstream's head start for a metadata file, before providers are asked too.
+    prefetch_home_timeout: float = 2.0
+    upstream_head_start: float = (
+        10.0  # The upstream's head start for a metadata file, before providers are asked too.
+    )
     # How long to wait for a peer to start downloading a zip that this node's upstream failed to deliver. A failing
     # build fails this much later.
-    another: float = 5.0
-    outage: float = 30.0  # How long the outcome of one search during an outage influences later searches.
+    peer_download_wait: float = 5.0
+    outage_duration: float = 30.0  # How long the outcome of one search during an outage influences later searches.
     # The timeout for verifying a zip that was downloaded under a lease. An unverified zip is not advertised.
-    lease_proof: float = 20.0
-    listing: float = 5.0  # The timeout for checking a version list from peers against checksum records or manifests.
-    listed: int = 32  # How many of the highest versions in a list from peers are checked. Each costs a lookup.
+    lease_proof_timeout: float = 20.0
+    version_list_timeout: float = (
+        5.0  # The timeout for checking a version list from peers against checksum records or manifests.
+    )
+    max_listed_versions: int = (
+        32  # How many of the highest versions in a list from peers are checked. Each costs a lookup.
+    )
     # The timeout for finding the age of one version for the cooldown. The checksum database may have to fetch it
     # first.
-    age: float = 10.0
+    age_timeout: float = 10.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyLimits:
     """How long a zip waits for the upstream's verdict, and how many withdrawal reports from peers cause a probe."""
 
-    wait: float = 2.0  # The time from the start of a probe until the zip is served without a verdict.
+    verdict_wait: float = 2.0  # The time from the start of a probe until the zip is served without a verdict.
     # The timeout of the probe itself. It is longer than the wait, so that a late refusal still takes effect.
     probe_timeout: float = 15.0
     # The number of consecutive waits that must time out before the upstream counts as unresponsive. An upstream that
     # answers no probes must not delay every zip.
     max_timeouts: int = 3
     short_wait: float = 0.1  # How long a zip waits for a verdict while the upstream is unresponsive.
-    unresponsive: float = 30.0  # How long the upstream counts as unresponsive, unless it answers a probe sooner.
+    unresponsive_duration: float = (
+        30.0  # How long the upstream counts as unresponsive, unless it answers a probe sooner.
+    )
     # The rate limit for withdrawal reports from one peer: reports per second, and burst size.
-    reports_of_peer: tuple[float, float] = (1 / 10, 20)
+    report_rate_per_peer: tuple[float, float] = (1 / 10, 20)
     # The rate limit for withdrawal reports from all peers together: reports per second, and burst size.
-    reports: tuple[float, float] = (1.0, 200)
+    report_rate: tuple[float, float] = (1.0, 200)

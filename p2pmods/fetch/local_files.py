@@ -9,7 +9,7 @@ import trio
 from p2pmods.errors import Poisoned, Tombstoned
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
-from p2pmods.store.types import Amount, StoredFile
+from p2pmods.store.types import StoredFile, Usage
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
 
 
-class HeldVersions:
+class LocalFiles:
     """A combined view of the store and Go's module cache. A file is "held" if either of them has it."""
 
     def __init__(self, store: Store, module_cache: ModuleCache | None) -> None:
@@ -35,7 +35,7 @@ class HeldVersions:
             version: kinds for version, kinds in found.items() if not self._store.marks(ModuleVersion(path, version))
         }
 
-    def kinds_of(self, module: ModuleVersion) -> set[FileKind]:
+    def version_kinds(self, module: ModuleVersion) -> set[FileKind]:
         """Return the kinds of file cached for one version. The cost does not grow with the number of versions."""
         return {key.kind for key in self.which_held([FileKey(module, kind) for kind in FileKind])}
 
@@ -45,7 +45,7 @@ class HeldVersions:
 
     def which_held(self, keys: Collection[FileKey]) -> set[FileKey]:
         """Return those of `keys` that are cached. Blocks for a time that grows with the number of keys."""
-        held = self._store.which_held(keys)
+        held = self._store.filter_stored(keys)
         if self._module_cache is not None:
             for key in keys:
                 if key not in held and not self._store.marks(key) and self._module_cache.find(key) is not None:
@@ -59,16 +59,16 @@ class HeldVersions:
         """
         return deliverable(path, self.kinds(path))
 
-    def in_module_cache(self) -> Amount:
+    def in_module_cache(self) -> Usage:
         """Return the amount that is in Go's module cache but not in the store. Raises StoreError."""
-        return Amount() if self._module_cache is None else self._store.in_module_cache()
+        return Usage() if self._module_cache is None else self._store.in_module_cache()
 
     def has_any(self, module: ModuleVersion) -> bool:
         """Return whether the `.mod` file or the zip is cached, in which case an `.info` file can be synthesized."""
         return any(self.is_held(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP))
 
 
-def settled_file(store: Store, key: FileKey) -> StoredFile | None:
+def final_file(store: Store, key: FileKey) -> StoredFile | None:
     """Return the file if it is in the store, needs no further verification and can be looked up without blocking."""
     try:
         stored = store.get_nowait(key)
@@ -77,11 +77,11 @@ def settled_file(store: Store, key: FileKey) -> StoredFile | None:
     return stored if stored is not None and (stored.proven or key.kind is FileKind.INFO) else None
 
 
-def needed(path: str) -> set[FileKind]:
+def required_kinds(path: str) -> set[FileKind]:
     """Return the kinds of file that `go` needs for a version of the module `path`. A toolchain needs only its zip."""
     return {FileKind.ZIP} if is_toolchain(path) else {FileKind.MOD, FileKind.ZIP}
 
 
 def deliverable(path: str, kinds: Mapping[str, set[FileKind]]) -> list[str]:
     """Return the versions that have all `required_kinds`, given the result of `LocalFiles.kinds`."""
-    return [version for version, held in kinds.items() if held >= needed(path)]
+    return [version for version, held in kinds.items() if held >= required_kinds(path)]

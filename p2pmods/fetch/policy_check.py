@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.request_context import in_haste
-from p2pmods.concurrency.waiters import is_awaited
+from p2pmods.concurrency.request_context import fail_fast
+from p2pmods.concurrency.waiters import has_waiting_client
 from p2pmods.errors import Withdrawn
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.trust.evidence import SourceKind
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.limits import PolicyLimits
     from p2pmods.fetch.withdrawals import Withdrawals
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.ingest.outcome import Served
+    from p2pmods.ingest.outcome import FetchResult
     from p2pmods.store.store import Store
     from p2pmods.upstream.goproxy_list import Upstream
 
@@ -77,7 +77,7 @@ class PolicyCheck:
         self._timeouts = 0  # consecutive waits without any answer from the upstream; overlapping waits count once
         self._last_timeout = -math.inf
 
-    def is_due(self, key: FileKey) -> bool:
+    def needs_probe(self, key: FileKey) -> bool:
         """Return whether `key` is a zip that needs a probe before it is served from the cache. Thread-safe.
 
         The upstream is never asked about a cached private module, or about one that was published to this node.
@@ -85,9 +85,9 @@ class PolicyCheck:
         return (
             key.kind is FileKind.ZIP
             and not self._store.verdicts.is_fresh(key.module, self._upstream_id)
-            and not self._upstream.is_forbidden
+            and not self._upstream.is_forced_offline
             and not self._is_private(key.module.path)
-            and not any(held.source.kind is SourceKind.PUBLISHED for held in self._store.held(key))
+            and not any(held.source.kind is SourceKind.PUBLISHED for held in self._store.indexed_copies(key))
         )
 
     def start(self, key: FileKey) -> None:
@@ -99,18 +99,18 @@ class PolicyCheck:
         """Renew the verdict on a cached zip that a client will probably request."""
         await self._wait(key.module)
 
-    async def enforce(self, served: Served) -> None:
+    async def enforce(self, result: FetchResult) -> None:
         """Wait for the verdict on a zip that is about to be served. Raises Poisoned (Withdrawn) and Tombstoned."""
-        key = served.key
-        if key.kind is FileKind.ZIP and served.source not in (SourceKind.UPSTREAM, SourceKind.VCS):
+        key = result.key
+        if key.kind is FileKind.ZIP and result.source not in (SourceKind.UPSTREAM, SourceKind.VCS):
             is_probed = key.module in self._probes  # a private module from a peer is probed without being due
-            if is_awaited() and (is_probed or self.is_due(key)):
+            if has_waiting_client() and (is_probed or self.needs_probe(key)):
                 await self._wait(key.module)
             try:
                 self._store.check_allowed(key)
             except Withdrawn:
-                if served.giver:
-                    self._withdrawals.report(key.module, {served.giver})
+                if result.provider:
+                    self._withdrawals.report(key.module, {result.provider})
                 raise
 
     async def reconsider(self, module: ModuleVersion) -> None:
@@ -124,17 +124,19 @@ class PolicyCheck:
         """Discard the verdict on a cached zip and probe at once, because a peer reports that it was withdrawn."""
         self._store.verdicts.expire(module)
         probe = self._probes.get(module)
-        if probe is not None and (probe.done.is_set() or trio.current_time() > probe.started + self._limits.wait):
+        if probe is not None and (
+            probe.done.is_set() or trio.current_time() > probe.started + self._limits.verdict_wait
+        ):
             self._forget(module, probe)
-        if self.is_due(FileKey(module, FileKind.ZIP)):
+        if self.needs_probe(FileKey(module, FileKind.ZIP)):
             self._probe(module)
 
-    def downloaded(self, key: FileKey) -> None:
+    def record_download(self, key: FileKey) -> None:
         """Record that the upstream has just sent this file."""
         if key.kind is FileKind.ZIP:
             self._store.verdicts.record(key.module, self._upstream_id)
 
-    async def download_refused(self, key: FileKey, refusal: PolicyRefusal) -> None:
+    async def record_refusal(self, key: FileKey, refusal: PolicyRefusal) -> None:
         """Record that the upstream has refused a download."""
         await self._withdrawals.withdraw(key, refusal)
 
@@ -150,26 +152,27 @@ class PolicyCheck:
         return probe
 
     async def _wait(self, module: ModuleVersion) -> None:
-        if self._upstream.is_forbidden:
+        if self._upstream.is_forced_offline:
             return
         probe, limits = self._probe(module), self._limits
         is_unresponsive = (
-            self._timeouts >= limits.max_timeouts and trio.current_time() < self._last_timeout + limits.unresponsive
+            self._timeouts >= limits.max_timeouts
+            and trio.current_time() < self._last_timeout + limits.unresponsive_duration
         )
-        with trio.move_on_at(probe.started + (limits.short_wait if is_unresponsive else limits.wait)):
+        with trio.move_on_at(probe.started + (limits.short_wait if is_unresponsive else limits.verdict_wait)):
             await probe.answered.wait()
         if probe.answered.is_set():
             await probe.done.wait()
         elif not is_unresponsive and probe.started >= self._last_timeout:
             self._timeouts, self._last_timeout = self._timeouts + 1, trio.current_time()
-        if is_awaited():
+        if has_waiting_client():
             self._forget(module, probe)
 
     async def _run(self, module: ModuleVersion, probe: _Probe) -> None:
         key, refusal, result = FileKey(module, FileKind.ZIP), None, Availability.UNKNOWN
         marks = self._store.marks(module)  # a refusal that arrives while this probe runs is newer than its result
         try:
-            with in_haste(), trio.move_on_after(self._limits.probe_timeout):
+            with fail_fast(), trio.move_on_after(self._limits.probe_timeout):
                 try:
                     result = await self._upstream.probe_zip(key, corporate_only=self._is_private(module.path))
                 except PolicyRefusal as error:

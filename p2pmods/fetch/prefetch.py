@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.concurrency.waiters import Demand
+from p2pmods.concurrency.waiters import Waiters
 from p2pmods.errors import MalformedData, StoreError
 from p2pmods.gomod.h1 import GoSum
 from p2pmods.gomod.modfile import parse_go_mod
@@ -35,36 +35,36 @@ from p2pmods.gomod.paths import is_toolchain
 from p2pmods.gomod.semver import sort_key
 from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.upstream.errors import Silent
+from p2pmods.upstream.errors import Unresponsive
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.local_files import HeldVersions
+    from p2pmods.fetch.local_files import LocalFiles
     from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.burst_detector import BurstDetector
-    from p2pmods.ingest.outcome import Served
+    from p2pmods.ingest.outcome import FetchResult
 
     Fetch = Callable[[FileKey], Awaitable[None]]
 
 # The maximum number of prefetches in flight for one command. It is halved when the upstream is overloaded.
-MAX_AHEAD: Final = 32
+MAX_IN_FLIGHT: Final = 32
 # How many files of a kind may be prefetched for each request of that kind. Metadata is fetched first.
-PER_REQUEST: Final = {FileKind.MOD: 64, FileKind.INFO: 64, FileKind.ZIP: 16}
+BUDGET_PER_REQUEST: Final = {FileKind.MOD: 64, FileKind.INFO: 64, FileKind.ZIP: 16}
 # How many guessed zips, which no project lists, may be prefetched for each guess that the command confirms.
-PER_GUESS: Final = 4
+BUDGET_PER_GUESS: Final = 4
 # Seconds for which a command's first missing file downloads alone, so that many handshakes do not delay it.
 HEAD_START: Final = 0.1
 MAX_PLANNED: Final = 100_000  # The maximum number of files in a plan.
 # The size in bytes of the largest dependency go.mod that is parsed for further requirements.
-MAX_PARSED: Final = 64 << 10
-UNKNOWN_ENDS: Final = 30.0  # Seconds without a request after which clients without a session get a new plan.
+MAX_GO_MOD_SIZE: Final = 64 << 10
+SESSIONLESS_PLAN_TTL: Final = 30.0  # Seconds without a request after which clients without a session get a new plan.
 
 
-def files_of(pins: GoSum, required: Sequence[ModuleVersion]) -> list[FileKey]:
+def project_files(pins: GoSum, required: Sequence[ModuleVersion]) -> list[FileKey]:
     """Return the files that a project with this go.sum and these requirements will need.
 
     A module that go.sum lists without a zip hash provides no imported package, so its zip is left out.
@@ -79,33 +79,33 @@ def files_of(pins: GoSum, required: Sequence[ModuleVersion]) -> list[FileKey]:
 class _Queue:
     """A queue of files to prefetch. `budget` is how many of them may be fetched before the command requests more."""
 
-    allowed: float = 0
+    budget: float = 0
     keys: deque[FileKey] = field(default_factory=deque)
 
 
-class Plan:
+class PrefetchPlan:
     """The files that one command will probably request, in the order in which to prefetch them.
 
     A plan is empty until `expect` is called. `on_fetched` is called with each prefetched file.
     """
 
-    def __init__(self, pins: GoSum | None = None, on_fetched: Callable[[Served], None] = lambda _: None) -> None:
-        self.h1_to_ask_by = (pins or GoSum({})).h1_to_ask_by
+    def __init__(self, pins: GoSum | None = None, on_fetched: Callable[[FetchResult], None] = lambda _: None) -> None:
+        self.request_h1 = (pins or GoSum({})).request_h1
         self.on_fetched = on_fetched
-        self.at_once = MAX_AHEAD
+        self.max_in_flight = MAX_IN_FLIGHT
         self.running = 0
         self.wakeups = 0  # how often a request or a downloaded go.mod has restarted its workers
         self.has_missed = False  # whether the command has requested a file that was not cached or needed a probe
-        self.is_wanted = trio.Event()  # set when the first missing file has arrived or had its HEAD_START
+        self.head_start_over = trio.Event()  # set when the first missing file has arrived or had its HEAD_START
         self.is_ready = trio.Event()
-        self.is_begun = False
-        self.asked: set[FileKey] = set()
-        self._unread: deque[FileKey] = deque()  # requests whose consequences are not in the queues yet
+        self.is_started = False
+        self.requested: set[FileKey] = set()
+        self._unprocessed: deque[FileKey] = deque()  # requests whose consequences are not in the queues yet
         self._certain, self._guessed = _Queue(math.inf), _Queue()
-        self._likely = {kind: _Queue() for kind in PER_REQUEST}
+        self._likely = {kind: _Queue() for kind in BUDGET_PER_REQUEST}
         self._planned: dict[FileKey, _Queue] = {}
         self._newest: dict[str, ModuleVersion] = {}  # for each path, the newest version whose go.mod was requested
-        self._below_old: set[FileKey] = set()  # go.mod files whose requirements `go` reads even if they are pruned
+        self._unpruned: set[FileKey] = set()  # go.mod files whose requirements `go` reads even if they are pruned
 
     def expect(self, keys: Iterable[FileKey], *, is_certain: bool = False) -> None:
         """Add the files that the command's project needs. With `is_certain`, fetch them all regardless of budget."""
@@ -113,61 +113,61 @@ class Plan:
             self._add(key, self._certain if is_certain else self._likely[key.kind])
         self.is_ready.set()
 
-    def note_asked(self, key: FileKey) -> None:
+    def record_request(self, key: FileKey) -> None:
         """Record that the command has requested `key`."""
-        if key not in self.asked and len(self.asked) < MAX_PLANNED:
-            self.asked.add(key)
-            self._unread.append(key)
+        if key not in self.requested and len(self.requested) < MAX_PLANNED:
+            self.requested.add(key)
+            self._unprocessed.append(key)
 
-    def note_go_mod(self, served: Served) -> None:
+    def record_go_mod(self, result: FetchResult) -> None:
         """Add the requirements of a downloaded go.mod to the plan, if `go` will read them.
 
         A go.mod that is listed in go.sum is skipped, because go.sum then lists its requirements too.
         """
-        key, body = served.key, served.body or b""
-        if self.h1_to_ask_by(key) or len(body) > MAX_PARSED or FileKey(key.module, FileKind.ZIP) in self.asked:
+        key, body = result.key, result.body or b""
+        if self.request_h1(key) or len(body) > MAX_GO_MOD_SIZE or FileKey(key.module, FileKind.ZIP) in self.requested:
             return
         with suppress(MalformedData):
             mod = parse_go_mod(body)
-            if (key in self._below_old or not mod.is_pruned) and len(self._planned) < MAX_PLANNED:
+            if (key in self._unpruned or not mod.is_pruned) and len(self._planned) < MAX_PLANNED:
                 for required in (FileKey(module, FileKind.MOD) for module in mod.requires):
-                    self._below_old.add(required)
+                    self._unpruned.add(required)
                     self._add(required, self._likely[FileKind.MOD])
 
     def next(self) -> FileKey | None:
         """Return the next file to prefetch, or None if there is none or the budget is used up."""
-        while self._unread:
-            self._conclude(self._unread.popleft())
+        while self._unprocessed:
+            self._predict_from(self._unprocessed.popleft())
         for queue in (self._certain, *self._likely.values(), self._guessed):
-            while queue.keys and queue.allowed > 0:
-                if (key := queue.keys.popleft()) not in self.asked:
-                    queue.allowed -= 1
+            while queue.keys and queue.budget > 0:
+                if (key := queue.keys.popleft()) not in self.requested:
+                    queue.budget -= 1
                     return key
         return None
 
-    def give_back(self, key: FileKey, *, again: bool = False) -> None:
+    def refund(self, key: FileKey, *, retry: bool = False) -> None:
         """Return the budget of a file that was not fetched. With `retry`, also put the file back in its queue."""
-        self._planned[key].allowed += 1
-        if again:
+        self._planned[key].budget += 1
+        if retry:
             self._planned[key].keys.appendleft(key)
 
     def stop(self) -> None:
         """Start no more prefetches for this plan."""
-        self.at_once = 0
+        self.max_in_flight = 0
 
-    def _conclude(self, key: FileKey) -> None:
+    def _predict_from(self, key: FileKey) -> None:
         """Update the budgets and predictions after the command has requested `key`."""
-        self._likely[key.kind].allowed += PER_REQUEST[key.kind]
+        self._likely[key.kind].budget += BUDGET_PER_REQUEST[key.kind]
         module = key.module
         info, mod, file = (FileKey(module, kind) for kind in FileKind)
         if key == file:
-            self._guessed.allowed += PER_GUESS * (self._planned.get(key) is self._guessed)
+            self._guessed.budget += BUDGET_PER_GUESS * (self._planned.get(key) is self._guessed)
             self._add(mod, self._certain)
             self._add(info, self._certain)
         elif key == mod:
             before = self._newest.get(module.path, module)
             self._newest[module.path] = max(before, module, key=lambda version: sort_key(version.version))
-        elif mod in self.asked and file not in self.asked:
+        elif mod in self.requested and file not in self.requested:
             self._add(file, self._guessed)
             if key not in self._planned:
                 newest, self._newest = self._newest, {}
@@ -179,7 +179,7 @@ class Plan:
             queue.keys.append(key)
 
 
-class LookAhead:
+class Prefetcher:
     """Runs the workers that carry out the prefetch plans of all commands.
 
     `is_public` returns whether a module path may be sent out without a client requesting it. `may_fetch` returns
@@ -189,7 +189,7 @@ class LookAhead:
     def __init__(
         self,
         fetcher: Fetcher,
-        holdings: HeldVersions,
+        local_files: LocalFiles,
         policy_check: PolicyCheck,
         burst: BurstDetector,
         nursery: Tasks,
@@ -198,74 +198,76 @@ class LookAhead:
         may_fetch: Callable[[], Awaitable[bool]],
     ) -> None:
         self._fetcher = fetcher
-        self._holdings = holdings
+        self._local_files = local_files
         self._policy_check = policy_check
         self._burst = burst
         self._nursery = nursery
         self._is_public = is_public
         self._may_fetch = may_fetch
         # Twice the limit for one command, so that one command's slow files do not block another's.
-        self._places = trio.CapacityLimiter(2 * MAX_AHEAD)
-        self._unknown, self._unknown_until = Plan(), -math.inf
+        self._limiter = trio.CapacityLimiter(2 * MAX_IN_FLIGHT)
+        self._sessionless, self._sessionless_expiry = PrefetchPlan(), -math.inf
 
-    def plan_of_unknown(self) -> Plan:
+    def sessionless_plan(self) -> PrefetchPlan:
         """Return the plan that all clients without a session share."""
-        if trio.current_time() > self._unknown_until or len(self._unknown.asked) >= MAX_PLANNED:
-            self._unknown = Plan()
-            self._unknown.expect(())
-            self._unknown.is_wanted.set()  # without a project, the first file triggers few prefetches
-        self._unknown_until = trio.current_time() + UNKNOWN_ENDS
-        return self._unknown
+        if trio.current_time() > self._sessionless_expiry or len(self._sessionless.requested) >= MAX_PLANNED:
+            self._sessionless = PrefetchPlan()
+            self._sessionless.expect(())
+            self._sessionless.head_start_over.set()  # without a project, the first file triggers few prefetches
+        self._sessionless_expiry = trio.current_time() + SESSIONLESS_PLAN_TTL
+        return self._sessionless
 
-    async def get(self, plan: Plan, key: FileKey) -> Served:
+    async def get(self, plan: PrefetchPlan, key: FileKey) -> FetchResult:
         """Return a file that the command is requesting now, like `Fetcher.get`. Its first miss starts prefetching."""
         if not is_toolchain(key.module.path):
-            plan.note_asked(key)
+            plan.record_request(key)
             with suppress(StoreError):
-                if not plan.has_missed and (not self._holdings.is_held(key) or self._policy_check.is_due(key)):
+                if not plan.has_missed and (
+                    not self._local_files.is_held(key) or self._policy_check.needs_probe(key)
+                ):
                     plan.has_missed = True
-                    self._nursery.start_soon(self._begin, plan)
-        h1 = plan.h1_to_ask_by(key)
+                    self._nursery.start_soon(self._activate, plan)
+        h1 = plan.request_h1(key)
         if h1 is not None:
-            self._burst.note(now=trio.current_time())  # the build is still going, even if this file is cached
-        self._go_on(plan)
+            self._burst.record_fetch(now=trio.current_time())  # the build is still going, even if this file is cached
+        self._resume(plan)
         result = await self._fetcher.get(key, h1=h1)
         if plan.has_missed:
-            plan.is_wanted.set()
+            plan.head_start_over.set()
         self._learn(plan, result)
         return result
 
     async def fetch_all(self, keys: Iterable[FileKey], fetch: Fetch) -> None:
         """Call `fetch` for each of `keys`, many at a time, and wait for all of them."""
-        plan = Plan()
+        plan = PrefetchPlan()
         plan.expect(keys, is_certain=True)
         async with open_tasks() as tasks:
-            self._start(plan, fetch, tasks)
+            self._start_workers(plan, fetch, tasks)
 
-    async def _begin(self, plan: Plan) -> None:
+    async def _activate(self, plan: PrefetchPlan) -> None:
         with trio.move_on_after(HEAD_START):
-            await plan.is_wanted.wait()
-        plan.is_wanted.set()
+            await plan.head_start_over.wait()
+        plan.head_start_over.set()
         await plan.is_ready.wait()
-        plan.is_begun = await self._may_fetch()
-        self._go_on(plan)
+        plan.is_started = await self._may_fetch()
+        self._resume(plan)
 
-    def _learn(self, plan: Plan, served: Served) -> None:
-        if served.key.kind is FileKind.MOD and served.source in (SourceKind.UPSTREAM, SourceKind.PEER):
-            plan.note_go_mod(served)
-            self._go_on(plan)
+    def _learn(self, plan: PrefetchPlan, result: FetchResult) -> None:
+        if result.key.kind is FileKind.MOD and result.source in (SourceKind.UPSTREAM, SourceKind.PEER):
+            plan.record_go_mod(result)
+            self._resume(plan)
 
-    def _go_on(self, plan: Plan) -> None:
-        if plan.is_begun:
-            self._start(plan, partial(self._fetch_ahead, plan), self._nursery)
+    def _resume(self, plan: PrefetchPlan) -> None:
+        if plan.is_started:
+            self._start_workers(plan, partial(self._prefetch, plan), self._nursery)
 
-    def _start(self, plan: Plan, fetch: Fetch, tasks: Tasks) -> None:
+    def _start_workers(self, plan: PrefetchPlan, fetch: Fetch, tasks: Tasks) -> None:
         plan.wakeups += 1
-        while plan.running < plan.at_once and (key := plan.next()) is not None:
+        while plan.running < plan.max_in_flight and (key := plan.next()) is not None:
             plan.running += 1
             tasks.start_soon(self._work, plan, key, fetch)
 
-    async def _work(self, plan: Plan, key: FileKey | None, fetch: Fetch) -> None:
+    async def _work(self, plan: PrefetchPlan, key: FileKey | None, fetch: Fetch) -> None:
         """Fetch files one after another until the plan has no more for now.
 
         A worker that finds the upstream unresponsive stops until the next wake-up. If a wake-up came while it was
@@ -275,37 +277,37 @@ class LookAhead:
             while key is not None:
                 wakeups = plan.wakeups
                 try:
-                    async with self._places:
+                    async with self._limiter:
                         await fetch(key)
-                except Silent:
-                    plan.give_back(key, again=True)
+                except Unresponsive:
+                    plan.refund(key, retry=True)
                     if plan.wakeups == wakeups:
                         return
-                key = plan.next() if plan.running <= plan.at_once else None
+                key = plan.next() if plan.running <= plan.max_in_flight else None
         except StoreError:
             plan.stop()
         finally:
             plan.running -= 1
 
-    async def _fetch_ahead(self, plan: Plan, key: FileKey) -> None:
+    async def _prefetch(self, plan: PrefetchPlan, key: FileKey) -> None:
         """Prefetch one file. Raises Unresponsive and StoreError."""
-        Demand().begin()  # no client waits for this fetch unless one requests the same file
-        if not plan.at_once or key in plan.asked or not self._is_public(key.module.path):
-            plan.give_back(key)
+        Waiters().attach_current_task()  # no client waits for this fetch unless one requests the same file
+        if not plan.max_in_flight or key in plan.requested or not self._is_public(key.module.path):
+            plan.refund(key)
             return
-        if self._holdings.is_held(key):
-            if self._policy_check.is_due(key):
+        if self._local_files.is_held(key):
+            if self._policy_check.needs_probe(key):
                 await self._policy_check.refresh(key)
             else:
-                plan.give_back(key)
+                plan.refund(key)
             return
         try:
-            result = await self._fetcher.get(key, h1=plan.h1_to_ask_by(key))
+            result = await self._fetcher.get(key, h1=plan.request_h1(key))
         except FetchFailed as failure:
-            if any(isinstance(error, Silent) for error in failure.tried):
-                raise Silent("upstream", "no response yet") from failure
+            if any(isinstance(error, Unresponsive) for error in failure.tried):
+                raise Unresponsive("upstream", "no response yet") from failure
             if failure.verdict is FailureVerdict.UNAVAILABLE:
-                plan.at_once -= plan.at_once // 2
+                plan.max_in_flight -= plan.max_in_flight // 2
         else:
             plan.on_fetched(result)
             self._learn(plan, result)

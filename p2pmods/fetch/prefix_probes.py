@@ -14,23 +14,23 @@ from p2pmods.ingest.outcome import FailureVerdict
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
-RECORD: Final = "sumdb "  # The names of checksum database requests start with this.
+SUMDB_PREFIX: Final = "sumdb "  # The names of checksum database requests start with this.
 
 _Request = tuple[str, str]  # a path, and the version, query or "v/list"
 
 
 def may_be_probe(name: str) -> bool:
     """Report whether `go` probes with this kind of request. It never does with a go.mod, a zip or a sumdb record."""
-    return not name.endswith((".mod", ".zip")) and not name.startswith(RECORD)
+    return not name.endswith((".mod", ".zip")) and not name.startswith(SUMDB_PREFIX)
 
 
 def find_probes(
-    causes: Mapping[str, str], found: Iterable[str], targets_of: Callable[[str], Collection[str]] = lambda _name: ()
+    causes: Mapping[str, str], found: Iterable[str], get_targets: Callable[[str], Collection[str]] = lambda _name: ()
 ) -> set[str]:
     """Return the names in `causes` that were only probes.
 
     `causes` maps the name of each failed request to its `FetchFailed.hint`, or its verdict if it has no hint.
-    `found` names the requests that succeeded. `targets_of` returns the import paths on the command line of the `go`
+    `found` names the requests that succeeded. `get_targets` returns the import paths on the command line of the `go`
     command that made a request, if they are known.
 
     If a search found no module, its longest path remains, because that is the one the user asked for. A shorter path
@@ -64,7 +64,8 @@ def find_probes(
     return {
         name
         for name, request in failed.items()
-        if is_probe(request, causes[name]) or _is_probe_for_target(name, causes[name], targets_of(name), failed_paths)
+        if is_probe(request, causes[name])
+        or _is_probe_for_target(name, causes[name], get_targets(name), failed_paths)
     }
 
 

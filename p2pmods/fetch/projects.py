@@ -11,28 +11,28 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from p2pmods.config.secret_files import write_own
+from p2pmods.config.secret_files import write_private_json
 from p2pmods.errors import P2pmodsError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from p2pmods.fetch.local_files import HeldVersions
+    from p2pmods.fetch.local_files import LocalFiles
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.store.limits import StoreLimits
 
 FILE_NAME: Final = "projects.json"
 # The maximum size of projects.json, in bytes.
-MAX_FILE: Final = 32 << 20
-MAX_NAMED: Final = 5  # The maximum number of missing files that a report names for one project.
+MAX_FILE_SIZE: Final = 32 << 20
+MAX_MISSING_NAMES: Final = 5  # The maximum number of missing files that a report names for one project.
 
 log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Project:
+class KnownProject:
     """A project directory and the module files that its last build needed.
 
     `needs` are the files that the build uses and go.sum lists, and `at` is the Unix time of that build. For a project
@@ -48,10 +48,10 @@ class Project:
     def uses(self, module: ModuleVersion) -> bool:
         return FileKey(module, FileKind.ZIP) in self.needs or f" {module} " in f" {self.zips or ''} "
 
-    def compacted(self) -> Project:
+    def compacted(self) -> KnownProject:
         """Return this project with `zips` in place of `needs`."""
         zips = " ".join(str(key.module) for key in self.needs if key.kind is FileKind.ZIP)
-        return self if self.zips is not None else Project(self.directory, self.at, (), zips)
+        return self if self.zips is not None else KnownProject(self.directory, self.at, (), zips)
 
     def to_json(self) -> dict[str, Any]:
         needs = [[key.module.path, key.module.version, key.kind.value] for key in self.needs]
@@ -61,36 +61,36 @@ class Project:
 class Projects:
     """The list of known projects, newest last. It is saved in DATA/projects.json."""
 
-    def __init__(self, data: Path, holdings: HeldVersions, clock: Callable[[], float], limits: StoreLimits) -> None:
+    def __init__(self, data: Path, local_files: LocalFiles, clock: Callable[[], float], limits: StoreLimits) -> None:
         self._limits = limits
         self._file = data / FILE_NAME
-        self._holdings = holdings
+        self._local_files = local_files
         self._clock = clock
-        self._writing = threading.Lock()
+        self._write_lock = threading.Lock()
         self._projects = {project.directory: project for project in _read(self._file)}
         # Called in a worker thread with a project's module versions whenever they have changed.
         self.on_changed: Callable[[Iterable[ModuleVersion]], None] = lambda _modules: None
 
-    def note(self, directory: str, pins: GoSum, selected: Iterable[ModuleVersion]) -> None:
+    def record(self, directory: str, pins: GoSum, selected: Iterable[ModuleVersion]) -> None:
         """Record that a command is building the project in `directory` with the module versions `selected`.
 
         Blocks if the project is new or has changed.
         """
         keys = [FileKey(module, kind) for module in selected for kind in (FileKind.MOD, FileKind.ZIP)]
         needs = tuple(key for key in keys if pins.h1(key) is not None)
-        if len(needs) > self._limits.project_files:
+        if len(needs) > self._limits.max_files_per_project:
             return
-        with self._writing:
+        with self._write_lock:
             before = self._projects.pop(directory, None)
-            project = self._projects[directory] = Project(directory, self._clock(), needs)
-            for age, older in enumerate(reversed(list(self._projects)[: -self._limits.projects])):
-                if age < self._limits.older_projects:
+            project = self._projects[directory] = KnownProject(directory, self._clock(), needs)
+            for age, older in enumerate(reversed(list(self._projects)[: -self._limits.max_projects])):
+                if age < self._limits.max_older_projects:
                     self._projects[older] = self._projects[older].compacted()
                 else:
                     del self._projects[older]
             if before is None or before.needs != project.needs:
                 try:
-                    write_own(self._file, [known.to_json() for known in self._projects.values()])
+                    write_private_json(self._file, [known.to_json() for known in self._projects.values()])
                 except OSError as error:
                     log.warning("failed to save the project list; changes will be lost on restart", reason=str(error))
                 self.on_changed(key.module for key in needs if key.kind is FileKind.ZIP)
@@ -105,15 +105,15 @@ class Projects:
         existing = [known for known in reversed(recent) if _is_directory(known.directory)]
         return {"projects": list(map(self._report, existing))}
 
-    def _report(self, project: Project) -> dict[str, Any]:
-        held = self._holdings.which_held(project.needs)
+    def _report(self, project: KnownProject) -> dict[str, Any]:
+        held = self._local_files.which_held(project.needs)
         missing = [key for key in project.needs if key not in held]
         return {
             "directory": project.directory,
             "at": project.at,
             "modules": len({key.module for key in project.needs if key.kind is FileKind.ZIP}),
             "missing": len(missing),
-            "names": list(map(str, missing[:MAX_NAMED])),
+            "names": list(map(str, missing[:MAX_MISSING_NAMES])),
         }
 
 
@@ -124,20 +124,20 @@ def _is_directory(name: str) -> bool:
         return False
 
 
-def _read(file: Path) -> list[Project]:
+def _read(file: Path) -> list[KnownProject]:
     """Return the saved projects, or an empty list if the file is missing or damaged."""
     with suppress(OSError, ValueError, KeyError, TypeError, RecursionError, P2pmodsError):
-        with reading(file) as opened:
-            saved = json.loads(opened.read(MAX_FILE))
-        return list(map(_project, saved))
+        with open_for_reading(file) as opened:
+            saved = json.loads(opened.read(MAX_FILE_SIZE))
+        return list(map(_parse_project, saved))
     return []
 
 
-def _project(saved: Any) -> Project:
-    needs, zips = tuple(map(_key, saved["needs"])), saved.get("zips")
-    return Project(str(saved["directory"]), float(saved["at"]), needs, None if zips is None else str(zips))
+def _parse_project(saved: Any) -> KnownProject:
+    needs, zips = tuple(map(_parse_key, saved["needs"])), saved.get("zips")
+    return KnownProject(str(saved["directory"]), float(saved["at"]), needs, None if zips is None else str(zips))
 
 
-def _key(named: list[str]) -> FileKey:
-    path, version, kind = named
+def _parse_key(fields: list[str]) -> FileKey:
+    path, version, kind = fields
     return FileKey(ModuleVersion(path, version), FileKind(kind))

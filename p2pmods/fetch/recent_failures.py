@@ -21,9 +21,9 @@ if TYPE_CHECKING:
     from p2pmods.ingest.outcome import FetchFailed
 
 # The maximum number of failures to remember.
-MAX_KEPT: Final = 50
+MAX_FAILURES: Final = 50
 # The maximum number of successes to remember. `RecentFailures.recent` needs them to recognize probes.
-MAX_FOUND: Final = 200
+MAX_SUCCESSES: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +50,13 @@ class Failure:
         }
 
 
-class Failures:
+class RecentFailures:
     """The most recent failed requests, newest last, and the total counts for metrics."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._kept: deque[Failure] = deque(maxlen=MAX_KEPT)
-        self._found: BoundedDict[str, None] = BoundedDict(MAX_FOUND)
+        self._failures: deque[Failure] = deque(maxlen=MAX_FAILURES)
+        self._successes: BoundedDict[str, None] = BoundedDict(MAX_SUCCESSES)
         self._log = FailureLog("failed to serve a request")
         self.totals = {FailureVerdict.UNAVAILABLE: 0, FailureVerdict.REFUSED: 0}
 
@@ -69,31 +69,31 @@ class Failures:
     def add(self, failed: FetchFailed) -> None:
         """Record a failure. Only the newest for each name is kept, because `go` repeats its requests."""
         tried = tuple((error.source, error.reason) for error in failed.tried)
-        for old in [failure for failure in self._kept if failure.name == failed.name]:
-            self._kept.remove(old)
-        self._kept.append(
+        for old in [failure for failure in self._failures if failure.name == failed.name]:
+            self._failures.remove(old)
+        self._failures.append(
             Failure(self._clock(), failed.name, failed.verdict.value, failed.hint, tried, failed.advice)
         )
 
     def annotate(self, name: str, targets: Collection[str], *, is_package: bool) -> None:
         """Add what is known about the failed request `name`. See the fields of `Failure`."""
-        for index, failure in enumerate(tuple(self._kept)):
+        for index, failure in enumerate(tuple(self._failures)):
             if failure.name == name:
-                self._kept[index] = replace(failure, targets=targets, is_package=is_package)
+                self._failures[index] = replace(failure, targets=targets, is_package=is_package)
 
-    def note_success(self, name: str) -> None:
+    def record_success(self, name: str) -> None:
         """Record that the request `name` succeeded, and forget its earlier failure."""
         if may_be_probe(name):
-            self._found[name] = None
-        if self._kept:
-            for old in [failure for failure in self._kept if failure.name == name]:
-                self._kept.remove(old)
+            self._successes[name] = None
+        if self._failures:
+            for old in [failure for failure in self._failures if failure.name == name]:
+                self._failures.remove(old)
 
     def recent(self, is_cached: Callable[[str], bool]) -> tuple[Failure, ...]:
         """Return the failures, leaving out prefix probes and files that have been cached since."""
-        by_name = {failure.name: failure for failure in self._kept}
+        by_name = {failure.name: failure for failure in self._failures}
         causes = {name: failure.hint or failure.verdict for name, failure in by_name.items()}
-        probes = find_probes(causes, self._found, lambda name: by_name[name].targets)
+        probes = find_probes(causes, self._successes, lambda name: by_name[name].targets)
 
         def is_in_cached_module(failure: Failure) -> bool:
             """Return whether the path is a package in a cached module, which `go` may have found by itself."""

@@ -23,39 +23,39 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.request_context import in_haste
+from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import Singleflight
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, SourceError, StoreError, Unavailable
 from p2pmods.fetch.cooldown import AllTooYoung, Cooldown
 from p2pmods.fetch.local_files import deliverable
 from p2pmods.gomod.info import parse_info
-from p2pmods.gomod.latest_version import latest_of_list
-from p2pmods.gomod.listing import format_list, in_order, parse_list
+from p2pmods.gomod.latest_version import resolve_latest
+from p2pmods.gomod.listing import format_list, parse_list, sort_versions
 from p2pmods.gomod.listing import latest as latest_of
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.gomod.paths import paths_above
+from p2pmods.gomod.paths import module_path_prefixes
 from p2pmods.gomod.zipdirectory import read_directory
-from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, Served, verdict_of
+from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.store.datadir import fs
-from p2pmods.store.types import RememberedAnswer
+from p2pmods.store.types import SavedResponse
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.upstream.errors import Silent
-from p2pmods.upstream.proxy.client_env import shell_for
+from p2pmods.upstream.errors import Unresponsive
+from p2pmods.upstream.proxy.client_env import client_env_for
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.local_files import HeldVersions
-    from p2pmods.fetch.recent_failures import Failures
+    from p2pmods.fetch.local_files import LocalFiles
+    from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.fetch.sources import Sources
     from p2pmods.trust.evidence import Source
 
 # The size in bytes of the largest response that is parsed without a thread, which takes tens of milliseconds.
-SHORT: Final = 4 << 10
+MAX_INLINE_PARSE_SIZE: Final = 4 << 10
 # Seconds that an unresponsive upstream gets for each step of a request before the node lists cached versions instead.
 # Connecting over a satellite link takes three.
-SLOW_LINE: Final = 4.0
+UNRESPONSIVE_TIMEOUT: Final = 4.0
 _LIST: Final = "list"
 _LATEST: Final = "@latest"
 
@@ -63,7 +63,7 @@ log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class VersionResponse:
     """The response to a version list or query, and its source.
 
     If the cooldown hides the module's newest version, `withheld` names it and says until when.
@@ -71,7 +71,7 @@ class Listing:
 
     body: bytes
     source: SourceKind
-    held_back: str = ""
+    withheld: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,49 +85,54 @@ class _Deliverable:
     newest: str | None
     # The latest of `known`.
     highest: str | None
-    is_newest_here: bool
+    is_newest_cached: bool
     # The `@v/list` response for `versions`.
     list: bytes
 
 
-class Listings:
+class VersionLists:
     """Answers the requests of the module proxy protocol that do not name an exact version."""
 
     def __init__(
-        self, sources: Sources, holdings: HeldVersions, fetcher: Fetcher, failures: Failures, cooldown: Cooldown
+        self,
+        sources: Sources,
+        local_files: LocalFiles,
+        fetcher: Fetcher,
+        failures: RecentFailures,
+        cooldown: Cooldown,
     ) -> None:
         self._store = sources.store
         self._upstream = sources.upstream
         self._peers = sources.peers
         self._write_behind = sources.write_behind
-        self._holdings = holdings
+        self._local_files = local_files
         self._fetcher = fetcher
         self._failures = failures
         self._cooldown = cooldown
-        self._singleflight: Singleflight[Listing] = Singleflight(sources.nursery, (FetchFailed, StoreError))
+        self._singleflight: Singleflight[VersionResponse] = Singleflight(sources.nursery, (FetchFailed, StoreError))
 
-    async def versions(self, path: str, *, only_held: bool = False) -> Listing:
+    async def versions(self, path: str, *, cached_only: bool = False) -> VersionResponse:
         """Answer `@v/list`.
 
         Raises FetchFailed, and StoreError if the index is unavailable and the upstream has no answer.
         """
         try:
-            return await self._list(path, only_held=only_held)
+            return await self._list(path, cached_only=cached_only)
         except FetchFailed as failure:
             is_not_found = failure.verdict is FailureVerdict.NOT_FOUND and not isinstance(failure, AllTooYoung)
-            if is_not_found and not only_held and self._cooldown.covers(path):
-                await self._blame_cooldown(path, failure)
+            if is_not_found and not cached_only and self._cooldown.covers(path):
+                await self._check_parent_cooldown(path, failure)
             raise
 
-    async def _list(self, path: str, *, only_held: bool = False) -> Listing:
-        return await self._get(path, _LIST, partial(self._upstream.fetch_list, path), only_held=only_held)
+    async def _list(self, path: str, *, cached_only: bool = False) -> VersionResponse:
+        return await self._get(path, _LIST, partial(self._upstream.fetch_list, path), cached_only=cached_only)
 
-    async def _blame_cooldown(self, path: str, failure: FetchFailed) -> None:
+    async def _check_parent_cooldown(self, path: str, failure: FetchFailed) -> None:
         """Raise AllTooYoung if `path` seems to be a package in a module that the cooldown hides.
 
         `go` requests a list for every prefix of an import path in parallel, but shows only the error for the longest.
         """
-        for parent in paths_above(path):
+        for parent in module_path_prefixes(path):
             try:
                 await self._list(parent)
             except AllTooYoung as above:
@@ -136,105 +141,111 @@ class Listings:
                 continue
             return
 
-    async def query(self, path: str, query: str | None, *, only_held: bool = False) -> Listing:
+    async def query(self, path: str, query: str | None, *, cached_only: bool = False) -> VersionResponse:
         """Answer `@v/<query>.info`, or `@latest` if `query` is None. Raises the same errors as `versions`."""
         if query is None:
-            return await self._get(path, _LATEST, partial(self._upstream.fetch_latest, path), only_held=only_held)
+            return await self._get(path, _LATEST, partial(self._upstream.fetch_latest, path), cached_only=cached_only)
         request = partial(self._upstream.fetch_query, path, query)
-        return await self._get(path, _key_of(query), request, only_held=only_held)
+        return await self._get(path, _query_key(query), request, cached_only=cached_only)
 
-    async def lies_in_held_module(self, path: str, version: str | None) -> bool:
+    async def is_in_cached_module(self, path: str, version: str | None) -> bool:
         """Return whether `path` is a directory in a cached module, and so is not a module itself.
 
         The enclosing module is checked at `version`, or at its newest cached version if that is None. This matters
         because `go` requests a module for every prefix of an import path, and any failure other than "not found" ends
         its search.
         """
-        above = await trio.to_thread.run_sync(self._held_above, path, version)
+        above = await trio.to_thread.run_sync(self._enclosing_module, path, version)
         if above is None:
             return False
-        result = await self._fetcher.get(FileKey(above, FileKind.ZIP), only_held=True)
+        result = await self._fetcher.get(FileKey(above, FileKind.ZIP), cached_only=True)
         return await trio.to_thread.run_sync(_has_directory, result, path)
 
-    def _held_above(self, path: str, version: str | None) -> ModuleVersion | None:
+    def _enclosing_module(self, path: str, version: str | None) -> ModuleVersion | None:
         """Return the innermost cached module above `path`. Blocks for a time that grows with the path's length."""
-        for parent in paths_above(path):
-            held = self._holdings.deliverable(parent)
+        for parent in module_path_prefixes(path):
+            held = self._local_files.deliverable(parent)
             newest = version if version in held else None if version else latest_of(held)
             if newest is not None:
                 return ModuleVersion(parent, newest)
         return None
 
     async def _get(
-        self, path: str, what: str, ask: Callable[[], Awaitable[tuple[bytes, Source]]], *, only_held: bool
-    ) -> Listing:
-        if only_held:
+        self, path: str, query_key: str, request: Callable[[], Awaitable[tuple[bytes, Source]]], *, cached_only: bool
+    ) -> VersionResponse:
+        if cached_only:
             tried: list[SourceError] = [Unavailable("cache", CACHED_ONLY_MISS)]
-            return await self._from_held(path, what, tried, others=None)
-        return await self._singleflight.get((path, what, shell_for(path)), partial(self._ask, path, what, ask))
+            return await self._from_cache(path, query_key, tried, peer_versions=None)
+        return await self._singleflight.get(
+            (path, query_key, client_env_for(path)), partial(self._request_upstream, path, query_key, request)
+        )
 
-    async def _ask(
-        self, path: str, what: str, ask: Callable[[], Awaitable[tuple[bytes, Source]]], patience: float = SLOW_LINE
-    ) -> Listing:
+    async def _request_upstream(
+        self,
+        path: str,
+        query_key: str,
+        request: Callable[[], Awaitable[tuple[bytes, Source]]],
+        timeout: float = UNRESPONSIVE_TIMEOUT,
+    ) -> VersionResponse:
         """Request a list or query from the upstream and save the response, or fall back to cached data."""
         try:
-            with in_haste(patience):
-                body, source = await ask()
-            checked, newest = await _read(path, what, body)
-            answer = RememberedAnswer(checked, source)
+            with fail_fast(timeout):
+                body, source = await request()
+            checked, newest = await _parse(path, query_key, body)
+            answer = SavedResponse(checked, source)
         except MalformedData as error:
-            return await self._instead(path, what, [Unavailable("upstream", str(error))])
+            return await self._fall_back(path, query_key, [Unavailable("upstream", str(error))])
         except SourceError as error:
             try:
-                return await self._instead(path, what, [error])
+                return await self._fall_back(path, query_key, [error])
             except FetchFailed:
-                if not isinstance(error, Silent) or patience == math.inf:
+                if not isinstance(error, Unresponsive) or timeout == math.inf:
                     raise
             # There is no cached answer, and the connection may be even slower, so retry without a timeout.
-            return await self._ask(path, what, ask, math.inf)
-        shown, withheld = await self._old_enough(path, what, checked), ""
+            return await self._request_upstream(path, query_key, request, math.inf)
+        shown, withheld = await self._apply_cooldown(path, query_key, checked), ""
         if shown is not checked:
             highest = newest
-            _, newest = await _read(path, what, shown)
+            _, newest = await _parse(path, query_key, shown)
             if highest != newest:
                 withheld = await self._cooldown.describe(ModuleVersion(path, highest[0]))
         try:
-            await trio.to_thread.run_sync(self._keep, path, what, answer, newest)
+            await trio.to_thread.run_sync(self._save, path, query_key, answer, newest)
         except StoreError as error:
             log.warning(
-                "served a version query but failed to cache the response", of=_name(path, what), error=str(error)
+                "served a version query but failed to cache the response", of=_name(path, query_key), error=str(error)
             )
-        return Listing(shown, source.kind, withheld)
+        return VersionResponse(shown, source.kind, withheld)
 
-    def _keep(self, path: str, what: str, answer: RememberedAnswer, newest: list[str]) -> None:
+    def _save(self, path: str, query_key: str, answer: SavedResponse, newest: list[str]) -> None:
         """Save a response. Blocks, and for long if the module has many versions and its file:// list is rewritten."""
-        self._store.remember(path, what, answer)
-        self._store.saw(path, newest)
+        self._store.save_response(path, query_key, answer)
+        self._store.record_versions(path, newest)
 
-    def _recall(self, path: str, what: str) -> RememberedAnswer | None:
+    def _recall(self, path: str, query_key: str) -> SavedResponse | None:
         try:
-            return self._store.recall(path, what)
+            return self._store.load_response(path, query_key)
         except StoreError as error:
-            log.warning("failed to read a cached version query", of=_name(path, what), error=str(error))
+            log.warning("failed to read a cached version query", of=_name(path, query_key), error=str(error))
             return None
 
-    async def _instead(self, path: str, what: str, tried: list[SourceError]) -> Listing:
+    async def _fall_back(self, path: str, query_key: str, tried: list[SourceError]) -> VersionResponse:
         """Answer after the upstream has failed.
 
         Uses the upstream's last response if it still counts as online, and otherwise the cached versions.
         """
-        known = self._recall(path, what)
+        known = self._recall(path, query_key)
         is_transient = isinstance(tried[-1], Unavailable) and self._upstream.statistics().state == "online"
         if known is not None and is_transient:
-            return Listing(await self._old_enough(path, what, known.body), SourceKind.STORE)
+            return VersionResponse(await self._apply_cooldown(path, query_key, known.body), SourceKind.STORE)
         try:
-            peer_versions = await self._others(path, tried[-1])
-            return await self._from_held(path, what, tried, others=peer_versions)
+            peer_versions = await self._peer_versions(path, tried[-1])
+            return await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
         except FetchFailed as failure:
             self._failures.add(failure)
             raise
 
-    async def _others(self, path: str, failure: SourceError) -> list[str]:
+    async def _peer_versions(self, path: str, failure: SourceError) -> list[str]:
         """Return the versions that neighbors can deliver.
 
         Teammates are asked even after a "not found", because an origin may answer that for a private module when
@@ -246,11 +257,11 @@ class Listings:
             return shared
         return await self._peers.fetcher.versions(path) if isinstance(failure, Unavailable) else []
 
-    async def _old_enough(self, path: str, what: str, body: bytes) -> bytes:
+    async def _apply_cooldown(self, path: str, query_key: str, body: bytes) -> bytes:
         """Return the response without the versions that the cooldown hides. Raises AllTooYoung if none is left."""
-        if what not in (_LIST, _LATEST) or not self._cooldown.covers(path):
+        if query_key not in (_LIST, _LATEST) or not self._cooldown.covers(path):
             return body
-        if what == _LATEST:
+        if query_key == _LATEST:
             return await self._latest_old_enough(path, body)
         lines = {line.partition(" ")[0]: line for line in body.decode().splitlines()}
         if not lines:
@@ -266,7 +277,7 @@ class Listings:
         if not await self._cooldown.is_young(ModuleVersion(path, version)):
             return body
         try:
-            newest = await latest_of_list(path, (await self._list(path)).body, self._cooldown.read_mod)
+            newest = await resolve_latest(path, (await self._list(path)).body, self._cooldown.read_mod)
         except MalformedData:  # the list is empty, or has only retracted versions
             raise await self._all_hidden(path, _LATEST, version) from None
         result = await self._fetcher.get(FileKey(ModuleVersion(path, newest), FileKind.INFO))
@@ -279,92 +290,96 @@ class Listings:
         `go` would request `@latest` next, but it does not show the user why that fails.
         """
         with suppress(SourceError, MalformedData):
-            _, (version,) = _checked(path, _LATEST, (await self._upstream.fetch_latest(path))[0])
+            _, (version,) = _canonicalize(path, _LATEST, (await self._upstream.fetch_latest(path))[0])
             if await self._cooldown.is_young(ModuleVersion(path, version)):
                 raise await self._all_hidden(path, _LIST, version)
 
-    async def _all_hidden(self, path: str, what: str, newest: str | None) -> AllTooYoung:
+    async def _all_hidden(self, path: str, query_key: str, newest: str | None) -> AllTooYoung:
         assert newest is not None
-        failure = await self._cooldown.refusal(_name(path, what), ModuleVersion(path, newest))
+        failure = await self._cooldown.refusal(_name(path, query_key), ModuleVersion(path, newest))
         self._failures.add(failure)
         return failure
 
-    async def _from_held(
-        self, path: str, what: str, tried: list[SourceError], *, others: list[str] | None
-    ) -> Listing:
+    async def _from_cache(
+        self, path: str, query_key: str, tried: list[SourceError], *, peer_versions: list[str] | None
+    ) -> VersionResponse:
         """Answer from the versions that are cached here and from `peer_versions`, which neighbors can deliver.
 
         If `peer_versions` is None, the client wants to know only what is cached, so the cooldown does not apply.
         """
         await self._write_behind.wait_empty()
-        found = await trio.to_thread.run_sync(self._look, path, others or [])
-        if what not in (_LIST, _LATEST):
-            return self._held_query(path, what, found.versions, tried)
-        if others is not None and found.newest is not None and self._cooldown.covers(path):
-            known = await trio.to_thread.run_sync(in_order, found.known)
+        found = await trio.to_thread.run_sync(self._find_deliverable, path, peer_versions or [])
+        if query_key not in (_LIST, _LATEST):
+            return self._cached_query(path, query_key, found.versions, tried)
+        if peer_versions is not None and found.newest is not None and self._cooldown.covers(path):
+            known = await trio.to_thread.run_sync(sort_versions, found.known)
             visible = await self._cooldown.old_enough(path, known)
             if not visible:
-                raise await self._all_hidden(path, what, found.newest)
+                raise await self._all_hidden(path, query_key, found.newest)
             hidden = set(known).difference(visible)
-            found = await trio.to_thread.run_sync(self._look, path, others, hidden)
+            found = await trio.to_thread.run_sync(self._find_deliverable, path, peer_versions, hidden)
         if found.newest is None:
-            raise FetchFailed(_name(path, what), verdict_of(tried), tried)
+            raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
         if found.highest is not None and latest_of([found.newest, found.highest]) != found.newest:
             hint = f"the latest known version, {found.highest}, is not cached (the latest cached is {found.newest})"
             advice = f"to use the cached version, run `go get {path}@{found.newest}`"
-            raise FetchFailed(_name(path, what), _without_the_newest(tried), tried, hint, advice)
-        if what == _LIST:
-            return Listing(found.list, SourceKind.STORE)
+            raise FetchFailed(_name(path, query_key), _missing_newest_verdict(tried), tried, hint, advice)
+        if query_key == _LIST:
+            return VersionResponse(found.list, SourceKind.STORE)
         info = FileKey(ModuleVersion(path, found.newest), FileKind.INFO)
-        result = await self._fetcher.get(info, only_held=found.is_newest_here)
+        result = await self._fetcher.get(info, cached_only=found.is_newest_cached)
         assert result.body is not None
-        return Listing(result.body, SourceKind.STORE)
+        return VersionResponse(result.body, SourceKind.STORE)
 
-    def _look(self, path: str, others: list[str], hidden: Collection[str] = ()) -> _Deliverable:
+    def _find_deliverable(self, path: str, peer_versions: list[str], hidden: Collection[str] = ()) -> _Deliverable:
         """Collect the versions that can be delivered. Blocks for a time that grows with the number of versions."""
-        kinds = self._holdings.kinds(path)
+        kinds = self._local_files.kinds(path)
         cached = deliverable(path, kinds)
-        versions = {*cached, *others}.difference(hidden)
+        versions = {*cached, *peer_versions}.difference(hidden)
         newest = latest_of(versions)
         # A version counts as known even if only its go.mod is cached, because a build may already require it.
         highest_seen = self._store.highest(path)
-        known = {*kinds, *others, *([highest_seen] if highest_seen else [])}.difference(hidden)
+        known = {*kinds, *peer_versions, *([highest_seen] if highest_seen else [])}.difference(hidden)
         return _Deliverable(known, versions, newest, latest_of(known), newest in cached, format_list(versions))
 
-    def _held_query(self, path: str, what: str, held: Collection[str], tried: list[SourceError]) -> Listing:
+    def _cached_query(
+        self, path: str, query_key: str, held: Collection[str], tried: list[SourceError]
+    ) -> VersionResponse:
         """Answer a query with the version that it last resolved to, if that version can be delivered."""
-        known = self._store.recall(path, what)
+        known = self._store.load_response(path, query_key)
         if known is None:
-            raise FetchFailed(_name(path, what), verdict_of(tried), tried)
+            raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
         version = parse_info(known.body).version
         if version not in held:
-            hint = f"{_bare(what)} last resolved to {version}, which is not cached"
-            raise FetchFailed(_name(path, what), _without_the_newest(tried), tried, hint)
-        return Listing(known.body, SourceKind.STORE)
+            hint = f"{_strip_prefix(query_key)} last resolved to {version}, which is not cached"
+            raise FetchFailed(_name(path, query_key), _missing_newest_verdict(tried), tried, hint)
+        return VersionResponse(known.body, SourceKind.STORE)
 
 
-def _has_directory(served: Served, path: str) -> bool:
+def _has_directory(result: FetchResult, path: str) -> bool:
     """Return whether the zip has a directory for the import path. Raises OSError, StoreError and ZipRefused."""
-    module = served.key.module
-    if served.open is None:
+    module = result.key.module
+    if result.open is None:
         return False  # the zip has just arrived and is still in memory
-    descriptor = served.open()
+    descriptor = result.open()
     try:
-        entries = read_directory(served.size, lambda offset, length: fs.pread(descriptor, offset, length)).data
+        entries = read_directory(result.size, lambda offset, length: fs.pread(descriptor, offset, length)).data
     finally:
         os.close(descriptor)
     return f"{module}{path.removeprefix(module.path)}/".encode() in entries
 
 
-def _without_the_newest(tried: list[SourceError]) -> FailureVerdict:
+def _missing_newest_verdict(tried: list[SourceError]) -> FailureVerdict:
     """Return the verdict for a request whose newest known version cannot be delivered.
 
     If the upstream answered "not found", so does this node, and `go` keeps the version that it has.
     """
-    return FailureVerdict.NOT_FOUND if verdict_of(tried) is FailureVerdict.NOT_FOUND else FailureVerdict.UNAVAILABLE
+    return (
+        FailureVerdict.NOT_FOUND if failure_verdict(tried) is FailureVerdict.NOT_FOUND else FailureVerdict.UNAVAILABLE
+    )
 
 
-def _key_of(query: str) -> str:
+def _query_key(query: str) -> str:
     """Return the key under which a query's response is stored. A branch named `list` gets a prefix."""
     return f"?{query}" if query in (_LIST, _LATEST) else query
 
@@ -379,27 +394,27 @@ def query_name(path: str, query: str | None) -> str:
     return f"{path}@{query or 'latest'}"
 
 
-def _name(path: str, what: str) -> str:
-    return list_name(path) if what == _LIST else query_name(path, _bare(what))
+def _name(path: str, query_key: str) -> str:
+    return list_name(path) if query_key == _LIST else query_name(path, _strip_prefix(query_key))
 
 
-def _bare(what: str) -> str:
-    return what.lstrip("@?")
+def _strip_prefix(query_key: str) -> str:
+    return query_key.lstrip("@?")
 
 
-async def _read(path: str, what: str, body: bytes) -> tuple[bytes, list[str]]:
+async def _parse(path: str, query_key: str, body: bytes) -> tuple[bytes, list[str]]:
     """Call `_canonicalize`, in a thread unless the body is short, because the longest lists take seconds."""
-    if len(body) <= SHORT:
-        return _checked(path, what, body)
-    return await trio.to_thread.run_sync(_checked, path, what, body)
+    if len(body) <= MAX_INLINE_PARSE_SIZE:
+        return _canonicalize(path, query_key, body)
+    return await trio.to_thread.run_sync(_canonicalize, path, query_key, body)
 
 
-def _checked(path: str, what: str, body: bytes) -> tuple[bytes, list[str]]:
+def _canonicalize(path: str, query_key: str, body: bytes) -> tuple[bytes, list[str]]:
     """Return the response in canonical form, and a list with the newest version that it names, if any.
 
     Raises MalformedData.
     """
-    if what == _LIST:
+    if query_key == _LIST:
         listed = parse_list(body, path)
         newest = latest_of(item.version for item in listed)
         lines = (f"{item.version} {item.time}" if item.time else item.version for item in listed)
@@ -409,4 +424,4 @@ def _checked(path: str, what: str, body: bytes) -> tuple[bytes, list[str]]:
         ModuleVersion(path, version)
     except (InvalidPath, InvalidVersion) as error:
         raise MalformedData("info", f"not a valid version of {path}: {error}") from error
-    return body, [version] if what == _LATEST else []
+    return body, [version] if query_key == _LATEST else []

@@ -47,8 +47,8 @@ class Withdrawals:
         """Return whether the file is cached or about to be, and is not withdrawn already. Raises StoreError."""
         if self._store.marks(key):
             return False
-        pinned = (file for file in self._store.pinned.of(key.module) if file.key == key)
-        return bool(self._write_behind.get(key) or self._store.held(key) or any(pinned))
+        pinned = (file for file in self._store.pinned.files_for(key.module) if file.key == key)
+        return bool(self._write_behind.get(key) or self._store.indexed_copies(key) or any(pinned))
 
     async def withdraw(self, key: FileKey, refusal: PolicyRefusal) -> None:
         """Withdraw a version after the upstream has refused its file `key`.
@@ -73,9 +73,12 @@ class Withdrawals:
     def _withdraw(self, module: ModuleVersion, state: WithdrawnState, reason: str) -> set[str]:
         """Mark the version and raise its alarm. Return the peers that sent its files. Blocks."""
         keys = [FileKey(module, kind) for kind in FileKind]
-        senders = {pending.giver for key in keys if (pending := self._write_behind.get(key)) and pending.giver}
+        senders = {pending.provider for key in keys if (pending := self._write_behind.get(key)) and pending.provider}
         with suppress(StoreError):
-            files = [*self._store.pinned.of(module), *(held for key in keys for held in self._store.held(key))]
+            files = [
+                *self._store.pinned.files_for(module),
+                *(held for key in keys for held in self._store.indexed_copies(key)),
+            ]
             senders.update(file.source.id for file in files if file.source.kind is SourceKind.PEER)
         try:
             self._store.withdraw(module, state, reason)

@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 # golang.org/dl installs commands with names such as `go1.26.1`.
-GO: Final = re.compile(r"go(1\.[\w.]+)?(\.exe)?", re.IGNORECASE)
+GO_PROGRAM_NAME: Final = re.compile(r"go(1\.[\w.]+)?(\.exe)?", re.IGNORECASE)
 GOFLAGS_WORD: Final = re.compile(r"'([^']*)'|\"([^\"]*)\"|([^ \t\r\n]+)")  # as in cmd/internal/quoted.Split
 # Flags of `go help build`, `run`, `list`, `vet` and `testflag` whose value may be the next argument.
-_WITH_VALUE: Final = re.compile(
+_FLAGS_WITH_VALUE: Final = re.compile(
     r"[Cfop]|(asm|gc|gccgo|ld)flags|buildmode|compiler|cover(mode|pkg|profile)|(tool)?exec|installsuffix|mod(file)?"
     r"|overlay|pgo|pkgdir|reuse|tags|debug-(actiongraph|(runtime-)?trace)|vet|(vet|fix)tool"
     r"|(test\.)?(bench(time)?|(block|mem)profile(rate)?|count|cpu(profile)?|fuzz((minimize)?time)?|list"
@@ -59,7 +59,7 @@ class GoCommand:
                 break
             if word.startswith("-"):
                 name, value = split_flag(word)
-                takes_next = "=" not in word and _WITH_VALUE.fullmatch(name)
+                takes_next = "=" not in word and _FLAGS_WITH_VALUE.fullmatch(name)
                 self.all_flags.append((name, next(words, "") if takes_next else value))
                 follows_flag = bool(self.targets)
             elif self.name in ("", "mod", "work"):

@@ -22,12 +22,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
 # seconds; `go env` normally takes milliseconds, but much longer on a cold disk or a busy machine
-DEADLINE: Final = 20.0
+GO_TIMEOUT: Final = 20.0
 MAX_OUTPUT: Final = 1 << 20
 
 # Where version managers and golang.org/dl install Go. Each entry has the variable that sets the root directory, the
 # default root under the home directory, and a glob for the GOROOTs in it.
-_MANAGED: Final = (
+_VERSION_MANAGERS: Final = (
     ("ASDF_DATA_DIR", ".asdf", "installs/golang/*/go"),
     ("MISE_DATA_DIR", "AppData/Local/mise" if EXE else ".local/share/mise", "installs/go/*"),
     ("GOENV_ROOT", ".goenv", "versions/*"),
@@ -61,7 +61,7 @@ def _managed_go(environ: Mapping[str, str]) -> Path | None:
     home = Path(environ.get("USERPROFILE" if EXE else "HOME") or "/nowhere")
     installed = [
         command
-        for variable, default_root, pattern in _MANAGED
+        for variable, default_root, pattern in _VERSION_MANAGERS
         for command in Path(environ.get(variable) or home / default_root).glob(f"{pattern}/bin/go{EXE}")
         if command.is_file()
     ]
@@ -73,7 +73,7 @@ def _version_in(command: Path) -> list[int]:
     return [int(number) for number in versions[-1].split(".")] if versions else []
 
 
-def run_go(go: Path, arguments: Sequence[str], environ: Mapping[str, str], *, deadline: float = DEADLINE) -> str:
+def run_go(go: Path, arguments: Sequence[str], environ: Mapping[str, str], *, timeout: float = GO_TIMEOUT) -> str:
     """Run `go` with `arguments` and return its standard output.
 
     Raises UserError, which names the command and quotes the first line of its error output.
@@ -90,11 +90,11 @@ def run_go(go: Path, arguments: Sequence[str], environ: Mapping[str, str], *, de
             env={**environ, "GOTOOLCHAIN": "local"},
             stdin=subprocess.DEVNULL,
             capture_output=True,
-            timeout=deadline,
+            timeout=timeout,
             check=False,
         )
     except subprocess.TimeoutExpired as error:
-        raise UserError(f"`{shown}` ({go}) timed out after {deadline:.0f} s") from error
+        raise UserError(f"`{shown}` ({go}) timed out after {timeout:.0f} s") from error
     except OSError as error:
         raise UserError(f"cannot run {go}: {error.strerror or error}") from error
     if process.returncode != 0:
@@ -139,18 +139,18 @@ def go_release(environ: Mapping[str, str]) -> tuple[int, int]:
     return (int(match[1]), int(match[2])) if match else (sys.maxsize, 0)
 
 
-def find_go_itself(environ: Mapping[str, str]) -> Path | None:
+def find_real_go(environ: Mapping[str, str]) -> Path | None:
     """Return a `go` command that works in any directory, which a version manager's script does not."""
     go = find_go(environ)
     if go is None:
         return None
     try:
-        return program_in(read_go_env(go, ["GOROOT"], environ).get("GOROOT", "")) or go
+        return go_in_goroot(read_go_env(go, ["GOROOT"], environ).get("GOROOT", "")) or go
     except UserError:
         return go
 
 
-def program_in(goroot: str) -> Path | None:
+def go_in_goroot(goroot: str) -> Path | None:
     """Return the `go` command in `goroot`, or None if there is none."""
     program = Path(goroot or "/nowhere", "bin", f"go{EXE}")
     return program if program.is_file() else None

@@ -21,14 +21,16 @@ from p2pmods.gomod.modfile import (
     read_statements,
     unquote,
 )
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from p2pmods.gomod.module import ModuleVersion
 
-_MAX_NOTES: Final = 512  # bytes read from the first line of modules.txt, as in modload.modulesTextIsForWorkspace
+_MAX_HEADER_LENGTH: Final = (
+    512  # bytes read from the first line of modules.txt, as in modload.modulesTextIsForWorkspace
+)
 MAX_USES: Final = 1000  # modules in one go.work
 
 
@@ -115,8 +117,8 @@ def is_vendored(root: Path) -> bool:
     workspace.
     """
     try:
-        with reading(root.parent / "vendor" / "modules.txt") as file:
-            header = file.readline(_MAX_NOTES)
+        with open_for_reading(root.parent / "vendor" / "modules.txt") as file:
+            header = file.readline(_MAX_HEADER_LENGTH)
     except OSError:
         return False
     is_for_work = header.startswith(b"## ") and b"workspace" in map(bytes.strip, header[3:].split(b";"))
@@ -132,14 +134,14 @@ def find_go_files(directory: Path, environ: Mapping[str, str]) -> GoFiles | None
     # Normalize first, because `a` is not a parent of `a/..`.
     directory = Path(os.path.normpath(directory.absolute()))
     setting = environ.get("GOWORK") or GoSettings(environ).get("GOWORK")
-    work = _above(directory, "go.work") if setting in ("", "auto") else Path(setting)
+    work = _find_upward(directory, "go.work") if setting in ("", "auto") else Path(setting)
     if work is not None and setting != "off":
         return _workspace(work)
-    found = _above(directory, "go.mod") or _above(directory, "go.sum")
+    found = _find_upward(directory, "go.mod") or _find_upward(directory, "go.sum")
     return None if found is None else _existing(None, [found.with_name("go.mod")], [found.with_name("go.sum")])
 
 
-def _above(directory: Path, name: str) -> Path | None:
+def _find_upward(directory: Path, name: str) -> Path | None:
     return next(filter(Path.is_file, (parent / name for parent in (directory, *directory.parents))), None)
 
 
@@ -189,7 +191,7 @@ def read_bounded(path: Path, limit: int) -> bytes:
         before = path.stat()
         if not stat.S_ISREG(before.st_mode):
             raise UserError(f"cannot read {path}: not a regular file")
-        with reading(path) as file:
+        with open_for_reading(path) as file:
             data = file.read(min(before.st_size, limit) + 1)
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror or error}") from error

@@ -17,15 +17,17 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.gocmd.env import find_go
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-MAX_FILE: Final = 1 << 20  # bytes; `go` typically writes a few hundred
-SETTLING: Final = 2.0  # seconds after a change during which the old values also apply
-FRESH: Final = 0.0005  # seconds between checks of the files; a command that follows `go env -w` takes longer to start
-_INSTALLED: Final = ("/usr/local/go", "/usr/lib/go", "/opt/homebrew/opt/go/libexec", r"C:\Program Files\Go")
+MAX_ENV_FILE_SIZE: Final = 1 << 20  # bytes; `go` typically writes a few hundred
+CHANGE_GRACE_DURATION: Final = 2.0  # seconds after a change during which the old values also apply
+CHECK_INTERVAL: Final = (
+    0.0005  # seconds between checks of the files; a command that follows `go env -w` takes longer to start
+)
+_STANDARD_GOROOTS: Final = ("/usr/local/go", "/usr/lib/go", "/opt/homebrew/opt/go/libexec", r"C:\Program Files\Go")
 
 
 class GoSettings:
@@ -39,12 +41,14 @@ class GoSettings:
         self._environ = environ
         self._monotonic = monotonic
         self._user_file = env_file(environ)
-        self._files = [file for file in (self._user_file, _file_of_go(environ, self._user_file)) if file is not None]
-        self._read: dict[Path, dict[str, str]] = {}
-        self._seen = self._look()
-        self._looked = self._changed = monotonic()
-        self._is_settled = False
-        self._current: tuple[Mapping[str, str], ...] = (self._values(),)
+        self._files = [
+            file for file in (self._user_file, _goroot_env_file(environ, self._user_file)) if file is not None
+        ]
+        self._last_values: dict[Path, dict[str, str]] = {}
+        self._fingerprints = self._stat_files()
+        self._checked_at = self._changed_at = monotonic()
+        self._is_stable = False
+        self._current: tuple[Mapping[str, str], ...] = (self._load_values(),)
 
     def current(self) -> tuple[Mapping[str, str], ...]:
         """Return the effective values, followed by the previous ones for a while after a change.
@@ -52,39 +56,39 @@ class GoSettings:
         Returns the same object as long as nothing has changed.
         """
         now = self._monotonic()
-        if now - self._looked < FRESH:
+        if now - self._checked_at < CHECK_INTERVAL:
             return self._current
-        fingerprints = self._look()
-        if fingerprints != self._seen:
-            self._seen, self._changed, self._is_settled = fingerprints, now, False
-        if self._is_settled:
-            self._looked = now
+        fingerprints = self._stat_files()
+        if fingerprints != self._fingerprints:
+            self._fingerprints, self._changed_at, self._is_stable = fingerprints, now, False
+        if self._is_stable:
+            self._checked_at = now
             return self._current
-        values = self._values()
-        if now - self._changed > SETTLING and self._look() == fingerprints:
+        values = self._load_values()
+        if now - self._changed_at > CHANGE_GRACE_DURATION and self._stat_files() == fingerprints:
             if self._current != (values,):
                 self._current = (values,)
-            self._is_settled = True
+            self._is_stable = True
         elif values != self._current[0]:
             self._current = (values, *self._current)
-        self._looked = now
+        self._checked_at = now
         return self._current
 
     def get(self, name: str) -> str:
         """Return one setting. As in cfg.Getenv, an empty value counts as unset."""
         return self.current()[0].get(name, "")
 
-    def like_go_env(self) -> dict[str, str]:
+    def emulate_go_env(self) -> dict[str, str]:
         """Approximate the output of `go env` when it cannot run: the settings, plus Go's default directories."""
-        home = self._environ.get("HOME") or home_of_user() or self._environ.get("USERPROFILE", "")
+        home = self._environ.get("HOME") or passwd_home() or self._environ.get("USERPROFILE", "")
         values = {"GOPATH": str(Path(home, "go")) if home else "", **self.current()[0]}
         first = values["GOPATH"].split(os.pathsep)[0]
         return {"GOMODCACHE": str(Path(first, "pkg", "mod")) if first else "", **values}
 
-    def _look(self) -> list[tuple[int, ...] | None]:
+    def _stat_files(self) -> list[tuple[int, ...] | None]:
         return [_fingerprint(file) for file in self._files]
 
-    def _values(self) -> dict[str, str]:
+    def _load_values(self) -> dict[str, str]:
         """Merge the values from GOROOT/go.env, the user's env file and the environment, in increasing precedence."""
         values: dict[str, str] = {}
         for file in reversed(self._files):
@@ -94,20 +98,20 @@ class GoSettings:
     def _read_file(self, file: Path) -> dict[str, str]:
         """Return the file's values, or its last known values after an error such as too many open files."""
         try:
-            self._read[file] = _read(file)
+            self._last_values[file] = _read_env_file(file)
         except (FileNotFoundError, NotADirectoryError):
-            self._read.pop(file, None)
+            self._last_values.pop(file, None)
         except OSError:
             pass
-        return self._read.get(file, {})
+        return self._last_values.get(file, {})
 
 
-def _read(file: Path) -> dict[str, str]:
+def _read_env_file(file: Path) -> dict[str, str]:
     """Return the values in a regular file, or none for other types, since a FIFO would block. Raises OSError."""
     if not stat.S_ISREG(file.stat().st_mode):
         return {}
-    with reading(file) as opened:
-        return parse_env_file(opened.read(MAX_FILE))
+    with open_for_reading(file) as opened:
+        return parse_env_file(opened.read(MAX_ENV_FILE_SIZE))
 
 
 def parse_env_file(data: bytes) -> dict[str, str]:
@@ -140,7 +144,7 @@ def _config_directory(environ: Mapping[str, str], platform: str) -> Path | None:
     """Return the user's configuration directory, as Go's os.UserConfigDir does."""
     if platform == "win32":
         return Path(environ["APPDATA"]) if environ.get("APPDATA") else None
-    home = environ.get("HOME") or home_of_user()
+    home = environ.get("HOME") or passwd_home()
     if platform == "darwin":
         return Path(home, "Library", "Application Support") if home else None
     if configured := environ.get("XDG_CONFIG_HOME"):
@@ -148,7 +152,7 @@ def _config_directory(environ: Mapping[str, str], platform: str) -> Path | None:
     return Path(home, ".config") if home else None
 
 
-def home_of_user() -> str | None:
+def passwd_home() -> str | None:
     """Return the home directory from the user database, regardless of the environment."""
     if sys.platform == "win32":
         return None
@@ -160,14 +164,14 @@ def home_of_user() -> str | None:
         return None
 
 
-def _file_of_go(environ: Mapping[str, str], user_file: Path | None) -> Path | None:
+def _goroot_env_file(environ: Mapping[str, str], user_file: Path | None) -> Path | None:
     """Return GOROOT/go.env for the `go` command on PATH, or else for the first standard installation."""
     goroot = environ.get("GOROOT", "")
     if user_file is not None:
         with contextlib.suppress(OSError):
-            goroot = _read(user_file).get("GOROOT") or goroot
+            goroot = _read_env_file(user_file).get("GOROOT") or goroot
     go = find_go(environ)
-    candidates = [goroot] if goroot else [go.resolve().parents[1]] if go is not None else _INSTALLED
+    candidates = [goroot] if goroot else [go.resolve().parents[1]] if go is not None else _STANDARD_GOROOTS
     return next((Path(root, "go.env") for root in candidates if Path(root, "go.env").is_file()), None)
 
 

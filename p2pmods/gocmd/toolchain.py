@@ -52,16 +52,18 @@ def needed_toolchain(mods: Iterable[ModFile], local: LocalGo, setting: str = "au
     needed, newest = None, local.version
     if minimum not in ("", "auto", "path", "local"):
         version = minimum.removeprefix("go")
-        needed, newest = (minimum, version) if _order(version) != _order(local.version) else (None, newest)
+        needed, newest = (
+            (minimum, version) if _version_key(version) != _version_key(local.version) else (None, newest)
+        )
         if not mode:
             return needed
     elif minimum == "local" and not mode:
         return None
     for mod in mods:
         version = (mod.toolchain or "").removeprefix("go")
-        if mod.toolchain not in (None, "default") and _order(version) > _order(newest):
+        if mod.toolchain not in (None, "default") and _version_key(version) > _version_key(newest):
             needed, newest = mod.toolchain, version
-        if mod.go is not None and _order(mod.go) > _order(newest):
+        if mod.go is not None and _version_key(mod.go) > _version_key(newest):
             needed, newest = f"go{_downloadable(mod.go)}", mod.go
     return needed
 
@@ -73,7 +75,7 @@ def toolchain_module(name: str, local: LocalGo) -> ModuleVersion:
 
 def newest(versions: Iterable[str]) -> str:
     """Return the highest of these Go versions."""
-    return max(versions, key=_order)
+    return max(versions, key=_version_key)
 
 
 def toolchain_name(module: ModuleVersion) -> str:
@@ -84,10 +86,10 @@ def toolchain_name(module: ModuleVersion) -> str:
 def _downloadable(version: str) -> str:
     """Convert `1.21` to `1.21.0`, which since Go 1.21 is the name of the first release (golang.org/issue/62278)."""
     is_language = re.fullmatch(r"[0-9]+\.[0-9]+", version) is not None
-    return f"{version}.0" if is_language and _order(version) >= _order("1.21") else version
+    return f"{version}.0" if is_language and _version_key(version) >= _version_key("1.21") else version
 
 
-def _order(version: str) -> tuple[int, int, int, int, int]:
+def _version_key(version: str) -> tuple[int, int, int, int, int]:
     """Return a sort key like gover.Compare: 1.21 < 1.21rc1 < 1.21.0. Invalid versions sort first."""
     match = _VERSION.match(version)
     if match is None:

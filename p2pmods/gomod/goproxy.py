@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Literal
 from p2pmods.errors import MalformedData, printable
 from p2pmods.gomod.fields import trim_space
 from p2pmods.gomod.urls import Url, parse_url
-from p2pmods.util.redact import without_login, without_secrets
+from p2pmods.util.redact import redact_invalid_url, redact_urls
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -72,19 +72,19 @@ def format_goproxy(steps: Iterable[ProxyStep]) -> str:
     return text.removesuffix(",")
 
 
-def shown_goproxy(text: str) -> str:
+def redact_goproxy(text: str) -> str:
     """Return a GOPROXY list for display: as it was written, but without secrets."""
     entries = []
     for entry, separator in _ENTRY.findall(text):
         url = _with_scheme(trim_space(entry))
-        if not _is_clear(url):
-            return without_login(text)
-        redacted_url = without_secrets(url)
+        if not _is_unambiguous(url):
+            return redact_invalid_url(text)
+        redacted_url = redact_urls(url)
         entries.append(f"{entry if redacted_url == url else redacted_url}{separator}")
     return "".join(entries)
 
 
-def _is_clear(entry: str) -> bool:
+def _is_unambiguous(entry: str) -> bool:
     """Return whether `entry` is well formed, so that an @ in it can only follow a user and password."""
     if entry in ("", "direct", "off"):
         return True

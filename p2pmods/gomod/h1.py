@@ -82,7 +82,7 @@ class GoSum:
             return None
         return self.mod_h1(key.module) if key.kind is FileKind.MOD else self.zip_h1(key.module)
 
-    def h1_to_ask_by(self, key: FileKey) -> str | None:
+    def request_h1(self, key: FileKey) -> str | None:
         """Return the hash by which to request `key` from a peer.
 
         An `.info` has no hash, so it is requested by that of the version's `.mod` or zip.

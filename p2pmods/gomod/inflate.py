@@ -35,7 +35,7 @@ class Decompressor(Protocol):
     def decompress(self, data: Buffer, max_length: int = 0, /) -> bytes: ...
 
 
-def _not_known(_data: Buffer, _crc: int, _size: int) -> Buffer:
+def _no_fast_path(_data: Buffer, _crc: int, _size: int) -> Buffer:
     return b""
 
 
@@ -51,7 +51,7 @@ class Inflater:
 
     start: Callable[[], Decompressor]
     error: type[Exception]
-    whole: Callable[[Buffer, int, int], Buffer] = _not_known
+    whole: Callable[[Buffer, int, int], Buffer] = _no_fast_path
 
 
 _GZIP_HEADER = b"\x1f\x8b\x08" + bytes(6) + b"\xff"
@@ -79,19 +79,19 @@ EXACT = Inflater(partial(zlib.decompressobj, -zlib.MAX_WBITS), zlib.error)
 FAST: Inflater
 whole: Callable[[Buffer, int, int], Buffer]
 crc32: Callable[[Buffer, int], int]
-shrink: Callable[[bytes], bytes]  # Compresses to a raw deflate stream, as fast as possible.
+compress_fast: Callable[[bytes], bytes]  # Compresses to a raw deflate stream, as fast as possible.
 
 try:
     import deflate
 except ImportError:  # There is no wheel for this platform.
-    whole = _not_known
+    whole = _no_fast_path
 else:
     whole = _whole
 try:
     from isal import isal_zlib
 except ImportError:
     FAST, crc32 = replace(EXACT, whole=whole), zlib.crc32
-    shrink = partial(zlib.compress, level=1, wbits=-zlib.MAX_WBITS)
+    compress_fast = partial(zlib.compress, level=1, wbits=-zlib.MAX_WBITS)
 else:
     FAST = Inflater(
         partial(isal_zlib.decompressobj, -zlib.MAX_WBITS),
@@ -99,4 +99,4 @@ else:
         whole,
     )
     crc32 = isal_zlib.crc32
-    shrink = partial(isal_zlib.compress, level=1, wbits=-zlib.MAX_WBITS)
+    compress_fast = partial(isal_zlib.compress, level=1, wbits=-zlib.MAX_WBITS)

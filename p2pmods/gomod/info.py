@@ -110,7 +110,7 @@ def format_info(info: Info) -> bytes:
     return _dump(value)
 
 
-def synthesise_info(module: ModuleVersion) -> Info:
+def synthesize_info(module: ModuleVersion) -> Info:
     """Return an `.info` derived from the version alone, for use when the real one is missing.
 
     It must never be stored as if it came from the upstream.

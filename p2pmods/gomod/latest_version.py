@@ -21,16 +21,16 @@ if TYPE_CHECKING:
     ReadMod = Callable[[ModuleVersion], Awaitable[bytes]]
 
 INCOMPATIBLE: Final = "+incompatible"
-_SIGNS: Final = {"": (), "<": (-1,), "<=": (-1, 0), ">=": (0, 1), ">": (1,)}
+_COMPARISON_RESULTS: Final = {"": (), "<": (-1,), "<=": (-1, 0), ">=": (0, 1), ">": (1,)}
 
 
-async def latest_of_list(path: str, body: bytes, read_mod: ReadMod) -> str:
+async def resolve_latest(path: str, body: bytes, read_mod: ReadMod) -> str:
     """Return the version that the `go` command would pick for `@latest`, given the version list `body`.
 
     Retracted versions are never picked. `read_mod` returns the content of a go.mod. Raises MalformedData, and
     whatever `read_mod` raises.
     """
-    versions = await preferred(path, [version for version, _ in parse_list(body, path)], read_mod)
+    versions = await prefer_compatible(path, [version for version, _ in parse_list(body, path)], read_mod)
     highest = latest(versions)
     if highest is None:
         raise MalformedData("list", "no versions listed")
@@ -40,12 +40,12 @@ async def latest_of_list(path: str, body: bytes, read_mod: ReadMod) -> str:
     return newest
 
 
-def is_of_list(query: str) -> bool:
+def is_list_query(query: str) -> bool:
     """Return whether `query` is resolved from the version list, as `v1`, `v1.2`, `<v1.5.0` and `>=v1.2.0` are."""
     return query.startswith(("<", ">")) or _is_prefix(query)
 
 
-async def chosen_of_list(path: str, body: bytes, read_mod: ReadMod, query: str) -> str:
+async def resolve_query(path: str, body: bytes, read_mod: ReadMod, query: str) -> str:
     """Return the version that the `go` command would pick for a query that satisfies `is_list_query`.
 
     For a range, that is the version nearest its bound. Raises the same errors as `resolve_latest`. An ambiguous
@@ -54,13 +54,13 @@ async def chosen_of_list(path: str, body: bytes, read_mod: ReadMod, query: str) 
     matches, bound = _matcher(query)
     versions = [version for version, _ in parse_list(body, path)]
     found = [version for version in versions if matches(version)]
-    highest = latest(await preferred(path, versions, read_mod)) if found else None
+    highest = latest(await prefer_compatible(path, versions, read_mod)) if found else None
     if highest is not None:
         found = await without_retracted(path, highest, found, read_mod)
     with contextlib.suppress(InvalidPath, InvalidVersion):
         # A bound with another major version can only refer to `+incompatible` versions.
         check_path_major(path, bound)
-        found = await preferred(path, found, read_mod)
+        found = await prefer_compatible(path, found, read_mod)
     if query.startswith(">"):
         found = ([version for version in found if not prerelease(version)] or found)[:1]
     chosen = latest(found)
@@ -73,13 +73,13 @@ def _matcher(query: str) -> tuple[Callable[[str], bool], str]:
     """Return a predicate for the versions that match `query`, and the version that `query` contains."""
     bound = query.lstrip("<>").removeprefix("=")
     operator = query.removesuffix(bound)
-    if operator not in _SIGNS or not is_valid(bound):
+    if operator not in _COMPARISON_RESULTS or not is_valid(bound):
         raise MalformedData("range", "must be of the form >=v1.2.0")
     if operator in ("<=", ">") and _is_prefix(bound):
         raise MalformedData("range", f"ambiguous: {bound}.9 may or may not be included")
     if not operator:
         return lambda version: version.startswith(f"{bound}.") and compare(version, bound) >= 0, bound
-    return lambda version: compare(version, bound) in _SIGNS[operator], bound
+    return lambda version: compare(version, bound) in _COMPARISON_RESULTS[operator], bound
 
 
 def _is_prefix(query: str) -> bool:
@@ -92,7 +92,7 @@ async def without_retracted(path: str, highest: str, versions: Collection[str], 
     return [version for version in versions if not any(version in interval for interval in retracts)]
 
 
-async def preferred(path: str, versions: list[str], read_mod: ReadMod) -> list[str]:
+async def prefer_compatible(path: str, versions: list[str], read_mod: ReadMod) -> list[str]:
     """Return the sorted `versions`, without `+incompatible` ones if the highest compatible version has a go.mod."""
     compatible = [version for version in versions if not version.endswith(INCOMPATIBLE)]
     if not compatible or len(compatible) == len(versions):

@@ -19,14 +19,14 @@ MAX_LINES: Final = 400_000
 _MAX_LINE: Final = 2 * MAX_VERSION  # Characters read from a line. A version that is cut off here is too long anyway.
 
 
-class Listed(NamedTuple):
+class ListedVersion(NamedTuple):
     """One line of a version list: a canonical version, and the RFC 3339 time that the proxy gave for it."""
 
     version: str
     time: str | None
 
 
-def parse_list(data: bytes, path: str) -> list[Listed]:
+def parse_list(data: bytes, path: str) -> list[ListedVersion]:
     """Return the versions of module `path` in semver order, without duplicates.
 
     Pseudo-versions and retracted versions are included. Like the `go` command, this skips invalid lines: those
@@ -46,14 +46,14 @@ def parse_list(data: bytes, path: str) -> list[Listed]:
     found: dict[str, str | None] = {}
     for line in data.decode("utf-8", "surrogateescape").split("\n"):
         parts = fields(line[:_MAX_LINE])
-        if parts and parts[0] not in found and _fits(path, parts[0]):
-            found[parts[0]] = _time(parts[1]) if len(parts) > 1 else None
-    return [Listed(version, found[version]) for version in in_order(found)]
+        if parts and parts[0] not in found and _is_valid_version(path, parts[0]):
+            found[parts[0]] = _valid_time(parts[1]) if len(parts) > 1 else None
+    return [ListedVersion(version, found[version]) for version in sort_versions(found)]
 
 
 def format_list(versions: Iterable[str]) -> bytes:
     """Return the text of a list: in semver order, without times, and with pseudo-versions only if there is no tag."""
-    ordered = in_order(set(versions))
+    ordered = sort_versions(set(versions))
     tags = [version for version in ordered if not is_pseudo_version(version)]
     return "".join(f"{version}\n" for version in tags or ordered).encode("ascii")
 
@@ -64,7 +64,7 @@ def latest(versions: Iterable[str]) -> str | None:
     That is the highest release, or else the highest pre-release, or else the newest pseudo-version. The `go` command
     also ignores `+incompatible` versions if the highest compatible one has a go.mod. The caller must do that.
     """
-    ordered = in_order(versions)
+    ordered = sort_versions(versions)
     tags = [version for version in ordered if not is_pseudo_version(version)]
     releases = [version for version in tags if not semver.prerelease(version)]
     if releases or tags:
@@ -73,12 +73,12 @@ def latest(versions: Iterable[str]) -> str | None:
     return max(dated, key=lambda pair: pair[0])[1] if dated else None
 
 
-def in_order(versions: Iterable[str]) -> list[str]:
+def sort_versions(versions: Iterable[str]) -> list[str]:
     """Return the versions sorted by precedence, with ties broken by text (semver.Sort)."""
     return sorted(versions, key=lambda version: (semver.sort_key(version), version))
 
 
-def _fits(path: str, version: str) -> bool:
+def _is_valid_version(path: str, version: str) -> bool:
     if len(version) > MAX_VERSION:
         return False
     try:
@@ -88,7 +88,7 @@ def _fits(path: str, version: str) -> bool:
     return True
 
 
-def _time(text: str) -> str | None:
+def _valid_time(text: str) -> str | None:
     try:
         parse_time(text)
     except MalformedData:

@@ -159,7 +159,7 @@ class ModFile:
     go: str | None
     toolchain: str | None
     requires: tuple[ModuleVersion, ...]
-    nameless: tuple[tuple[str, str], ...]
+    unfetchable: tuple[tuple[str, str], ...]
     replaces: tuple[Replace, ...]
     retracts: tuple[Interval, ...]
     queries: tuple[tuple[str, str], ...] = ()
@@ -210,7 +210,7 @@ def parse_go_mod(data: bytes, *, is_main: bool = False) -> ModFile:
         reader.go,
         reader.toolchain,
         tuple(reader.requires),
-        tuple(reader.nameless),
+        tuple(reader.unfetchable),
         tuple(reader.replaces),
         tuple(reader.retracts),
         tuple(reader.queries),
@@ -226,7 +226,7 @@ class _Reader:
     go: str | None = None
     toolchain: str | None = None
     requires: list[ModuleVersion] = field(default_factory=list)
-    nameless: list[tuple[str, str]] = field(default_factory=list)
+    unfetchable: list[tuple[str, str]] = field(default_factory=list)
     replaces: list[Replace] = field(default_factory=list)
     retracts: list[Interval] = field(default_factory=list)
     queries: list[tuple[str, str]] = field(default_factory=list)
@@ -277,7 +277,7 @@ class _Reader:
         try:
             self.requires.append(ModuleVersion(path, version))
         except InvalidPath:
-            self.nameless.append((path, version))
+            self.unfetchable.append((path, version))
 
     def _read_replace(self, arguments: Sequence[str]) -> None:
         # The `go` command ignores `replace` in a dependency.

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 TOOLCHAIN_PATH: Final = "golang.org/toolchain"
 
 
-class _Kind(NamedTuple):
+class _PathRules(NamedTuple):
     """The rules for the elements of one kind of path."""
 
     name: str
@@ -30,8 +30,8 @@ class _Kind(NamedTuple):
     short_names: bool = False
 
 
-_MODULE: Final = _Kind("module", re.compile(r"[-._~0-9A-Za-z]+"), leading_dot=False)
-_FILE: Final = _Kind(
+_MODULE: Final = _PathRules("module", re.compile(r"[-._~0-9A-Za-z]+"), leading_dot=False)
+_FILE: Final = _PathRules(
     "file",
     re.compile(r"[-!#$%&()+,.=@\[\]^_{}~ 0-9A-Za-z]+"),
     unicode_letters=True,
@@ -61,7 +61,7 @@ def check_path(path: str) -> None:
         raise InvalidPath(path, "invalid version")
 
 
-def paths_above(path: str) -> Iterator[str]:
+def module_path_prefixes(path: str) -> Iterator[str]:
     """Yield the proper prefixes of the package `path` that are valid module paths, longest first.
 
     Not every prefix is one: `gonum.org/v1` and `gopkg.in/user` are not.
@@ -84,7 +84,7 @@ def check_file_path(path: str) -> None:
 
 def check_file_element(element: str) -> None:
     """Raise InvalidPath unless `element` is a valid element of a file path."""
-    reason = _element_fault(element, _FILE)
+    reason = _element_error(element, _FILE)
     if reason:
         raise InvalidPath(element, reason)
 
@@ -158,13 +158,13 @@ def is_toolchain(path: str) -> bool:
     return path == TOOLCHAIN_PATH
 
 
-def _check(path: str, kind: _Kind) -> None:
-    reason = _fault(path, kind)
+def _check(path: str, kind: _PathRules) -> None:
+    reason = _path_error(path, kind)
     if reason:
         raise InvalidPath(path, reason)
 
 
-def _fault(path: str, kind: _Kind) -> str | None:
+def _path_error(path: str, kind: _PathRules) -> str | None:
     if not path:
         return "empty string"
     if path[0] == "-" and not kind.leading_dash:
@@ -174,13 +174,13 @@ def _fault(path: str, kind: _Kind) -> str | None:
     if path[-1] == "/":
         return "trailing slash"
     for element in path.split("/"):
-        reason = _element_fault(element, kind)
+        reason = _element_error(element, kind)
         if reason:
             return reason
     return None
 
 
-def _element_fault(element: str, kind: _Kind) -> str | None:
+def _element_error(element: str, kind: _PathRules) -> str | None:
     if not element:
         return "empty path element"
     if element[0] == "." and (not kind.leading_dot or not element.strip(".")):
@@ -191,10 +191,10 @@ def _element_fault(element: str, kind: _Kind) -> str | None:
         bad = _first_bad_character(element, kind)
         if bad is not None:
             return f"invalid char '{printable(bad)}'"
-    return _windows_fault(element.partition(".")[0], kind)
+    return _windows_error(element.partition(".")[0], kind)
 
 
-def _first_bad_character(element: str, kind: _Kind) -> str | None:
+def _first_bad_character(element: str, kind: _PathRules) -> str | None:
     for character in element:
         letter = kind.unicode_letters and not character.isascii() and character.isalpha()
         if not letter and not kind.ascii_element.fullmatch(character):
@@ -202,7 +202,7 @@ def _first_bad_character(element: str, kind: _Kind) -> str | None:
     return None
 
 
-def _windows_fault(short: str, kind: _Kind) -> str | None:
+def _windows_error(short: str, kind: _PathRules) -> str | None:
     # No letter in these names has a non-ASCII case variant, so upper() on ASCII matches Go's EqualFold.
     if len(short) <= 4 and short.isascii() and short.upper() in _WINDOWS_NAMES:
         return f"'{short}' disallowed as path element component on Windows"

@@ -17,8 +17,8 @@ from p2pmods.errors import MalformedData
 # The characters allowed in a module path (module.CheckPath), whose first element is a host name.
 _HOST: Final = string.ascii_lowercase + string.digits + "-."
 _ELEMENT: Final = string.ascii_letters + string.digits + "-._~"
-_KEPT: Final = 1 << 14  # Match results to cache. The same paths are checked repeatedly.
-_SHORTEST_HOST: Final = 3  # Characters, as in "a.b".
+_MATCH_CACHE_SIZE: Final = 1 << 14  # Match results to cache. The same paths are checked repeatedly.
+_MIN_HOST_LENGTH: Final = 3  # Characters, as in "a.b".
 
 
 class PathMatcher(Protocol):
@@ -27,7 +27,7 @@ class PathMatcher(Protocol):
     def matches(self, path: str) -> bool: ...
 
 
-class _Class(NamedTuple):
+class _CharClass(NamedTuple):
     """Matches one character that is in `ranges`, or not in them if `negated`. `?` is anything but `/`."""
 
     negated: bool
@@ -37,18 +37,18 @@ class _Class(NamedTuple):
         return self.negated != any(low <= character <= high for low, high in self.ranges)
 
 
-_ANY: Final = _Class(True, (("/", "/"),))
+_ANY: Final = _CharClass(True, (("/", "/"),))
 
 
 class _Part(NamedTuple):
     """The part of a pattern at its start or after a `*`, with one class for each character that it matches."""
 
     after_star: bool
-    classes: tuple[_Class, ...]
+    classes: tuple[_CharClass, ...]
 
-    def fits(self, name: str, at: int) -> bool:
+    def matches_at(self, name: str, at: int) -> bool:
         end = at + len(self.classes)
-        return end <= len(name) and all(map(_Class.matches, self.classes, name[at:end]))
+        return end <= len(name) and all(map(_CharClass.matches, self.classes, name[at:end]))
 
 
 class _Glob(NamedTuple):
@@ -75,7 +75,7 @@ class _Glob(NamedTuple):
 def _find(part: _Part, name: str, at: int, *, to_the_end: bool) -> int | None:
     """Return the first offset from `at` where `part` matches. A preceding `*` cannot skip a `/`."""
     for start in range(at, len(name) + 1):
-        if part.fits(name, start) and (not to_the_end or start + len(part.classes) == len(name)):
+        if part.matches_at(name, start) and (not to_the_end or start + len(part.classes) == len(name)):
             return start
         if not part.after_star or name[start : start + 1] == "/":
             break
@@ -119,7 +119,7 @@ class Patterns:
         return self.text
 
 
-@lru_cache(maxsize=_KEPT)
+@lru_cache(maxsize=_MATCH_CACHE_SIZE)
 def _matches(patterns: Patterns, path: str) -> bool:
     return any(glob.matches(path) for glob in patterns._globs)
 
@@ -132,13 +132,18 @@ def can_match(pattern: str) -> bool:
         return False
     host, *others = elements
     has_dot = any(char is None or char.matches(".") for char in host)
-    is_long_enough = None in host or len(host) >= _SHORTEST_HOST
-    return has_dot and is_long_enough and _fits(host, _HOST) and all(_fits(char, _ELEMENT) for char in others)
+    is_long_enough = None in host or len(host) >= _MIN_HOST_LENGTH
+    return (
+        has_dot
+        and is_long_enough
+        and _can_match_element(host, _HOST)
+        and all(_can_match_element(char, _ELEMENT) for char in others)
+    )
 
 
-def _characters(element: str) -> list[_Class | None]:
+def _characters(element: str) -> list[_CharClass | None]:
     """Return the character classes of one element of a pattern, with None for a `*`."""
-    found: list[_Class | None] = []
+    found: list[_CharClass | None] = []
     at = 0
     while at < len(element):
         if element[at] == "*":
@@ -150,7 +155,7 @@ def _characters(element: str) -> list[_Class | None]:
     return found
 
 
-def _fits(element: list[_Class | None], allowed: str) -> bool:
+def _can_match_element(element: list[_CharClass | None], allowed: str) -> bool:
     """Return whether `element` can match a path element: non-empty, of `allowed` characters, no dot at either end."""
     if not all(char is None or any(map(char.matches, allowed)) for char in element):
         return False
@@ -161,7 +166,7 @@ def _fits(element: list[_Class | None], allowed: str) -> bool:
 def _compile(glob: str) -> tuple[_Part, ...]:
     """Compile one pattern. Raises MalformedData where path.Match returns ErrBadPattern."""
     parts: list[_Part] = []
-    after_star, classes, at = False, list[_Class](), 0
+    after_star, classes, at = False, list[_CharClass](), 0
     while at < len(glob):
         if glob[at] == "*":
             if classes:
@@ -173,7 +178,7 @@ def _compile(glob: str) -> tuple[_Part, ...]:
     return (*parts, _Part(after_star, tuple(classes)))
 
 
-def _one_character(glob: str, at: int) -> tuple[_Class, int]:
+def _one_character(glob: str, at: int) -> tuple[_CharClass, int]:
     if glob[at] == "?":
         return _ANY, at + 1
     if glob[at] == "[":
@@ -182,10 +187,10 @@ def _one_character(glob: str, at: int) -> tuple[_Class, int]:
         at += 1
         if at == len(glob):
             raise MalformedData("pattern", "trailing backslash")
-    return _Class(False, ((glob[at], glob[at]),)), at + 1
+    return _CharClass(False, ((glob[at], glob[at]),)), at + 1
 
 
-def _character_class(glob: str, at: int) -> tuple[_Class, int]:
+def _character_class(glob: str, at: int) -> tuple[_CharClass, int]:
     negated = glob.startswith("^", at)
     at += negated
     ranges: list[tuple[str, str]] = []
@@ -195,7 +200,7 @@ def _character_class(glob: str, at: int) -> tuple[_Class, int]:
         if glob.startswith("-", at):
             high, at = _bound(glob, at + 1)
         ranges.append((low, high))
-    return _Class(negated, tuple(ranges)), at + 1
+    return _CharClass(negated, tuple(ranges)), at + 1
 
 
 def _bound(glob: str, at: int) -> tuple[str, int]:

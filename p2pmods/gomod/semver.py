@@ -97,12 +97,12 @@ _PSEUDO: Final = re.compile(
 
 def is_pseudo_version(version: str) -> bool:
     """Return whether `version` has the form of a pseudo-version. Its time may still be invalid."""
-    return _time_of(version) is not None
+    return _time_digits(version) is not None
 
 
 def pseudo_version_time(version: str) -> datetime:
     """Return a pseudo-version's commit time in UTC. Raises InvalidVersion, also for a date that does not exist."""
-    digits = _time_of(version)
+    digits = _time_digits(version)
     if digits is None:
         raise InvalidVersion("", version, "not a pseudo-version")
     try:
@@ -124,6 +124,6 @@ def pseudo_version_base(version: str) -> str:
     return f"{minor}.{int(patch) - 1}"
 
 
-def _time_of(version: str) -> str | None:
+def _time_digits(version: str) -> str | None:
     found = _PSEUDO.fullmatch(version) if is_valid(version) else None
     return found["time"] if found else None

@@ -37,7 +37,7 @@ _SLASH = 0x2F
 
 # Code points that fold together since Unicode 15.1, and so only in newer versions of Go. They always count as
 # colliding.
-_FOLDS_LATELY = {"\ufb05": "\ufb06", "\u1fd3": "\u0390", "\u1fe3": "\u03b0"}
+_RECENT_FOLDS = {"\ufb05": "\ufb06", "\u1fd3": "\u0390", "\u1fe3": "\u03b0"}
 
 
 def fold(name: str) -> str:
@@ -47,7 +47,7 @@ def fold(name: str) -> str:
 
 def _fold_character(character: str) -> str:
     """Apply simple case folding, which maps one code point to one. For example, ß never becomes ss."""
-    character = _FOLDS_LATELY.get(character, character)
+    character = _RECENT_FOLDS.get(character, character)
     folded = character.casefold()
     if len(folded) != 1:
         folded = character.lower()
@@ -63,7 +63,7 @@ class NameChecker:
     __slots__ = ("_cost", "_directories", "_folded", "_max_cost")
 
     def __init__(self, limits: ZipLimits = ZIP_LIMITS) -> None:
-        self._max_cost = limits.names
+        self._max_cost = limits.max_name_memory
         self._directories: set[bytes] = {b""}
         self._folded: set[bytes] = set()
         self._cost = 0
@@ -142,7 +142,7 @@ def check_module_zip(
     """
     directory = read_directory(size, pread, limits)
     names, headers, sizes = parse_entries(directory)
-    prefix = f"{module or _module_of(names)}/".encode()
+    prefix = f"{module or _module_from_names(names)}/".encode()
     _check_names(prefix, names, limits)
     unpacked = _check_sizes(prefix, names, sizes)
     reader = PackedReader(pread, directory.offset, inflater, limits)
@@ -156,10 +156,10 @@ def check_module_zip(
 
 def module_of_zip(size: int, pread: Callable[[int, int], bytes]) -> ModuleVersion:
     """Return the module version in the name of the zip's first entry. Raises ZipRefused."""
-    return _module_of(parse_entries(read_directory(size, pread)).names)
+    return _module_from_names(parse_entries(read_directory(size, pread)).names)
 
 
-def _module_of(names: list[bytes]) -> ModuleVersion:
+def _module_from_names(names: list[bytes]) -> ModuleVersion:
     if not names:
         raise ZipRefused("cannot determine the module of an empty zip")
     name = names[0]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.errors import ZipRefused, printable
 from p2pmods.gomod.inflate import Inflater, crc32
-from p2pmods.gomod.zipdirectory import FLAG_DESCRIPTOR, FLAGS_OF_DEFLATE, STORED, read_exact, read_extra, widen
+from p2pmods.gomod.zipdirectory import DEFLATE_LEVEL_FLAGS, FLAG_DESCRIPTOR, STORED, read_exact, read_extra, widen
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,7 +25,7 @@ _LOCAL = Struct("<4s2xHH4xIIIHH")
 _LOCAL_SIZE = _LOCAL.size
 _DESCRIPTOR_SIGNATURE = b"PK\x07\x08"
 _DESCRIPTOR_SIZE = 16
-_NOTHING_YET = bytes(12)  # A local header's CRC and sizes when a data descriptor follows.
+_DEFERRED_FIELDS = bytes(12)  # A local header's CRC and sizes when a data descriptor follows.
 _WRONG_CRC = "CRC mismatch"
 _WRONG_LENGTH = "deflate data length does not match the header"
 
@@ -46,7 +46,7 @@ class PackedReader:
         self.limits = limits
         self.sha256 = hashlib.sha256()
 
-    def find(self, length: int) -> int:
+    def peek(self, length: int) -> int:
         """Return the position of the next byte in `window`, refilling it if fewer than `length` bytes remain.
 
         Fewer bytes may still be available if `length` exceeds the window size or reaches the central directory.
@@ -57,12 +57,12 @@ class PackedReader:
             start = 0
         return start
 
-    def take(self, length: int) -> int:
+    def consume(self, length: int) -> int:
         """Consume `length` bytes, at most a window, and return their position in `window`.
 
         Raises ZipRefused if they do not exist.
         """
-        start = self.find(length)
+        start = self.peek(length)
         if start + length > len(self.window):
             raise ZipRefused("entry overlaps the central directory")
         self.at += length
@@ -101,18 +101,23 @@ def _read_ordinary(reader: PackedReader, name: bytes, header: bytes) -> bytes | 
     data_at = _LOCAL_SIZE + len(name)
     length = data_at + packed + _DESCRIPTOR_SIZE
     # An empty file's descriptor may be longer than it looks. See _read_descriptor.
-    if offset != reader.at or not flags & FLAG_DESCRIPTOR or method == STORED or not 0 < size <= reader.limits.piece:
+    if (
+        offset != reader.at
+        or not flags & FLAG_DESCRIPTOR
+        or method == STORED
+        or not 0 < size <= reader.limits.output_chunk
+    ):
         return None
-    start = reader.find(length)
+    start = reader.peek(length)
     window = reader.window
     data_at += start
     end = data_at + packed
-    local = _LOCAL_SIGNATURE + header[6:16] + _NOTHING_YET + header[28:30] + b"\0\0" + name
+    local = _LOCAL_SIGNATURE + header[6:16] + _DEFERRED_FIELDS + header[28:30] + b"\0\0" + name
     if not window.startswith(local, start) or not window.startswith(_DESCRIPTOR_SIGNATURE + header[16:28], end):
         return None
     data = reader.part(data_at, end)
     content = reader.inflater.whole(data, crc, size) or _inflate(reader.inflater, data, name, crc, size)
-    reader.take(length)
+    reader.consume(length)
     return hashlib.sha256(content).digest()
 
 
@@ -124,8 +129,8 @@ def _read_any(reader: PackedReader, name: bytes, header: bytes) -> bytes:
     _read_local_header(reader, name, flags, method, (crc, packed, size))
     if method == STORED:
         digest, got = _read_stored(reader, name, packed, size)
-    elif max(packed, size) <= reader.limits.piece:
-        start = reader.take(packed)
+    elif max(packed, size) <= reader.limits.output_chunk:
+        start = reader.consume(packed)
         data = reader.part(start, start + packed)
         content = reader.inflater.whole(data, crc, size) or _inflate(reader.inflater, data, name, crc, size)
         digest, got = hashlib.sha256(content).digest(), crc
@@ -139,30 +144,30 @@ def _read_any(reader: PackedReader, name: bytes, header: bytes) -> bytes:
 
 
 def _read_local_header(
-    reader: PackedReader, name: bytes, flags: int, method: int, numbers: tuple[int, int, int]
+    reader: PackedReader, name: bytes, flags: int, method: int, expected: tuple[int, int, int]
 ) -> None:
     """Check the local header against the central directory, whose CRC, compressed size and size are `expected`."""
-    start = reader.take(_LOCAL_SIZE + len(name))
+    start = reader.consume(_LOCAL_SIZE + len(name))
     signature, local_flags, local_method, crc, packed, size, name_length, extra_length = _LOCAL.unpack_from(
         reader.window, start
     )
     if (
         signature != _LOCAL_SIGNATURE
-        or (local_flags ^ flags) & ~FLAGS_OF_DEFLATE
+        or (local_flags ^ flags) & ~DEFLATE_LEVEL_FLAGS
         or local_method != method
         or name_length != len(name)
         or not reader.window.startswith(name, start + _LOCAL_SIZE)
     ):
         raise _refused(name, "local header does not match the central directory")
     if extra_length:
-        start = reader.take(extra_length)
+        start = reader.consume(extra_length)
         zip64 = read_extra(reader.window[start : start + extra_length], name)
         if zip64 is not None:
             size, packed = widen(zip64, size, packed)
     actual = (crc, packed, size)
     # If a descriptor follows, each of these may be 0 here. Some tools fill in only the size.
-    if actual != numbers and not (
-        flags & FLAG_DESCRIPTOR and all(a in (0, b) for a, b in zip(actual, numbers, strict=True))
+    if actual != expected and not (
+        flags & FLAG_DESCRIPTOR and all(a in (0, b) for a, b in zip(actual, expected, strict=True))
     ):
         raise _refused(name, "CRC or size in the local header does not match the central directory")
 
@@ -177,9 +182,9 @@ def _read_descriptor(reader: PackedReader, name: bytes, crc: int, packed: int, s
         signed = _DESCRIPTOR_SIGNATURE + numbers
         # A CRC that equals the signature would be ambiguous without one.
         for form in (signed, numbers) if not numbers.startswith(_DESCRIPTOR_SIGNATURE) else (signed,):
-            start = reader.find(len(form))
+            start = reader.peek(len(form))
             if reader.window.startswith(form, start):
-                reader.take(len(form))
+                reader.consume(len(form))
                 return
     raise _refused(name, "data descriptor does not match the central directory")
 
@@ -190,8 +195,8 @@ def _read_stored(reader: PackedReader, name: bytes, packed: int, size: int) -> t
     sha256 = hashlib.sha256()
     crc = 0
     while size:
-        length = min(size, reader.limits.step)
-        start = reader.take(length)
+        length = min(size, reader.limits.input_chunk)
+        start = reader.consume(length)
         content = reader.window[start : start + length]
         sha256.update(content)
         crc = crc32(content, crc)
@@ -220,12 +225,12 @@ def _inflate_in_pieces(reader: PackedReader, name: bytes, packed: int, size: int
     data = b""
     while size >= 0 and not stream.eof:
         if not data and packed:
-            length = min(packed, reader.limits.step)
-            start = reader.take(length)
+            length = min(packed, reader.limits.input_chunk)
+            start = reader.consume(length)
             data = reader.window[start : start + length]
             packed -= length
         try:
-            content = stream.decompress(data, min(size + 1, reader.limits.piece))
+            content = stream.decompress(data, min(size + 1, reader.limits.output_chunk))
         except reader.inflater.error as error:
             raise _refused(name, f"malformed deflate data ({error})") from error
         sha256.update(content)

@@ -27,7 +27,7 @@ MAX_FIELDS = 16  # Extra fields per header. This limit is our own; no tool write
 # Signature, disk, disk of the directory, entries on this disk, entries, size, offset, comment length.
 _END = Struct("<4sHHHHIIH")
 _END_SIGNATURE = b"PK\x05\x06"
-_END_WITHIN = 65 << 10  # Bytes from the end of the file that archive/zip searches.
+_END_SEARCH_SIZE = 65 << 10  # Bytes from the end of the file that archive/zip searches.
 # Signature, disk of the record, offset of the record, number of disks.
 _LOCATOR = Struct("<4sIQI")
 _LOCATOR_SIGNATURE = b"PK\x06\x07"
@@ -45,12 +45,12 @@ _OFFSET = Struct("<I")  # At offset 42, the last field of a header.
 _EXTRA = Struct("<HH")
 
 FLAG_DESCRIPTOR = 0x0008  # The CRC and sizes follow the data.
-FLAGS_OF_DEFLATE = 0x0006  # The compression level.
-_FLAGS_KNOWN = FLAG_DESCRIPTOR | FLAGS_OF_DEFLATE | 0x0800  # 0x0800 means that the name is UTF-8.
+DEFLATE_LEVEL_FLAGS = 0x0006  # The compression level.
+_FLAGS_KNOWN = FLAG_DESCRIPTOR | DEFLATE_LEVEL_FLAGS | 0x0800  # 0x0800 means that the name is UTF-8.
 STORED = 0
 DEFLATED = 8
 
-ELSEWHERE: Final = 0xFFFFFFFF  # Replaces a size or offset whose value is in the zip64 field.
+ZIP64_MARKER: Final = 0xFFFFFFFF  # Replaces a size or offset whose value is in the zip64 field.
 _ZIP64 = 0x0001
 _UNICODE_PATH = 0x7075
 # Extra fields from which some readers take a file name or a cipher. All others hold times, owners or padding, which
@@ -104,11 +104,13 @@ def read_directory(size: int, pread: PRead, limits: ZipLimits = ZIP_LIMITS) -> D
         tail = record + before + tail
     if offset + length != at:
         raise ZipRefused("unexpected data before the archive or between the central directory and its end record")
-    if entries > limits.entries:
-        raise ZipTooLarge(f"{entries} entries exceed the p2pmods limit of {limits.entries}")
-    if length > limits.directory:
-        raise ZipTooLarge(f"central directory of {length} bytes exceeds the p2pmods limit of {limits.directory}")
-    step = limits.directory_read
+    if entries > limits.max_entries:
+        raise ZipTooLarge(f"{entries} entries exceed the p2pmods limit of {limits.max_entries}")
+    if length > limits.max_directory_size:
+        raise ZipTooLarge(
+            f"central directory of {length} bytes exceeds the p2pmods limit of {limits.max_directory_size}"
+        )
+    step = limits.directory_chunk
     data = b"".join(read_exact(pread, offset + at, min(step, length - at)) for at in range(0, length, step))
     return Directory(offset, data, entries, tail)
 
@@ -118,7 +120,7 @@ def _read_end(size: int, pread: PRead) -> tuple[bytes, bytes]:
     last = read_exact(pread, max(0, size - _END.size - _LOCATOR.size), min(size, _END.size + _LOCATOR.size))
     at = len(last) - _END.size
     if not last.startswith(_END_SIGNATURE, at) or last[-2:] != b"\0\0":
-        length = min(size, _END_WITHIN + _LOCATOR.size)
+        length = min(size, _END_SEARCH_SIZE + _LOCATOR.size)
         last = read_exact(pread, size - length, length)
         at = last.rfind(_END_SIGNATURE)
         if at < 0 or at + _END.size > len(last):
@@ -144,11 +146,11 @@ def _read_zip64(
     entries, length, offset = wide_values
     if signature != _END64_SIGNATURE or rest != _END64.size - 12 or disk or dir_disk or disk_entries != entries:
         raise ZipRefused("malformed zip64 end record")
-    markers = (0xFFFF, ELSEWHERE, ELSEWHERE)
+    markers = (0xFFFF, ZIP64_MARKER, ZIP64_MARKER)
     if any(narrow not in (wide, marker) for narrow, wide, marker in zip(short, wide_values, markers, strict=True)):
         raise ZipRefused("end record does not match the zip64 end record")
     # archive/zip ignores the zip64 record if only the length refers to it.
-    if short[1] == ELSEWHERE and short[0] != 0xFFFF and short[2] != ELSEWHERE:
+    if short[1] == ZIP64_MARKER and short[0] != 0xFFFF and short[2] != ZIP64_MARKER:
         raise ZipRefused("end record defers to the zip64 end record for the directory size only")
     return record, entries, length, offset
 
@@ -219,18 +221,18 @@ def read_extra(extra: bytes, name: bytes) -> bytes | None:
     return zip64
 
 
-def widen(zip64: bytes, *stated: int) -> list[int]:
+def widen(zip64: bytes, *values: int) -> list[int]:
     """Return a header's `values`, with each ZIP64_MARKER replaced from the zip64 field.
 
     The values are the size, the compressed size and, in the central directory, the offset. The field lists the
     replaced values in that order. It may also list all of them, as long as they agree with the header.
     """
     numbers = [int.from_bytes(zip64[at : at + 8], "little") for at in range(0, len(zip64), 8)]
-    absent = stated.count(ELSEWHERE)
+    absent = values.count(ZIP64_MARKER)
     if len(zip64) % 8 or absent > len(numbers):
         raise ZipRefused("malformed zip64 field")
     fill = iter(numbers)
-    wide = [next(fill) if number == ELSEWHERE else number for number in stated]
+    wide = [next(fill) if number == ZIP64_MARKER else number for number in values]
     if len(numbers) > absent and numbers != wide[: len(numbers)]:
         raise ZipRefused("zip64 field does not match its header")
     return wide
@@ -243,5 +245,5 @@ def _widen_header(header: bytes, zip64: bytes) -> tuple[bytes, int]:
     """
     packed, size = _PACKED_AND_SIZE.unpack_from(header, 20)
     size, packed, offset = widen(zip64, size, packed, _OFFSET.unpack_from(header, 42)[0])
-    sizes = _PACKED_AND_SIZE.pack(min(packed, ELSEWHERE), min(size, ELSEWHERE))
-    return b"".join((header[:20], sizes, header[28:42], _OFFSET.pack(min(offset, ELSEWHERE)))), size
+    sizes = _PACKED_AND_SIZE.pack(min(packed, ZIP64_MARKER), min(size, ZIP64_MARKER))
+    return b"".join((header[:20], sizes, header[28:42], _OFFSET.pack(min(offset, ZIP64_MARKER)))), size

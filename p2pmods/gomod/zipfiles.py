@@ -37,7 +37,7 @@ def choose_files(files: Iterable[SourceFile], go: str | None) -> list[SourceFile
     names, chosen, remaining = NameChecker(), [], MAX_UNPACKED
     for file in found:
         name = file.name
-        if _is_vendored(name, is_new=is_go_1_24) or _is_below(name, modules) or name == b".hg_archival.txt":
+        if _is_vendored(name, is_go_1_24=is_go_1_24) or _is_below(name, modules) or name == b".hg_archival.txt":
             continue
         if not file.is_regular and b"/" in name and _is_go_mod(name):
             continue  # The `go` command does not count a link as a go.mod, but NameChecker would.
@@ -70,18 +70,18 @@ def _is_below(name: bytes, directories: set[bytes]) -> bool:
     return False
 
 
-def _is_vendored(name: bytes, *, is_new: bool) -> bool:
+def _is_vendored(name: bytes, *, is_go_1_24: bool) -> bool:
     """Return whether `name` belongs to a vendored package.
 
     Up to Go 1.23, a `vendor` directory below the top level was handled incorrectly (golang.org/issue/37397). Modules
     of those versions keep that behavior, because their hashes are already published.
     """
-    if is_new and name == b"vendor/modules.txt":
+    if is_go_1_24 and name == b"vendor/modules.txt":
         return True
     if name.startswith(_VENDOR):
         start = len(_VENDOR)
     elif (at := name.find(b"/" + _VENDOR)) >= 0:
-        start = len(_VENDOR) + 1 + (at if is_new else 0)
+        start = len(_VENDOR) + 1 + (at if is_go_1_24 else 0)
     else:
         return False
     return b"/" in name[start:]

@@ -12,16 +12,18 @@ class ZipLimits:
 
     # A zip that exceeds one of these is rejected. To reach them, a zip of Go's maximum size needs files of 2 kB on
     # average, or names of 200 bytes.
-    entries: int = 1 << 18
-    directory: int = 64 << 20
-    names: int = 128 << 20  # Memory for all file and directory names. Deep paths imply very many directories.
+    max_entries: int = 1 << 18
+    max_directory_size: int = 64 << 20
+    max_name_memory: int = (
+        128 << 20
+    )  # Memory for all file and directory names. Deep paths imply very many directories.
 
     # These do not affect the result. Larger values need fewer calls, but more memory for each zip being checked.
-    directory_read: int = 8 << 20  # Central directory bytes per read.
+    directory_chunk: int = 8 << 20  # Central directory bytes per read.
     # Entry bytes per read. At least `output_chunk`, and 128 KiB for a name with an extra field.
     window: int = 1 << 18
-    step: int = 1 << 16  # Compressed bytes inflated per call.
-    piece: int = 1 << 18  # Inflated bytes in memory at a time.
+    input_chunk: int = 1 << 16  # Compressed bytes inflated per call.
+    output_chunk: int = 1 << 18  # Inflated bytes in memory at a time.
 
 
 ZIP_LIMITS: Final = ZipLimits()

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.httpd.message import NO_BODY, FileBody, Headers, Request, Response, head
+from p2pmods.httpd.message import NO_BODY, FileBody, Headers, Request, Response, encode_head
 from p2pmods.system.files import pread
 
 if TYPE_CHECKING:
@@ -87,15 +87,15 @@ def _span(first: str, last: str, size: int) -> tuple[int, int] | None:
 
 CAN_SENDFILE = hasattr(os, "sendfile")
 # Files up to this size are read and sent together with the headers, which takes one system call less than sendfile.
-SMALL_FILE = 32 << 10
+SMALL_FILE_SIZE = 32 << 10
 # Bytes per sendfile call (about a millisecond of work) before other tasks get to run. Without a limit, a fast reader
 # would get the whole file in one call. A sixteenth of this size lowers throughput by 10%, and four times as much does
 # not raise it.
-_TURN = 4 << 20
-_PIECE = 256 << 10  # bytes read into memory at a time if sendfile is unavailable
+_SENDFILE_CHUNK_SIZE = 4 << 20
+_READ_CHUNK_SIZE = 256 << 10  # bytes read into memory at a time if sendfile is unavailable
 # Bytes per send call. Windows accepts and copies any amount as long as its buffer is not full, so a client that is
 # not reading would appear to make progress.
-AT_A_TIME = 64 << 10 if sys.platform == "win32" else _TURN
+MAX_SEND_SIZE = 64 << 10 if sys.platform == "win32" else _SENDFILE_CHUNK_SIZE
 _MORE = getattr(socket, "MSG_MORE", 0)
 # Errors that mean that sendfile does not support this kind of file or socket.
 _NO_SENDFILE = frozenset(
@@ -113,7 +113,7 @@ async def send_all(sock: socket.socket, data: bytes, progress: Progress, flags: 
     Raises OSError or trio.ClosedResourceError.
     """
     try:
-        sent = sock.send(data if len(data) <= AT_A_TIME else memoryview(data)[:AT_A_TIME], flags)
+        sent = sock.send(data if len(data) <= MAX_SEND_SIZE else memoryview(data)[:MAX_SEND_SIZE], flags)
     except BlockingIOError:
         sent = 0
     if sent == len(data):
@@ -123,7 +123,7 @@ async def send_all(sock: socket.socket, data: bytes, progress: Progress, flags: 
     while rest:
         await trio.lowlevel.wait_writable(sock)
         try:
-            rest = rest[sock.send(rest[:AT_A_TIME], flags) :]
+            rest = rest[sock.send(rest[:MAX_SEND_SIZE], flags) :]
         except BlockingIOError:
             continue
         progress()
@@ -134,14 +134,14 @@ async def send_file(sock: socket.socket, head: bytes, fd: int, offset: int, leng
 
     Raises FileTooShort, OSError or trio.ClosedResourceError.
     """
-    if length <= SMALL_FILE:
+    if length <= SMALL_FILE_SIZE:
         await send_all(sock, head + _read(fd, offset, length), progress)
         return
     progress()
     await send_all(sock, head, progress, _MORE)
     sent = await _sendfile(sock, fd, offset, length, progress) if CAN_SENDFILE else 0
     while sent < length:
-        piece = _read(fd, offset + sent, min(_PIECE, length - sent))
+        piece = _read(fd, offset + sent, min(_READ_CHUNK_SIZE, length - sent))
         await send_all(sock, piece, progress)
         sent += len(piece)
         await trio.lowlevel.checkpoint()
@@ -152,7 +152,7 @@ async def _sendfile(sock: socket.socket, fd: int, offset: int, length: int, prog
     sent = 0
     while sent < length:
         try:
-            count = os.sendfile(sock.fileno(), fd, offset + sent, min(_TURN, length - sent))
+            count = os.sendfile(sock.fileno(), fd, offset + sent, min(_SENDFILE_CHUNK_SIZE, length - sent))
         except BlockingIOError:
             await trio.lowlevel.wait_writable(sock)
             continue
@@ -177,7 +177,7 @@ def _read(fd: int, offset: int, length: int) -> bytes:
 
 
 async def send_response(
-    sock: socket.socket, request: Request, response: Response, *, keep: bool, progress: Progress
+    sock: socket.socket, request: Request, response: Response, *, keep_alive: bool, progress: Progress
 ) -> None:
     """Send the response, and close its file in any case. With `keep_alive`, the connection stays open afterward.
 
@@ -188,17 +188,17 @@ async def send_response(
         if body is None or isinstance(body, bytes):
             part = _part(request, response, len(body or b""))
             content = (body or b"")[part.offset : part.offset + part.length]
-            start = _head(request, response, part, keep=keep)
+            start = _head(request, response, part, keep_alive=keep_alive)
             await send_all(sock, start if request.method == "HEAD" else start + content, progress)
         elif isinstance(body, FileBody):
             part = _part(request, response, body.size)
-            start = _head(request, response, part, keep=keep)
+            start = _head(request, response, part, keep_alive=keep_alive)
             if request.method == "HEAD" or not part.length:
                 await send_all(sock, start, progress)
             else:
                 await send_file(sock, start, body.fd, part.offset, part.length, progress)
         else:
-            await _send_stream(sock, request, response, body, keep, progress)
+            await _send_stream(sock, request, response, body, keep_alive, progress)
     finally:
         response.close()
 
@@ -210,13 +210,15 @@ def _part(request: Request, response: Response, size: int) -> Part:
     return Part(response.status, 0, size)
 
 
-def _head(request: Request, response: Response, part: Part, *, keep: bool) -> bytes:
+def _head(request: Request, response: Response, part: Part, *, keep_alive: bool) -> bytes:
     length = None if part.status in NO_BODY else part.length
-    return head(part.status, [*response.headers, *part.headers, *_connection(request, keep=keep)], length)
+    return encode_head(
+        part.status, [*response.headers, *part.headers, *_connection_header(request, keep_alive=keep_alive)], length
+    )
 
 
-def _connection(request: Request, *, keep: bool) -> list[tuple[str, str]]:
-    if not keep:
+def _connection_header(request: Request, *, keep_alive: bool) -> list[tuple[str, str]]:
+    if not keep_alive:
         return [("Connection", "close")]
     return [] if request.http11 else [("Connection", "keep-alive")]
 
@@ -226,14 +228,14 @@ async def _send_stream(
     request: Request,
     response: Response,
     body: AsyncIterator[bytes],
-    keep: bool,
+    keep_alive: bool,
     progress: Progress,
 ) -> None:
     """Send a streamed body: chunked for an HTTP/1.1 client, and delimited by closing the connection for HTTP/1.0."""
     try:
         coding = [("Transfer-Encoding", "chunked")] if request.http11 else []
-        fields = [*response.headers, *coding, *_connection(request, keep=keep)]
-        await send_all(sock, head(response.status, fields, None), progress)
+        fields = [*response.headers, *coding, *_connection_header(request, keep_alive=keep_alive)]
+        await send_all(sock, encode_head(response.status, fields, None), progress)
         if request.method == "HEAD":
             return
         async for piece in body:

@@ -10,19 +10,19 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.concurrency.supervision import border, internal_error
+from p2pmods.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.httpd.answering import send_all, send_response
 from p2pmods.httpd.fast_path import FastPath, is_plain
-from p2pmods.httpd.message import CONTINUE, Request, last_words
-from p2pmods.httpd.parser import RECEIVE, RequestParser
-from p2pmods.httpd.socket_table import End, Ends
+from p2pmods.httpd.message import CONTINUE, Request, closing_response
+from p2pmods.httpd.parser import RECEIVE_SIZE, RequestParser
+from p2pmods.httpd.socket_table import SocketAddress, SocketEndpoints
 
 if TYPE_CHECKING:
     from p2pmods.httpd.service import Service
 
-_DISCARD = 64 << 10
-_TOO_SLOW = last_words(408, "timed out reading the request")
-_TURNED_AWAY = last_words(503, "too many connections")
+_DISCARD_SIZE = 64 << 10
+_REQUEST_TIMEOUT_RESPONSE = closing_response(408, "timed out reading the request")
+_OVERLOADED_RESPONSE = closing_response(503, "too many connections")
 
 
 class Connection:
@@ -35,15 +35,15 @@ class Connection:
         self.is_fresh = True  # nothing has been received yet
         self._waiting = False
         self._is_sending = False
-        self._gives_way = False
+        self._is_evicted = False
         self._service = service
         self._sock = sock
-        endpoints = _ends_of(sock)
+        endpoints = _socket_endpoints(sock)
         self._parser = RequestParser(service.limits, service.body_limit, client, endpoints)
-        self._fast_path = FastPath(service.fast, service.limits.target_bytes, client, endpoints)
+        self._fast_path = FastPath(service.fast, service.limits.max_target_size, client, endpoints)
         self._stage: object = None  # the stage of reading that the deadline was set for
         # The cancel scope and start time of the handler, while one is running.
-        self._answering: tuple[trio.CancelScope, float] | None = None
+        self._running_handler: tuple[trio.CancelScope, float] | None = None
         self._done = False  # the last response announced that the connection will close
 
     @property
@@ -54,7 +54,7 @@ class Connection:
     @property
     def is_busy(self) -> bool:
         """Whether a request is being handled, or its response is being sent."""
-        return self._answering is not None or self._is_sending
+        return self._running_handler is not None or self._is_sending
 
     def _has_unread(self) -> bool:
         """Return whether the socket has unread bytes, which can happen under load."""
@@ -70,12 +70,12 @@ class Connection:
         """
         trio.lowlevel.notify_closing(self._sock)
 
-    def stop_if_hung_up(self) -> None:
+    def cancel_if_disconnected(self) -> None:
         """Cancel a long-running handler if its client has closed the connection, as Go's server does."""
-        if self._answering is None:
+        if self._running_handler is None:
             return
         service = self._service
-        if not service.stopping and service.clock - self._answering[1] < service.limits.hangup_after:
+        if not service.stopping and service.clock - self._running_handler[1] < service.limits.disconnect_check_delay:
             return
         try:
             is_gone = not self._sock.recv(1, socket.MSG_PEEK)
@@ -84,25 +84,25 @@ class Connection:
         except OSError:
             is_gone = True
         if is_gone:
-            self._answering[0].cancel()
+            self._running_handler[0].cancel()
 
-    def give_way(self) -> None:
+    def evict(self) -> None:
         """Close an idle connection to free its slot. A new one gets a 503, because its request may be on the way."""
-        self._gives_way = True
+        self._is_evicted = True
         self.expire()
 
     async def run(self) -> None:
         """Serve requests until the client or a deadline closes the connection. Raises nothing but cancellations."""
         try:
-            with border("an HTTP connection", self._service.report) as boundary:
+            with error_boundary("an HTTP connection", self._service.report) as boundary:
                 try:
                     await self._serve()
                     await self._linger()
                 except (trio.ClosedResourceError, ConnectionError, TimeoutError):
                     pass  # the client disconnected, or the deadline has passed
-            if boundary.fault is not None and not self._is_sending:
+            if boundary.internal_error is not None and not self._is_sending:
                 with contextlib.suppress(OSError):
-                    self._sock.send(last_words(500, internal_error(boundary.fault)))
+                    self._sock.send(closing_response(500, internal_error_message(boundary.internal_error)))
         finally:
             self._parser.close()
             self._sock.close()
@@ -115,11 +115,11 @@ class Connection:
             if not data:
                 return
             if parser.idle:
-                data = await self._answer_known(data)
+                data = await self._serve_fast_path(data)
             if data and not self._done:
-                await self._take_in(data)
+                await self._parse_and_serve(data)
         if parser.refusal:
-            await self._send(last_words(parser.refusal.status, parser.refusal.reason))
+            await self._send(closing_response(parser.refusal.status, parser.refusal.reason))
 
     def _set_read_deadline(self) -> None:
         """Set the deadline once at the start of each stage, so that a slow trickle of bytes does not extend it.
@@ -142,46 +142,46 @@ class Connection:
             while True:
                 await trio.lowlevel.wait_readable(self._sock)
                 with contextlib.suppress(BlockingIOError):
-                    data = self._sock.recv(RECEIVE)
+                    data = self._sock.recv(RECEIVE_SIZE)
                     self.is_fresh = False
                     return data
         except trio.ClosedResourceError:
-            if self._gives_way and self.is_fresh:
-                await turn_away(self._sock, self._service)
+            if self._is_evicted and self.is_fresh:
+                await reject_connection(self._sock, self._service)
             if not (self._parser.in_head or self._parser.in_body):
                 raise
             with contextlib.suppress(OSError):
-                self._sock.send(_TOO_SLOW)
+                self._sock.send(_REQUEST_TIMEOUT_RESPONSE)
             return b""  # go on to linger, because the client is still sending
         finally:
             self._waiting = False
 
-    async def _answer_known(self, data: bytes) -> bytes:
+    async def _serve_fast_path(self, data: bytes) -> bytes:
         """Respond to the leading requests that need no parsing, and return the rest of `data`."""
         while not self._done:
-            responses, request, data = self._fast_path.take(data)
+            responses, request, data = self._fast_path.consume(data)
             if not responses and request is None:
                 break
             self._stage = None
             if responses:
-                self._service.ready_made += len(responses)
+                self._service.prerendered += len(responses)
                 await self._send(responses[0] if len(responses) == 1 else b"".join(responses))
             if request is not None:
-                await self._answer(request)
+                await self._handle(request)
         return data
 
-    async def _take_in(self, data: bytes) -> None:
+    async def _parse_and_serve(self, data: bytes) -> None:
         parser = self._parser
         self._service.progress_at = self._service.clock
         parser.feed(data)
-        requests = parser.take()
+        requests = parser.take_requests()
         for request in requests:
             plain = is_plain(request) and self._service.is_admitted(request)
             if plain and len(requests) == 1 and parser.idle:
                 self._fast_path.learn(data, request.headers)
-            ready = self._service.ready_answer(request) if plain else None
+            ready = self._service.prerendered_response(request) if plain else None
             if ready is None:
-                await self._answer(request)
+                await self._handle(request)
             else:
                 await self._send(ready)
             if self._done:
@@ -190,15 +190,15 @@ class Connection:
             parser.wants_continue = False
             await self._send(CONTINUE)
 
-    async def _answer(self, request: Request) -> None:
+    async def _handle(self, request: Request) -> None:
         self._stage = None
         response = None
         with trio.CancelScope() as scope:
-            self._answering = scope, self._service.clock
+            self._running_handler = scope, self._service.clock
             try:
                 response = await self._service.respond(request)
             finally:
-                self._answering = None
+                self._running_handler = None
         if response is None:  # the client disconnected
             self._done = True
             return
@@ -206,7 +206,7 @@ class Connection:
         keep_alive &= request.http11 or not isinstance(response.body, AsyncIterator)
         self._done = not keep_alive
         self._is_sending = True
-        await send_response(self._sock, request, response, keep=keep_alive, progress=self._progress)
+        await send_response(self._sock, request, response, keep_alive=keep_alive, progress=self._progress)
         self._is_sending = False
 
     async def _send(self, data: bytes) -> None:
@@ -229,12 +229,14 @@ class Connection:
         while lingering:
             await trio.lowlevel.wait_readable(self._sock)
             with contextlib.suppress(BlockingIOError):
-                lingering = bool(self._sock.recv(_DISCARD))
+                lingering = bool(self._sock.recv(_DISCARD_SIZE))
 
 
-def _ends_of(sock: socket.socket) -> Ends | None:
+def _socket_endpoints(sock: socket.socket) -> SocketEndpoints | None:
     try:
-        return Ends(End.of(*sock.getpeername()[:2]), End.of(*sock.getsockname()[:2]))
+        return SocketEndpoints(
+            SocketAddress.parse(*sock.getpeername()[:2]), SocketAddress.parse(*sock.getsockname()[:2])
+        )
     except (OSError, TypeError):  # the client has disconnected, or this is not a TCP socket
         return None
 
@@ -245,35 +247,39 @@ async def peek_head(sock: socket.socket, service: Service) -> bytes:
     The connection counts toward `limits.max_surplus_connections` while it waits. Beyond that limit, this does not
     wait.
     """
-    service.leaving += 1
-    timeout = service.limits.linger_timeout if service.leaving <= service.limits.leaving else 0
+    service.surplus_connections += 1
+    timeout = (
+        service.limits.linger_timeout if service.surplus_connections <= service.limits.max_surplus_connections else 0
+    )
     try:
         with trio.move_on_after(timeout):
             await trio.lowlevel.wait_readable(sock)
-        head, end, _ = sock.recv(RECEIVE, socket.MSG_PEEK).partition(b"\r\n\r\n")
+        head, end, _ = sock.recv(RECEIVE_SIZE, socket.MSG_PEEK).partition(b"\r\n\r\n")
     except OSError:
         return b""
     finally:
-        service.leaving -= 1
+        service.surplus_connections -= 1
     return head if end else b""
 
 
-async def turn_away(sock: socket.socket, service: Service) -> None:
+async def reject_connection(sock: socket.socket, service: Service) -> None:
     """Send a 503, and close the socket once the request has arrived or `limits.linger_timeout` has passed.
 
     Closing with unread input would reset the connection before the client has read the response. Beyond
     `limits.max_surplus_connections`, the socket is closed at once.
     """
-    service.leaving += 1
-    timeout = service.limits.linger_timeout if service.leaving <= service.limits.leaving else 0
+    service.surplus_connections += 1
+    timeout = (
+        service.limits.linger_timeout if service.surplus_connections <= service.limits.max_surplus_connections else 0
+    )
     try:
         with sock, contextlib.suppress(OSError), trio.move_on_after(timeout):
-            sock.send(_TURNED_AWAY)
+            sock.send(_OVERLOADED_RESPONSE)
             sock.shutdown(socket.SHUT_WR)
-            received = _DISCARD
-            while received == _DISCARD:
+            received = _DISCARD_SIZE
+            while received == _DISCARD_SIZE:
                 await trio.lowlevel.wait_readable(sock)
                 with contextlib.suppress(BlockingIOError):
-                    received = len(sock.recv(_DISCARD))
+                    received = len(sock.recv(_DISCARD_SIZE))
     finally:
-        service.leaving -= 1
+        service.surplus_connections -= 1

@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 from p2pmods.httpd.message import Headers, Request
 from p2pmods.httpd.parser import is_target
-from p2pmods.httpd.socket_table import Ends
+from p2pmods.httpd.socket_table import SocketEndpoints
 
 # Takes a raw request target and returns a complete keep-alive response (see `prerender`), or None.
-Fast = Callable[[bytes, Ends | None], bytes | None]
+FastHandler = Callable[[bytes, SocketEndpoints | None], bytes | None]
 
 # Headers that can change the response or the framing of the request. The last two are sent by browsers, and the
 # handler must check them.
@@ -31,8 +31,8 @@ _NOT_PLAIN = frozenset(
     }
 )
 _LINE_END = b" HTTP/1.1\r\n"
-_LONGEST_TAIL = 2 << 10
-_LONGEST_WRITE = 256 << 10  # bytes of pipelined responses to send at a time
+_MAX_HEADER_BLOCK_SIZE = 2 << 10
+_MAX_WRITE_SIZE = 256 << 10  # bytes of pipelined responses to send at a time
 
 
 def is_plain(request: Request) -> bool:
@@ -45,7 +45,7 @@ def is_plain(request: Request) -> bool:
 class FastResult(NamedTuple):
     """The outcome of `FastPath.consume`."""
 
-    answers: list[bytes]  # pre-rendered responses to the leading requests
+    responses: list[bytes]  # pre-rendered responses to the leading requests
     request: Request | None  # the next request, if `fast` has no response for it
     rest: bytes  # the remaining bytes, which go to the parser
 
@@ -53,14 +53,16 @@ class FastResult(NamedTuple):
 class FastPath:
     """The cached header block of one connection. It may be used only between requests."""
 
-    __slots__ = ("_client", "_ends", "_fast", "_headers", "_longest", "_tail")
+    __slots__ = ("_client", "_endpoints", "_fast", "_header_block", "_headers", "_max_target_size")
 
-    def __init__(self, fast: Fast | None, longest_target: int, client: str, ends: Ends | None = None) -> None:
+    def __init__(
+        self, fast: FastHandler | None, max_target_size: int, client: str, endpoints: SocketEndpoints | None = None
+    ) -> None:
         self._fast = fast
-        self._longest = longest_target
+        self._max_target_size = max_target_size
         self._client = client
-        self._ends = ends
-        self._tail = b""
+        self._endpoints = endpoints
+        self._header_block = b""
         self._headers: Headers = {}
 
     def learn(self, data: bytes, headers: Headers) -> None:
@@ -68,22 +70,22 @@ class FastPath:
         `headers`.
         """
         line, end, header_block = data.partition(_LINE_END)
-        if line.startswith(b"GET ") and b"\n" not in line and end and len(header_block) <= _LONGEST_TAIL:
-            self._tail = header_block
+        if line.startswith(b"GET ") and b"\n" not in line and end and len(header_block) <= _MAX_HEADER_BLOCK_SIZE:
+            self._header_block = header_block
             self._headers = headers
 
-    def take(self, data: bytes) -> FastResult:
+    def consume(self, data: bytes) -> FastResult:
         """Process the leading requests that have the cached header block, and return all other bytes in `rest`."""
-        fast, header_block = self._fast, self._tail
+        fast, header_block = self._fast, self._header_block
         responses: list[bytes] = []
         start = total = 0
-        while header_block and total < _LONGEST_WRITE and data.startswith(b"GET ", start):
+        while header_block and total < _MAX_WRITE_SIZE and data.startswith(b"GET ", start):
             end = data.find(_LINE_END, start)
             after = end + len(_LINE_END)
             if end < 0 or not data.startswith(header_block, after):
                 break
             target = data[start + 4 : end]
-            response = fast(target, self._ends) if fast else None
+            response = fast(target, self._endpoints) if fast else None
             if response is None:
                 request = self._request(target)
                 return FastResult(responses, request, data[after + len(header_block) if request else start :])
@@ -93,9 +95,14 @@ class FastPath:
         return FastResult(responses, None, data[start:])
 
     def _request(self, target: bytes) -> Request | None:
-        if len(target) > self._longest or not is_target(target):
+        if len(target) > self._max_target_size or not is_target(target):
             return None
         path, _, query = target.decode("ascii").partition("?")
         return Request(
-            method="GET", path=path, query=query, headers=self._headers, client=self._client, ends=self._ends
+            method="GET",
+            path=path,
+            query=query,
+            headers=self._headers,
+            client=self._client,
+            endpoints=self._endpoints,
         )

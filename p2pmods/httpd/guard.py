@@ -20,12 +20,12 @@ LOOPBACK_HOSTS = ("127.0.0.1", "[::1]", "localhost")
 READ_METHODS = ("GET", "HEAD")
 
 
-def allowed_hosts(port: int, more: Iterable[str] = ()) -> frozenset[str]:
+def allowed_hosts(port: int, extra_hosts: Iterable[str] = ()) -> frozenset[str]:
     """Return the accepted Host values: the loopback names and `extra_hosts`, each with and without `port`.
 
     A name in `extra_hosts` may include its own port (`proxy.example:8080`).
     """
-    names = {name.lower() for name in (*LOOPBACK_HOSTS, *more)}
+    names = {name.lower() for name in (*LOOPBACK_HOSTS, *extra_hosts)}
     return frozenset(names | {f"{name}:{port}" for name in names})
 
 

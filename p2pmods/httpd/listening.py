@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.concurrency.backoff import FailureLog
-from p2pmods.concurrency.supervision import border
+from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.errors import P2pmodsError
 
 if TYPE_CHECKING:
@@ -72,10 +72,10 @@ async def listen(host: str, port: int, *, backlog: int = 512) -> list[socket.soc
 
 async def accept_from(
     listener: socket.socket,
-    welcome: Callable[[socket.socket, str], None],
+    on_connection: Callable[[socket.socket, str], None],
     *,
-    make_room: Callable[[], object],
-    pause: float,
+    free_resources: Callable[[], object],
+    retry_delay: float,
 ) -> None:
     """Accept connections forever, and call `on_connection` with each socket and its client's host.
 
@@ -91,9 +91,9 @@ async def accept_from(
                 sock.setblocking(False)
                 with contextlib.suppress(OSError):
                     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                with border("HTTP connection setup", client=sockaddr[0]) as boundary:
-                    welcome(sock, sockaddr[0])
-                if boundary.fault is not None:
+                with error_boundary("HTTP connection setup", client=sockaddr[0]) as boundary:
+                    on_connection(sock, sockaddr[0])
+                if boundary.internal_error is not None:
                     sock.close()
         except BlockingIOError:
             continue
@@ -103,17 +103,17 @@ async def accept_from(
             if error.errno in _LISTENER_GONE:
                 raise
             failure_log.failed(str(error))
-            make_room()
-            await trio.sleep(pause)
+            free_resources()
+            await trio.sleep(retry_delay)
 
 
-def url_of(listener: socket.socket) -> str:
+def listener_url(listener: socket.socket) -> str:
     """Return the `http://host:port` at which this machine reaches `listener`: loopback if it is on all interfaces."""
     host, port = listener.getsockname()[:2]
     return f"http://{address(_LOOPBACK_OF.get(host, host), port)}"
 
 
-def _bind(family: int, where: tuple[object, ...], backlog: int) -> socket.socket:
+def _bind(family: int, sockaddr: tuple[object, ...], backlog: int) -> socket.socket:
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
         # On Windows SO_REUSEADDR would let another program take over the port; SO_EXCLUSIVEADDRUSE prevents that.
@@ -124,8 +124,8 @@ def _bind(family: int, where: tuple[object, ...], backlog: int) -> socket.socket
         if family == socket.AF_INET6:
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         listener.setblocking(False)
-        listener.bind(where)
-        if ipaddress.ip_address(str(where[0])).is_loopback:
+        listener.bind(sockaddr)
+        if ipaddress.ip_address(str(sockaddr[0])).is_loopback:
             _disable_pacing(listener)
         listener.listen(backlog)
     except BaseException:

@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Protocol, Self
 
 from p2pmods.errors import printable
 from p2pmods.system.files import open_file
-from p2pmods.util.redact import without_secrets
+from p2pmods.util.redact import redact_urls
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.httpd.socket_table import Ends
+    from p2pmods.httpd.socket_table import SocketEndpoints
 
 
 Headers = Mapping[str, str]  # names are lowercase; repeated headers are joined with ", "
 
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+\Z")
-_OURS = frozenset({"content-length", "transfer-encoding", "connection"})  # only the server sets these
+_SERVER_HEADERS = frozenset({"content-length", "transfer-encoding", "connection"})  # only the server sets these
 _VALUE = re.compile(r"[\t\x20-\x7e\x80-\xff]*\Z")  # no CR, LF or NUL, to prevent header injection
 
 
@@ -58,7 +58,7 @@ class Request:
     body: bytes = b""
     upload: Upload | None = None
     client: str = ""  # the client's IP address
-    ends: Ends | None = None  # of the TCP connection, or None if unknown
+    endpoints: SocketEndpoints | None = None  # of the TCP connection, or None if unknown
     keep_alive: bool = True
     http11: bool = True
 
@@ -113,7 +113,7 @@ Body = bytes | FileBody | AsyncIterator[bytes] | None
 
 @lru_cache(4096)  # nearly all responses have the same few headers
 def _is_sendable(name: str, value: str) -> bool:
-    return bool(_NAME.match(name) and _VALUE.match(value)) and name.lower() not in _OURS
+    return bool(_NAME.match(name) and _VALUE.match(value)) and name.lower() not in _SERVER_HEADERS
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +153,7 @@ def text(status: int, message: str, headers: list[tuple[str, str]] | None = None
     The `go` command shows this text to the user, so secrets in URLs are redacted.
     """
     fields = [("Content-Type", "text/plain; charset=utf-8"), *(headers or [])]
-    return Response(status, fields, without_secrets(message.rstrip("\n")).encode() + b"\n")
+    return Response(status, fields, redact_urls(message.rstrip("\n")).encode() + b"\n")
 
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -162,7 +162,7 @@ NO_BODY = frozenset({204, 304})  # statuses that have neither a body nor a Conte
 _STATUS_LINES = {int(status): f"HTTP/1.1 {int(status)} {status.phrase}\r\n" for status in HTTPStatus}
 
 
-def head(status: int, headers: Iterable[tuple[str, str]], length: int | None) -> bytes:
+def encode_head(status: int, headers: Iterable[tuple[str, str]], length: int | None) -> bytes:
     """Return the status line, the headers and the blank line. If `length` is None, omit Content-Length."""
     lines = [_STATUS_LINES.get(status) or f"HTTP/1.1 {status} \r\n"]
     lines += [f"{name}: {value}\r\n" for name, value in headers]
@@ -170,7 +170,7 @@ def head(status: int, headers: Iterable[tuple[str, str]], length: int | None) ->
     return "".join(lines).encode("latin-1")
 
 
-def ready_made(response: Response) -> bytes:
+def prerender(response: Response) -> bytes:
     """Serialize a complete keep-alive response to a GET, for the `fast` hook. The body must be bytes or None."""
     body = response.body
     if body is not None and not isinstance(body, bytes):
@@ -179,13 +179,13 @@ def ready_made(response: Response) -> bytes:
     headers = list(response.headers)
     if response.status == 200 and response.header("etag") is not None:
         headers.append(("Accept-Ranges", "bytes"))
-    return head(response.status, headers, None if response.status in NO_BODY else len(content)) + content
+    return encode_head(response.status, headers, None if response.status in NO_BODY else len(content)) + content
 
 
-def last_words(status: int, reason: str) -> bytes:
+def closing_response(status: int, reason: str) -> bytes:
     """Serialize a complete plain-text response that announces that the connection will close."""
     body = reason.encode() + b"\n"
     fields = [("Content-Type", "text/plain; charset=utf-8"), ("Connection", "close")]
     if status == 401:
         fields.append(("WWW-Authenticate", "Basic"))
-    return head(status, fields, len(body)) + body
+    return encode_head(status, fields, len(body)) + body

@@ -17,36 +17,40 @@ from p2pmods.errors import StoreError
 from p2pmods.httpd.message import Headers, Request, Upload
 
 if TYPE_CHECKING:
-    from p2pmods.httpd.socket_table import Ends
+    from p2pmods.httpd.socket_table import SocketEndpoints
 
 # Bytes per read. This also limits the number of parsed pipelined requests in memory, to about 300.
-RECEIVE = 8 << 10
+RECEIVE_SIZE = 8 << 10
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerLimits:
     """The limits of an HTTP server. The defaults suit a node on loopback. Times are in seconds."""
 
-    head_bytes: int = 32 << 10  # bytes of the request line and headers; may be exceeded by one read
-    target_bytes: int = 8 << 10  # bytes; module paths and versions are far shorter, and longer targets get a 414
-    headers: int = 100
-    connections: int = 512
-    connections_of_one: int | None = None  # per IP address; None means no separate limit
+    max_head_size: int = 32 << 10  # bytes of the request line and headers; may be exceeded by one read
+    max_target_size: int = 8 << 10  # bytes; module paths and versions are far shorter, and longer targets get a 414
+    max_headers: int = 100
+    max_connections: int = 512
+    max_connections_per_client: int | None = None  # per IP address; None means no separate limit
     # Connections beyond the limit that may wait for their request before they are closed with a 503.
-    leaving: int = 1024
+    max_surplus_connections: int = 1024
     head_timeout: float = 15.0  # from the first byte of a request to the end of its headers
     body_timeout: float = 60.0  # for each MiB of the body
     idle_timeout: float = 120.0  # between two requests; `go` keeps two idle connections per host
     stall_timeout: float = 60.0  # while the client accepts no bytes of a response
-    hangup_after: float = 5.0  # A handler that has run for this long is canceled if its client has disconnected.
+    disconnect_check_delay: float = (
+        5.0  # A handler that has run for this long is canceled if its client has disconnected.
+    )
     linger_timeout: float = 2.0  # how long a refused client may keep sending before the connection is closed
-    grace: float = 300.0  # the longest that a stopping server waits for responses in progress
-    grace_stall: float = 20.0  # the longest that a stopping server waits while no response makes progress
-    reserved: int = 8  # extra connections for urgent requests, which are served even when the server is full
-    accept_pause: float = 0.1  # after the process has run out of file descriptors
+    shutdown_timeout: float = 300.0  # the longest that a stopping server waits for responses in progress
+    shutdown_stall_timeout: float = 20.0  # the longest that a stopping server waits while no response makes progress
+    reserved_connections: int = (
+        8  # extra connections for urgent requests, which are served even when the server is full
+    )
+    accept_retry_delay: float = 0.1  # after the process has run out of file descriptors
 
     @property
-    def tick(self) -> float:
+    def check_interval(self) -> float:
         """The seconds between checks of all connections' deadlines."""
         shortest = min(
             self.head_timeout, self.body_timeout, self.idle_timeout, self.stall_timeout, self.linger_timeout
@@ -56,7 +60,9 @@ class ServerLimits:
 
 _TARGET = re.compile(rb"/[!\"$-~]*\Z")  # printable ASCII without a fragment
 # Headers that determine where a message ends or whom it is for. Repeating one is ambiguous (request smuggling).
-_ONCE = frozenset({"host", "content-length", "transfer-encoding", "expect", "range", "origin", "authorization"})
+_SINGLETON_HEADERS = frozenset(
+    {"host", "content-length", "transfer-encoding", "expect", "range", "origin", "authorization"}
+)
 
 
 def is_target(target: bytes) -> bool:
@@ -81,7 +87,7 @@ class RequestParser:
     """Parses the input of one connection. Once `refusal` or `finished` is set, further bytes are ignored."""
 
     def __init__(
-        self, limits: ServerLimits, body_limit: BodyLimit, client: str = "", ends: Ends | None = None
+        self, limits: ServerLimits, body_limit: BodyLimit, client: str = "", endpoints: SocketEndpoints | None = None
     ) -> None:
         self.refusal: Refusal | None = None
         self.finished = False  # no request may follow the last complete one
@@ -93,7 +99,7 @@ class RequestParser:
         self._limits = limits
         self._body_limit = body_limit
         self._client = client
-        self._ends = ends
+        self._endpoints = endpoints
         self._requests: list[Request] = []
         self._parser: Any = httptools.HttpRequestParser(self)
         self._start()
@@ -107,7 +113,7 @@ class RequestParser:
         """Parse the bytes of one read. Invalid input sets `refusal` instead of raising an exception."""
         if self.finished or self.refusal:
             return
-        self._got_on = False
+        self._made_progress = False
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade:
@@ -117,13 +123,13 @@ class RequestParser:
         except httptools.HttpParserError as error:
             if not self.finished:
                 self._refuse(400, f"malformed request: {error}")
-        if self._got_on:
-            self._waste = 0
+        if self._made_progress:
+            self._overhead_bytes = 0
         elif self.in_head or self.in_body:
-            self._waste += len(data)
-            self._check_waste()
+            self._overhead_bytes += len(data)
+            self._check_overhead()
 
-    def take(self) -> list[Request]:
+    def take_requests(self) -> list[Request]:
         """Return the requests completed since the last call."""
         requests, self._requests = self._requests, []
         return requests
@@ -140,13 +146,13 @@ class RequestParser:
         self._fields = 0
         self._body: list[bytes] = []
         self.body_size = 0  # bytes of the body received so far
-        self._waste = 0  # bytes read without progress: in an unfinished head, or between body chunks
+        self._overhead_bytes = 0  # bytes read without progress: in an unfinished head, or between body chunks
 
     # httptools callbacks. They must not raise, because httptools would report a parse error.
 
     def on_message_begin(self) -> None:
         self.messages += 1
-        self._got_on = self.in_head = True
+        self._made_progress = self.in_head = True
         self._start()
 
     def on_url(self, part: bytes) -> None:
@@ -154,7 +160,7 @@ class RequestParser:
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._fields += 1
-        if self._fields > self._limits.headers:
+        if self._fields > self._limits.max_headers:
             self._refuse(431, "too many header fields")
         if self.in_body or self.refusal:
             return  # trailers are ignored
@@ -163,7 +169,7 @@ class RequestParser:
             text = text.rstrip(" \t")  # trailing whitespace is not part of a value (RFC 9110, section 5.5)
         if key not in self._headers:
             self._headers[key] = text
-        elif key in _ONCE:
+        elif key in _SINGLETON_HEADERS:
             self._refuse(400, f"more than one {key} header")
         else:
             self._headers[key] += ", " + text
@@ -174,14 +180,14 @@ class RequestParser:
         self._method = self._parser.get_method().decode("latin-1")
         self._version = self._parser.get_http_version()
         self._keep_alive = self._parser.should_keep_alive() and not self._parser.should_upgrade()
-        self.in_head, self.in_body, self._got_on = False, True, True
+        self.in_head, self.in_body, self._made_progress = False, True, True
         self._path, _, self._query = self._target.decode("latin-1").partition("?")
         refusal = self._check_head() or self._check_framing()
         if refusal:
             self._refuse(refusal.status, refusal.reason)
 
     def on_body(self, part: bytes) -> None:
-        self._got_on = True
+        self._made_progress = True
         self.wants_continue = False
         if self.refusal is None and not self.finished:
             self.body_size += len(part)
@@ -190,9 +196,9 @@ class RequestParser:
             elif self.upload is None:
                 self._body.append(part)
             else:
-                self._pass_on(part, self.upload)
+                self._write_upload(part, self.upload)
 
-    def _pass_on(self, part: bytes, upload: Upload) -> None:
+    def _write_upload(self, part: bytes, upload: Upload) -> None:
         try:
             upload.write(part)
         except StoreError as error:
@@ -213,7 +219,7 @@ class RequestParser:
                 body=b"".join(self._body),
                 upload=self.upload,
                 client=self._client,
-                ends=self._ends,
+                endpoints=self._endpoints,
                 keep_alive=self._keep_alive,
                 http11=self._version == "1.1",
             )
@@ -225,12 +231,12 @@ class RequestParser:
         if self.refusal is None:
             self.refusal = Refusal(status, reason)
 
-    def _check_waste(self) -> None:
-        if self.in_body and self._waste > self._limits.head_bytes:
+    def _check_overhead(self) -> None:
+        if self.in_body and self._overhead_bytes > self._limits.max_head_size:
             self._refuse(400, "chunk extension or trailer too long")
-        elif len(self._target) > self._limits.target_bytes:
+        elif len(self._target) > self._limits.max_target_size:
             self._refuse(414, "request target too long")
-        elif self._waste > self._limits.head_bytes:
+        elif self._overhead_bytes > self._limits.max_head_size:
             self._refuse(431, "request headers too large")
 
     def _check_head(self) -> Refusal | None:
@@ -238,7 +244,7 @@ class RequestParser:
             return Refusal(505, "unsupported HTTP version: only 1.0 and 1.1 are supported")
         if self._method == "CONNECT" or self._target.startswith(b"http"):
             return Refusal(405, "this is not a forward proxy\nhint: set its URL in GOPROXY, not in HTTP_PROXY")
-        if len(self._target) > self._limits.target_bytes:
+        if len(self._target) > self._limits.max_target_size:
             return Refusal(414, "request target too long")
         if not is_target(self._target):
             return Refusal(400, "malformed request target")

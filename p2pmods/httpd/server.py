@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import border, open_tasks
-from p2pmods.httpd.connection import Connection, peek_head, turn_away
+from p2pmods.concurrency.supervision import error_boundary, open_tasks
+from p2pmods.httpd.connection import Connection, peek_head, reject_connection
 from p2pmods.httpd.listening import accept_from
 from p2pmods.httpd.parser import BodyLimit, ServerLimits
 from p2pmods.httpd.service import Admit, Handler, OnError, Service
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.concurrency.supervision import Tasks
-    from p2pmods.httpd.fast_path import Fast
+    from p2pmods.httpd.fast_path import FastHandler
 
 log = structlog.get_logger()
 
@@ -39,9 +39,9 @@ class ServerStatistics:
 
     open: int
     accepted: int
-    turned_away: int  # connections rejected because of the limit
+    rejected: int  # connections rejected because of the limit
     handled: int  # requests answered by the handler
-    ready_made: int  # requests answered by `fast`
+    prerendered: int  # requests answered by `fast`
     errors: int  # exceptions raised by handlers and response bodies
 
 
@@ -67,7 +67,7 @@ class Server:
         handler: Handler,
         *,
         limits: ServerLimits | None = None,
-        fast: Fast | None = None,
+        fast: FastHandler | None = None,
         admit: Admit = lambda _headers: None,
         body_limit: BodyLimit = lambda _method, _path, _headers: 0,
         on_error: OnError = lambda _request, _error: None,
@@ -81,16 +81,16 @@ class Server:
         self._service = Service(handler, self._limits, fast, admit, body_limit, on_error)
         self._connections: dict[Connection, str] = {}  # each with its client's host, oldest first
         self._stopped = trio.Event()
-        self._quiet = trio.lowlevel.ParkingLot()
-        self._accepted = self._turned_away = 0
+        self._all_closed = trio.lowlevel.ParkingLot()
+        self._accepted = self._rejected = 0
 
     def statistics(self) -> ServerStatistics:
         return ServerStatistics(
             open=len(self._connections),
             accepted=self._accepted,
-            turned_away=self._turned_away,
+            rejected=self._rejected,
             handled=self._service.handled,
-            ready_made=self._service.ready_made,
+            prerendered=self._service.prerendered,
             errors=self._service.errors,
         )
 
@@ -105,7 +105,7 @@ class Server:
         sockets = tuple(listeners)
         self._service.clock = trio.current_time()
         async with trio.open_nursery() as nursery:
-            connections: Tasks = await nursery.start(self._hold_connections)
+            connections: Tasks = await nursery.start(self._run_connection_nursery)
             try:
                 async with trio.open_nursery() as accepting:
                     for listener in sockets:
@@ -123,11 +123,11 @@ class Server:
     async def wait_no_connections(self) -> None:
         """Wait until every connection has ended and released its resources."""
         while self._connections:
-            await self._quiet.park()
+            await self._all_closed.park()
 
     # Connection lifetimes
 
-    async def _hold_connections(self, *, task_status: trio.TaskStatus[Tasks]) -> None:
+    async def _run_connection_nursery(self, *, task_status: trio.TaskStatus[Tasks]) -> None:
         """Run the nursery for connections and their deadlines, shielded so that only `_stop` ends it."""
         async with trio.open_nursery() as watching:
             watching.start_soon(self._watch_deadlines)
@@ -144,11 +144,11 @@ class Server:
         service, limits = self._service, self._limits
         service.progress_at, downloaded = trio.current_time(), self._downloaded()
         is_announced = False
-        with trio.move_on_after(limits.grace):
+        with trio.move_on_after(limits.shutdown_timeout):
             while self._connections and not self._aborted:
-                if trio.current_time() >= service.progress_at + limits.grace_stall:
+                if trio.current_time() >= service.progress_at + limits.shutdown_stall_timeout:
                     break
-                with trio.move_on_after(limits.tick):
+                with trio.move_on_after(limits.check_interval):
                     await self.wait_no_connections()
                 if downloaded != (downloaded := self._downloaded()):
                     service.progress_at = trio.current_time()
@@ -172,27 +172,29 @@ class Server:
         while True:
             now = self._service.clock = trio.current_time()
             for connection in self._connections:
-                with border("an HTTP connection", self._service.report):
+                with error_boundary("an HTTP connection", self._service.report):
                     if connection.deadline < now:
                         connection.expire()
-                    connection.stop_if_hung_up()
-            await trio.sleep(self._limits.tick)
+                    connection.cancel_if_disconnected()
+            await trio.sleep(self._limits.check_interval)
 
     async def _accept(self, listener: socket.socket, nursery: Tasks) -> None:
         await accept_from(
             listener,
-            partial(self._welcome, nursery),
-            make_room=self._make_room,
-            pause=self._limits.accept_pause,
+            partial(self._on_connection, nursery),
+            free_resources=self._evict_idle_connection,
+            retry_delay=self._limits.accept_retry_delay,
         )
 
-    def _welcome(self, nursery: Tasks, sock: socket.socket, host: str) -> None:
+    def _on_connection(self, nursery: Tasks, sock: socket.socket, host: str) -> None:
         self._accepted += 1
-        per_client_limit = self._limits.connections_of_one
+        per_client_limit = self._limits.max_connections_per_client
         is_over_client_limit = (
             per_client_limit is not None and list(self._connections.values()).count(host) >= per_client_limit
         )
-        if is_over_client_limit or (len(self._connections) >= self._limits.connections and not self._make_room()):
+        if is_over_client_limit or (
+            len(self._connections) >= self._limits.max_connections and not self._evict_idle_connection()
+        ):
             nursery.start_soon(self._handle_surplus, nursery, sock, host)
         else:
             self._start_connection(nursery, sock, host)
@@ -204,11 +206,14 @@ class Server:
         except BaseException:
             sock.close()
             raise
-        if is_urgent and sum(connection.is_reserved for connection in self._connections) < self._limits.reserved:
+        if (
+            is_urgent
+            and sum(connection.is_reserved for connection in self._connections) < self._limits.reserved_connections
+        ):
             self._start_connection(nursery, sock, host, is_reserved=True)
         else:
-            self._turned_away += 1
-            await turn_away(sock, self._service)
+            self._rejected += 1
+            await reject_connection(sock, self._service)
 
     def _start_connection(self, nursery: Tasks, sock: socket.socket, host: str, *, is_reserved: bool = False) -> None:
         try:
@@ -226,9 +231,9 @@ class Server:
         finally:
             self._connections.pop(connection, None)
             if not self._connections:
-                self._quiet.unpark_all()
+                self._all_closed.unpark_all()
 
-    def _make_room(self) -> bool:
+    def _evict_idle_connection(self) -> bool:
         """Close the connection that has been idle the longest (to within one check interval). Return False if none
         is.
 
@@ -236,7 +241,7 @@ class Server:
         """
         for connection in sorted(self._connections, key=lambda candidate: (candidate.is_fresh, candidate.deadline)):
             if connection.is_idle:
-                connection.give_way()
+                connection.evict()
                 self._connections.pop(connection)
                 return True
         return False

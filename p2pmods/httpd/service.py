@@ -6,11 +6,11 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.concurrency.supervision import border, internal_error
+from p2pmods.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.httpd.message import Headers, Request, Response, text
 
 if TYPE_CHECKING:
-    from p2pmods.httpd.fast_path import Fast
+    from p2pmods.httpd.fast_path import FastHandler
     from p2pmods.httpd.parser import BodyLimit, ServerLimits
 
 
@@ -26,7 +26,7 @@ class Service:
         self,
         handler: Handler,
         limits: ServerLimits,
-        fast: Fast | None,
+        fast: FastHandler | None,
         admit: Admit,
         body_limit: BodyLimit,
         on_error: OnError,
@@ -37,8 +37,8 @@ class Service:
         self.stopping = False
         self.clock = 0.0  # trio's time, updated once per `check_interval`, which is precise enough for deadlines
         self.progress_at = 0.0  # the value of `clock` when a request or response last made progress
-        self.leaving = 0  # connections beyond the limit that are waiting to be rejected
-        self.handled = self.ready_made = self.errors = 0  # see `ServerStatistics`
+        self.surplus_connections = 0  # connections beyond the limit that are waiting to be rejected
+        self.handled = self.prerendered = self.errors = 0  # see `ServerStatistics`
         self._handler = handler
         self._admit = admit
         self._on_error = on_error
@@ -46,21 +46,21 @@ class Service:
     def is_admitted(self, request: Request) -> bool:
         return self._admit(request.headers) is None
 
-    def ready_answer(self, request: Request) -> bytes | None:
+    def prerendered_response(self, request: Request) -> bytes | None:
         """Return the response of `fast` to a plain, admitted GET request, or None."""
-        response = self.fast(request.target.encode("ascii"), request.ends) if self.fast else None
-        self.ready_made += response is not None
+        response = self.fast(request.target.encode("ascii"), request.endpoints) if self.fast else None
+        self.prerendered += response is not None
         return response
 
     async def respond(self, request: Request) -> Response:
         """Return the handler's response, or a 500 if the handler fails. Raises nothing but cancellations."""
-        with border("an HTTP request handler", partial(self.report, request=request)) as boundary:
+        with error_boundary("an HTTP request handler", partial(self.report, request=request)) as boundary:
             refusal = self._admit(request.headers)
             response = refusal if refusal is not None else await self._handler(request)
             self.handled += 1
             return response
-        assert boundary.fault is not None
-        return text(500, internal_error(boundary.fault))
+        assert boundary.internal_error is not None
+        return text(500, internal_error_message(boundary.internal_error))
 
     def report(self, error: BaseException, request: Request | None = None) -> None:
         self.errors += 1

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-MANY: Final = 12  # Number of fetches that make a burst. More than a `go get` of three modules needs.
-WITHIN: Final = 5.0  # Seconds within which those fetches must start. Long enough even if each waits for its proof.
-QUIET: Final = 2.0  # Seconds without a new fetch that end a burst. `go` may unpack a large zip between two.
-LONGEST: Final = 20.0  # Seconds into a burst after which background work resumes anyway.
+BURST_FETCHES: Final = 12  # Number of fetches that make a burst. More than a `go get` of three modules needs.
+BURST_WINDOW: Final = (
+    5.0  # Seconds within which those fetches must start. Long enough even if each waits for its proof.
+)
+IDLE_TIMEOUT: Final = 2.0  # Seconds without a new fetch that end a burst. `go` may unpack a large zip between two.
+MAX_BACKGROUND_DELAY: Final = 20.0  # Seconds into a burst after which background work resumes anyway.
 
 
 class BurstDetector:
@@ -19,26 +21,30 @@ class BurstDetector:
     """
 
     def __init__(self) -> None:
-        self._begun: deque[float] = deque(maxlen=MANY)
-        self._since: float | None = None
+        self._fetch_times: deque[float] = deque(maxlen=BURST_FETCHES)
+        self._burst_start: float | None = None
 
-    def note(self, *, now: float) -> None:
+    def record_fetch(self, *, now: float) -> None:
         """Record the start of a fetch from a peer or the upstream."""
-        if not self.is_on(now=now):
-            self._since = None
-        self._begun.append(now)
-        if self._since is None and self._is_many():
-            self._since = now
+        if not self.is_active(now=now):
+            self._burst_start = None
+        self._fetch_times.append(now)
+        if self._burst_start is None and self._has_reached_threshold():
+            self._burst_start = now
 
-    def is_on(self, *, now: float) -> bool:
+    def is_active(self, *, now: float) -> bool:
         """Return whether a burst is in progress."""
-        return self._since is not None and now - self._begun[-1] < QUIET
+        return self._burst_start is not None and now - self._fetch_times[-1] < IDLE_TIMEOUT
 
-    def wait(self, *, now: float) -> float:
+    def background_delay(self, *, now: float) -> float:
         """Return how many seconds background work should wait before it checks again, or 0.0 if it may run now."""
-        if self._since is None or not self.is_on(now=now) or now - self._since >= LONGEST:
+        if (
+            self._burst_start is None
+            or not self.is_active(now=now)
+            or now - self._burst_start >= MAX_BACKGROUND_DELAY
+        ):
             return 0.0
-        return QUIET
+        return IDLE_TIMEOUT
 
-    def _is_many(self) -> bool:
-        return len(self._begun) == MANY and self._begun[-1] - self._begun[0] < WITHIN
+    def _has_reached_threshold(self) -> bool:
+        return len(self._fetch_times) == BURST_FETCHES and self._fetch_times[-1] - self._fetch_times[0] < BURST_WINDOW

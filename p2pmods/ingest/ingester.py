@@ -33,12 +33,12 @@ from typing import TYPE_CHECKING, Final, Protocol
 import structlog
 import trio
 
-from p2pmods.alarms.raising import Alarms, Contradiction
+from p2pmods.alarms.raising import Alarms, ChecksumMismatch
 from p2pmods.errors import (
     HashMismatch,
     MalformedData,
     PeerError,
-    PeerSilent,
+    PeerTimeout,
     Poisoned,
     Refused,
     SourceError,
@@ -53,16 +53,16 @@ from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.hints import hint
-from p2pmods.ingest.outcome import Served
+from p2pmods.ingest.outcome import FetchResult
 from p2pmods.ingest.spool import Spool
-from p2pmods.ingest.write_behind import served_from
+from p2pmods.ingest.write_behind import result_from
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.temp import TempFile
 from p2pmods.trust.evidence import Pin, Source, SourceKind, SumdbProof
 from p2pmods.trust.files import (
     CheckedFile,
+    ExpectedHash,
     NeedsProof,
-    Statement,
     VerifiedFile,
     admit,
     check_info,
@@ -71,34 +71,34 @@ from p2pmods.trust.files import (
 )
 
 if TYPE_CHECKING:
-    from p2pmods.ingest.manifests import Manifests
+    from p2pmods.ingest.manifests import ManifestVerifier
     from p2pmods.ingest.write_behind import WriteBehind
-    from p2pmods.mesh.membership.bans import Penalties
-    from p2pmods.protocol.transfer.messages import SmallFilesBody
+    from p2pmods.mesh.membership.bans import PeerBans
+    from p2pmods.protocol.transfer.messages import MetadataBody
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile
-    from p2pmods.sumdb_client.interface import Checksums
+    from p2pmods.sumdb_client.interface import SumdbClient
     from p2pmods.trust.evidence import Evidence
 
 log = structlog.get_logger()
 
-SMALL: Final = 256 << 10  # Bytes. A `.mod` or `.info` up to this size is served from memory.
-VERIFIERS: Final = 2  # Worker threads that hash zips: one per core on a small machine.
+MAX_IN_MEMORY_METADATA: Final = 256 << 10  # Bytes. A `.mod` or `.info` up to this size is served from memory.
+HASHING_THREADS: Final = 2  # Worker threads that hash zips: one per core on a small machine.
 
 Content = TempFile | bytes | Path
 
 
-class Statements(Protocol):
+class HashLookup(Protocol):
     """Looks up the hashes that the checksum database lists for a file."""
 
-    async def statements(self, key: FileKey, *, is_needed: bool = False) -> list[Statement]:
+    async def expected_hashes(self, key: FileKey, *, is_required: bool = False) -> list[ExpectedHash]:
         """Return the expected hashes of `key`, or an empty list if none is found in time.
 
         If `is_required` is true, the file cannot be served without one, so the lookup waits longer.
         """
 
 
-class Intake:
+class Ingester:
     """Verifies downloaded files and queues them for the store. This is the only way into the store.
 
     Every `ingest_*` method raises a SourceError that explains why it rejected the file. If the content is a TempFile,
@@ -108,62 +108,62 @@ class Intake:
     def __init__(
         self,
         store: Store,
-        proofs: Statements,
+        prover: HashLookup,
         alarms: Alarms,
         write_behind: WriteBehind,
-        manifests: Manifests | None = None,
+        manifests: ManifestVerifier | None = None,
     ) -> None:
         self._manifests = manifests
         self._store = store
-        self._proofs = proofs
+        self._prover = prover
         self._alarms = alarms
         self._write_behind = write_behind
-        self._verifiers = trio.CapacityLimiter(VERIFIERS)
+        self._hashing_limiter = trio.CapacityLimiter(HASHING_THREADS)
 
     def spool(self) -> Spool:
         """Return a new buffer to download a file into. Pass its `content()` to one of the `ingest_*` methods."""
         return Spool(self._store.temp)
 
-    async def take_small(self, key: FileKey, data: bytes, source: Source, h1: str | None = None) -> Served:
+    async def ingest_metadata(self, key: FileKey, data: bytes, source: Source, h1: str | None = None) -> FetchResult:
         """Verify and store an `.info` or `.mod` file. `h1` is its hash in the requesting command's go.sum, if
         known.
         """
-        return await self._keep(self._check_small(key, data, source), source, data, h1)
+        return await self._admit_and_commit(self._check_metadata(key, data, source), source, data, h1)
 
-    async def take_zip(
+    async def ingest_zip(
         self, key: FileKey, content: TempFile | bytes, source: Source, h1: str | None = None
-    ) -> Served:
+    ) -> FetchResult:
         """Verify and store a zip. `h1` is its hash in the requesting command's go.sum, if known."""
-        return await self._keep(await self._check_zip(key, content, source), source, content, h1)
+        return await self._admit_and_commit(await self._check_zip(key, content, source), source, content, h1)
 
-    async def take_pinned(
+    async def ingest_pinned(
         self, key: FileKey, content: TempFile | bytes, source: Source, h1: str | None = None
-    ) -> Served:
+    ) -> FetchResult:
         """Verify and store a `.mod` or zip that has no proof but whose hash is in a local command's go.sum.
 
         The file is stored apart from verified files, and is served only to commands whose go.sum has the same hash.
         If `h1` is None, the file is pinned under its own hash.
         """
-        verified = await self._admit_stated(key, content, source, h1, Pin("go.sum"))
-        result = served_from(verified, content)
+        verified = await self._admit_with_hash(key, content, source, h1, Pin("go.sum"))
+        result = result_from(verified, content)
         try:
-            await trio.to_thread.run_sync(self._store.pinned.keep, verified, content)
+            await trio.to_thread.run_sync(self._store.pinned.save, verified, content)
         except (StoreError, OSError) as error:
             self._write_behind.record_unstored(key, str(error))
             if isinstance(content, TempFile):
                 content.discard()
-        return replace(result, lasting=False)
+        return replace(result, cacheable=False)
 
-    async def take_signed(
-        self, key: FileKey, content: TempFile | bytes, source: Source, statement: Statement
-    ) -> Served:
+    async def ingest_signed(
+        self, key: FileKey, content: TempFile | bytes, source: Source, expected: ExpectedHash
+    ) -> FetchResult:
         """Verify and store a private module's `.mod` or zip from a teammate, against the hash in a signed
         manifest.
         """
-        verified = await self._admit_stated(key, content, source, statement.h1, statement.evidence)
-        return await self._into_store(verified, content)
+        verified = await self._admit_with_hash(key, content, source, expected.h1, expected.evidence)
+        return await self._commit(verified, content)
 
-    async def _admit_stated(
+    async def _admit_with_hash(
         self, key: FileKey, content: TempFile | bytes, source: Source, h1: str | None, evidence: Evidence
     ) -> VerifiedFile:
         """Check an untrusted `.mod` or zip and compare it with `h1`, the hash by which it was requested, if any."""
@@ -171,52 +171,56 @@ class Intake:
             checked = await self._check_zip(key, content, source)
         else:
             data = content if isinstance(content, bytes) else content.pread(0, content.size)
-            checked = self._check_small(key, data, source)
+            checked = self._check_metadata(key, data, source)
         try:
-            expected = Statement(h1 or checked.h1 or "", evidence)
+            expected = ExpectedHash(h1 or checked.h1 or "", evidence)
             return admit(checked, source, [expected], require_proof=is_toolchain(key.module.path))
         except HashMismatch as error:
             raise Refused(source.id, f"checksum mismatch: got {error.got}, want {error.want}") from error
         except NeedsProof as error:
             raise Unavailable(source.id, "cannot verify the toolchain against the checksum database") from error
 
-    def _check_small(self, key: FileKey, data: bytes, source: Source) -> CheckedFile:
+    def _check_metadata(self, key: FileKey, data: bytes, source: Source) -> CheckedFile:
         try:
             return check_info(key, data) if key.kind is FileKind.INFO else check_mod(key, data)
         except MalformedData as error:
-            raise self._refused(key, source, error) from error
+            raise self._record_rejection(key, source, error) from error
 
     async def _check_zip(self, key: FileKey, content: TempFile | bytes, source: Source) -> CheckedFile:
         try:
-            is_untrusted = source.kind.is_stranger
-            return await trio.to_thread.run_sync(_check_received, key, content, is_untrusted, limiter=self._verifiers)
+            is_untrusted = source.kind.is_untrusted
+            return await trio.to_thread.run_sync(
+                _check_received, key, content, is_untrusted, limiter=self._hashing_limiter
+            )
         except ZipRefused as error:
-            raise self._refused(key, source, error) from error
+            raise self._record_rejection(key, source, error) from error
         except StoreError as error:
             raise Unavailable("cache", str(error)) from error
 
-    async def take_external(self, key: FileKey, path: Path, source: Source) -> Served:
+    async def ingest_from_module_cache(self, key: FileKey, path: Path, source: Source) -> FetchResult:
         """Verify a file in Go's module cache and link it into the store."""
         try:
             check = self._store.pinned.check
-            checked, _ = await trio.to_thread.run_sync(check, key, path, limiter=self._verifiers)
+            checked, _ = await trio.to_thread.run_sync(check, key, path, limiter=self._hashing_limiter)
         except (MalformedData, ZipRefused) as error:
-            raise self._refused(key, source, error) from error
+            raise self._record_rejection(key, source, error) from error
         except OSError as error:
             raise Unavailable(source.id, f"read failed: {error.strerror}") from error
-        return await self._keep(checked, source, path)
+        return await self._admit_and_commit(checked, source, path)
 
-    def from_store(self, stored: StoredFile, source: SourceKind = SourceKind.STORE) -> Served:
+    def from_store(self, stored: StoredFile, source: SourceKind = SourceKind.STORE) -> FetchResult:
         """Return a stored file as a FetchResult.
 
         Raises StoreChanged if the file has changed since it was looked up, and StoreError if it cannot be read.
         """
         body, opener = None, None
-        if stored.key.kind is not FileKind.ZIP and stored.size <= SMALL:
+        if stored.key.kind is not FileKind.ZIP and stored.size <= MAX_IN_MEMORY_METADATA:
             body = self._read(stored)
         else:
             opener = partial(self._store.open_file, stored)
-        return Served(stored.key, source, stored.size, stored.sha256, stored.h1, stored.proven, True, body, opener)
+        return FetchResult(
+            stored.key, source, stored.size, stored.sha256, stored.h1, stored.proven, True, body, opener
+        )
 
     def _read(self, stored: StoredFile) -> bytes:
         descriptor = self._store.open_file(stored)
@@ -227,10 +231,12 @@ class Intake:
         finally:
             os.close(descriptor)
 
-    async def _keep(self, checked: CheckedFile, source: Source, content: Content, h1: str | None = None) -> Served:
+    async def _admit_and_commit(
+        self, checked: CheckedFile, source: Source, content: Content, h1: str | None = None
+    ) -> FetchResult:
         key = checked.key
-        is_untrusted = source.kind.is_stranger
-        expected_hashes = await self._proofs.statements(key, is_needed=is_untrusted)
+        is_untrusted = source.kind.is_untrusted
+        expected_hashes = await self._prover.expected_hashes(key, is_required=is_untrusted)
         try:
             verified = admit(checked, source, expected_hashes, require_proof=is_toolchain(key.module.path))
         except HashMismatch as error:
@@ -238,15 +244,15 @@ class Intake:
             if is_untrusted:  # Raise no alarm, or any peer could trigger one by sending wrong bytes.
                 self._store.refuse(key, source, reason)
             else:
-                await trio.to_thread.run_sync(self._contradicted, checked, source, expected_hashes, content)
+                await trio.to_thread.run_sync(self._raise_mismatch_alarm, checked, source, expected_hashes, content)
             raise Refused(source.id, reason) from error
         except NeedsProof as error:
             what = "the toolchain" if is_toolchain(key.module.path) else "the peer's file"
             raise Unavailable(source.id, f"cannot verify {what} against the checksum database") from error
         if not expected_hashes and self._manifests is not None and self._manifests.has(key.module):
-            refusal = await trio.to_thread.run_sync(self._manifests.refusal, checked, source.id, content)
+            refusal = await trio.to_thread.run_sync(self._manifests.find_conflict, checked, source.id, content)
             if refusal is not None and h1 == checked.h1 and not isinstance(content, Path):
-                return await self.take_pinned(key, content, source, h1)
+                return await self.ingest_pinned(key, content, source, h1)
             if refusal is not None:
                 self._store.refuse(key, source, refusal)
                 advice = (
@@ -254,9 +260,9 @@ class Intake:
                     f"or remove the cached copy with `{hint(f'rm {key.module}')}`"
                 )
                 raise Refused(source.id, refusal, advice=advice)
-        return await self._into_store(verified, content)
+        return await self._commit(verified, content)
 
-    async def _into_store(self, verified: VerifiedFile, content: Content) -> Served:
+    async def _commit(self, verified: VerifiedFile, content: Content) -> FetchResult:
         result = await self._write_behind.put(verified, content)
         if not isinstance(content, Path):
             return result
@@ -271,79 +277,86 @@ class Intake:
             raise Unavailable("cache", str(error)) from error
         raise Unavailable(verified.source.id, "the file changed or could not be linked into the cache")
 
-    def _refused(self, key: FileKey, source: Source, error: MalformedData | ZipRefused) -> SourceError:
+    def _record_rejection(self, key: FileKey, source: Source, error: MalformedData | ZipRefused) -> SourceError:
         self._store.refuse(key, source, str(error))
         # A retry may fix a damaged response from the upstream, but not a zip that is too large.
-        is_final = source.kind.is_stranger or isinstance(error, ZipTooLarge)
+        is_final = source.kind.is_untrusted or isinstance(error, ZipTooLarge)
         return (Refused if is_final else Unavailable)(source.id, str(error))
 
-    def _contradicted(
-        self, checked: CheckedFile, source: Source, statements: list[Statement], content: Content
+    def _raise_mismatch_alarm(
+        self, checked: CheckedFile, source: Source, expected_hashes: list[ExpectedHash], content: Content
     ) -> None:
-        for expected in statements:
+        for expected in expected_hashes:
             if isinstance(expected.evidence, SumdbProof) and checked.h1 is not None:
-                mismatch = Contradiction(checked.key, expected.h1, checked.h1, expected.evidence, source)
-                self._alarms.contradicted(mismatch, _blob(content))
+                mismatch = ChecksumMismatch(checked.key, expected.h1, checked.h1, expected.evidence, source)
+                self._alarms.checksum_mismatch(mismatch, _as_evidence(content))
 
 
-def _check_received(key: FileKey, content: TempFile | bytes, from_stranger: bool) -> CheckedFile:
+def _check_received(key: FileKey, content: TempFile | bytes, untrusted: bool) -> CheckedFile:
     if isinstance(content, TempFile):
-        return check_zip(key, content.size, content.pread, from_stranger=from_stranger)
-    return check_zip(key, len(content), lambda at, length: content[at : at + length], from_stranger=from_stranger)
+        return check_zip(key, content.size, content.pread, untrusted=untrusted)
+    return check_zip(key, len(content), lambda at, length: content[at : at + length], untrusted=untrusted)
 
 
-def _blob(content: Content) -> bytes | Path | None:
+def _as_evidence(content: Content) -> bytes | Path | None:
     """Return `content` in the form that an alarm saves as evidence.
 
     Returns None if the disk was too full to receive the file into the store.
     """
     if isinstance(content, TempFile):
-        return content.path if content.trouble is None else None
+        return content.path if content.spill_error is None else None
     return content
 
 
-async def take_peer_small(
-    intake: Intake,
-    checksums: Checksums,
-    blame: Penalties,
+async def ingest_peer_metadata(
+    ingester: Ingester,
+    sumdb: SumdbClient,
+    bans: PeerBans,
     key: FileKey,
     node: str,
-    small: SmallFilesBody,
+    metadata: MetadataBody,
     *,
     at: float,
-) -> Served | None:
+) -> FetchResult | None:
     """Ingest the file `key` from the metadata response that peer `node` sent at time `at`.
 
     Returns None if the response does not contain the file. Raises PeerError if the file is rejected, and bans the
     peer if its data was invalid.
     """
-    data = small.files.info if key.kind is FileKind.INFO else small.files.mod
+    data = metadata.files.info if key.kind is FileKind.INFO else metadata.files.mod
     if data is None:
         return None
     try:
         if key.kind is FileKind.INFO:
             data = format_info(version_and_time(parse_info(data)))
-        if small.record is not None:
-            await checksums.receive(key.module, small.record, node)
-        return await intake.take_small(key, data, Source(SourceKind.PEER, node, at))
+        if metadata.record is not None:
+            await sumdb.receive(key.module, metadata.record, node)
+        return await ingester.ingest_metadata(key, data, Source(SourceKind.PEER, node, at))
     except (SourceError, SumdbError, PeerError, MalformedData) as error:
         log.info("rejected a file from a peer", file=str(key), peer=node, reason=str(error))
-        if isinstance(error, (Refused, PeerError, MalformedData)) and not isinstance(error, PeerSilent):
-            blame.strike(node)
+        if isinstance(error, (Refused, PeerError, MalformedData)) and not isinstance(error, PeerTimeout):
+            bans.ban(node)
         raise PeerError(node, str(error)) from error
 
 
-async def take_peer_zip(
-    intake: Intake, blame: Penalties, key: FileKey, content: TempFile | bytes, *, giver: str, culprit: str, at: float
-) -> Served:
+async def ingest_peer_zip(
+    ingester: Ingester,
+    bans: PeerBans,
+    key: FileKey,
+    content: TempFile | bytes,
+    *,
+    provider: str,
+    culprit: str,
+    at: float,
+) -> FetchResult:
     """Ingest a zip that was received from `provider` at time `at`.
 
     If the zip is invalid, bans `culprit` and raises PeerError. Raises SourceError if the zip cannot be verified now.
     In both cases the caller still owns a TempFile.
     """
     try:
-        return await intake.take_zip(key, content, Source(SourceKind.PEER, giver, at))
+        return await ingester.ingest_zip(key, content, Source(SourceKind.PEER, provider, at))
     except Refused as error:
         log.warning("rejected a zip from a peer", file=str(key), peer=culprit, reason=error.reason)
-        blame.strike(culprit)
+        bans.ban(culprit)
         raise PeerError(culprit, error.reason) from error

@@ -12,30 +12,32 @@ class ProofLimits:
     Higher concurrency makes files available to peers sooner, but takes bandwidth from builds.
     """
 
-    answer: float = 0.25  # Longest time that a response to `go` waits for the file's proof.
-    home: float = 1.0  # Timeout for getting a record from the version's home.
-    under_way: int = 16  # Concurrent lookups. Verifying a build takes about (modules / this) round trips.
-    batch: int = 256  # Module versions read from the queue at a time.
-    pause: float = 30.0  # Time between checks of the queue when nothing wakes the prover.
-    no_record: float = 24 * 3600.0  # Delay before a retry when the database has no record.
-    unreached: float = 60.0  # Delay before a retry after the first failed lookup. It doubles with each failure.
+    client_wait: float = 0.25  # Longest time that a response to `go` waits for the file's proof.
+    home_timeout: float = 1.0  # Timeout for getting a record from the version's home.
+    max_in_flight: int = 16  # Concurrent lookups. Verifying a build takes about (modules / this) round trips.
+    batch_size: int = 256  # Module versions read from the queue at a time.
+    poll_interval: float = 30.0  # Time between checks of the queue when nothing wakes the prover.
+    no_record_retry_delay: float = 24 * 3600.0  # Delay before a retry when the database has no record.
+    retry_delay: float = 60.0  # Delay before a retry after the first failed lookup. It doubles with each failure.
     max_failures: int = 8  # Consecutive failed lookups after which the whole queue backs off.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ForPeersLimits:
+class PeerFetchLimits:
     """Limits for fetches on behalf of peers. Peers choose what is fetched, so the results stay in memory."""
 
-    memory: int = 16 << 20  # Bytes of metadata, and separately of records and tiles. Enough for 1,500 versions.
+    max_cache_bytes: int = (
+        16 << 20
+    )  # Bytes of metadata, and separately of records and tiles. Enough for 1,500 versions.
     # Concurrent fetches, and separately lookups. Most of them are queued; further ones fail at once.
-    under_way: int = 512
-    heads: int = 64  # Tree heads after which the checksum database client for peers is replaced.
-    proof: float = 15.0  # Longest time that a peer's request waits for a file's proof.
-    not_found: float = 60.0  # How long a 404 is cached, matching the public mirror and the `go` command.
+    max_in_flight: int = 512
+    max_tree_heads: int = 64  # Tree heads after which the checksum database client for peers is replaced.
+    proof_timeout: float = 15.0  # Longest time that a peer's request waits for a file's proof.
+    not_found_ttl: float = 60.0  # How long a 404 is cached, matching the public mirror and the `go` command.
     # Number of 404 responses that are cached.
-    not_found_files: int = 4096
+    max_not_found_entries: int = 4096
     # Rate limit for relayed zips: per second, and a burst of one large build.
-    relayed: tuple[float, int] = (1 / 10, 2000)
+    relay_rate_limit: tuple[float, int] = (1 / 10, 2000)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,7 +48,7 @@ class CommitLimits:
     wait for commits (backpressure).
     """
 
-    files: int = 2048  # Queued files: about 700 modules, with three files each.
-    in_memory: int = 32 << 20  # Bytes of queued files that are in memory.
-    temporary: int = 96  # Queued temporary files, each using two descriptors. Lowered if the system allows few.
-    writers: int = 4  # Threads that write to the disk.
+    max_files: int = 2048  # Queued files: about 700 modules, with three files each.
+    max_memory_bytes: int = 32 << 20  # Bytes of queued files that are in memory.
+    max_temp_files: int = 96  # Queued temporary files, each using two descriptors. Lowered if the system allows few.
+    writer_threads: int = 4  # Threads that write to the disk.

@@ -35,9 +35,9 @@ from p2pmods.errors import MalformedData, Refused
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.store.files.temp import TempFile
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 from p2pmods.trust.evidence import Signed
-from p2pmods.trust.files import Statement
+from p2pmods.trust.files import ExpectedHash
 from p2pmods.trust.manifest import open_manifest
 from p2pmods.util.bounded_dict import BoundedDict
 
@@ -49,21 +49,21 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.protocol.transfer.messages import Vouched
+    from p2pmods.protocol.transfer.messages import ManifestReply
     from p2pmods.store.commit import Content
     from p2pmods.store.files.manifests import ManifestFiles
     from p2pmods.trust.files import CheckedFile
     from p2pmods.trust.manifest import Manifest, SignedManifest, Signers
 
-COLLEAGUES: Final = "teammates"
+TEAMMATES_SOURCE: Final = "teammates"
 _USE_GO_SUM: Final = "ask the module's author which hash is correct, then add it to go.sum"
-SHOWN: Final = 8  # Characters of a node ID shown in an error message.
-_REMEMBERED: Final = 1000  # Versions for which teammates' replies are kept in memory.
+SHORT_ID_LENGTH: Final = 8  # Characters of a node ID shown in an error message.
+_MAX_CACHED_REPLIES: Final = 1000  # Versions for which teammates' replies are kept in memory.
 
 log = structlog.get_logger()
 
 
-class Manifests:
+class ManifestVerifier:
     """Decides which hashes of a private module to trust, from stored manifests and those of teammates.
 
     The owner assigns two callbacks. `local_hash` returns the hash and the source of a file that is already in the
@@ -71,17 +71,17 @@ class Manifests:
     """
 
     def __init__(self, files: ManifestFiles, signers: Signers, alarms: Alarms, nursery: Tasks) -> None:
-        self.held: Callable[[FileKey], tuple[str, str] | None] = lambda _: None
+        self.local_hash: Callable[[FileKey], tuple[str, str] | None] = lambda _: None
         self.sign: Callable[[ModuleVersion], Awaitable[SignedManifest | None]]
         self._files = files
         self._signers = signers
         self._alarms = alarms
-        self._infos: BoundedDict[ModuleVersion, tuple[str, bytes]] = BoundedDict(_REMEMBERED)
-        self._heard: BoundedDict[ModuleVersion, tuple[SignedManifest, ...]] = BoundedDict(_REMEMBERED)
+        self._infos: BoundedDict[ModuleVersion, tuple[str, bytes]] = BoundedDict(_MAX_CACHED_REPLIES)
+        self._replies: BoundedDict[ModuleVersion, tuple[SignedManifest, ...]] = BoundedDict(_MAX_CACHED_REPLIES)
         self._singleflight: Singleflight[tuple[SignedManifest, ...]] = Singleflight(nursery, ())
         self._signing: Singleflight[SignedManifest | None] = Singleflight(nursery, ())
 
-    async def statement(self, mesh: Mesh, key: FileKey, *, is_wanted: bool = True) -> Statement | None:
+    async def expected_hash(self, mesh: Mesh, key: FileKey, *, is_requested: bool = True) -> ExpectedHash | None:
         """Return the hash of `key` that enough teammates in `mesh` have signed, or None if nobody has signed one.
 
         Raises Refused if there are too few signatures, if two different hashes are signed, or if the signed hash
@@ -91,33 +91,38 @@ class Manifests:
         then raise no alarm, because a teammate may have invented the version for a version list.
         """
         stored = self._files.read(key.module)
-        first = stored if stored is not None and self._counts(stored) else None
-        trusted = self._believed(key.kind, [] if first is None else [first])
+        first = stored if stored is not None and self._is_trusted(stored) else None
+        trusted = self._trusted_hashes(key.kind, [] if first is None else [first])
         if not trusted:
-            replies = [*([] if stored is None else [stored]), *await self._asked(mesh, key.module, is_wanted)]
-            consistent = [reply for reply in replies if await self._fits(reply, first, but=key.kind)]
-            trusted = self._believed(key.kind, consistent)
+            replies = [
+                *([] if stored is None else [stored]),
+                *await self._query_teammates(mesh, key.module, is_requested),
+            ]
+            consistent = [reply for reply in replies if await self._is_consistent(reply, first, skip_kind=key.kind)]
+            trusted = self._trusted_hashes(key.kind, consistent)
             if not trusted:
-                self._complain(key, replies, consistent)
+                self._raise_if_signed(key, replies, consistent)
                 return None
         if len(trusted) > 1:
-            details = " and ".join(f"{h1} by {_names(nodes)}" for h1, nodes in trusted.items())
-            raise Refused(COLLEAGUES, f"conflicting signed hashes for {key.module}: {details}", advice=_USE_GO_SUM)
+            details = " and ".join(f"{h1} by {_short_ids(nodes)}" for h1, nodes in trusted.items())
+            raise Refused(
+                TEAMMATES_SOURCE, f"conflicting signed hashes for {key.module}: {details}", advice=_USE_GO_SUM
+            )
         ((h1, nodes),) = trusted.items()
-        return Statement(h1, Signed(tuple(sorted(nodes))))
+        return ExpectedHash(h1, Signed(tuple(sorted(nodes))))
 
-    async def took(self, key: FileKey, h1: str) -> None:
+    async def record_from_teammate(self, key: FileKey, h1: str) -> None:
         """Store the manifest that lists `h1`, after a file with that hash was accepted from a teammate.
 
         The manifest then applies to the version's other files too.
         """
-        first = self._first(key.module)
-        known = [*([] if first is None else [first]), *self._heard.get(key.module, ())]
-        matching = [signed for signed in known if signed.manifest.h1(key.kind) == h1 and self._counts(signed)]
+        first = self._first_trusted(key.module)
+        known = [*([] if first is None else [first]), *self._replies.get(key.module, ())]
+        matching = [signed for signed in known if signed.manifest.h1(key.kind) == h1 and self._is_trusted(signed)]
         if not any(signed.manifest.contradicts(other.manifest) for signed, other in combinations(matching, 2)):
-            await self._keep_best(key.module, matching)
+            await self._store_best(key.module, matching)
 
-    def took_from_origin(self, module: ModuleVersion) -> None:
+    def start_signing(self, module: ModuleVersion) -> None:
         """Start signing a manifest for a version that was downloaded from its origin, without waiting for it."""
         self._signing.start(module, partial(self.sign, module))
 
@@ -125,143 +130,163 @@ class Manifests:
         """Return whether a manifest may be stored for `module`."""
         return self._files.has(module)
 
-    def refusal(self, checked: CheckedFile, source: str, content: Content) -> str | None:
+    def find_conflict(self, checked: CheckedFile, source: str, content: Content) -> str | None:
         """Compare a private module's file with the stored manifest. Blocks.
 
         If they conflict, raises an alarm and returns the reason to reject the file. Otherwise returns None. If the
         manifest lists only the `.mod`, the go.mod inside a zip must match that.
         """
-        key, actual_h1, first = checked.key, checked.h1, self._first(checked.key.module)
+        key, actual_h1, first = checked.key, checked.h1, self._first_trusted(checked.key.module)
         signed_h1 = None if first is None else first.manifest.h1(key.kind)
         if first is not None and signed_h1 is None and key.kind is FileKind.ZIP:
             key, signed_h1 = FileKey(key.module, FileKind.MOD), first.manifest.mod_h1
-            actual_h1 = mod_h1_by_zip(key.module, opened(content))
+            actual_h1 = mod_h1_from_zip(key.module, open_content(content))
         if first is None or None in (signed_h1, actual_h1) or signed_h1 == actual_h1:
             return None
-        self._alarms.signed_otherwise(first, key, str(actual_h1), source)
-        earlier = f"it was first cached as {signed_h1} (signed by {self._who(first)})"
+        self._alarms.manifest_mismatch(first, key, str(actual_h1), source)
+        earlier = f"it was first cached as {signed_h1} (signed by {self._describe_signers(first)})"
         return f"checksum mismatch for {key}: {earlier}, but is now {actual_h1}"
 
     async def info(self, mesh: Mesh, module: ModuleVersion) -> tuple[str, bytes]:
         """Return a teammate's node ID and its unverified `.info` for `module`, or empty values if none has one."""
         if module not in self._infos:
-            await self._asked(mesh, module)
+            await self._query_teammates(mesh, module)
         return self._infos.get(module, ("", b""))
 
-    async def have_other(self, mesh: Mesh | None, manifest: Manifest) -> bool:
+    async def has_conflict(self, mesh: Mesh | None, manifest: Manifest) -> bool:
         """Return whether a trusted signer has signed different content for this version, here or in `mesh`."""
         stored = self._files.read(manifest.module)
         known = [
             *([] if stored is None else [stored]),
-            *([] if mesh is None else await self._asked(mesh, manifest.module)),
+            *([] if mesh is None else await self._query_teammates(mesh, manifest.module)),
         ]
         return any(
-            signed.manifest.contradicts(manifest) and self._signers.counted(signed.signatures) for signed in known
+            signed.manifest.contradicts(manifest) and self._signers.trusted(signed.signatures) for signed in known
         )
 
-    async def add(self, own: SignedManifest) -> SignedManifest:
+    async def add_own(self, signed: SignedManifest) -> SignedManifest:
         """Store a manifest that this node has signed, and return the manifest that is now in effect.
 
         If the stored manifest has the same text, the signatures are merged. A stored, trusted manifest that agrees
         with the new one and lists the zip is kept instead. Replacing a conflicting manifest raises an alarm.
         """
-        stored = self._files.read(own.manifest.module)
+        stored = self._files.read(signed.manifest.module)
         if stored is not None:
-            await self.differ(stored, own)
-            if stored.manifest == own.manifest:
-                own = own.with_signatures_of(stored, self._signers)
-            elif self._counts(stored) and stored.manifest.zip_h1 and not stored.manifest.contradicts(own.manifest):
+            await self.report_conflict(stored, signed)
+            if stored.manifest == signed.manifest:
+                signed = signed.merge_signatures(stored, self._signers)
+            elif (
+                self._is_trusted(stored)
+                and stored.manifest.zip_h1
+                and not stored.manifest.contradicts(signed.manifest)
+            ):
                 return stored
-        if own != stored:
-            await self._keep(own)
-        return own
+        if signed != stored:
+            await self._store(signed)
+        return signed
 
-    async def take(self, manifest: SignedManifest) -> bool:
+    async def import_manifest(self, manifest: SignedManifest) -> bool:
         """Store a manifest that did not come from a teammate, and return whether it was accepted.
 
         It must be trusted and must not contradict anything that was accepted earlier. Anyone can generate a key and
         sign with it, so only the nodes listed in the `signers` setting count here.
         """
         module = manifest.manifest.module
-        first = self._first(module)
-        if not self._signers.named or not self._counts(manifest) or not await self._fits(manifest, first):
+        first = self._first_trusted(module)
+        if (
+            not self._signers.allowed
+            or not self._is_trusted(manifest)
+            or not await self._is_consistent(manifest, first)
+        ):
             return False
-        await self._keep_best(module, [*([] if first is None else [first]), manifest])
+        await self._store_best(module, [*([] if first is None else [first]), manifest])
         return True
 
     def read(self, module: ModuleVersion) -> SignedManifest | None:
         """Return the stored manifest of `module`, if any."""
         return self._files.read(module)
 
-    async def differ(self, first: SignedManifest, second: SignedManifest) -> bool:
+    async def report_conflict(self, first: SignedManifest, second: SignedManifest) -> bool:
         """Raise an alarm if two trusted manifests conflict. Return whether a new alarm was raised."""
-        if not first.manifest.contradicts(second.manifest) or not (self._counts(first) and self._counts(second)):
+        if not first.manifest.contradicts(second.manifest) or not (
+            self._is_trusted(first) and self._is_trusted(second)
+        ):
             return False
-        return await trio.to_thread.run_sync(self._alarms.signed_twice, first, second)
+        return await trio.to_thread.run_sync(self._alarms.manifest_conflict, first, second)
 
-    def _counts(self, manifest: SignedManifest) -> bool:
-        return self._signers.suffice(manifest.signatures)
+    def _is_trusted(self, manifest: SignedManifest) -> bool:
+        return self._signers.is_satisfied_by(manifest.signatures)
 
-    def _who(self, manifest: SignedManifest) -> str:
-        return "this node" if self._signers.own in manifest.signatures else _names(manifest.signatures)
+    def _describe_signers(self, manifest: SignedManifest) -> str:
+        return "this node" if self._signers.local_id in manifest.signatures else _short_ids(manifest.signatures)
 
-    def _first(self, module: ModuleVersion) -> SignedManifest | None:
+    def _first_trusted(self, module: ModuleVersion) -> SignedManifest | None:
         """Return the manifest that this node accepted first, if it is still trusted under the current settings."""
         stored = self._files.read(module)
-        return stored if stored is not None and self._counts(stored) else None
+        return stored if stored is not None and self._is_trusted(stored) else None
 
-    async def _fits(
-        self, manifest: SignedManifest, first: SignedManifest | None, but: FileKind | None = None
+    async def _is_consistent(
+        self, manifest: SignedManifest, first: SignedManifest | None, skip_kind: FileKind | None = None
     ) -> bool:
         """Return whether `manifest` agrees with `first` or, if that is None, with the files already on this machine.
 
         `skip_kind` is a kind of file that is known to be missing, and is not compared.
         """
         if first is not None:
-            await self.differ(first, manifest)
+            await self.report_conflict(first, manifest)
             return not first.manifest.contradicts(manifest.manifest)
-        for kind in {FileKind.MOD, FileKind.ZIP} - {but}:
+        for kind in {FileKind.MOD, FileKind.ZIP} - {skip_kind}:
             key, signed_h1 = FileKey(manifest.manifest.module, kind), manifest.manifest.h1(kind)
-            local = None if signed_h1 is None else self.held(key)
+            local = None if signed_h1 is None else self.local_hash(key)
             if local is not None and local[0] != signed_h1:
-                if self._counts(manifest):
-                    await trio.to_thread.run_sync(self._alarms.signed_otherwise, manifest, key, *local)
+                if self._is_trusted(manifest):
+                    await trio.to_thread.run_sync(self._alarms.manifest_mismatch, manifest, key, *local)
                 return False
         return True
 
-    def _believed(self, kind: FileKind, manifests: Iterable[SignedManifest]) -> dict[str, frozenset[str]]:
+    def _trusted_hashes(self, kind: FileKind, manifests: Iterable[SignedManifest]) -> dict[str, frozenset[str]]:
         """Return the hashes that enough trusted nodes have signed, each with its signers."""
         signers: dict[str, set[str]] = {}
         for signed in manifests:
             h1 = signed.manifest.h1(kind)
             if h1 is not None:
                 signers.setdefault(h1, set()).update(signed.signatures)
-        return {h1: self._signers.counted(nodes) for h1, nodes in signers.items() if self._signers.suffice(nodes)}
+        return {
+            h1: self._signers.trusted(nodes) for h1, nodes in signers.items() if self._signers.is_satisfied_by(nodes)
+        }
 
-    def _complain(self, key: FileKey, answers: Sequence[SignedManifest], fitting: Sequence[SignedManifest]) -> None:
+    def _raise_if_signed(
+        self, key: FileKey, replies: Sequence[SignedManifest], consistent: Sequence[SignedManifest]
+    ) -> None:
         """Raise Refused, explaining why no hash was accepted, if anyone has signed the file at all."""
-        nodes = {node for reply in answers if reply.manifest.h1(key.kind) is not None for node in reply.signatures}
-        if nodes and self._believed(key.kind, answers):
+        nodes = {node for reply in replies if reply.manifest.h1(key.kind) is not None for node in reply.signatures}
+        if nodes and self._trusted_hashes(key.kind, replies):
             raise Refused(
-                COLLEAGUES,
-                f"the cached copy of {key.module} differs from the one signed by {_names(nodes)}",
+                TEAMMATES_SOURCE,
+                f"the cached copy of {key.module} differs from the one signed by {_short_ids(nodes)}",
                 advice=_USE_GO_SUM,
             )
         if nodes:
-            count = len(self._signers.counted(nodes))
+            count = len(self._signers.trusted(nodes))
             raise Refused(
-                COLLEAGUES,
-                f"{key.module} has {count} of {self._signers.need} required signatures (signed by {_names(nodes)})",
+                TEAMMATES_SOURCE,
+                f"{key.module} has {count} of {self._signers.required} required signatures (signed by {_short_ids(nodes)})",
                 advice="ask another trusted signer to download it, or check the team's `signers` and `need` settings",
             )
 
-    async def _asked(self, mesh: Mesh, module: ModuleVersion, warns: bool = True) -> tuple[SignedManifest, ...]:
-        return await self._singleflight.get((module, warns), partial(self._ask, mesh, module, warns))
+    async def _query_teammates(
+        self, mesh: Mesh, module: ModuleVersion, report_conflicts: bool = True
+    ) -> tuple[SignedManifest, ...]:
+        return await self._singleflight.get(
+            (module, report_conflicts), partial(self._collect_replies, mesh, module, report_conflicts)
+        )
 
-    async def _ask(self, mesh: Mesh, module: ModuleVersion, warns: bool) -> tuple[SignedManifest, ...]:
+    async def _collect_replies(
+        self, mesh: Mesh, module: ModuleVersion, report_conflicts: bool
+    ) -> tuple[SignedManifest, ...]:
         manifests: dict[Manifest, SignedManifest] = {}
 
-        def on_reply(node: str, vouched: Vouched) -> bool:
+        def on_reply(node: str, vouched: ManifestReply) -> bool:
             """Record one reply and return whether to stop waiting. The first reply may be from an untrusted
             signer.
             """
@@ -269,55 +294,55 @@ class Manifests:
                 signed = open_manifest(vouched.manifest, module)
             except MalformedData as error:
                 log.info("rejected a manifest from a peer", peer=node, reason=str(error))
-                mesh.blame.strike(node)
+                mesh.bans.ban(node)
                 return False
             same = manifests.get(signed.manifest)
-            manifests[signed.manifest] = signed if same is None else same.with_signatures_of(signed, self._signers)
-            if module not in self._infos or self._counts(signed):
+            manifests[signed.manifest] = signed if same is None else same.merge_signatures(signed, self._signers)
+            if module not in self._infos or self._is_trusted(signed):
                 self._infos[module] = node, vouched.info
-            return bool(self._believed(FileKind.MOD, manifests.values()))
+            return bool(self._trusted_hashes(FileKind.MOD, manifests.values()))
 
         await mesh.manifests.ask(module, on_reply)
-        replies = self._heard[module] = tuple(manifests.values())
-        if warns:
-            await self._warn(mesh, module, replies)
+        replies = self._replies[module] = tuple(manifests.values())
+        if report_conflicts:
+            await self._broadcast_conflict(mesh, module, replies)
         return replies
 
-    async def _warn(self, mesh: Mesh, module: ModuleVersion, answers: Sequence[SignedManifest]) -> None:
+    async def _broadcast_conflict(self, mesh: Mesh, module: ModuleVersion, replies: Sequence[SignedManifest]) -> None:
         """Notify all teammates if two of the known manifests conflict."""
         stored = self._files.read(module)
-        for first, second in combinations([*([] if stored is None else [stored]), *answers], 2):
-            if await self.differ(first, second):
-                await mesh.manifests.warn(module, first.note, second.note)
+        for first, second in combinations([*([] if stored is None else [stored]), *replies], 2):
+            if await self.report_conflict(first, second):
+                await mesh.manifests.report_conflict(module, first.note, second.note)
                 return
 
-    async def _keep_best(self, module: ModuleVersion, manifests: Sequence[SignedManifest]) -> None:
+    async def _store_best(self, module: ModuleVersion, manifests: Sequence[SignedManifest]) -> None:
         """Store the most complete of `manifests`, which must agree, with all the signatures on the same text."""
         if not manifests:
             return
         best = max(manifests, key=lambda signed: (signed.manifest.zip_h1 is not None, len(signed.signatures)))
         for other in manifests:
             if other.manifest == best.manifest:
-                best = best.with_signatures_of(other, self._signers)
+                best = best.merge_signatures(other, self._signers)
         if best != self._files.read(module):
-            await self._keep(best)
+            await self._store(best)
 
-    async def _keep(self, manifest: SignedManifest) -> None:
+    async def _store(self, manifest: SignedManifest) -> None:
         try:
-            await trio.to_thread.run_sync(self._files.keep, manifest)
+            await trio.to_thread.run_sync(self._files.save, manifest)
         except OSError as error:
             log.warning("failed to save a manifest", module=str(manifest.manifest.module), error=error.strerror)
 
 
-def _names(nodes: Iterable[str]) -> str:
-    return ", ".join(sorted(node[:SHOWN] for node in nodes))
+def _short_ids(nodes: Iterable[str]) -> str:
+    return ", ".join(sorted(node[:SHORT_ID_LENGTH] for node in nodes))
 
 
-def opened(content: Content) -> IO[bytes]:
+def open_content(content: Content) -> IO[bytes]:
     """Return a seekable file object for the content of a zip."""
     if isinstance(content, bytes):
         return io.BytesIO(content)
-    return os.fdopen(content.open(), "rb") if isinstance(content, TempFile) else reading(content)
+    return os.fdopen(content.open(), "rb") if isinstance(content, TempFile) else open_for_reading(content)
 
 
 def read_go_mod(module: ModuleVersion, file: IO[bytes]) -> bytes | None:
@@ -329,7 +354,7 @@ def read_go_mod(module: ModuleVersion, file: IO[bytes]) -> bytes | None:
             return None
 
 
-def mod_h1_by_zip(module: ModuleVersion, file: IO[bytes]) -> str | None:
+def mod_h1_from_zip(module: ModuleVersion, file: IO[bytes]) -> str | None:
     """Return the hash that the `.mod` must have according to the zip in `file`. Blocks.
 
     Returns None if the zip does not determine it: a module need not have a go.mod, and Git may change its line

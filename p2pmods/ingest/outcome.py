@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import NotFound, P2pmodsError, Refused, SourceError, Unavailable, printable
 from p2pmods.hints import hint as command_hint
-from p2pmods.upstream.errors import ProxiesLackIt
+from p2pmods.upstream.errors import NotOnAnyProxy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 
 MAX_ERROR_LINES: Final = 8  # Lines of a text/plain error that the `go` command prints (see cmd/go/internal/web).
 MAX_ERROR_BYTES: Final = 640  # Approximate number of bytes of such an error that the `go` command prints.
-MAX_NAME: Final = 240  # Bytes of an error text for the file name, and separately for the summary.
-MIN_REASON: Final = 40  # Minimum bytes of an error text for each source's reason.
+MAX_NAME_BYTES: Final = 240  # Bytes of an error text for the file name, and separately for the summary.
+MIN_REASON_BYTES: Final = 40  # Minimum bytes of an error text for each source's reason.
 CACHED_ONLY_MISS: Final = "not cached, and the request is for cached files only"
 
 
 @dataclass(frozen=True, slots=True)
-class Served:
+class FetchResult:
     """A file that is ready to be served. Its content is in `body` if it is small; otherwise call `open`."""
 
     key: FileKey
@@ -37,12 +37,12 @@ class Served:
     h1: str | None
     proven: bool
     # False if the next request may get another result, as after a synthesized `.info`.
-    lasting: bool
+    cacheable: bool
     body: bytes | None
     # Returns a new file descriptor.
     open: Callable[[], int] | None
     # Node ID of the peer that sent the file, if any.
-    giver: str = ""
+    provider: str = ""
 
 
 class FailureVerdict(StrEnum):
@@ -81,10 +81,10 @@ class FetchFailed(P2pmodsError):
 
         A `hint:` line comes last, if it fits along with all the reasons.
         """
-        name = printable(self.name.encode("ascii", "backslashreplace"), MAX_NAME)
+        name = printable(self.name.encode("ascii", "backslashreplace"), MAX_NAME_BYTES)
         lines = [f"p2pmods: {name}: {self.verdict.value}"]
         if self.hint:
-            lines.append(printable(self.hint, MAX_NAME))
+            lines.append(printable(self.hint, MAX_NAME_BYTES))
         free_bytes = MAX_ERROR_BYTES - sum(len(line.encode()) + 1 for line in lines)
         reasons = [printable(f"{error.source}: {error.reason}", MAX_ERROR_BYTES) for error in self.reasons]
         advice = self.advice or self._default_advice()
@@ -92,9 +92,9 @@ class FetchFailed(P2pmodsError):
         needed = sum(len(line.encode()) + 1 for line in (*reasons, hint_line))
         if advice and needed <= free_bytes and len(lines) + len(reasons) < MAX_ERROR_LINES:
             return "\n".join([*lines, *reasons, hint_line]) + "\n"
-        sources = self.reasons[: min(MAX_ERROR_LINES - len(lines), max(1, free_bytes // MIN_REASON))]
+        sources = self.reasons[: min(MAX_ERROR_LINES - len(lines), max(1, free_bytes // MIN_REASON_BYTES))]
         for error in sources:
-            bytes_per_reason = max(MIN_REASON, free_bytes // len(sources)) - 1
+            bytes_per_reason = max(MIN_REASON_BYTES, free_bytes // len(sources)) - 1
             lines.append(printable(f"{error.source}: {error.reason}", bytes_per_reason))
         return "\n".join(lines) + "\n"
 
@@ -106,14 +106,14 @@ class FetchFailed(P2pmodsError):
         return f"try again, or run `{command_hint('doctor')}` to diagnose the problem"
 
 
-def verdict_of(errors: Sequence[SourceError]) -> FailureVerdict:
+def failure_verdict(errors: Sequence[SourceError]) -> FailureVerdict:
     """Return the verdict for a failed fetch, which is decided by the last source that was tried.
 
     ProxiesLackIt counts as "not found" for the `go` command, although peers may still be asked.
     """
     last = errors[-1] if errors else None
     match last:
-        case NotFound() | ProxiesLackIt() | None:
+        case NotFound() | NotOnAnyProxy() | None:
             return FailureVerdict.NOT_FOUND
         case Refused():
             return FailureVerdict.REFUSED

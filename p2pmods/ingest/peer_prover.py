@@ -18,13 +18,13 @@ import trio
 
 from p2pmods.concurrency.singleflight import SharedWork, Singleflight
 from p2pmods.errors import SourceError, SumdbError
-from p2pmods.ingest.prover import NEEDED_WAIT, statement_for
+from p2pmods.ingest.prover import REQUIRED_PROOF_TIMEOUT, expected_hash_for
 from p2pmods.protocol.wire.sumdb_messages import AskHead, HeadBundle, NotHeld
-from p2pmods.store.files.sumdb import ChecksumFiles, SumdbDirectory
+from p2pmods.store.files.sumdb import SumdbDirectory, SumdbFiles
 from p2pmods.sumdb.note import parse_verifier
 from p2pmods.sumdb.tlog import TreeHead, open_head
-from p2pmods.sumdb_client.client import DatabaseChecksums
-from p2pmods.sumdb_client.local_go_state import LocalClients
+from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.local_go_state import LocalGoState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -32,21 +32,21 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.errors import SumdbSecurityError
     from p2pmods.gomod.module import FileKey, ModuleVersion
-    from p2pmods.ingest.limits import ForPeersLimits
-    from p2pmods.protocol.wire.sumdb_messages import Question, RecordBundle, Reply
+    from p2pmods.ingest.limits import PeerFetchLimits
+    from p2pmods.protocol.wire.sumdb_messages import RecordBundle, SumdbReply, SumdbRequest
     from p2pmods.sumdb.tiles import Tile
-    from p2pmods.sumdb_client.interface import Checksums, DatabaseAlarm, Proof
-    from p2pmods.sumdb_client.peer_source import PeerChecksumSource
-    from p2pmods.trust.files import Statement
+    from p2pmods.sumdb_client.interface import DatabaseAlarm, Proof, SumdbClient
+    from p2pmods.sumdb_client.peer_source import PeerSumdbSource
+    from p2pmods.trust.files import ExpectedHash
     from p2pmods.upstream.goproxy_list import Upstream
 
 
-class FetchedFiles(SumdbDirectory):
+class MemorySumdbCache(SumdbDirectory):
     """An in-memory LRU cache of checksum database files, keyed by their paths below `root`. Thread-safe."""
 
-    def __init__(self, root: Path, most: int) -> None:
+    def __init__(self, root: Path, max_bytes: int) -> None:
         super().__init__(root)
-        self._most = most
+        self._max_bytes = max_bytes
         self._files: OrderedDict[Path, bytes] = OrderedDict()
         self._lock = threading.Lock()
         self.bytes = 0
@@ -64,23 +64,23 @@ class FetchedFiles(SumdbDirectory):
         with self._lock:
             self.bytes += len(data) - len(self._files.pop(path, b""))
             self._files[path] = data
-            while self.bytes > self._most:
+            while self.bytes > self._max_bytes:
                 self.bytes -= len(self._files.popitem(last=False)[1])
 
 
-class _MemoryFiles(ChecksumFiles):
+class _MemoryFiles(SumdbFiles):
     """Reads this node's checksum database files, but writes to an in-memory cache.
 
     Only the evidence for an alarm is written to disk, because it must survive a restart.
     """
 
-    def __init__(self, data: Path, name: str, fetched: FetchedFiles) -> None:
+    def __init__(self, data: Path, name: str, memory_cache: MemorySumdbCache) -> None:
         super().__init__(data, name)
-        self._disk = ChecksumFiles(data, name)
-        self._fetched = fetched
+        self._disk = SumdbFiles(data, name)
+        self._memory_cache = memory_cache
 
     def read(self, path: Path | str, limit: int) -> bytes | None:
-        found = self._fetched.read(path, limit)
+        found = self._memory_cache.read(path, limit)
         return self._disk.read(path, limit) if found is None else found
 
     def load_heads(self, _verifier: object) -> list[TreeHead]:
@@ -91,24 +91,24 @@ class _MemoryFiles(ChecksumFiles):
 
     def _save(self, files: Mapping[Path, bytes]) -> None:
         for path, data in files.items():
-            self._fetched.put(path, data)
+            self._memory_cache.put(path, data)
 
 
-class _OwnHead(LocalClients):
+class _MainClientHead(LocalGoState):
     """Presents the main client's tree head to the second client as if it were the `go` command's."""
 
-    def __init__(self, checksums: Checksums, key: str) -> None:
+    def __init__(self, sumdb: SumdbClient, key: str) -> None:
         self.directory = None
-        self._question = AskHead(checksums.name, None)
-        self._reply = checksums.reply
+        self._request = AskHead(sumdb.name, None)
+        self._reply = sumdb.reply
         self._verifier = parse_verifier(key)
-        self._opened: TreeHead | None = None
+        self._head: TreeHead | None = None
 
     def latest(self) -> TreeHead | None:
-        reply = self._reply(self._question)
-        if isinstance(reply, HeadBundle) and (self._opened is None or self._opened.note != reply.note):
-            self._opened = open_head(reply.note, self._verifier)
-        return self._opened
+        reply = self._reply(self._request)
+        if isinstance(reply, HeadBundle) and (self._head is None or self._head.note != reply.note):
+            self._head = open_head(reply.note, self._verifier)
+        return self._head
 
     def newest_in_cache(self) -> TreeHead | None:
         return None
@@ -124,7 +124,7 @@ class AnonymousUpstream:
         return await self._upstream.fetch_sumdb(name, endpoint, url=url, anonymous=True)
 
 
-class ChecksumsForPeers:
+class PeerSumdbClient:
     """Answers peers' checksum database requests, and looks up missing records for them.
 
     `sumdb` is the node's main client. The other arguments are passed to the second CachingSumdbClient.
@@ -132,30 +132,30 @@ class ChecksumsForPeers:
 
     def __init__(
         self,
-        checksums: DatabaseChecksums,
+        sumdb: CachingSumdbClient,
         key: str,
-        fetched: FetchedFiles,
+        memory_cache: MemorySumdbCache,
         *,
         data: Path,
         upstream: Upstream,
         url: str | None,
         nursery: Tasks,
         on_alarm: Callable[[DatabaseAlarm], None],
-        peers: Callable[[], PeerChecksumSource],
-        may_name: Callable[[str], bool],
-        limits: ForPeersLimits,
+        peers: Callable[[], PeerSumdbSource],
+        may_share_path: Callable[[str], bool],
+        limits: PeerFetchLimits,
     ) -> None:
         self.limits = limits
-        self.name = checksums.name
-        self._checksums = checksums
+        self.name = sumdb.name
+        self._sumdb = sumdb
         self._singleflight: Singleflight[Proof] = Singleflight(nursery, (SourceError, SumdbError))
 
         def freeze_both(alarm: DatabaseAlarm) -> None:
-            checksums.freeze(alarm)
+            sumdb.freeze(alarm)
             on_alarm(alarm)
 
-        go_state = _OwnHead(checksums, key)
-        self._new_client: Callable[[], DatabaseChecksums] = lambda: DatabaseChecksums(
+        go_state = _MainClientHead(sumdb, key)
+        self._new_client: Callable[[], CachingSumdbClient] = lambda: CachingSumdbClient(
             key,
             data=data,
             source=AnonymousUpstream(upstream),
@@ -163,26 +163,26 @@ class ChecksumsForPeers:
             nursery=nursery,
             on_alarm=freeze_both,
             peers=peers,
-            may_name=may_name,
-            files=_MemoryFiles(data, checksums.name, fetched),
-            clients=go_state,
-            limits=checksums.limits,
+            may_share_path=may_share_path,
+            files=_MemoryFiles(data, sumdb.name, memory_cache),
+            go_state=go_state,
+            limits=sumdb.limits,
         )
-        self._client: DatabaseChecksums | None = None
+        self._client: CachingSumdbClient | None = None
 
-    def held_proof(self, module: ModuleVersion) -> Proof | None:
+    def cached_proof(self, module: ModuleVersion) -> Proof | None:
         """Return the proof for `module` if either client has it cached."""
-        found = self._checksums.held_proof(module)
-        return found if found is not None or self._client is None else self._client.held_proof(module)
+        found = self._sumdb.cached_proof(module)
+        return found if found is not None or self._client is None else self._client.cached_proof(module)
 
-    def reply(self, question: Question) -> Reply:
+    def reply(self, request: SumdbRequest) -> SumdbReply:
         """Answer a peer's request from the cache of either client. See `SumdbClient.reply`."""
-        reply = self._checksums.reply(question)
-        return self._client.reply(question) if isinstance(reply, NotHeld) and self._client is not None else reply
+        reply = self._sumdb.reply(request)
+        return self._client.reply(request) if isinstance(reply, NotHeld) and self._client is not None else reply
 
     def start(self, module: ModuleVersion) -> SharedWork[Proof]:
         """Start or join the lookup of a version's record. The lookup fails at once if too many are in flight."""
-        if len(self._singleflight) < self.limits.under_way:
+        if len(self._singleflight) < self.limits.max_in_flight:
             return self._singleflight.start(module, partial(self._prove, module))
         refused: SharedWork[Proof] = SharedWork()
         refused.fail(SumdbError(f"{self.name}: too many lookups on behalf of peers"))
@@ -190,34 +190,34 @@ class ChecksumsForPeers:
 
     async def tile(self, path: str) -> bytes:
         """Return a tile like `SumdbClient.tile`, but request it anonymously and cache it only in memory."""
-        return await (await self._current()).tile(path)
+        return await (await self._current_client()).tile(path)
 
     async def receive(self, module: ModuleVersion, bundle: RecordBundle | None, node_id: str) -> Proof:
         """Verify a peer's record like `SumdbClient.receive`, but cache it only in memory."""
-        return self.held_proof(module) or await (await self._current()).receive(module, bundle, node_id)
+        return self.cached_proof(module) or await (await self._current_client()).receive(module, bundle, node_id)
 
-    async def statements(self, key: FileKey, *, is_needed: bool = False) -> list[Statement]:
+    async def expected_hashes(self, key: FileKey, *, is_required: bool = False) -> list[ExpectedHash]:
         """Return the expected hashes of a file that will be sent to a peer.
 
         Unlike `Prover.expected_hashes`, this always waits for the proof.
         """
         try:
-            with trio.move_on_after(NEEDED_WAIT):
-                expected = statement_for(key, await self.start(key.module).wait())
+            with trio.move_on_after(REQUIRED_PROOF_TIMEOUT):
+                expected = expected_hash_for(key, await self.start(key.module).wait())
                 return [] if expected is None else [expected]
         except (SourceError, SumdbError):
             pass
         return []
 
     async def _prove(self, module: ModuleVersion) -> Proof:
-        return self.held_proof(module) or await (await self._current()).prove(module)
+        return self.cached_proof(module) or await (await self._current_client()).prove(module)
 
-    async def _current(self) -> DatabaseChecksums:
+    async def _current_client(self) -> CachingSumdbClient:
         """Return the second client, with a tree head at least as new as the main client's. Raises SumdbError."""
-        if self._checksums.statistics().alarm is not None:
+        if self._sumdb.statistics().alarm is not None:
             raise SumdbError(f"{self.name} is frozen, so no new records are accepted")
-        if self._client is None or self._client.statistics().heads > self.limits.heads:
+        if self._client is None or self._client.statistics().heads > self.limits.max_tree_heads:
             self._client = self._new_client()
         client = self._client
-        await client.follow_clients()
+        await client.sync_with_go()
         return client

@@ -20,12 +20,12 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.alarms.raising import Alarms, Contradiction, Receivers
+from p2pmods.alarms.raising import Alarms, ChecksumMismatch, UnprovenDeliveries
 from p2pmods.concurrency.backoff import Backoff, FailureLog, Retry
-from p2pmods.concurrency.lag_timeout import waiting
-from p2pmods.concurrency.request_context import in_haste
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import SharedWork, Singleflight
-from p2pmods.concurrency.waiters import patience
+from p2pmods.concurrency.waiters import timeout_unless_client_waits
 from p2pmods.errors import (
     NotFound,
     PeerError,
@@ -35,14 +35,14 @@ from p2pmods.errors import (
     StoreError,
     SumdbError,
     Tombstoned,
-    words,
+    describe_error,
 )
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.ingest.limits import ProofLimits
 from p2pmods.store.datadir import fs
 from p2pmods.trust.evidence import SumdbProof
-from p2pmods.trust.files import Statement
+from p2pmods.trust.files import ExpectedHash
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -51,25 +51,25 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.ingest.burst_detector import BurstDetector
     from p2pmods.store.store import Store, StoredFile
-    from p2pmods.sumdb_client.interface import Checksums, Proof
+    from p2pmods.sumdb_client.interface import Proof, SumdbClient
     from p2pmods.trust.files import VerifiedFile
 
 # Seconds to wait for the proof of a toolchain or a peer's file, which cannot be served without.
-NEEDED_WAIT: Final = 60.0
+REQUIRED_PROOF_TIMEOUT: Final = 60.0
 MAX_TRACKED_FAILURES: Final = 10_000  # Module versions whose failed lookups are counted.
-_EXPECTED: Final = (SourceError, SumdbError)
+_LOOKUP_ERRORS: Final = (SourceError, SumdbError)
 
 log = structlog.get_logger()
 
 
-def statement_for(key: FileKey, proof: Proof) -> Statement | None:
+def expected_hash_for(key: FileKey, proof: Proof) -> ExpectedHash | None:
     """Return the hash that `proof` lists for this file, or None for an `.info` or if the record lacks that line."""
     h1 = {FileKind.MOD: proof.mod_h1, FileKind.ZIP: proof.zip_h1}.get(key.kind)
-    return None if h1 is None else Statement(h1, SumdbProof(proof.database, proof.record_id, proof.tree))
+    return None if h1 is None else ExpectedHash(h1, SumdbProof(proof.database, proof.record_id, proof.tree))
 
 
-def _as_list(key: FileKey, proof: Proof | None) -> list[Statement]:
-    expected = None if proof is None else statement_for(key, proof)
+def _expected_hashes(key: FileKey, proof: Proof | None) -> list[ExpectedHash]:
+    expected = None if proof is None else expected_hash_for(key, proof)
     return [] if expected is None else [expected]
 
 
@@ -83,7 +83,7 @@ class _Round:
     last_error: str = ""
 
 
-class Proofs:
+class Prover:
     """Looks up proofs in the checksum database and compares them with the cached files.
 
     Concurrent lookups of the same module version are merged. `record_home` returns the nearby node to ask first for a
@@ -93,9 +93,9 @@ class Proofs:
     def __init__(
         self,
         store: Store,
-        checksums: Checksums,
+        sumdb: SumdbClient,
         alarms: Alarms,
-        receivers: Receivers,
+        unproven_deliveries: UnprovenDeliveries,
         burst: BurstDetector,
         *,
         is_public: Callable[[str], bool],
@@ -105,18 +105,18 @@ class Proofs:
     ) -> None:
         self._limits = limits or ProofLimits()
         self._store = store
-        self._checksums = checksums
+        self._sumdb = sumdb
         self._alarms = alarms
-        self._receivers = receivers
+        self._unproven_deliveries = unproven_deliveries
         self._is_public = is_public
-        self._singleflight: Singleflight[Proof] = Singleflight(nursery, _EXPECTED)
+        self._singleflight: Singleflight[Proof] = Singleflight(nursery, _LOOKUP_ERRORS)
         self._nursery = nursery
-        self._woken = trio.Event()
+        self._wakeup = trio.Event()
         self._burst = burst
-        self._off = checksums.statistics().state == "off"
+        self._is_disabled = sumdb.statistics().state == "off"
         self.record_home = record_home
         self._pinned_due: dict[ModuleVersion, float] = {}  # When to retry the lookup for each pinned file.
-        self._backoff = Backoff(self._limits.unreached)
+        self._backoff = Backoff(self._limits.retry_delay)
         self._queue_retry = Retry("verify cached modules against the checksum database", self._backoff)
         self._lookup_failures: BoundedDict[ModuleVersion, int] = BoundedDict(MAX_TRACKED_FAILURES)
         self._lookup_log = FailureLog("checksum database lookup failed; will retry")
@@ -125,83 +125,87 @@ class Proofs:
         """Return whether this module path may be sent to the checksum database."""
         return self._is_public(path)
 
-    def is_wanted(self, key: FileKey) -> bool:
+    def needs_proof(self, key: FileKey) -> bool:
         """Return whether this file is verified against the database, as a public module's `.mod` and zip are."""
-        return not self._off and key.kind is not FileKind.INFO and self._is_public(key.module.path)
+        return not self._is_disabled and key.kind is not FileKind.INFO and self._is_public(key.module.path)
 
     def start(self, module: ModuleVersion) -> SharedWork[Proof]:
         """Start or join the lookup of a version's record. The cached files are compared with it when it arrives."""
-        with in_haste(math.inf):  # The checksum database client chooses its own fallbacks.
+        with fail_fast(math.inf):  # The checksum database client chooses its own fallbacks.
             return self._singleflight.start(module, partial(self._prove, module))
 
-    def known(self, key: FileKey) -> list[Statement]:
+    def cached_hashes(self, key: FileKey) -> list[ExpectedHash]:
         """Return the expected hashes of `key` if its proof is cached, without a lookup."""
-        proof = self._checksums.held_proof(key.module) if self.is_wanted(key) else None
-        return _as_list(key, proof)
+        proof = self._sumdb.cached_proof(key.module) if self.needs_proof(key) else None
+        return _expected_hashes(key, proof)
 
-    async def statements(self, key: FileKey, *, is_needed: bool = False) -> list[Statement]:
+    async def expected_hashes(self, key: FileKey, *, is_required: bool = False) -> list[ExpectedHash]:
         """Return the expected hashes of `key`, or an empty list if the proof does not arrive in time.
 
         A response waits only briefly for the proof, and not at all during a burst: the `go` command checks the file
         itself, and the queue verifies it soon afterward. It waits up to REQUIRED_PROOF_TIMEOUT for a toolchain, or if
         `is_required` says that the file cannot be served without a proof.
         """
-        if not self.is_wanted(key):
+        if not self.needs_proof(key):
             return []
-        proof = self._checksums.held_proof(key.module)
-        urgent = is_needed or is_toolchain(key.module.path)
-        if proof is None and (urgent or not self._burst.is_on(now=trio.current_time())):
-            with patience(NEEDED_WAIT) if urgent else trio.move_on_after(self._limits.answer):
+        proof = self._sumdb.cached_proof(key.module)
+        urgent = is_required or is_toolchain(key.module.path)
+        if proof is None and (urgent or not self._burst.is_active(now=trio.current_time())):
+            with (
+                timeout_unless_client_waits(REQUIRED_PROOF_TIMEOUT)
+                if urgent
+                else trio.move_on_after(self._limits.client_wait)
+            ):
                 try:
                     proof = await self.start(key.module).wait()
-                except _EXPECTED as error:
+                except _LOOKUP_ERRORS as error:
                     log.debug("checksum database lookup failed during a download", file=str(key), reason=str(error))
-        return _as_list(key, proof)
+        return _expected_hashes(key, proof)
 
-    def begin(self, key: FileKey) -> None:
+    def on_fetch_started(self, key: FileKey) -> None:
         """Record that a download of `key` is starting, and look up its proof in parallel except during a burst."""
         now = trio.current_time()
-        self._burst.note(now=now)
-        if self.is_wanted(key) and not self._burst.is_on(now=now):
+        self._burst.record_fetch(now=now)
+        if self.needs_proof(key) and not self._burst.is_active(now=now):
             self.start(key.module)
 
-    def keep_record(self, key: FileKey) -> None:
+    def store_record(self, key: FileKey) -> None:
         """Make sure that the record for `key` is stored, so that later lookups find it.
 
         Call this when a client requests a file that may have been fetched for a peer, whose record is only in memory.
         """
-        if self.is_wanted(key) and self._checksums.held_proof(key.module) is None:
+        if self.needs_proof(key) and self._sumdb.cached_proof(key.module) is None:
             self.start(key.module)
 
-    def committed(self, verified: VerifiedFile) -> None:
+    def on_committed(self, verified: VerifiedFile) -> None:
         """Wake the queue for a file that was committed unverified, or verify it now if its proof has since
         arrived.
         """
         key = verified.key
-        if verified.proven or not self.is_wanted(key):
+        if verified.proven or not self.needs_proof(key):
             return
-        self._woken.set()
-        if self._checksums.held_proof(key.module) is not None:
+        self._wakeup.set()
+        if self._sumdb.cached_proof(key.module) is not None:
             self._singleflight.start(key, partial(self._prove, key.module))
 
     def wake(self) -> None:
         """Check the queue now, because unverified files may have been added."""
-        self._woken.set()
+        self._wakeup.set()
 
-    async def prove_all(self, modules: Iterable[ModuleVersion], *, within: float) -> int:
+    async def prove_all(self, modules: Iterable[ModuleVersion], *, timeout: float) -> int:
         """Verify the cached files of `modules` within `timeout` seconds, and return how many remain unverified.
 
         Raises StoreError.
         """
         unproven = await trio.to_thread.run_sync(self._unproven, modules)
-        limiter = trio.CapacityLimiter(self._limits.under_way)
+        limiter = trio.CapacityLimiter(self._limits.max_in_flight)
 
         async def prove(module: ModuleVersion) -> None:
             async with limiter:
-                with suppress(*_EXPECTED):
+                with suppress(*_LOOKUP_ERRORS):
                     await self.start(module).wait()
 
-        with trio.move_on_after(within):
+        with trio.move_on_after(timeout):
             async with trio.open_nursery() as nursery:
                 for module in dict.fromkeys(key.module for key in unproven):
                     nursery.start_soon(prove, module)
@@ -209,12 +213,12 @@ class Proofs:
 
     def _unproven(self, modules: Iterable[ModuleVersion]) -> list[FileKey]:
         """Return the cached public `.mod` files and zips of `modules` that have no proof."""
-        return sorted(filter(self.is_wanted, self._store.which_unproven(modules)))
+        return sorted(filter(self.needs_proof, self._store.filter_unproven(modules)))
 
     async def _prove(self, module: ModuleVersion) -> Proof:
         if not self._is_public(module.path):  # The path may have become private while it was queued.
-            raise Refused(self._checksums.name, f"{module.path} is private, so it is not looked up")
-        proof = await self._checksums.prove(module)
+            raise Refused(self._sumdb.name, f"{module.path} is private, so it is not looked up")
+        proof = await self._sumdb.prove(module)
         await self.attach_proof(module, proof)
         self._lookup_failures.pop(module, None)
         if self._queue_retry.failures:
@@ -224,20 +228,20 @@ class Proofs:
     async def attach_proof(self, module: ModuleVersion, proof: Proof) -> None:
         """Attach `proof` to the cached files of `module`, and stop serving those that it contradicts."""
         for key in await trio.to_thread.run_sync(self._attach_proof, module, proof):
-            self._receivers.forget(key)
+            self._unproven_deliveries.forget(key)
 
     def _attach_proof(self, module: ModuleVersion, proof: Proof) -> list[FileKey]:
         """Compare the cached files with `proof` and return those that became verified. Blocks."""
         proven = []
         for kind in (FileKind.MOD, FileKind.ZIP):
             key = FileKey(module, kind)
-            expected = statement_for(key, proof)
+            expected = expected_hash_for(key, proof)
             if expected is None:
                 continue
             try:
-                proven += [key for stored in self._store.held(key) if self._judge_stored(stored, expected)]
-                pinned_files = [file for file in self._store.pinned.of(module) if file.key == key]
-                proven += [key for file in pinned_files if self._judge_pinned(file, expected)]
+                proven += [key for stored in self._store.indexed_copies(key) if self._verify_stored(stored, expected)]
+                pinned_files = [file for file in self._store.pinned.files_for(module) if file.key == key]
+                proven += [key for file in pinned_files if self._verify_pinned(file, expected)]
             except StoreError as error:
                 log.warning(
                     "failed to verify a cached file against its checksum database record",
@@ -246,72 +250,76 @@ class Proofs:
                 )
         return proven
 
-    def _judge_stored(self, held: StoredFile, statement: Statement) -> bool:
+    def _verify_stored(self, stored: StoredFile, expected: ExpectedHash) -> bool:
         """Compare a stored file with its expected hash and return whether it became verified. Raises StoreError."""
-        assert isinstance(statement.evidence, SumdbProof)
-        if held.h1 is None or (held.h1 == statement.h1 and held.proven):
+        assert isinstance(expected.evidence, SumdbProof)
+        if stored.h1 is None or (stored.h1 == expected.h1 and stored.proven):
             return False
-        if held.h1 == statement.h1:
-            self._store.add_evidence(held, statement.evidence)
+        if stored.h1 == expected.h1:
+            self._store.add_evidence(stored, expected.evidence)
             return True
-        self._take_out(held, Contradiction(held.key, statement.h1, held.h1, statement.evidence, held.source))
+        self._withdraw_mismatch(
+            stored, ChecksumMismatch(stored.key, expected.h1, stored.h1, expected.evidence, stored.source)
+        )
         return False
 
-    def _judge_pinned(self, kept: StoredFile, statement: Statement) -> bool:
+    def _verify_pinned(self, pinned: StoredFile, expected: ExpectedHash) -> bool:
         """Compare a file that only a go.sum pins with its expected hash, and return whether it became verified.
 
         A matching file moves into the store, where every client can get it. A mismatching file is deleted.
         """
-        assert isinstance(statement.evidence, SumdbProof)
-        assert kept.h1 is not None
-        if kept.h1 == statement.h1:
-            if self._store.pinned.gives_way(kept.path):
+        assert isinstance(expected.evidence, SumdbProof)
+        assert pinned.h1 is not None
+        if pinned.h1 == expected.h1:
+            if self._store.pinned.is_expendable(pinned.path):
                 return False  # It was fetched for peers, which must not choose what enters the store.
             with suppress(Poisoned, Tombstoned):
-                self._store.adopt_pinned(kept, statement)
+                self._store.promote_pinned(pinned, expected)
             return True
-        if self._receivers.of(kept.key):
-            mismatch = Contradiction(kept.key, statement.h1, kept.h1, statement.evidence, kept.source)
-            self._alarms.contradicted(mismatch, kept.path)
-        fs.remove(kept.path)
+        if self._unproven_deliveries.get(pinned.key):
+            mismatch = ChecksumMismatch(pinned.key, expected.h1, pinned.h1, expected.evidence, pinned.source)
+            self._alarms.checksum_mismatch(mismatch, pinned.path)
+        fs.remove(pinned.path)
         return False
 
-    def _take_out(self, held: StoredFile, found: Contradiction) -> None:
-        self._alarms.contradicted(found, held.path)
-        if held.proven:
-            self._store.poison(held.key, "the checksum database returned two different hashes for it")
-        elif not held.in_module_cache:  # A file in Go's module cache is not ours to move, so each request rejects it.
-            self._store.quarantine(held.key, "does not match the checksum database")
+    def _withdraw_mismatch(self, stored: StoredFile, mismatch: ChecksumMismatch) -> None:
+        self._alarms.checksum_mismatch(mismatch, stored.path)
+        if stored.proven:
+            self._store.poison(stored.key, "the checksum database returned two different hashes for it")
+        elif (
+            not stored.in_module_cache
+        ):  # A file in Go's module cache is not ours to move, so each request rejects it.
+            self._store.quarantine(stored.key, "does not match the checksum database")
 
-    async def wait_calm(self) -> None:
+    async def wait_idle(self) -> None:
         """Wait for a burst of fetches to end, so that the build goes first. BurstDetector bounds the wait."""
-        while pause := self._burst.wait(now=trio.current_time()):  # noqa: ASYNC110 - no event marks the end
+        while pause := self._burst.background_delay(now=trio.current_time()):  # noqa: ASYNC110 - no event marks the end
             await trio.sleep(pause)
 
     async def run(self) -> None:
         """Process the store's queue of unverified files until canceled."""
-        while not self._off:
-            self._woken = trio.Event()
+        while not self._is_disabled:
+            self._wakeup = trio.Event()
             problem = None
             try:
-                problem = await self._round()
+                problem = await self._run_round()
             except* StoreError as errors:
                 problem = str(errors.exceptions[0])
-            delay = self._limits.pause
+            delay = self._limits.poll_interval
             if problem is not None:
                 # New files end the backoff early. A build adds hundreds of them, so they must not shorten its first
                 # part.
-                delay = self._queue_retry.failed(problem) - self._limits.pause
-                await trio.sleep(self._limits.pause)
+                delay = self._queue_retry.failed(problem) - self._limits.poll_interval
+                await trio.sleep(self._limits.poll_interval)
             with trio.move_on_after(max(delay, 0)):
-                await self._woken.wait()
+                await self._wakeup.wait()
 
-    async def _round(self) -> str | None:
+    async def _run_round(self) -> str | None:
         """Look up every version that is due. Return the last error if too many lookups in a row failed, else None."""
         # After a failed round, send one lookup at a time until the database answers.
-        state = _Round(trio.CapacityLimiter(1 if self._queue_retry.failures else self._limits.under_way))
+        state = _Round(trio.CapacityLimiter(1 if self._queue_retry.failures else self._limits.max_in_flight))
         await self._prove_pinned(state)
-        due = partial(self._store.unproven_due, self._limits.batch, self._is_public)
+        due = partial(self._store.unproven_due, self._limits.batch_size, self._is_public)
         while not self._has_failed(state) and (modules := await trio.to_thread.run_sync(due)):
             state.delays = {}
             with_home = {module for module in modules if self.record_home(module) is not None}
@@ -332,8 +340,8 @@ class Proofs:
         """Look up the files that only a go.sum pins. They are not in the store's queue."""
         modules, now = await trio.to_thread.run_sync(self._store.pinned.modules), trio.current_time()
         due = [one for one in modules if self._is_public(one.path) and self._pinned_due.get(one, now) <= now]
-        for start in range(0, len(due), self._limits.batch):
-            await self._prove_each(due[start : start + self._limits.batch], state)
+        for start in range(0, len(due), self._limits.batch_size):
+            await self._prove_each(due[start : start + self._limits.batch_size], state)
         self._pinned_due.update({module: now + seconds for module, seconds in state.delays.items()})
 
     async def _prove_each(self, modules: Iterable[ModuleVersion], state: _Round) -> None:
@@ -344,16 +352,16 @@ class Proofs:
     async def _ask_home(self, module: ModuleVersion) -> None:
         """Get the record from the nearby node that looks it up for the whole LAN, if that node already has it."""
         home = self.record_home(module)
-        if home is not None and self._checksums.held_proof(module) is None:
-            with suppress(*_EXPECTED, PeerError), waiting(self._limits.home):
-                await self._checksums.receive(module, None, home)
+        if home is not None and self._sumdb.cached_proof(module) is None:
+            with suppress(*_LOOKUP_ERRORS, PeerError), lag_tolerant_timeout(self._limits.home_timeout):
+                await self._sumdb.receive(module, None, home)
 
     async def _prove_queued(self, module: ModuleVersion, state: _Round) -> None:
         """Look up one version, unless the round has failed, and record in `state` when to try it again."""
         async with state.limiter:
             if self._has_failed(state):
                 return
-            await self.wait_calm()
+            await self.wait_idle()
             try:
                 await self._ask_home(module)
                 with suppress(NotFound):
@@ -364,10 +372,10 @@ class Proofs:
                 failures = self._lookup_failures[module] = self._lookup_failures.get(module, 0) + 1
                 state.delays[module] = self._backoff.delay(failures)
                 state.failures_in_a_row += 1
-                state.last_error = words(error)
+                state.last_error = describe_error(error)
                 self._lookup_log.failed(state.last_error, module=str(module), retry_in_s=state.delays[module])
             else:
                 # This delay matters only if the database has no record, or the record has no line for the file.
-                state.delays[module] = self._limits.no_record
+                state.delays[module] = self._limits.no_record_retry_delay
                 state.failures_in_a_row = 0
-                state.limiter.total_tokens = self._limits.under_way
+                state.limiter.total_tokens = self._limits.max_in_flight

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
     from p2pmods.store.files.temp import TempFile
 
-IN_MEMORY: Final = 256 << 10  # Bytes. Four out of five module zips are smaller.
+MAX_IN_MEMORY: Final = 256 << 10  # Bytes. Four out of five module zips are smaller.
 
 
 class Spool:
@@ -31,14 +31,14 @@ class Spool:
 
     def write(self, data: bytes, /) -> None:
         """Append `data`. Raises StoreError if it cannot be written to any disk."""
-        if self._temp is None and self._memory.size + len(data) <= IN_MEMORY:
+        if self._temp is None and self._memory.size + len(data) <= MAX_IN_MEMORY:
             self._memory.write(data)
         else:
-            self._file().write(data)
+            self._spill_to_file().write(data)
 
     def write_at(self, offset: int, data: bytes) -> None:
         """Write `data` at `offset`. This always moves the content to a file. Raises StoreError."""
-        self._file().write_at(offset, data)
+        self._spill_to_file().write_at(offset, data)
 
     def read(self, offset: int, length: int) -> bytes:
         """Return up to `length` bytes from `offset`. Raises StoreError."""
@@ -47,7 +47,7 @@ class Spool:
     def cut(self, size: int) -> None:
         """Truncate to `size` bytes. Raises StoreError."""
         if size < self.size:
-            self._file().cut(size)
+            self._spill_to_file().truncate(size)
 
     def restart(self) -> None:
         """Discard the content so that the download can start again. Raises StoreError."""
@@ -68,7 +68,7 @@ class Spool:
         """Return the received content. A TempFile must still be committed, or removed with `discard`."""
         return self._memory.getvalue() if self._temp is None else self._temp
 
-    def _file(self) -> TempFile:
+    def _spill_to_file(self) -> TempFile:
         if self._temp is None:
             self._temp = self._make_temp()
             self._temp.write(self._memory.getvalue())

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Final, Protocol
 import structlog
 import trio
 
-from p2pmods.concurrency.lag_timeout import waiting
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.errors import PeerError, SourceError, SumdbError
 from p2pmods.ingest.limits import ProofLimits
-from p2pmods.ingest.prover import statement_for
+from p2pmods.ingest.prover import expected_hash_for
 from p2pmods.mesh.transfer import streaming_gate as gates
-from p2pmods.mesh.transfer.streaming_gate import Gate
+from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -26,45 +26,45 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.gomod.module import FileKey, ModuleVersion
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.sumdb_client.interface import Checksums, Proof
+    from p2pmods.sumdb_client.interface import Proof, SumdbClient
 
-GIVERS_TIME: Final = 2.0  # Seconds to wait for the record from the peer that sends the zip.
+PROVIDER_RECORD_TIMEOUT: Final = 2.0  # Seconds to wait for the record from the peer that sends the zip.
 
 log = structlog.get_logger()
 
 
-class GiversRecord:
+class ProviderRecordRequest:
     """Requests a zip's record from the peer that is sending the zip.
 
     That peer must have the record, and asking it saves every machine a request to the upstream.
     """
 
-    def __init__(self, checksums: Checksums, mesh: Mesh, module: ModuleVersion, giver: str) -> None:
-        self._checksums = checksums
+    def __init__(self, sumdb: SumdbClient, mesh: Mesh, module: ModuleVersion, provider: str) -> None:
+        self._sumdb = sumdb
         self._mesh = mesh
         self._module = module
-        self._giver = giver
-        self._is_given = trio.Event()
-        self._is_done = trio.Event()
+        self._provider = provider
+        self._transfer_started = trio.Event()
+        self._done = trio.Event()
 
-    def given(self) -> None:
+    def on_transfer_started(self) -> None:
         """Signal that the peer has started to send the zip, or has failed."""
-        self._is_given.set()
+        self._transfer_started.set()
 
     async def get(self) -> None:
         """Request the record once the transfer has started. Failures are ignored: the caller tries other sources."""
-        await self._is_given.wait()
+        await self._transfer_started.wait()
         try:
-            if self._checksums.held_proof(self._module) is None and self._giver in self._mesh.links.linked():
-                with suppress(SourceError, SumdbError, PeerError), waiting(GIVERS_TIME):
-                    await self._checksums.receive(self._module, None, self._giver)
+            if self._sumdb.cached_proof(self._module) is None and self._provider in self._mesh.links.linked():
+                with suppress(SourceError, SumdbError, PeerError), lag_tolerant_timeout(PROVIDER_RECORD_TIMEOUT):
+                    await self._sumdb.receive(self._module, None, self._provider)
         finally:
-            self._is_done.set()
+            self._done.set()
 
     async def wait(self) -> None:
         """Let `get` proceed, and wait until it has finished."""
-        self.given()
-        await self._is_done.wait()
+        self.on_transfer_started()
+        await self._done.wait()
 
 
 class RecordFinder(Protocol):
@@ -73,7 +73,7 @@ class RecordFinder(Protocol):
     def start(self, module: ModuleVersion, /) -> SharedWork[Proof]: ...
 
 
-class GateProofs:
+class StreamProver:
     """Creates a StreamingGate for each zip download, and opens it once the zip's record is verified.
 
     `wait_idle` returns when the current burst of downloads is over.
@@ -84,36 +84,42 @@ class GateProofs:
         records: RecordFinder,
         nursery: Tasks,
         *,
-        wait_calm: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        wait_idle: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         limits: ProofLimits | None = None,
     ) -> None:
         self._limits = limits or ProofLimits()
         self._records = records
         self._nursery = nursery
-        self._wait_calm = wait_calm
-        self._turns = trio.CapacityLimiter(self._limits.under_way)
+        self._wait_idle = wait_idle
+        self._limiter = trio.CapacityLimiter(self._limits.max_in_flight)
 
-    def shut(self, mesh: Mesh, key: FileKey) -> Gate:
+    def new_gate(self, mesh: Mesh, key: FileKey) -> StreamingGate:
         """Return a gate with no lookup behind it, for a zip that has no source yet."""
-        return Gate(key.module.path, mesh.policy, lambda server: gates.is_for_all(server, mesh.presence, mesh.policy))
+        return StreamingGate(
+            key.module.path,
+            mesh.policy,
+            lambda server: gates.is_open_to_swarm(server, mesh.local_addresses, mesh.policy),
+        )
 
-    def begin(self, mesh: Mesh, key: FileKey) -> Gate:
+    def gate_for_upstream(self, mesh: Mesh, key: FileKey) -> StreamingGate:
         """Return a gate for a zip from the upstream, and start to look up its record.
 
         During a burst, the lookup is deferred until a peer waits for the zip.
         """
-        gate = self.shut(mesh, key)
-        self._nursery.start_soon(self._prove_in_turn, gate, key)
+        gate = self.new_gate(mesh, key)
+        self._nursery.start_soon(self._prove_when_idle, gate, key)
         return gate
 
     @contextmanager
-    def from_peers(self, mesh: Mesh, key: FileKey, record: GiversRecord | None = None) -> Iterator[Gate]:
+    def gate_for_peers(
+        self, mesh: Mesh, key: FileKey, record: ProviderRecordRequest | None = None
+    ) -> Iterator[StreamingGate]:
         """Yield a gate for a zip from peers, and look up its record at once, because the zip is unusable without it.
 
         The `with` block downloads and verifies the zip. If it fails, the gate closes. `record`, if given, is tried
         before the upstream.
         """
-        gate = self.shut(mesh, key)
+        gate = self.new_gate(mesh, key)
         gate.comes_from_peer()
         self._nursery.start_soon(self._prove, gate, key, record)
         try:
@@ -122,26 +128,26 @@ class GateProofs:
             gate.close("the download was incomplete or invalid")
             raise
 
-    async def _prove_in_turn(self, gate: Gate, key: FileKey) -> None:
+    async def _prove_when_idle(self, gate: StreamingGate, key: FileKey) -> None:
         """Look up the record when the burst is over and a slot is free, or as soon as a peer waits for the zip."""
         is_done = False
 
         async def prove_in_background(scope: trio.CancelScope) -> None:
             nonlocal is_done
-            await self._wait_calm()
-            async with self._turns:
+            await self._wait_idle()
+            async with self._limiter:
                 await self._prove(gate, key)
             is_done = True
             scope.cancel()
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(prove_in_background, nursery.cancel_scope)
-            await gate.wait_wanted()
+            await gate.wait_for_waiter()
             nursery.cancel_scope.cancel()
         if not is_done:
             await self._prove(gate, key)
 
-    async def _prove(self, gate: Gate, key: FileKey, record: GiversRecord | None = None) -> None:
+    async def _prove(self, gate: StreamingGate, key: FileKey, record: ProviderRecordRequest | None = None) -> None:
         if record is not None:
             await record.get()
         try:
@@ -150,4 +156,4 @@ class GateProofs:
             log.debug("cannot verify the download; not streaming it to peers", file=str(key), reason=str(error))
             gate.close("the checksum database is unreachable or has no record of it")
         else:
-            gate.state(statement_for(key, proof))
+            gate.set_expected_hash(expected_hash_for(key, proof))

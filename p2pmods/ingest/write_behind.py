@@ -30,15 +30,15 @@ import structlog
 import trio
 
 from p2pmods.concurrency.backoff import FailureLog
-from p2pmods.concurrency.supervision import border, log_fault
-from p2pmods.errors import HashMismatch, Poisoned, StoreError, Tombstoned, words
+from p2pmods.concurrency.supervision import error_boundary, log_internal_error
+from p2pmods.errors import HashMismatch, Poisoned, StoreError, Tombstoned, describe_error
 from p2pmods.ingest.limits import CommitLimits
-from p2pmods.ingest.outcome import Served
+from p2pmods.ingest.outcome import FetchResult
 from p2pmods.store.datadir.fs import SharedDescriptor
 from p2pmods.store.files.temp import TempFile
 from p2pmods.system.files import open_file
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.trust.files import pinned
+from p2pmods.trust.files import with_pin
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -61,7 +61,7 @@ class _Item:
 
     verified: VerifiedFile
     content: TempFile | bytes
-    served: Served
+    result: FetchResult
 
 
 class WriteBehind:
@@ -90,20 +90,20 @@ class WriteBehind:
         self._nursery = nursery
         self._burst = burst
         self._on_committed = on_committed
-        self._pending: dict[FileKey, Served] = {}
+        self._pending: dict[FileKey, FetchResult] = {}
         self._pins: dict[FileKey, Pin] = {}  # Pins to commit along with pending files.
         self._actions: dict[FileKey, list[Callable[[], object]]] = {}
         self._queue: list[_Item] = []
-        self._is_working = False
-        self._files = self._open = self._bytes = 0
-        self._writers = trio.CapacityLimiter(self._limits.writers)
-        self._flush_wanted = trio.Event()
+        self._is_draining = False
+        self._queued_files = self._queued_temp_files = self._queued_bytes = 0
+        self._writers = trio.CapacityLimiter(self._limits.writer_threads)
+        self._flush_requested = trio.Event()
         self._batch_done = trio.Event()
 
     def __len__(self) -> int:
         return len(self._pending)
 
-    def get(self, key: FileKey) -> Served | None:
+    def get(self, key: FileKey) -> FetchResult | None:
         """Return the file `key` if it is waiting to be committed."""
         return self._pending.get(key)
 
@@ -114,21 +114,21 @@ class WriteBehind:
         else:
             action()
 
-    def pin(self, served: Served, pin: Pin) -> bool:
+    def pin(self, result: FetchResult, pin: Pin) -> bool:
         """Add `pin` as evidence to a queued file's commit. Return False if the file is not queued."""
-        pending = self._pending.get(served.key)
-        if pending is None or pending.h1 != served.h1:
+        pending = self._pending.get(result.key)
+        if pending is None or pending.h1 != result.h1:
             return False
-        self._pins[served.key] = pin
+        self._pins[result.key] = pin
         return True
 
-    async def put(self, verified: VerifiedFile, content: Content) -> Served:
+    async def put(self, verified: VerifiedFile, content: Content) -> FetchResult:
         """Queue a file and return it, ready to be served. Takes ownership of a TempFile.
 
         A file from Go's module cache is committed before this returns, because the `go` command or the user may
         change it after it was verified.
         """
-        result = served_from(verified, content)
+        result = result_from(verified, content)
         if isinstance(content, Path):
             error = await trio.to_thread.run_sync(self._commit, verified, content, limiter=self._writers)
             self._report(verified, error)
@@ -138,24 +138,24 @@ class WriteBehind:
                 content.discard()
             self._report(verified, StoreError(shortage))
             return result
-        while self._is_filled(1):
-            self._flush_wanted.set()
+        while self._has_reached_limit(1):
+            self._flush_requested.set()
             await self._batch_done.wait()
-        self._count(content, 1)
+        self._update_usage(content, 1)
         self._pending[verified.key] = result
         self._queue.append(_Item(verified, content, result))
-        if self._is_filled(2):
-            self._flush_wanted.set()
-        if not self._is_working:
-            self._is_working = True
-            self._nursery.start_soon(self._work)
+        if self._has_reached_limit(2):
+            self._flush_requested.set()
+        if not self._is_draining:
+            self._is_draining = True
+            self._nursery.start_soon(self._drain)
         return result
 
     async def wait_empty(self) -> None:
         """Wait until every file that is queued now has been committed or has failed. Later files are not waited
         for.
         """
-        self._flush_wanted.set()
+        self._flush_requested.set()
         queued = set(self._pending)
         while not queued.isdisjoint(self._pending):
             await self._batch_done.wait()
@@ -167,62 +167,64 @@ class WriteBehind:
 
     def _check_space(self) -> str | None:
         """Return the store's shortage of space, if any, and call `on_shortage` if it is new."""
-        shortage = self._store.shortage()
+        shortage = self._store.low_space_message()
         if shortage is not None and not self._had_shortage:
             self._on_shortage()
         self._had_shortage = shortage is not None
         return shortage
 
-    def _is_filled(self, parts: int) -> bool:
+    def _has_reached_limit(self, divisor: int) -> bool:
         """Return whether the queue has reached 1/`divisor` of any of its limits."""
         usage = (
-            (self._files, self._limits.files),
-            (self._bytes, self._limits.in_memory),
-            (self._open, self._limits.temporary),
+            (self._queued_files, self._limits.max_files),
+            (self._queued_bytes, self._limits.max_memory_bytes),
+            (self._queued_temp_files, self._limits.max_temp_files),
         )
-        return any(used * parts >= limit for used, limit in usage)
+        return any(used * divisor >= limit for used, limit in usage)
 
-    def _count(self, content: TempFile | bytes, sign: int) -> None:
-        self._files += sign
+    def _update_usage(self, content: TempFile | bytes, sign: int) -> None:
+        self._queued_files += sign
         if isinstance(content, bytes):
-            self._bytes += sign * len(content)
+            self._queued_bytes += sign * len(content)
         else:
-            self._open += sign
+            self._queued_temp_files += sign
 
-    async def _work(self) -> None:
+    async def _drain(self) -> None:
         """Commit files until the queue is empty. Files of the same module path are committed in order, in one
         thread.
         """
         try:
             while self._queue:
-                await self._wait_for_calm()
+                await self._wait_idle()
                 batch: dict[str, list[_Item]] = {}
                 for item in self._queue:
                     batch.setdefault(item.verified.key.module.path, []).append(item)
                 self._queue = []
-                self._flush_wanted = trio.Event()
+                self._flush_requested = trio.Event()
                 async with trio.open_nursery() as nursery:
                     for items in batch.values():
                         nursery.start_soon(self._commit_items, items)
         finally:
-            self._is_working = False
+            self._is_draining = False
 
-    async def _wait_for_calm(self) -> None:
-        while not self._flush_wanted.is_set() and (pause := self._burst.wait(now=trio.current_time())):
+    async def _wait_idle(self) -> None:
+        while not self._flush_requested.is_set() and (pause := self._burst.background_delay(now=trio.current_time())):
             with trio.move_on_after(pause):
-                await self._flush_wanted.wait()
+                await self._flush_requested.wait()
 
     async def _commit_items(self, items: list[_Item]) -> None:
         def commit_each() -> list[Exception | None]:
             return [self._commit(item.verified, item.content) for item in items]
 
         errors: list[Exception | None] = []
-        with border("a cache write") as boundary:
+        with error_boundary("a cache write") as boundary:
             errors = await trio.to_thread.run_sync(commit_each, limiter=self._writers)
-        if boundary.fault is not None:  # No thread was available. Fail the files so that nobody waits for them.
-            errors = [StoreError(words(boundary.fault))] * len(items)
+        if (
+            boundary.internal_error is not None
+        ):  # No thread was available. Fail the files so that nobody waits for them.
+            errors = [StoreError(describe_error(boundary.internal_error))] * len(items)
         for item, error in zip(items, errors, strict=True):
-            self._count(item.content, -1)
+            self._update_usage(item.content, -1)
             self._report(item.verified, error)
         self._dequeue(items)
 
@@ -230,7 +232,7 @@ class WriteBehind:
         """Commit one file and return the error, if any. Consumes a TempFile. Blocks."""
         pin = self._pins.pop(verified.key, None)
         try:
-            self._store.commit(verified if pin is None else pinned(verified, pin), content)
+            self._store.commit(verified if pin is None else with_pin(verified, pin), content)
         except StoreError as error:
             return StoreError(str(error))  # The original's traceback would keep the served file open.
         except Exception as error:  # Error boundary: one failed commit must not stop the node.
@@ -253,14 +255,14 @@ class WriteBehind:
         elif isinstance(error, (HashMismatch, Poisoned, Tombstoned)):
             log.warning("served a file but the cache rejected it", file=str(verified.key), error=str(error))
         elif error is not None:
-            log_fault("a cache write", error, file=str(verified.key))
+            log_internal_error("a cache write", error, file=str(verified.key))
 
     def _dequeue(self, items: Iterable[_Item]) -> None:
         actions: list[Callable[[], object]] = []
         for item in items:
             key = item.verified.key
             if (
-                self._pending.get(key) is item.served
+                self._pending.get(key) is item.result
             ):  # Otherwise the file arrived twice, and the later copy is still queued.
                 del self._pending[key]
                 actions += self._actions.pop(key, [])
@@ -270,11 +272,11 @@ class WriteBehind:
         self._batch_done.set()
         self._batch_done = trio.Event()
         for action in actions:
-            with border("a callback after a cache write"):
+            with error_boundary("a callback after a cache write"):
                 action()
 
 
-def served_from(verified: VerifiedFile, content: Content) -> Served:
+def result_from(verified: VerifiedFile, content: Content) -> FetchResult:
     """Return a FetchResult that is backed by the received bytes, and so does not depend on their commit."""
     checked, source = verified.file, verified.source.kind
     body, opener = None, None
@@ -282,9 +284,9 @@ def served_from(verified: VerifiedFile, content: Content) -> Served:
         case bytes():
             body = content
         case TempFile():
-            opener = SharedDescriptor(content.open()).again
+            opener = SharedDescriptor(content.open()).dup
         case Path():
             opener = partial(open_file, content, os.O_RDONLY)
     provider = verified.source.id if source is SourceKind.PEER else ""
     size, sha256, h1 = checked.size, checked.sha256, checked.h1
-    return Served(checked.key, source, size, sha256, h1, verified.proven, True, body, opener, provider)
+    return FetchResult(checked.key, source, size, sha256, h1, verified.proven, True, body, opener, provider)

@@ -16,8 +16,14 @@ import trio
 from p2pmods.concurrency.backoff import Backoff, Retry
 from p2pmods.concurrency.supervision import stop_if_cancelled
 from p2pmods.errors import StoreError
-from p2pmods.maintenance.limits import UpkeepLimits
-from p2pmods.store.eviction import enough, in_order, is_above, last_copies_last, surplus
+from p2pmods.maintenance.limits import MaintenanceLimits
+from p2pmods.store.eviction import (
+    bytes_to_evict,
+    defer_last_copies,
+    eviction_order,
+    is_above_high_water,
+    select_by_size,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable
@@ -27,17 +33,17 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
-    from p2pmods.store.types import HeldZip
+    from p2pmods.store.types import StoredZip
     from p2pmods.upstream.goproxy_list import UpstreamStatistics
 
-HEARD_OF: Final = 3600.0  # Seconds after its last response for which an upstream counts as reachable.
+UPSTREAM_REACHABLE_TTL: Final = 3600.0  # Seconds after its last response for which an upstream counts as reachable.
 
-WHY_OTHERS: Final = "it was cached only for peers"
+PEER_ONLY_REASON: Final = "it was cached only for peers"
 
 log = structlog.get_logger()
 
 
-def limit_on(limit: DiskLimit, data: Path) -> int | None:
+def limit_in_bytes(limit: DiskLimit, data: Path) -> int | None:
     """Return the limit in bytes for a store in `data`, or None if there is none or the disk's size is unknown."""
     total = None
     if limit.share is not None:
@@ -45,13 +51,18 @@ def limit_on(limit: DiskLimit, data: Path) -> int | None:
             total = shutil.disk_usage(data).total
         except OSError:
             return None
-    return limit.of(total)
+    return limit.in_bytes(total)
 
 
-def is_cut_off(upstream: UpstreamStatistics, *, now: float) -> bool:
+def is_offline(upstream: UpstreamStatistics, *, now: float) -> bool:
     """Return whether an evicted zip might not be available from the upstream again. `now` is Unix time."""
     last = upstream.last_success
-    return upstream.state != "online" or upstream.is_captive or last is None or not 0 <= now - last <= HEARD_OF
+    return (
+        upstream.state != "online"
+        or upstream.is_captive
+        or last is None
+        or not 0 <= now - last <= UPSTREAM_REACHABLE_TTL
+    )
 
 
 class DiskLimiter:
@@ -68,35 +79,37 @@ class DiskLimiter:
         store: Store,
         limit: Callable[[], int | None],
         *,
-        is_cut_off: Callable[[], bool],
+        is_offline: Callable[[], bool],
         locate: Callable[[Iterable[FileKey]], Awaitable[Collection[FileKey]]],
-        wait_calm: Callable[[], Awaitable[None]],
+        wait_idle: Callable[[], Awaitable[None]],
         clock: Callable[[], float],
-        limits: UpkeepLimits | None = None,
+        limits: MaintenanceLimits | None = None,
         module_cache: ModuleCache | None = None,
     ) -> None:
         self._module_cache = module_cache
-        self._woken = trio.Event()
-        self._limits = limits or UpkeepLimits()
+        self._wakeup = trio.Event()
+        self._limits = limits or MaintenanceLimits()
         self._store = store
         self._limit = limit
-        self._is_cut_off = is_cut_off
+        self._is_offline = is_offline
         self._locate = locate
-        self._wait_calm = wait_calm
+        self._wait_idle = wait_idle
         self._clock = clock
         self.is_stuck = False  # Whether the last check left the store above the high-water mark.
-        self._of_others: dict[FileKey, HeldZip] = {}
+        self._peer_only_zips: dict[FileKey, StoredZip] = {}
 
-    def why_full(self, more: int = 0) -> str | None:
+    def full_reason(self, extra_bytes: int = 0) -> str | None:
         """Return why the store should not accept `extra_bytes` that no local client requested, or None if it may."""
-        if (shortage := self._store.shortage()) is not None:
+        if (shortage := self._store.low_space_message()) is not None:
             return shortage
         limit, used_bytes = self._limit(), self._store.statistics().bytes
-        if limit is None or not (used_bytes + more >= limit or (self.is_stuck and is_above(used_bytes, limit))):
+        if limit is None or not (
+            used_bytes + extra_bytes >= limit or (self.is_stuck and is_above_high_water(used_bytes, limit))
+        ):
             return None
         return f"the cache is near its disk_limit ({used_bytes / 1e9:.3g} GB of {limit / 1e9:.3g} GB used)"
 
-    def note_for_peers(self, key: FileKey) -> None:
+    def mark_peer_only(self, key: FileKey) -> None:
         """Record that a stored zip was fetched only for peers.
 
         Until a local client requests it, such a zip counts against a small separate allowance rather than the limit,
@@ -104,33 +117,33 @@ class DiskLimiter:
         """
         with suppress(StoreError):
             if (found := self._store.zip(key)) is not None:
-                self._of_others[key] = found
+                self._peer_only_zips[key] = found
 
-    async def make_room_for_peers(self) -> None:
+    async def evict_peer_only(self) -> None:
         """Evict the oldest zips that were fetched only for peers, until the rest fit in their allowance."""
         limit = self._limit()
         allowance = (
-            self._limits.for_peers
+            self._limits.max_peer_only_bytes
             if limit is None
-            else min(self._limits.for_peers, limit // self._limits.for_peers_part)
+            else min(self._limits.max_peer_only_bytes, limit // self._limits.peer_only_divisor)
         )
-        while self._of_others and sum(entry.size for entry in self._of_others.values()) > allowance:
-            oldest = self._of_others.pop(next(iter(self._of_others)))
-            await trio.to_thread.run_sync(self._evict, [oldest], WHY_OTHERS)
+        while self._peer_only_zips and sum(entry.size for entry in self._peer_only_zips.values()) > allowance:
+            oldest = self._peer_only_zips.pop(next(iter(self._peer_only_zips)))
+            await trio.to_thread.run_sync(self._evict, [oldest], PEER_ONLY_REASON)
 
-    def _bytes_for_peers(self) -> int:
+    def _peer_only_bytes(self) -> int:
         """Return the total size of the zips that only peers have requested so far. Blocks briefly."""
         self._store.flush()
-        for key, found in list(self._of_others.items()):
+        for key, found in list(self._peer_only_zips.items()):
             if self._store.zip(key) != found:
-                del self._of_others[key]
-        return sum(entry.size for entry in self._of_others.values())
+                del self._peer_only_zips[key]
+        return sum(entry.size for entry in self._peer_only_zips.values())
 
     async def run(self) -> None:
         """Check the size periodically until canceled. After a disk error, retry with backoff."""
-        retry = Retry("keep the cache within disk_limit", Backoff(self._limits.look))
+        retry = Retry("keep the cache within disk_limit", Backoff(self._limits.check_interval))
         try:
-            await self._wait(self._limits.first_look)
+            await self._wait(self._limits.first_check_delay)
             while True:
                 try:
                     await self.check()
@@ -138,48 +151,48 @@ class DiskLimiter:
                     await trio.sleep(retry.failed(str(error)))
                     continue
                 retry.succeeded()
-                is_stuck = self.is_stuck or self._store.shortage() is not None
-                await self._wait(self._limits.look_stuck if is_stuck else self._limits.look)
+                is_stuck = self.is_stuck or self._store.low_space_message() is not None
+                await self._wait(self._limits.stuck_check_interval if is_stuck else self._limits.check_interval)
         finally:
             # After a restart, these would count as the user's own zips.
-            self._evict(list(self._of_others.values()), WHY_OTHERS)
+            self._evict(list(self._peer_only_zips.values()), PEER_ONLY_REASON)
 
     def wake(self) -> None:
         """Check now, because the disk has become low on space."""
-        self._woken.set()
+        self._wakeup.set()
 
     async def _wait(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
-            await self._woken.wait()
-        self._woken = trio.Event()
+            await self._wakeup.wait()
+        self._wakeup = trio.Event()
 
     async def check(self) -> None:
         """Check the size once and evict any excess. Raises StoreError if the index cannot be used."""
-        if self._module_cache is not None and self._store.shortage() is not None:
+        if self._module_cache is not None and self._store.low_space_message() is not None:
             await trio.to_thread.run_sync(self._evict_duplicates, self._module_cache)
         limit = self._limit()
-        used_bytes = await self._held()
-        if limit is not None and is_above(used_bytes, limit):
-            await self._wait_calm()
+        used_bytes = await self._used_bytes()
+        if limit is not None and is_above_high_water(used_bytes, limit):
+            await self._wait_idle()
             await self._evict_surplus(used_bytes, limit)
-            used_bytes = await self._held()
-        self.is_stuck = limit is not None and is_above(used_bytes, limit)
+            used_bytes = await self._used_bytes()
+        self.is_stuck = limit is not None and is_above_high_water(used_bytes, limit)
 
     def _evict_duplicates(self, module_cache: ModuleCache) -> None:
         """Evict copies of zips in the module cache until there is enough space. The node can still serve them."""
         freed: list[int] = []
         for entry in sorted(self._all_zips(), key=lambda entry: -entry.size):
             stop_if_cancelled()
-            if self._store.shortage() is None:
+            if self._store.low_space_message() is None:
                 break
             # The index may not know about the module cache's copy yet. Evicting a hard link would free nothing.
-            stored, other = self._store.held(entry.key)[:1], module_cache.find(entry.key)
+            stored, other = self._store.indexed_copies(entry.key)[:1], module_cache.find(entry.key)
             with suppress(OSError):
                 if (
                     stored
                     and other
                     and not other.samefile(stored[0].path)
-                    and module_cache.h1_of(entry.key) == stored[0].h1
+                    and module_cache.read_h1(entry.key) == stored[0].h1
                 ):
                     freed += self._evict([entry], "low disk space, and Go's module cache has a copy")
         if freed:
@@ -187,22 +200,22 @@ class DiskLimiter:
                 "low disk space; evicted zips that are also in Go's module cache", files=len(freed), bytes=sum(freed)
             )
 
-    async def _held(self) -> int:
+    async def _used_bytes(self) -> int:
         used_bytes = (await trio.to_thread.run_sync(self._store.statistics)).bytes
-        if self._of_others:
+        if self._peer_only_zips:
             await trio.to_thread.run_sync(self._store.flush)
-            used_bytes -= self._bytes_for_peers()
+            used_bytes -= self._peer_only_bytes()
         return used_bytes
 
-    async def _evict_surplus(self, held: int, limit: int) -> None:
+    async def _evict_surplus(self, used_bytes: int, limit: int) -> None:
         files = size = 0
-        reason = f"disk_limit: {held} of {limit} bytes were in use"
-        chosen = await self._choose(surplus(held, limit))
+        reason = f"disk_limit: {used_bytes} of {limit} bytes were in use"
+        chosen = await self._choose(bytes_to_evict(used_bytes, limit))
         try:
-            for start in range(0, len(chosen), self._limits.evicted):
-                await self._wait_calm()
+            for start in range(0, len(chosen), self._limits.evict_batch_size):
+                await self._wait_idle()
                 for freed in await trio.to_thread.run_sync(
-                    self._evict, chosen[start : start + self._limits.evicted], reason
+                    self._evict, chosen[start : start + self._limits.evict_batch_size], reason
                 ):
                     files, size = files + 1, size + freed
         finally:
@@ -211,23 +224,23 @@ class DiskLimiter:
                     "evicted zips to stay within disk_limit",
                     files=files,
                     bytes=size,
-                    held=held,
+                    held=used_bytes,
                     limit=limit,
                 )
 
-    async def _choose(self, size: int) -> list[HeldZip]:
+    async def _choose(self, size: int) -> list[StoredZip]:
         ordered = await trio.to_thread.run_sync(self._evictable)
-        if self._is_cut_off():
-            on_peers = await self._held_elsewhere(ordered, size)
-            ordered = await trio.to_thread.run_sync(last_copies_last, ordered, on_peers)
-        return enough(ordered, size)
+        if self._is_offline():
+            on_peers = await self._find_on_peers(ordered, size)
+            ordered = await trio.to_thread.run_sync(defer_last_copies, ordered, on_peers)
+        return select_by_size(ordered, size)
 
-    def _evictable(self) -> list[HeldZip]:
+    def _evictable(self) -> list[StoredZip]:
         """Return the zips that may be evicted, in eviction order. Blocks."""
-        candidates = (entry for entry in self._all_zips() if entry.key not in self._of_others)
-        return in_order(candidates, now=self._clock(), in_use=self._store.limits.in_use)
+        candidates = (entry for entry in self._all_zips() if entry.key not in self._peer_only_zips)
+        return eviction_order(candidates, now=self._clock(), in_use_duration=self._store.limits.in_use_duration)
 
-    def _all_zips(self) -> list[HeldZip]:
+    def _all_zips(self) -> list[StoredZip]:
         """Return all zips in the store that were not published here. Blocks."""
         self._store.flush()
         page, after = self._store.zips_page(None)
@@ -238,19 +251,19 @@ class DiskLimiter:
             found += page
         return found
 
-    async def _held_elsewhere(self, ordered: list[HeldZip], size: int) -> set[FileKey]:
+    async def _find_on_peers(self, ordered: list[StoredZip], size: int) -> set[FileKey]:
         """Return zips that peers also have, stopping once `size` bytes are found. Private paths are not sent."""
         found: set[FileKey] = set()
-        size -= sum(entry.size for entry in ordered if entry.is_cached)
-        rest = [entry for entry in ordered if not entry.is_cached]
-        with trio.move_on_after(self._limits.locating):
+        size -= sum(entry.size for entry in ordered if entry.in_module_cache)
+        rest = [entry for entry in ordered if not entry.in_module_cache]
+        with trio.move_on_after(self._limits.locate_timeout):
             while rest and size > 0:
-                batch, rest = rest[: self._limits.located], rest[self._limits.located :]
+                batch, rest = rest[: self._limits.locate_batch_size], rest[self._limits.locate_batch_size :]
                 found.update(await self._locate([entry.key for entry in batch]))
                 size -= sum(entry.size for entry in batch if entry.key in found)
         return found
 
-    def _evict(self, zips: list[HeldZip], reason: str) -> list[int]:
+    def _evict(self, zips: list[StoredZip], reason: str) -> list[int]:
         """Evict `zips` and return the size of each that was removed. Blocks."""
         freed = []
         for entry in zips:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class UpkeepLimits:
+class MaintenanceLimits:
     """Limits for background work on the store.
 
     Shorter intervals notice changes sooner, but take processor and disk time from builds.
@@ -14,17 +14,21 @@ class UpkeepLimits:
 
     # Fraction of time spent on Go's module cache: t seconds of work are followed by a pause of t / scan_duty_cycle -
     # t.
-    share: float = 0.1
-    unrested: float = 0.5  # Initial time without pauses. `p2pmods up` waits this long for the module count.
-    rescan: float = 300.0  # Between scans of Go's module cache.
-    first_scrub: float = 60.0  # Before the first scrub, so that the build that started the node goes first.
-    rescrub: float = 3600.0  # Between scrubs.
-    first_look: float = 10.0  # Before the first size check. Short, because many nodes live for only one build.
-    look: float = 60.0  # Between checks of the store's size, and of whether the disk is writable.
-    look_unwritable: float = 10.0  # Between disk checks while the disk is not writable.
-    look_stuck: float = 600.0  # Between size checks when the store stays too large because all of it is in use.
-    located: int = 512  # Zips per directory query.
-    locating: float = 30.0  # For all directory queries. A zip not located by then counts as the last copy.
-    evicted: int = 16  # Zips evicted before yielding to a build.
-    for_peers: int = 512 << 20  # Allowance in bytes for zips that only peers requested.
-    for_peers_part: int = 20  # That allowance is also at most the disk limit divided by this.
+    scan_duty_cycle: float = 0.1
+    unthrottled_duration: float = (
+        0.5  # Initial time without pauses. `p2pmods up` waits this long for the module count.
+    )
+    scan_interval: float = 300.0  # Between scans of Go's module cache.
+    first_scrub_delay: float = 60.0  # Before the first scrub, so that the build that started the node goes first.
+    scrub_interval: float = 3600.0  # Between scrubs.
+    first_check_delay: float = 10.0  # Before the first size check. Short, because many nodes live for only one build.
+    check_interval: float = 60.0  # Between checks of the store's size, and of whether the disk is writable.
+    unwritable_check_interval: float = 10.0  # Between disk checks while the disk is not writable.
+    stuck_check_interval: float = (
+        600.0  # Between size checks when the store stays too large because all of it is in use.
+    )
+    locate_batch_size: int = 512  # Zips per directory query.
+    locate_timeout: float = 30.0  # For all directory queries. A zip not located by then counts as the last copy.
+    evict_batch_size: int = 16  # Zips evicted before yielding to a build.
+    max_peer_only_bytes: int = 512 << 20  # Allowance in bytes for zips that only peers requested.
+    peer_only_divisor: int = 20  # That allowance is also at most the disk limit divided by this.

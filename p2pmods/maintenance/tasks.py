@@ -14,12 +14,12 @@ import trio
 from p2pmods.concurrency.backoff import Backoff, Retry
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.errors import StoreError
-from p2pmods.maintenance.limits import UpkeepLimits
+from p2pmods.maintenance.limits import MaintenanceLimits
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.ingest.prover import Proofs
+    from p2pmods.ingest.prover import Prover
     from p2pmods.maintenance.disk_limit import DiskLimiter
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
@@ -28,21 +28,21 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 
-class Upkeep:
+class Maintenance:
     """Runs the background tasks. `is_scanned` becomes true after the first scan of Go's module cache."""
 
     def __init__(
         self,
         store: Store,
         module_cache: ModuleCache | None,
-        proofs: Proofs,
+        prover: Prover,
         disk_limiter: DiskLimiter,
-        limits: UpkeepLimits | None = None,
+        limits: MaintenanceLimits | None = None,
     ) -> None:
-        self._limits = limits or UpkeepLimits()
+        self._limits = limits or MaintenanceLimits()
         self._store = store
         self._module_cache = module_cache
-        self._proofs = proofs
+        self._prover = prover
         self._disk_limiter = disk_limiter
         self.is_scanned = module_cache is None
 
@@ -50,14 +50,14 @@ class Upkeep:
         """Run all tasks until canceled. A task that hits a disk error tries again later."""
         task_status.started()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(supervised, "the verification queue", self._proofs.run)
+            nursery.start_soon(supervised, "the verification queue", self._prover.run)
             nursery.start_soon(supervised, "the cache scrub", self._scrub)
-            nursery.start_soon(supervised, "the disk space check", self._look_at_disk)
+            nursery.start_soon(supervised, "the disk space check", self._check_disk)
             nursery.start_soon(supervised, "cache eviction", self._disk_limiter.run)
             if self._module_cache is None:
                 nursery.start_soon(supervised, "the module cache index cleanup", self._forget_module_cache)
             else:
-                nursery.start_soon(supervised, "the module cache scan", self._watch, self._module_cache)
+                nursery.start_soon(supervised, "the module cache scan", self._scan_module_cache, self._module_cache)
 
     async def _forget_module_cache(self) -> None:
         """Stop serving files that only Go's module cache has. An earlier run may have had that source enabled."""
@@ -68,41 +68,41 @@ class Upkeep:
                 "failed to clear the index of Go's module cache; its files are still offered", error=str(error)
             )
 
-    async def _watch(self, module_cache: ModuleCache) -> None:
-        scanner, after = self._store.scanner(module_cache), time.monotonic() + self._limits.unrested
-        retry = Retry("scan Go's module cache", Backoff(self._limits.rescan))
+    async def _scan_module_cache(self, module_cache: ModuleCache) -> None:
+        scanner, after = self._store.scanner(module_cache), time.monotonic() + self._limits.unthrottled_duration
+        retry = Retry("scan Go's module cache", Backoff(self._limits.scan_interval))
         while True:
             try:
                 report = await trio.to_thread.run_sync(
-                    scanner.scan, _resting(time.thread_time, self._limits.share, after=after)
+                    scanner.scan, _make_throttle(time.thread_time, self._limits.scan_duty_cycle, after=after)
                 )
                 self.is_scanned = True
-                log.debug("scanned Go's module cache", files=report.files, new=report.new, gone=report.gone)
+                log.debug("scanned Go's module cache", files=report.files, new=report.new, gone=report.deleted)
                 # Use wall-clock time here, so that disk time, which builds also need, is throttled too.
                 if await trio.to_thread.run_sync(
-                    scanner.verify, _resting(time.monotonic, self._limits.share, after=after)
+                    scanner.verify, _make_throttle(time.monotonic, self._limits.scan_duty_cycle, after=after)
                 ):
-                    self._proofs.wake()
+                    self._prover.wake()
             except StoreError as error:
                 await trio.sleep(retry.failed(str(error)))
                 continue
             retry.succeeded()
-            await trio.sleep(self._limits.rescan)
+            await trio.sleep(self._limits.scan_interval)
 
-    async def _look_at_disk(self) -> None:
+    async def _check_disk(self) -> None:
         """Check the disk periodically, so that caching resumes when a full disk has space again."""
         previous: str | None = None
         while True:
-            problem = await trio.to_thread.run_sync(self._store.look_at_disk)
+            problem = await trio.to_thread.run_sync(self._store.check_disk)
             if problem != previous and problem is not None:
                 log.warning("cannot cache new files; serving them without keeping a copy", reason=problem)
             elif problem != previous:
                 log.info("the disk has space for new files again")
             previous = problem
-            await trio.sleep(self._limits.look_unwritable if problem else self._limits.look)
+            await trio.sleep(self._limits.unwritable_check_interval if problem else self._limits.check_interval)
 
     async def _scrub(self) -> None:
-        await trio.sleep(self._limits.first_scrub)
+        await trio.sleep(self._limits.first_scrub_delay)
         while True:
             try:
                 await trio.to_thread.run_sync(self._store.rotate_log)
@@ -111,10 +111,10 @@ class Upkeep:
                     log.warning("quarantined corrupt files", files=report.damaged)
             except StoreError as error:
                 log.warning("cache scrub failed", error=str(error))
-            await trio.sleep(self._limits.rescrub)
+            await trio.sleep(self._limits.scrub_interval)
 
 
-def _resting(clock: Callable[[], float], share: float, *, after: float) -> Callable[[], None]:
+def _make_throttle(clock: Callable[[], float], duty_cycle: float, *, after: float) -> Callable[[], None]:
     """Return a function that throttles a worker thread to `duty_cycle` when called between units of work.
 
     `clock` measures the work. Throttling starts at the monotonic time `after`.
@@ -124,7 +124,7 @@ def _resting(clock: Callable[[], float], share: float, *, after: float) -> Calla
     def throttle() -> None:
         nonlocal started_at
         if started_at is not None and time.monotonic() > after:
-            trio.from_thread.run(trio.sleep, (clock() - started_at) * (1 / share - 1))
+            trio.from_thread.run(trio.sleep, (clock() - started_at) * (1 / duty_cycle - 1))
         started_at = clock()
 
     return throttle

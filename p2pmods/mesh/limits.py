@@ -6,21 +6,21 @@ from dataclasses import dataclass, field
 
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.directory.limits import DirectoryLimits, SeedLimits
-from p2pmods.protocol.directory.slow_peer import PatienceLimits
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.membership.seats import Seats
-from p2pmods.protocol.transfer.limits import GivingLimits, ReceivingLimits
+from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiscoveryLimits:
     """Limits for mDNS, whose traffic anyone on the network can send."""
 
-    looks_per_second: float = 50.0  # announcements processed; bounds the work that a flood can cause
-    looks_burst: float = 300.0  # enough for a LAN full of nodes that start together
-    asking: int = 16  # address queries in flight
-    second_look: float = 30.0  # between passes over cached announcements, which recover dropped hints
-    second_looks: int = 32  # announcements that each of those passes repeats
-    try_again: float = 60.0  # before mDNS is tried again after a failure; a network change ends the wait
+    announcements_per_second: float = 50.0  # announcements processed; bounds the work that a flood can cause
+    announcements_burst: float = 300.0  # enough for a LAN full of nodes that start together
+    max_queries: int = 16  # address queries in flight
+    recheck_interval: float = 30.0  # between passes over cached announcements, which recover dropped hints
+    max_rechecks: int = 32  # announcements that each of those passes repeats
+    retry_delay: float = 60.0  # before mDNS is tried again after a failure; a network change ends the wait
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,22 +29,24 @@ class MemberLimits:
 
     dials_per_second: float = 16.0  # dial-backs for all peers together, because anyone can create more node IDs
     dials_burst: float = 128.0
-    dials_per_second_of_peer: float = 2.0  # It takes eight peers at this rate to use up `dials_per_second`.
-    dials_burst_of_peer: float = 64.0  # enough for a leaf that connects to a LAN full of nodes
-    secrets: int = 4  # secrets of one swarm in use at once; each has its own sockets and tasks
+    dials_per_second_per_peer: float = 2.0  # It takes eight peers at this rate to use up `dials_per_second`.
+    dials_burst_per_peer: float = 64.0  # enough for a leaf that connects to a LAN full of nodes
+    max_secrets: int = 4  # secrets of one swarm in use at once; each has its own sockets and tasks
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SwarmLimits:
     """Timeouts for restarting, stopping and replacing a node's meshes."""
 
-    again_after: float = 5.0  # before the first attempt to restart a failed mesh; doubles after each failure
+    restart_delay: float = 5.0  # before the first attempt to restart a failed mesh; doubles after each failure
     max_restart_delay: float = 300.0  # upper bound of the restart delay, during which the node has no peers
-    farewell: float = 0.2  # to release leases at shutdown; an unreleased lease costs its waiters a grace period
-    handover: float = 2.0  # for uploads in flight when the node stops; delays shutdown by at most this much
-    meeting: float = 5.0  # to reach the members under a new secret before the old one is retired
-    last_uploads: float = 60.0  # to finish the requests in flight under the old secret
-    private_look: float = 10.0  # A module that becomes private may still be advertised for this long.
+    leave_timeout: float = 0.2  # to release leases at shutdown; an unreleased lease costs its waiters a grace period
+    upload_drain_timeout: float = (
+        2.0  # for uploads in flight when the node stops; delays shutdown by at most this much
+    )
+    rotation_timeout: float = 5.0  # to reach the members under a new secret before the old one is retired
+    rotation_drain_timeout: float = 60.0  # to finish the requests in flight under the old secret
+    private_poll_interval: float = 10.0  # A module that becomes private may still be advertised for this long.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,6 +60,6 @@ class MeshLimits:
     directory: DirectoryLimits = field(default_factory=DirectoryLimits)
     seeds: SeedLimits = field(default_factory=SeedLimits)
     links: LinkLimits = field(default_factory=LinkLimits)
-    giving: GivingLimits = field(default_factory=GivingLimits)
-    receiving: ReceivingLimits = field(default_factory=ReceivingLimits)
-    patience: PatienceLimits = field(default_factory=PatienceLimits)
+    upload: UploadLimits = field(default_factory=UploadLimits)
+    download: DownloadLimits = field(default_factory=DownloadLimits)
+    slow_peer: SlowPeerLimits = field(default_factory=SlowPeerLimits)

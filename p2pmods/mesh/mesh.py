@@ -17,31 +17,31 @@ import trio
 
 from p2pmods.concurrency.supervision import open_tasks, supervised
 from p2pmods.errors import MalformedData
-from p2pmods.mesh.coordinator import Wiring
+from p2pmods.mesh.coordinator import Coordinator
 from p2pmods.mesh.directory.advertise import StoreAdvertiser
-from p2pmods.mesh.directory.forwarding import Through
+from p2pmods.mesh.directory.forwarding import DirectorForwarding
 from p2pmods.mesh.directory.keys import key_of_name
 from p2pmods.mesh.directory.lookup_client import LookupClient
-from p2pmods.mesh.directory.neighbor_queries import MemberManifests, NeighbourVersions
+from p2pmods.mesh.directory.neighbor_queries import NeighborVersions, TeamManifests
 from p2pmods.mesh.directory.replicate import Replication
 from p2pmods.mesh.directory.service import DirectoryClient, DirectoryServer
 from p2pmods.mesh.directory.zip_claim import OpenClaims
 from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
-from p2pmods.mesh.discovery.dns_srv import named_nodes
-from p2pmods.mesh.discovery.interfaces import current_presence
+from p2pmods.mesh.discovery.dns_srv import lookup_srv_peers
+from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.known_peers import KnownPeers
 from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.membership.address_check import AddressCheck
-from p2pmods.mesh.membership.bans import Penalties
+from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.mesh.membership.dial_back import Introductions
 from p2pmods.mesh.membership.names import Identification, MachineNames
-from p2pmods.mesh.membership.own_record import OwnRecord
+from p2pmods.mesh.membership.own_record import NodeRecords
 from p2pmods.mesh.membership.roles import RoleDriver
 from p2pmods.mesh.membership.swim_driver import SwimDriver
-from p2pmods.mesh.sumdb_peers import ChecksumPeers
+from p2pmods.mesh.sumdb_peers import SumdbPeers
 from p2pmods.mesh.transfer.by_hash import HashClient
 from p2pmods.mesh.transfer.incoming_files import IncomingFiles
 from p2pmods.mesh.transfer.piece_client import PieceClient
@@ -50,11 +50,11 @@ from p2pmods.mesh.transfer.piece_sources import PieceLists
 from p2pmods.mesh.transfer.receiver import ZipReceiver
 from p2pmods.mesh.transfer.relay import ZipRelay
 from p2pmods.mesh.transfer.sender import FileSender, FilesForPeers
-from p2pmods.mesh.upload_policy import UploadPolicy, UploadRate, upload_rate
+from p2pmods.mesh.upload_policy import UploadPolicy, UploadRateLimiter, upload_rate
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart
-from p2pmods.protocol.directory.leaves import LeafHoldings
+from p2pmods.protocol.directory.leaves import LeafIndex
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from p2pmods.protocol.directory.slow_peer import ReceiveRate
@@ -74,9 +74,9 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.protocol.directory.messages import Ability
+    from p2pmods.protocol.directory.messages import Capabilities
     from p2pmods.protocol.identity.swarm import Swarm
-    from p2pmods.protocol.wire.sumdb_messages import Question, Reply
+    from p2pmods.protocol.wire.sumdb_messages import SumdbReply, SumdbRequest
     from p2pmods.store.store import Store
 
 
@@ -90,8 +90,8 @@ class MeshStart:
     """
 
     ports: Sequence[int]
-    may_meet: bool
-    started: float
+    may_wait_for_peers: bool
+    started_at: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,12 +104,12 @@ class MeshContext:
     """
 
     peer_files: FilesForPeers
-    ability: Callable[[], Ability]
-    tree: Callable[[], tuple[int, int]]
-    reply: Callable[[Question], Reply]
-    note_head: Callable[[bytes, str], Awaitable[object]]
-    on_given: Callable[[str, FileKey, int, int], None]
-    rate_cap: UploadRate
+    capabilities: Callable[[], Capabilities]
+    tree_state: Callable[[], tuple[int, int]]
+    answer_sumdb: Callable[[SumdbRequest], SumdbReply]
+    check_head: Callable[[bytes, str], Awaitable[object]]
+    on_uploaded: Callable[[str, FileKey, int, int], None]
+    rate_limiter: UploadRateLimiter
     names: MachineNames
     limits: MeshLimits
 
@@ -139,7 +139,7 @@ class Mesh:
         self.swarm = swarm
         self.node_id = id_of_key(key)
         self.policy = policy
-        self.cloned = trio.Event()  # set when another running node turns out to have the same key
+        self.key_cloned = trio.Event()  # set when another running node turns out to have the same key
         # Only a node's first mesh advertises the store in its directory. Members of the other swarms request files by
         # hash.
         self.is_first = trio.Event()
@@ -151,19 +151,22 @@ class Mesh:
             swarm,
             key,
             listeners=self.sockets.tcp,
-            addresses=lambda node: self.own_record.addresses(node),
+            addresses=lambda node: self.records.addresses(node),
             directory=settings.data / "tmp",
             limits=limits.links,
         )
-        self.links.on_linked, self.links.on_unlinked = self._linked, self._unlinked
+        self.links.on_linked, self.links.on_unlinked = self._on_linked, self._on_unlinked
         self._rendezvous = Rendezvous()
-        self.blame = Penalties(self.node_id, self.links.linked)
+        self.bans = PeerBans(self.node_id, self.links.linked)
         self._provider_records = ProviderRecords(entropy, limits.directory)
         self._cold_start = ColdStart(
-            started=start.started, began=now, may_meet=start.may_meet, limits=limits.directory
+            started=start.started_at,
+            listening_since=now,
+            expects_peers=start.may_wait_for_peers,
+            limits=limits.directory,
         )
         self.receive_rate = ReceiveRate(
-            limits.patience if policy.is_public else replace(limits.patience, believed=math.inf)
+            limits.slow_peer if policy.is_public else replace(limits.slow_peer, limited_timeout=math.inf)
         )
         machine = Membership(
             key,
@@ -171,15 +174,15 @@ class Mesh:
             entropy,
             now=now,
             incarnation=0,
-            hearsay_only=policy.is_public,
+            distrust_accusations=policy.is_public,
             seats=limits.seats,
         )
-        self.members = SwimDriver(machine, self.links, self.sockets.udp, self._heard)
-        roles = Roles(self.node_id, self.links.port, machine, entropy, self.links.linked, self._named)
-        self.roles = RoleDriver(roles, self.links, self._settle)
-        self.own_record = OwnRecord(roles, self._provider_records.book)
-        self._addresses = AddressCheck(self.members, lambda: self.presence)
-        self.links.may_dial = self._addresses.may_dial
+        self.members = SwimDriver(machine, self.links, self.sockets.udp, self._on_membership_events)
+        roles = Roles(self.node_id, self.links.port, machine, entropy, self.links.linked, self._on_record)
+        self.roles = RoleDriver(roles, self.links, self._reconcile)
+        self.records = NodeRecords(roles, self._provider_records.book)
+        self._address_check = AddressCheck(self.members, lambda: self.local_addresses)
+        self.links.may_dial = self._address_check.may_dial
         advertiser = Advertiser(secrets.token_bytes(SESSION_SIZE), b"", self._rendezvous, limits.directory)
         self._home = home = LeaseHome(
             self.node_id,
@@ -188,12 +191,12 @@ class Mesh:
             self._provider_records,
             entropy,
             key_of,
-            self.receive_rate.is_line_slow,
-            self.blame.fetchers,
+            self.receive_rate.is_uplink_slow,
+            self.bans.fetchers,
             limits.directory,
         )
-        advertiser.on_back = self.blame.pardon
-        leaves = LeafHoldings(advertiser, self._provider_records.book, entropy, limits.directory)
+        advertiser.on_home_recovered = self.bans.unban
+        leaves = LeafIndex(advertiser, self._provider_records.book, entropy, limits.directory)
         self.directory = DirectoryClient(
             self.node_id,
             self.links,
@@ -203,139 +206,148 @@ class Mesh:
             self._rendezvous,
             advertiser,
             policy,
-            lambda node, stop: self.zip_claims.stopped(node, stop),
-            Through(self.links, self._rendezvous, self._lost, limits.receiving),
+            lambda node, stop: self.zip_claims.on_stop(node, stop),
+            DirectorForwarding(self.links, self._rendezvous, self._on_director_unresponsive, limits.download),
         )
         claim_context = ClaimContext(
             self.node_id,
             self._rendezvous,
-            self.blame.homes,
-            self.blame.givers,
+            self.bans.homes,
+            self.bans.providers,
             self.receive_rate,
             self._cold_start,
             self.links.round_trip,
         )
-        self._wiring = Wiring(
+        self._coordinator = Coordinator(
             roles, self.links.table, claim_context, home, self._provider_records, advertiser, leaves
         )
-        self.directory.on_tell = self._tells
-        self._publish_addresses(self._read_presence())
-        self.peers = LookupClient(
-            swarm, self.links, self.directory, claim_context, context.tree, context.limits.receiving
+        self.directory.on_notice = self._on_notice
+        self._publish_addresses(self._read_local_addresses())
+        self.lookups = LookupClient(
+            swarm, self.links, self.directory, claim_context, context.tree_state, context.limits.download
         )
         self.zip_claims = OpenClaims(
-            swarm, self.directory, claim_context, context.ability, lambda: self.own_record.record.raw
+            swarm, self.directory, claim_context, context.capabilities, lambda: self.records.record.raw
         )
         self.incoming_files = IncomingFiles()
-        context.rate_cap.rate = upload_rate(settings.upload_limit, self.presence.kinds)
+        context.rate_limiter.rate = upload_rate(settings.upload_limit, self.local_addresses.kinds)
         self.sender = FileSender(
-            self.incoming_files, context.peer_files, policy, context.rate_cap, context.on_given, limits=limits.giving
+            self.incoming_files,
+            context.peer_files,
+            policy,
+            context.rate_limiter,
+            context.on_uploaded,
+            limits=limits.upload,
         )
         self.piece_lists = PieceLists(self.incoming_files, context.peer_files, policy, key)
         piece_server = PieceServer(
             self.links,
             self.sender,
             self.piece_lists,
-            self.own_record,
-            self.blame.strike,
-            limits.giving,
-            limits.receiving,
+            self.records,
+            self.bans.ban,
+            limits.upload,
+            limits.download,
         )
         piece_client = PieceClient(
-            self.links, self.piece_lists.piece_sources, self.own_record, entropy, self.blame.strike, limits.receiving
+            self.links, self.piece_lists.piece_sources, self.records, entropy, self.bans.ban, limits.download
         )
         self._introductions = Introductions(
             self.links,
-            self.blame,
+            self.bans,
             directors=lambda: self._rendezvous.directors,
-            record=lambda: self.own_record.record.raw,
+            record=lambda: self.records.record.raw,
             limits=limits.members,
         )
         self.links.introduce = self._introductions.ask
         self.relay = ZipRelay(
-            self.links, self._introductions, policy, context.peer_files, self.sender, limits=limits.giving
+            self.links, self._introductions, policy, context.peer_files, self.sender, limits=limits.upload
         )
-        self.receiving = ZipReceiver(self.links, piece_client, self.relay, self.receive_rate)
+        self.receiver = ZipReceiver(self.links, piece_client, self.relay, self.receive_rate)
         self.by_hash = HashClient(
             self.links,
             lambda: self._rendezvous.directors,
             piece_client.by_peer,
             policy,
-            self.blame,
+            self.bans,
             self.receive_rate,
-            limits.receiving,
+            limits.download,
         )
-        self.offers = StoreAdvertiser(store, policy, advertiser, swarm, self.directory.nudge, limits.seeds)
+        self.store_advertiser = StoreAdvertiser(store, policy, advertiser, swarm, self.directory.wake, limits.seeds)
         self.replication = Replication(
-            swarm, self.links, self.own_record, self._rendezvous, self._is_within, policy, limits.seeds
+            swarm, self.links, self.records, self._rendezvous, self._is_local_or_internal, policy, limits.seeds
         )
-        self.offers.on_fetched = self.replication.fetched
-        self.peers.on_fetched = self.offers.fetched_for_us
-        self._upload_policy = UploadPolicy(settings.upload_limit, settings.metered, policy, self.offers.reconsider)
-        self.version_lists = NeighbourVersions(
+        self.store_advertiser.on_fetched = self.replication.fetched
+        self.lookups.on_fetched = self.store_advertiser.fetched_for_us
+        self._upload_policy = UploadPolicy(
+            settings.upload_limit, settings.metered, policy, self.store_advertiser.reconsider
+        )
+        self.version_lists = NeighborVersions(
             self.links, lambda: self._rendezvous.directors, context.peer_files.versions, policy
         )
-        self.manifests = MemberManifests(
-            self.links, lambda: self._rendezvous.directors, policy, context.peer_files, self.blame
+        self.manifests = TeamManifests(
+            self.links, lambda: self._rendezvous.directors, policy, context.peer_files, self.bans
         )
         self._identification = Identification(
-            self.links, context.names, self._is_close, lambda: () if roles.view.is_crowded else self.connected()
+            self.links, context.names, self._may_see_name, lambda: () if roles.view.is_crowded else self.connected()
         )
         self.sender.serve(self.links)
         piece_server.serve()
-        self.checksums = ChecksumPeers(self.links, self.peers, self.blame.homes, context.reply, policy)
+        self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
         self._mdns = Mdns(self.node_id, swarm.discovery_tag, limits.discovery) if settings.mdns else None
         hints = self._mdns.hints if self._mdns is not None else None
         remembered = KnownPeers(settings.data, swarm.discovery_tag)
         self._discovery = Discovery(
             self.node_id,
             self._dial,
-            AddressSources(settings.peers, remembered, hints, named_nodes if settings.mdns else None),
-            is_member=self._wiring.needs_no_dial,
+            AddressSources(settings.peers, remembered, hints, lookup_srv_peers if settings.mdns else None),
+            is_member=self._coordinator.needs_no_dial,
             entropy=entropy,
-            on_hint=self._hinted,
+            on_hint=self._on_mdns_hint,
         )
         if self._mdns is not None:
             self._mdns.on_goodbye = self._discovery.withdrawn
-        self.roles.settle()
+        self.roles.wake()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run until canceled. The task counts as started once requests can be sent, even if no peer is known yet."""
-        watch = MachineWatch(on_wake=self._woke, on_change=self._changed)
+        watch = MachineWatch(on_wake=self._on_resume, on_change=self._on_interfaces_changed)
         async with open_tasks() as self._services, trio.open_nursery() as core:
             for part in (self.directory, self.links, self.members, self.piece_lists, self.relay):
                 await core.start(part.run)  # A failure of any of these ends the mesh, and its owner builds a new one.
             self._services.start_soon(self._advertise)
             for work in (self.roles, self.replication, self._upload_policy, self._identification, watch):
                 self._services.start_soon(supervised, type(work).__name__, work.run)
-            self._services.start_soon(supervised, "peer identification", self._identification.meet_the_rest)
-            self._services.start_soon(supervised, "discovery", lambda: self._discovery.run(self.presence))
+            self._services.start_soon(
+                supervised, "peer identification", self._identification.identify_unlinked_members
+            )
+            self._services.start_soon(supervised, "discovery", lambda: self._discovery.run(self.local_addresses))
             if self._mdns is not None:
-                self._services.start_soon(self._mdns.run, self.presence)
+                self._services.start_soon(self._mdns.run, self.local_addresses)
             task_status.started()
 
     async def _advertise(self) -> None:
         await self.is_first.wait()
-        await supervised("cache advertisement", self.offers.run)
+        await supervised("cache advertisement", self.store_advertiser.run)
 
     def withdrawn_modules(self) -> set[str]:
         """Return the versions (PATH@VERSION) whose zips must not be served. May be called in any thread."""
         return {str(mark.module) for mark in self._store.all_marks()}
 
-    def pardon_all(self) -> None:
+    def unban_all(self) -> None:
         """Lift all bans except those for bad data, and let this home grant leases again. See `PeerBans.unban_all`."""
-        self.blame.pardon_all()
-        self._home.reopen(now=trio.current_time())
+        self.bans.unban_all()
+        self._home.forget_failures(now=trio.current_time())
 
-    def know(self, records: Iterable[bytes]) -> None:
+    def learn_records(self, records: Iterable[bytes]) -> None:
         """Learn the addresses of other nodes from signed records that a peer forwarded. Ignore invalid records."""
         for raw in records:
             with suppress(MalformedData):
-                self.own_record.know(open_record(raw))
+                self.records.learn(open_record(raw))
 
     def connected(self) -> frozenset[str]:
         """Return the linked nodes, plus the directors that are not linked only because this node has enough links."""
-        return self.links.linked().union(filter(self._wiring.needs_no_dial, self.peers.known))
+        return self.links.linked().union(filter(self._coordinator.needs_no_dial, self.lookups.other_directors))
 
     @property
     def has_mdns(self) -> bool:
@@ -348,147 +360,157 @@ class Mesh:
         return self._mdns.statistics().problem or None if self._mdns is not None else None
 
     @property
-    def silent(self) -> int:
+    def unresponsive_count(self) -> int:
         """The number of nodes that announce themselves over mDNS on this network but do not respond."""
-        return self._discovery.statistics().silent
+        return self._discovery.statistics().unresponsive_count
 
     @property
-    def unreached(self) -> tuple[tuple[Address, str], ...]:
+    def unreachable_addresses(self) -> tuple[tuple[Address, str], ...]:
         """The configured addresses at which no node responds, each with the reason."""
-        return self._discovery.statistics().unreached
+        return self._discovery.statistics().unreachable
 
     @property
     def address(self) -> str:
         """The best `host:port` at which peers can reach this node."""
-        return str(self.presence.best)
+        return str(self.local_addresses.best)
 
     async def _dial(self, address: Address, expect: str | None) -> str:
-        node = await self.links.dial(address, expect=expect, deadline=trio.current_time() + self.links.limits.dial)
+        node = await self.links.dial(
+            address, expect=expect, deadline=trio.current_time() + self.links.limits.dial_timeout
+        )
         self.roles.machine.met(node, now=trio.current_time(), was_sought=True)
-        self.roles.settle()
+        self.roles.wake()
         return node
 
-    def _linked(self, node: str) -> None:
+    def _on_linked(self, node: str) -> None:
         """Handle a new link to `node`, whichever side dialed."""
-        self.blame.pardon(node)
-        self._identification.tell(node)
-        self._note_addresses(node)
-        if self._wiring.linked(node, now=trio.current_time()):
-            self._services.start_soon(self.checksums.compare_heads, node, self.context.note_head)
-        self.zip_claims.linked()
-        self.directory.nudge()
-        self.roles.settle()
+        self.bans.unban(node)
+        self._identification.identify_to(node)
+        self._remember_addresses(node)
+        if self._coordinator.on_linked(node, now=trio.current_time()):
+            self._services.start_soon(self.sumdb_peers.compare_heads, node, self.context.check_head)
+        self.zip_claims.on_linked()
+        self.directory.wake()
+        self.roles.wake()
 
-    def _unlinked(self, node: str) -> None:
-        self._wiring.unlinked(node, now=trio.current_time())
-        self.directory.nudge()
-        self.roles.settle()
+    def _on_unlinked(self, node: str) -> None:
+        self._coordinator.on_unlinked(node, now=trio.current_time())
+        self.directory.wake()
+        self.roles.wake()
 
-    def _lost(self, node: str) -> None:
+    def _on_director_unresponsive(self, node: str) -> None:
         self.roles.machine.lost(node, now=trio.current_time())
-        self.roles.settle()
+        self.roles.wake()
 
-    def _tells(self, notice: object) -> None:
-        if self._wiring.tells(notice, now=trio.current_time()):
-            self.roles.settle()
+    def _on_notice(self, notice: object) -> None:
+        if self._coordinator.on_notice(notice, now=trio.current_time()):
+            self.roles.wake()
 
-    def _note_addresses(self, node: str) -> None:
+    def _remember_addresses(self, node: str) -> None:
         """Remember the addresses in a node's record that the link to it confirms."""
         host = self.links.host(node)
         if host is not None:
-            self._discovery.met(node, self._addresses.linked(host, self.own_record.addresses(node)))
+            self._discovery.met(node, self._address_check.confirm(host, self.records.addresses(node)))
 
     def _publish_addresses(self, flags: int) -> None:
-        self.policy.tunnels = self.presence.tunnels if self._settings.upload_limit.is_automatic else frozenset()
-        self._wiring.moved(self.presence.endpoints, flags | SEED * self._settings.seed, now=trio.current_time())
+        self.policy.vpn_addresses = (
+            self.local_addresses.vpn_addresses if self._settings.upload_limit.is_automatic else frozenset()
+        )
+        self._coordinator.on_network_changed(
+            self.local_addresses.endpoints, flags | SEED * self._settings.seed, now=trio.current_time()
+        )
 
-    def _read_presence(self) -> int:
+    def _read_local_addresses(self) -> int:
         """Update `local_addresses` from this machine's interfaces, and return the flags for the node's record."""
-        self.presence, flags = current_presence(self._settings.peer_listen, self.sockets.port)
+        self.local_addresses, flags = read_local_addresses(self._settings.peer_listen, self.sockets.port)
         return flags
 
-    def is_near(self, node: str) -> bool:
+    def is_on_local_subnet(self, node: str) -> bool:
         """Return whether the node's record has an address in one of this machine's subnets."""
-        return any(self.presence.is_near(endpoint.host) for endpoint in self.own_record.addresses(node))
+        return any(
+            self.local_addresses.is_on_local_subnet(endpoint.host) for endpoint in self.records.addresses(node)
+        )
 
-    def _is_within(self, host: str) -> bool:
-        return self.presence.is_within(host)
+    def _is_local_or_internal(self, host: str) -> bool:
+        return self.local_addresses.is_local_or_internal(host)
 
-    def is_colleague(self, node: str) -> bool:
+    def is_team_or_lan_peer(self, node: str) -> bool:
         """Return whether `node` is a teammate or is on this machine's network.
 
         In a team, a node that has left still counts if this node downloaded something from it.
         """
         if not self.policy.is_public:
-            received = self.receiving.by_peer.of(node) + self.peers.small_by_peer.of(node)
-            return received.bytes > 0 or node in self.peers.known or node in self.links.linked()
-        is_named = bool(self.context.names.shown([node]))  # Remote peers do not send their names.
-        may_see_name = self._is_close(self.links.here(node), self.links.host(node) or "")
-        return is_named or may_see_name or self.presence.is_loopback_only
+            received = self.receiver.by_peer.for_peer(node) + self.lookups.metadata_by_peer.for_peer(node)
+            return received.bytes > 0 or node in self.lookups.other_directors or node in self.links.linked()
+        is_named = bool(self.context.names.display_names([node]))  # Remote peers do not send their names.
+        may_see_name = self._may_see_name(self.links.local_host(node), self.links.host(node) or "")
+        return is_named or may_see_name or self.local_addresses.is_loopback_only
 
-    def _is_close(self, here: str, host: str) -> bool:
+    def _may_see_name(self, local_host: str, host: str) -> bool:
         """Return whether the peer at `host` may see this machine's name. A host name often identifies a person."""
-        return not self.policy.is_public or (self.presence.is_near(host) and here not in self.presence.tunnels)
+        return not self.policy.is_public or (
+            self.local_addresses.is_on_local_subnet(host) and local_host not in self.local_addresses.vpn_addresses
+        )
 
-    def _heard(self, events: list[Event]) -> None:
+    def _on_membership_events(self, events: list[Event]) -> None:
         """Handle events from the membership protocol."""
         for event in events:
             if isinstance(event, Joined | Changed):  # The node may have been suspected before.
-                self.own_record.know(event.record)
-                self.blame.pardon(event.node_id)
+                self.records.learn(event.record)
+                self.bans.unban(event.node_id)
             if isinstance(event, Joined):
                 self._discovery.met(event.node_id)
             elif isinstance(event, ClonedIdentity):
-                self.cloned.set()
-        self.directory.server.nudge()
-        self._wiring.heard(events, now=trio.current_time())
-        self.roles.settle()
-
-    def _named(self, record: SignedRecord) -> None:
-        """Handle a record that a peer sent, which is either a director's or the peer's own."""
-        self.own_record.know(record)
-        self._note_addresses(record.record.node_id)
-
-    def _settle(self) -> None:
-        """Apply the node's current role to the other machines, and wake the drivers of those that changed."""
-        before = self._wiring.looking
-        if self._wiring.settle(now=trio.current_time()):
-            self.directory.nudge()
-            self.directory.server.nudge()
-        if (effort := self._wiring.looking) != before:
-            self._discovery.look(effort)
-            if self._mdns is not None:
-                self._mdns.look(effort)
-        self.members.settle()
-
-    def _hinted(self, node: str) -> None:
-        self._wiring.hinted(node)
-        self._settle()
-
-    def _changed(self) -> None:
-        """Handle a change of interfaces or addresses. Ignore it if the mesh uses none of them."""
-        before, flags = self.presence, self._read_presence()
-        if self.presence != before:
-            self._moved(flags, lambda local_host: self.presence.is_same_at(local_host, before))
-
-    def _moved(self, flags: int, stays: Callable[[str], bool]) -> None:
-        """Rejoin the swarm with new addresses. Close every link unless `keep(its local address)` is true."""
-        self._addresses.forget()
-        self.sender.rate_cap.rate = upload_rate(self._settings.upload_limit, self.presence.kinds)
-        self.pardon_all()
-        # This must happen before the links that claims are waiting on are closed.
-        self.zip_claims.moved(was_alone=self.peers.is_alone)
-        self.links.reset("the network changed", stays=stays)
-        self._publish_addresses(flags)
-        self._upload_policy.moved()
-        self.roles.settle()
-        self._discovery.move(self.presence)
-        if self._mdns is not None:
-            self._mdns.move(self.presence)
-
-    def _woke(self) -> None:
-        """Handle a resume from sleep, after which earlier leases and agreements are void."""
+                self.key_cloned.set()
         self.directory.server.wake()
-        self.zip_claims.wake()
+        self._coordinator.on_membership_events(events, now=trio.current_time())
+        self.roles.wake()
+
+    def _on_record(self, record: SignedRecord) -> None:
+        """Handle a record that a peer sent, which is either a director's or the peer's own."""
+        self.records.learn(record)
+        self._remember_addresses(record.record.node_id)
+
+    def _reconcile(self) -> None:
+        """Apply the node's current role to the other machines, and wake the drivers of those that changed."""
+        before = self._coordinator.discovery_effort
+        if self._coordinator.reconcile(now=trio.current_time()):
+            self.directory.wake()
+            self.directory.server.wake()
+        if (effort := self._coordinator.discovery_effort) != before:
+            self._discovery.set_effort(effort)
+            if self._mdns is not None:
+                self._mdns.set_effort(effort)
         self.members.wake()
-        self._moved(self._read_presence(), lambda _local_host: False)
+
+    def _on_mdns_hint(self, node: str) -> None:
+        self._coordinator.on_mdns_hint(node)
+        self._reconcile()
+
+    def _on_interfaces_changed(self) -> None:
+        """Handle a change of interfaces or addresses. Ignore it if the mesh uses none of them."""
+        before, flags = self.local_addresses, self._read_local_addresses()
+        if self.local_addresses != before:
+            self._rejoin(flags, lambda local_host: self.local_addresses.is_interface_unchanged(local_host, before))
+
+    def _rejoin(self, flags: int, keep: Callable[[str], bool]) -> None:
+        """Rejoin the swarm with new addresses. Close every link unless `keep(its local address)` is true."""
+        self._address_check.forget()
+        self.sender.rate_limiter.rate = upload_rate(self._settings.upload_limit, self.local_addresses.kinds)
+        self.unban_all()
+        # This must happen before the links that claims are waiting on are closed.
+        self.zip_claims.on_network_changed(was_alone=self.lookups.is_alone)
+        self.links.reset("the network changed", keep=keep)
+        self._publish_addresses(flags)
+        self._upload_policy.on_network_changed()
+        self.roles.wake()
+        self._discovery.on_network_changed(self.local_addresses)
+        if self._mdns is not None:
+            self._mdns.on_network_changed(self.local_addresses)
+
+    def _on_resume(self) -> None:
+        """Handle a resume from sleep, after which earlier leases and agreements are void."""
+        self.directory.server.on_resume()
+        self.zip_claims.on_resume()
+        self.members.on_resume()
+        self._rejoin(self._read_local_addresses(), lambda _local_host: False)

@@ -44,8 +44,8 @@ class FindFor(GetByHash):
 
 # The outcomes of an introduction.
 LINKED: Final = 0
-NOT_HERE: Final = 1  # The director has no link to the target node.
-UNREACHED: Final = 2  # The target node dialed, but could not connect.
+NOT_CONNECTED: Final = 1  # The director has no link to the target node.
+UNREACHABLE: Final = 2  # The target node dialed, but could not connect.
 
 
 @message(14)
@@ -71,7 +71,7 @@ class DialFor:
 class Introduced:
     """The response to Introduce or DialFor. `outcome` is LINKED, NOT_CONNECTED or UNREACHABLE."""
 
-    outcome: int = attrs.field(validator=between(LINKED, UNREACHED))
+    outcome: int = attrs.field(validator=between(LINKED, UNREACHABLE))
 
 
 def _check_version(_: object, __: object, version: str) -> None:

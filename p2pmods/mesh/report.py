@@ -24,7 +24,7 @@ def peer_reports(mesh: Mesh) -> list[dict[str, Any]]:
     members = mesh.members.machine.members()
     nodes = (links.keys() | members.keys()) - {mesh.node_id}
     names = mesh.context.names
-    display_names = names.shown(nodes)
+    display_names = names.display_names(nodes)
     return [
         {
             "name": display_names.get(node),
@@ -43,10 +43,12 @@ def _peer_report(mesh: Mesh, node: str, link: PeerStatistics | None, record: Sig
         "swarm": mesh.swarm.name,
         "rtt_ms": None if link is None or link.round_trip is None else round(link.round_trip * 1e3, 2),
         "linked": link is not None,
-        "given": _tally(mesh.sender.by_peer.of(node)),
-        "received": _tally(mesh.receiving.by_peer.of(node) + mesh.peers.small_by_peer.of(node)),
-        "giving": mesh.sender.by_peer.newest(node),
-        "receiving": mesh.receiving.by_peer.newest(node),
+        "given": _traffic_report(mesh.sender.by_peer.for_peer(node)),
+        "received": _traffic_report(
+            mesh.receiver.by_peer.for_peer(node) + mesh.lookups.metadata_by_peer.for_peer(node)
+        ),
+        "giving": mesh.sender.by_peer.latest_module(node),
+        "receiving": mesh.receiver.by_peer.latest_module(node),
     }
 
 
@@ -58,10 +60,10 @@ def _address(link: PeerStatistics | None, record: SignedRecord | None) -> str | 
 
 
 def _state(mesh: Mesh, node: str) -> str:
-    state = mesh.members.machine.state_of(node)
+    state = mesh.members.machine.member_state(node)
     if state is not None:
         return state.name.lower()
-    return "leaf" if mesh.own_record.is_director else "linked"
+    return "leaf" if mesh.records.is_director else "linked"
 
 
 def mesh_report(mesh: Mesh) -> dict[str, Any]:
@@ -82,19 +84,19 @@ def mesh_report(mesh: Mesh) -> dict[str, Any]:
         "problem": None,
         "swarm": mesh.swarm.name,
         "database": mesh.policy.database,
-        "role": "director" if mesh.own_record.is_director else "leaf",
+        "role": "director" if mesh.records.is_director else "leaf",
         "mdns": mesh.has_mdns,
-        "unreached": [{"address": str(address), "reason": reason} for address, reason in mesh.unreached],
-        "reluctance": mesh.policy.reluctance,
-        "upload_limit": mesh.sender.rate_cap.rate,
-        "offered": len(mesh.offers),
+        "unreached": [{"address": str(address), "reason": reason} for address, reason in mesh.unreachable_addresses],
+        "reluctance": mesh.policy.suspend_reason,
+        "upload_limit": mesh.sender.rate_limiter.rate,
+        "offered": len(mesh.store_advertiser),
         "given": {"files": sent.files, "bytes": sent.bytes},
-        "given_now": sent.now,
-        "received": _tally(mesh.receiving.by_peer.total + mesh.peers.small_by_peer.total),
+        "given_now": sent.in_flight,
+        "received": _traffic_report(mesh.receiver.by_peer.total + mesh.lookups.metadata_by_peer.total),
         "claims": dict(mesh.zip_claims.outcomes),
         **({"crowded": True} if mesh.roles.machine.view.is_crowded else {}),
     }
 
 
-def _tally(tally: FileTraffic) -> dict[str, int]:
-    return {"files": tally.files, "bytes": tally.bytes}
+def _traffic_report(traffic: FileTraffic) -> dict[str, int]:
+    return {"files": traffic.files, "bytes": traffic.bytes}

@@ -9,7 +9,7 @@ import trio
 
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.protocol.membership.messages import MAX_ADDRESSES, NewSecret, SecretTaken
+from p2pmods.protocol.membership.messages import MAX_ADDRESSES, NewSecret, NewSecretAck
 from p2pmods.protocol.wire.events import Code
 
 if TYPE_CHECKING:
@@ -19,24 +19,24 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.identity.records import Endpoint
 
-ANSWER_TIME: Final = 10.0  # seconds; a member opens its sockets for the new secret before it responds
-DIAL_TIME: Final = 5.0  # seconds
+RESPONSE_TIMEOUT: Final = 10.0  # seconds; a member opens its sockets for the new secret before it responds
+DIAL_TIMEOUT: Final = 5.0  # seconds
 
 
-async def hand_over(
-    old: Mesh, new: Mesh, nodes: Iterable[str], out: str | None, nursery: Tasks
+async def distribute_secret(
+    old: Mesh, new: Mesh, nodes: Iterable[str], revoked: str | None, nursery: Tasks
 ) -> dict[str, str | None]:
     """Send `new`'s secret to all of `nodes` concurrently, naming `revoked` as the node that is being removed.
 
     Each node that accepts is then dialed in the new mesh, by a task in `nursery`. Return a map from each node to the
     reason why it did not accept the secret, or to None if it did.
     """
-    message = NewSecret(new.swarm.secret, out, addresses_of(new))
+    message = NewSecret(new.swarm.secret, revoked, own_addresses(new))
     failures: dict[str, str | None] = {}
 
     async def send_secret(node: str) -> None:
         try:
-            response = await old.links.request(node, message, deadline=trio.current_time() + ANSWER_TIME)
+            response = await old.links.request(node, message, deadline=trio.current_time() + RESPONSE_TIMEOUT)
             await response.discard()
         except PeerRefused as error:
             failures[node] = (
@@ -47,9 +47,9 @@ async def hand_over(
         except PeerError as error:
             failures[node] = error.reason
         else:
-            if isinstance(response.message, SecretTaken):
+            if isinstance(response.message, NewSecretAck):
                 failures[node] = None
-                nursery.start_soon(meet, new, node, response.message.addresses)
+                nursery.start_soon(connect_member, new, node, response.message.addresses)
             else:
                 failures[node] = "unexpected response"
 
@@ -59,16 +59,16 @@ async def hand_over(
     return failures
 
 
-async def meet(new: Mesh, node: str, addresses: Iterable[Endpoint]) -> None:
+async def connect_member(new: Mesh, node: str, addresses: Iterable[Endpoint]) -> None:
     """Open a link to `node` if it responds at one of `addresses`. Both sides dial, because one may be unreachable."""
-    with trio.move_on_after(DIAL_TIME):
+    with trio.move_on_after(DIAL_TIMEOUT):
         for endpoint in addresses:
             if node in new.links.linked():
                 return
             with suppress(PeerError):
-                await new.links.dial_named(endpoint, expect=node, deadline=trio.current_time() + DIAL_TIME)
+                await new.links.dial_untrusted(endpoint, expect=node, deadline=trio.current_time() + DIAL_TIMEOUT)
 
 
-def addresses_of(mesh: Mesh) -> tuple[Endpoint, ...]:
+def own_addresses(mesh: Mesh) -> tuple[Endpoint, ...]:
     """Return the addresses at which other nodes can reach this one."""
-    return mesh.presence.endpoints[:MAX_ADDRESSES]
+    return mesh.local_addresses.endpoints[:MAX_ADDRESSES]

@@ -32,30 +32,32 @@ class SharingPolicy:
         is_private: Callable[[str], bool],
         *,
         is_public: bool,
-        owns: Callable[[str], bool] = lambda _: False,
+        is_team_module: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self.is_public = is_public
         self.database = database
-        self.owns = owns
+        self.is_team_module = is_team_module
         self._is_private = is_private
         self.paused = False  # whether the user has paused uploads
         self.is_metered: bool | None = None  # whether the connection is metered; None until `metered_known` is set
-        self.line_known = trio.Event()
-        self.tunnels: frozenset[str] = frozenset()  # this machine's VPN addresses, over which nothing is uploaded
-        self.reluctance: str | None = None  # why uploads are suspended although the user did not pause them
+        self.metered_known = trio.Event()
+        self.vpn_addresses: frozenset[str] = (
+            frozenset()
+        )  # this machine's VPN addresses, over which nothing is uploaded
+        self.suspend_reason: str | None = None  # why uploads are suspended although the user did not pause them
 
     @property
-    def gives(self) -> bool:
+    def is_uploading(self) -> bool:
         """Whether the node is uploading at all."""
-        return not self.paused and self.reluctance is None
+        return not self.paused and self.suspend_reason is None
 
-    def gives_over(self, here: str) -> bool:
+    def is_uploading_over(self, local_host: str) -> bool:
         """Return whether the node is uploading over links whose local address is `local_host`."""
-        return self.gives and here not in self.tunnels
+        return self.is_uploading and local_host not in self.vpn_addresses
 
     def may_ask(self, path: str) -> bool:
         """Return whether peers may see this module path."""
-        return self.owns(path) or not self._is_private(path)
+        return self.is_team_module(path) or not self._is_private(path)
 
     def may_look_up(self, path: str) -> bool:
         """Return whether this module path may be sent to the directory.
@@ -64,11 +66,11 @@ class SharingPolicy:
         """
         return not self._is_private(path)
 
-    def may_give(self, stored: StoredFile) -> bool:
+    def may_upload(self, stored: StoredFile) -> bool:
         """Return whether peers may download this file.
 
         An `.info` file has no proof; it travels with a verified `.mod`.
         """
-        if not self.gives or stored.key.kind is FileKind.INFO or self._is_private(stored.key.module.path):
+        if not self.is_uploading or stored.key.kind is FileKind.INFO or self._is_private(stored.key.module.path):
             return False
         return any(isinstance(item, SumdbProof) and item.database == self.database for item in stored.evidence)

@@ -15,8 +15,14 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.subprocesses import Overrun, run_bounded
-from p2pmods.mesh.discovery.interfaces import POWER, InterfaceKind, batteries, read_word, system_battery
+from p2pmods.concurrency.subprocesses import LimitExceeded, run_bounded
+from p2pmods.mesh.discovery.interfaces import (
+    POWER_SUPPLY_DIR,
+    InterfaceKind,
+    batteries,
+    read_sysfs_value,
+    system_battery,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -27,7 +33,7 @@ if TYPE_CHECKING:
 
 # exists while NetworkManager runs; saves starting `busctl` otherwise
 NETWORK_MANAGER: Final = Path("/run/NetworkManager")
-COMMAND: Final = (
+BUSCTL_COMMAND: Final = (
     "busctl",
     "--system",
     "--auto-start=no",
@@ -37,9 +43,9 @@ COMMAND: Final = (
     "org.freedesktop.NetworkManager",
     "Metered",
 )
-DEADLINE: Final = 3.0  # seconds
-MAX_ANSWER: Final = 4 << 10  # bytes; an error message from `busctl` has a few hundred
-_ANSWER: Final = re.compile(rb"u ([0-4])\s{0,2}")
+BUSCTL_TIMEOUT: Final = 3.0  # seconds
+MAX_BUSCTL_OUTPUT: Final = 4 << 10  # bytes; an error message from `busctl` has a few hundred
+_BUSCTL_OUTPUT: Final = re.compile(rb"u ([0-4])\s{0,2}")
 # The values of NMMetered: 1 yes, 2 no, 3 guessed yes (a phone's hotspot), 4 guessed no, 0 unknown.
 _METERED: Final = {b"1": True, b"2": False, b"3": True, b"4": False}
 
@@ -47,7 +53,7 @@ log = structlog.get_logger()
 
 
 async def is_metered(
-    command: Sequence[str] = COMMAND, running: Path = NETWORK_MANAGER, deadline: float = DEADLINE
+    command: Sequence[str] = BUSCTL_COMMAND, running: Path = NETWORK_MANAGER, deadline: float = BUSCTL_TIMEOUT
 ) -> bool | None:
     """Return whether the internet connection is metered, or None if that is unknown.
 
@@ -56,17 +62,17 @@ async def is_metered(
     if not running.is_dir():
         return None
     try:
-        result = await run_bounded(command, cwd=None, env=os.environ, deadline=deadline, max_output=MAX_ANSWER)
-    except (OSError, Overrun) as error:
+        result = await run_bounded(command, cwd=None, env=os.environ, timeout=deadline, max_output=MAX_BUSCTL_OUTPUT)
+    except (OSError, LimitExceeded) as error:
         log.debug("failed to check whether the connection is metered", reason=str(error))
         return None
-    match = _ANSWER.fullmatch(result.stdout)
+    match = _BUSCTL_OUTPUT.fullmatch(result.stdout)
     return None if match is None else _METERED.get(match[1])
 
 
 WIFI_RATE: Final = 50e6 / 8  # bytes per second; all stations share the Wi-Fi channel
-WEAK: Final = 50  # A discharging battery below this charge suspends uploads.
-EVERY: Final = 30.0  # seconds between checks of the battery and the connection
+LOW_BATTERY_PERCENT: Final = 50  # A discharging battery below this charge suspends uploads.
+CHECK_INTERVAL: Final = 30.0  # seconds between checks of the battery and the connection
 
 
 class UploadPolicy:
@@ -83,29 +89,29 @@ class UploadPolicy:
         self._metered = metered
         self._policy = policy
         self._on_change = on_change
-        self._moved = trio.Event()
+        self._network_changed = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Check periodically until canceled."""
         task_status.started()
         while True:
-            self._moved = trio.Event()
-            await self.look()
-            with trio.move_on_after(EVERY):
-                await self._moved.wait()
+            self._network_changed = trio.Event()
+            await self.check()
+            with trio.move_on_after(CHECK_INTERVAL):
+                await self._network_changed.wait()
 
-    def moved(self) -> None:
+    def on_network_changed(self) -> None:
         """Check again immediately, because the network has changed."""
-        self._moved.set()
+        self._network_changed.set()
 
-    async def look(self) -> None:
+    async def check(self) -> None:
         """Check the battery and the connection, and update the policy."""
         metered = await is_metered() if self._metered is None else self._metered
-        was_uploading = self._policy.gives
+        was_uploading = self._policy.is_uploading
         self._policy.is_metered = bool(metered)
-        self._policy.line_known.set()
-        self._policy.reluctance = why_not_give(self._limit, battery(), metered=bool(metered))
-        if self._policy.gives != was_uploading:
+        self._policy.metered_known.set()
+        self._policy.suspend_reason = suspend_reason(self._limit, battery_charge(), metered=bool(metered))
+        if self._policy.is_uploading != was_uploading:
             self._on_change()
 
 
@@ -116,44 +122,44 @@ def upload_rate(limit: UploadLimit, kinds: frozenset[InterfaceKind]) -> float | 
     return WIFI_RATE if InterfaceKind.WIFI in kinds and InterfaceKind.WIRED not in kinds else None
 
 
-def why_not_give(limit: UploadLimit, charge: int | None, *, metered: bool) -> str | None:
+def suspend_reason(limit: UploadLimit, charge: int | None, *, metered: bool) -> str | None:
     """Return why uploads must be suspended, or None if they are allowed. `charge` comes from `battery_charge`."""
     if not limit.is_automatic:
         return None
     if metered:
         return "the connection is metered"
-    if charge is not None and charge < WEAK:
+    if charge is not None and charge < LOW_BATTERY_PERCENT:
         return f"the battery is at {charge}%"
     return None
 
 
-def battery(power: Path = POWER) -> int | None:
+def battery_charge(power: Path = POWER_SUPPLY_DIR) -> int | None:
     """Return the charge in percent of the battery that the machine is running on, or None if on mains or unknown."""
     supplies = batteries(power)
     if supplies is None:
         is_plugged_in, charge = system_battery() or (True, None)
         return None if is_plugged_in else charge
-    discharging = [supply for supply in supplies if read_word(supply / "status") == "Discharging"]
-    charges = [int(text) for supply in discharging if (text := read_word(supply / "capacity")).isdigit()]
+    discharging = [supply for supply in supplies if read_sysfs_value(supply / "status") == "Discharging"]
+    charges = [int(text) for supply in discharging if (text := read_sysfs_value(supply / "capacity")).isdigit()]
     return max(charges, default=None)
 
 
-class UploadRate:
+class UploadRateLimiter:
     """A rate limiter shared by all uploads.
 
     `rate` is in bytes per second, or None for no limit. It may be changed at any time.
     """
 
-    BURST: Final = 1.0  # seconds' worth of bytes that may be sent at once
+    BURST_DURATION: Final = 1.0  # seconds' worth of bytes that may be sent at once
 
     def __init__(self, rate: float | None) -> None:
         self.rate = rate
         self._due = -math.inf  # when all bytes admitted so far will have been sent at `rate`
 
-    async def take(self, count: int) -> None:
+    async def acquire(self, count: int) -> None:
         """Wait until `count` more bytes may be sent."""
         if self.rate is None:
             return
         now = trio.current_time()
-        self._due = max(self._due, now - self.BURST) + count / self.rate
+        self._due = max(self._due, now - self.BURST_DURATION) + count / self.rate
         await trio.sleep(max(0.0, self._due - now))

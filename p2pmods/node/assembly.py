@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import border, supervised
+from p2pmods.concurrency.supervision import error_boundary, supervised
 from p2pmods.node.build_api import ApiParts, build_api
 from p2pmods.node.build_control import ControlParts, build_control
 from p2pmods.node.build_core import CoreParts, NodeContext, build_core
@@ -82,8 +82,8 @@ async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_statu
     finally:
         remove_node_file(parts.context.config.data)
         with trio.CancelScope(shield=True, deadline=trio.current_time() + SHUTDOWN_TIMEOUT):
-            for step in (swarms.say_farewell, parts.ingest.write_behind.wait_empty):
-                with border("stopping"):
+            for step in (swarms.graceful_leave, parts.ingest.write_behind.wait_empty):
+                with error_boundary("stopping"):
                     await step()
 
 
@@ -104,8 +104,8 @@ def _node_handle(parts: NodeParts) -> Node:
         url=parts.context.url,
         store=parts.context.store,
         upstream=parts.upstream.client,
-        checksums=parts.sumdb.client,
-        proofs=parts.ingest.prover,
+        sumdb=parts.sumdb.client,
+        prover=parts.ingest.prover,
         fetcher=parts.fetch.fetcher,
         commands=parts.control.commands,
         swarms=parts.core.swarms,

@@ -9,15 +9,15 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.api.app import App
-from p2pmods.api.build_watcher import GoBuilds
-from p2pmods.api.bulk_fetch import Prefetch
+from p2pmods.api.build_watcher import BuildWatcher
+from p2pmods.api.bulk_fetch import BulkFetch
 from p2pmods.api.control import ControlApi
 from p2pmods.api.metrics import Metrics
-from p2pmods.api.module_proxy import DownloadApi
+from p2pmods.api.module_proxy import ModuleProxyApi
 from p2pmods.api.publishing import PublishApi
-from p2pmods.api.sumdb import ChecksumApi
-from p2pmods.concurrency.supervision import log_fault
-from p2pmods.config.self_address import OwnAddresses
+from p2pmods.api.sumdb import SumdbApi
+from p2pmods.concurrency.supervision import log_internal_error
+from p2pmods.config.self_address import SelfAddresses
 from p2pmods.httpd.guard import allowed_hosts
 from p2pmods.httpd.server import Server
 from p2pmods.node import open_files
@@ -38,7 +38,7 @@ class ApiParts:
     """The result of `build_api`."""
 
     server: Server
-    go_builds: GoBuilds
+    go_builds: BuildWatcher
 
 
 def build_api(
@@ -52,8 +52,8 @@ def build_api(
     control: ControlParts,
 ) -> ApiParts:
     """Build the HTTP server. It accepts no connections until it is run."""
-    own_addresses = OwnAddresses(context.config.listen, context.url)
-    go_builds = GoBuilds(sharing.build_cache, core.privacy, own_addresses, context.environ)
+    own_addresses = SelfAddresses(context.config.listen, context.url)
+    go_builds = BuildWatcher(sharing.build_cache, core.privacy, own_addresses, context.environ)
     module_proxy = _build_module_proxy(context, core, ingest, fetch)
     control_api = ControlApi(
         control.commands,
@@ -66,7 +66,7 @@ def build_api(
         sharing.share,
         fetch.projects,
         context.config,
-        partial(Prefetch, module_proxy, fetch.prefetcher, context.background),
+        partial(BulkFetch, module_proxy, fetch.prefetcher, context.background),
         secret=context.control_token,
         url=lambda: context.url,
         monotonic=time.monotonic,
@@ -82,15 +82,17 @@ def build_api(
         upstream.client.statistics,
         sumdb.client.statistics,
         control.commands.unproven,
-        core.swarms.neighbours.peers,
+        core.swarms.commands.peers,
         fetch.failures,
         lambda: ingest.write_behind.unstored,
     )
     return ApiParts(server=server, go_builds=go_builds)
 
 
-def _build_module_proxy(context: NodeContext, core: CoreParts, ingest: IngestParts, fetch: FetchParts) -> DownloadApi:
-    return DownloadApi(
+def _build_module_proxy(
+    context: NodeContext, core: CoreParts, ingest: IngestParts, fetch: FetchParts
+) -> ModuleProxyApi:
+    return ModuleProxyApi(
         context.store,
         fetch.fetcher,
         fetch.version_lists,
@@ -98,7 +100,7 @@ def _build_module_proxy(context: NodeContext, core: CoreParts, ingest: IngestPar
         ingest.write_behind,
         fetch.failures,
         fetch.prefetcher,
-        is_proof_wanted=ingest.prover.is_wanted,
+        is_proof_wanted=ingest.prover.needs_proof,
     )
 
 
@@ -108,12 +110,12 @@ def _build_app(
     sumdb: SumdbParts,
     fetch: FetchParts,
     control: ControlParts,
-    module_proxy: DownloadApi,
+    module_proxy: ModuleProxyApi,
     control_api: ControlApi,
 ) -> App:
     def is_public(path: str) -> bool:
         """Record that a client requested `path`, and return whether it may be sent to the checksum database."""
-        core.privacy.note_asked(path)
+        core.privacy.record_request(path)
         return not core.privacy.no_sumdb.matches(path)
 
     config = context.config
@@ -121,25 +123,29 @@ def _build_app(
         core.sessions,
         control.go_sessions,
         module_proxy,
-        ChecksumApi(sumdb.client, frozenset({sumdb.client.name}), fetch.failures, is_public=is_public),
+        SumdbApi(sumdb.client, frozenset({sumdb.client.name}), fetch.failures, is_public=is_public),
         control_api,
         PublishApi(
-            control.publisher, context.store, core.swarms.sharing, data=config.data, secret=context.control_token
+            control.publisher,
+            context.store,
+            core.swarms.teams_sharing,
+            data=config.data,
+            secret=context.control_token,
         ),
         allowed_hosts(context.port, (*config.allowed_hosts, context.host)),
-        note_asked=core.privacy.note_asked,
+        note_requested=core.privacy.record_request,
     )
 
 
 def _build_server(core: CoreParts, upstream: UpstreamParts, ingest: IngestParts, app: App) -> Server:
     def bytes_downloaded() -> int:
         """Return the bytes received from upstream hosts and peers so far."""
-        from_peers = sum(mesh.receiving.by_peer.total.bytes for mesh in core.swarms.meshes())
+        from_peers = sum(mesh.receiver.by_peer.total.bytes for mesh in core.swarms.meshes())
         return from_peers + sum(host.received for host in upstream.client.statistics().hosts)
 
     return Server(
         app.handle,
-        limits=open_files.limits_for(ingest.max_open_files),
+        limits=open_files.server_limits(ingest.max_open_files),
         fast=app.fast,
         admit=app.admit,
         body_limit=app.body_limit,
@@ -150,4 +156,4 @@ def _build_server(core: CoreParts, upstream: UpstreamParts, ingest: IngestParts,
 
 
 def _log_error(request: Request | None, error: BaseException) -> None:
-    log_fault("request handler", error, target=request and request.target)
+    log_internal_error("request handler", error, target=request and request.target)

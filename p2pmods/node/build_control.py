@@ -13,8 +13,8 @@ from p2pmods import __version__
 from p2pmods.api.go_sessions import GoSessions
 from p2pmods.control.importing import Importer
 from p2pmods.control.publishing import Publisher
-from p2pmods.control.running_node import ControlCommands
-from p2pmods.maintenance.disk_limit import limit_on
+from p2pmods.control.running_node import NodeCommands
+from p2pmods.maintenance.disk_limit import limit_in_bytes
 from p2pmods.node.health import health_report
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ log = structlog.get_logger()
 class ControlParts:
     """The result of `build_control`."""
 
-    commands: ControlCommands
+    commands: NodeCommands
     importer: Importer
     publisher: Publisher
     go_sessions: GoSessions  # built here and not in `build_api`, because the status report lists the sessions
@@ -56,25 +56,25 @@ def build_control(
         config,
         context.environ,
         context.background,
-        core.swarms.neighbours.tell_apart,
+        core.swarms.commands.classify_peers,
         context.limits.api,
     )
-    commands = ControlCommands(
+    commands = NodeCommands(
         store,
         fetch.local_files,
-        proofs=ingest.prover,
-        checksums=sumdb.client,
+        prover=ingest.prover,
+        sumdb=sumdb.client,
         upstream=upstream.client,
         failures=fetch.failures,
         write_behind=ingest.write_behind,
-        neighbours=core.swarms.neighbours,
+        mesh_commands=core.swarms.commands,
         about=partial(_about, context, core, upstream, sharing, go_sessions),
         is_scanned=lambda: ingest.maintenance.is_scanned,
-        limit=partial(limit_on, config.disk_limit, config.data),
+        limit=partial(limit_in_bytes, config.disk_limit, config.data),
     )
-    commands.held_back = fetch.cooldown.report
-    commands.needs_verdict = fetch.policy_check.is_due
-    upstream.client.when_lost(lambda: log.info(commands.outage()))
+    commands.cooldown_report = fetch.cooldown.report
+    commands.needs_verdict = fetch.policy_check.needs_probe
+    upstream.client.on_offline(lambda: log.info(commands.outage()))
     private_modules = None if fetch.peers is None else fetch.peers.private_modules
     return ControlParts(
         commands=commands,
@@ -92,7 +92,7 @@ def _about(
     """Return the fields of `status --json` that describe the node as a whole."""
     return {
         "node_id": core.key.node_id,
-        "name": core.names.own or None,
+        "name": core.names.own_name or None,
         "version": __version__,
         "api": context.url,
         "peer": core.swarms.address,

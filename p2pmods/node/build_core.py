@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from p2pmods.alarms.raising import Alarms, Receivers
-from p2pmods.api.sessions import Tokens
+from p2pmods.alarms.raising import Alarms, UnprovenDeliveries
+from p2pmods.api.sessions import SessionRegistry
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.setup_record import strict_token
 from p2pmods.errors import UserError
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.mesh.membership.names import MachineNames
 from p2pmods.node.swarm_runner import NodeKey
-from p2pmods.node.swarms import Swarms, in_only_swarm
+from p2pmods.node.swarms import Swarms, with_fallback_swarm
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.store.datadir.identity_file import load_or_create
 from p2pmods.trust.manifest import Signers
@@ -60,8 +60,8 @@ class CoreParts:
     signers: Signers
     go_settings: GoSettings
     privacy: Privacy
-    sessions: Tokens
-    unproven_deliveries: Receivers
+    sessions: SessionRegistry
+    unproven_deliveries: UnprovenDeliveries
     alarms: Alarms
     swarms: Swarms  # has no meshes until `build_sharing` has run
 
@@ -69,7 +69,7 @@ class CoreParts:
 def effective_config(config: Config) -> Config:
     """Return `config`, with a team as its first swarm if the node may not join the public swarm."""
     try:
-        return in_only_swarm(config)
+        return with_fallback_swarm(config)
     except UserError as error:
         log.warning("failed to load teams; not joining any swarm", reason=str(error))
         return config
@@ -79,7 +79,7 @@ def build_core(context: NodeContext) -> CoreParts:
     """Build the core objects, and create the node key if this is the first start."""
     config = context.config
     key = NodeKey(config.data, load_or_create(config.data, secrets.token_bytes(SEED_SIZE)))
-    sessions = Tokens(
+    sessions = SessionRegistry(
         setup=partial(strict_token, config.data),  # read on each use, because `setup --strict` may run at any time
         api=config.api_token,
         monotonic=time.monotonic,
@@ -88,11 +88,11 @@ def build_core(context: NodeContext) -> CoreParts:
     go_settings = GoSettings(context.environ)
     privacy = Privacy(config, go_settings)
     privacy.sessions = sessions.private
-    unproven_deliveries = Receivers(time.time)
+    unproven_deliveries = UnprovenDeliveries(time.time)
     return CoreParts(
         key=key,
         names=MachineNames(config.data, config.name),
-        signers=Signers(frozenset(config.signers), config.need, own=key.node_id),
+        signers=Signers(frozenset(config.signers), config.need, local_id=key.node_id),
         go_settings=go_settings,
         privacy=privacy,
         sessions=sessions,

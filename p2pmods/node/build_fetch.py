@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING
 
 from p2pmods.fetch.cooldown import Cooldown
 from p2pmods.fetch.fetcher import Fetcher
-from p2pmods.fetch.local_files import HeldVersions
-from p2pmods.fetch.peers.client import PeerFetching
-from p2pmods.fetch.peers.metadata_cache import SmallFilesForPeers
-from p2pmods.fetch.peers.private_modules import Colleagues
+from p2pmods.fetch.local_files import LocalFiles
+from p2pmods.fetch.peers.client import PeerFetcher
+from p2pmods.fetch.peers.metadata_cache import PeerMetadataCache
+from p2pmods.fetch.peers.private_modules import PrivateModuleFetcher
 from p2pmods.fetch.policy_check import PolicyCheck
-from p2pmods.fetch.prefetch import LookAhead
+from p2pmods.fetch.prefetch import Prefetcher
 from p2pmods.fetch.projects import Projects
-from p2pmods.fetch.recent_failures import Failures
+from p2pmods.fetch.recent_failures import RecentFailures
 from p2pmods.fetch.sources import Peers, Sources
-from p2pmods.fetch.version_lists import Listings
+from p2pmods.fetch.version_lists import VersionLists
 from p2pmods.fetch.withdrawals import Withdrawals
 
 if TYPE_CHECKING:
@@ -32,12 +32,12 @@ class FetchParts:
     """The result of `build_fetch`."""
 
     fetcher: Fetcher
-    version_lists: Listings
-    prefetcher: LookAhead
+    version_lists: VersionLists
+    prefetcher: Prefetcher
     cooldown: Cooldown
     peers: Peers | None  # None if the node is in no swarm
-    local_files: HeldVersions
-    failures: Failures
+    local_files: LocalFiles
+    failures: RecentFailures
     projects: Projects
     policy_check: PolicyCheck
     withdrawals: Withdrawals
@@ -49,8 +49,8 @@ def build_fetch(
     """Build the fetcher and the objects around it."""
     config, store, background, limits = context.config, context.store, context.background, context.limits
     is_private = core.privacy.is_private
-    local_files = HeldVersions(store, ingest.module_cache)
-    failures = Failures(time.time)
+    local_files = LocalFiles(store, ingest.module_cache)
+    failures = RecentFailures(time.time)
     projects = Projects(config.data, local_files, time.time, limits.store)
     withdrawals = Withdrawals(store, ingest.write_behind, core.alarms, projects)
     policy_check = PolicyCheck(
@@ -61,8 +61,8 @@ def build_fetch(
         module_cache=ingest.module_cache,
         upstream=upstream.client,
         peers=_build_peers(context, core, upstream, sumdb, ingest),
-        proofs=ingest.prover,
-        intake=ingest.ingester,
+        prover=ingest.prover,
+        ingester=ingest.ingester,
         write_behind=ingest.write_behind,
         policy_check=policy_check,
         nursery=background,
@@ -80,7 +80,7 @@ def build_fetch(
     )
     return FetchParts(
         fetcher=fetcher,
-        version_lists=Listings(sources, local_files, fetcher, failures, cooldown),
+        version_lists=VersionLists(sources, local_files, fetcher, failures, cooldown),
         prefetcher=_build_prefetcher(core, ingest, sources, fetcher, local_files),
         cooldown=cooldown,
         peers=sources.peers,
@@ -99,7 +99,7 @@ def _build_peers(
     if core.swarms.problem is not None or sumdb.for_peers is None:
         return None
     limits = context.limits.search
-    fetcher = PeerFetching(
+    fetcher = PeerFetcher(
         ingest.ingester,
         sumdb.client,
         ingest.prover,
@@ -108,7 +108,7 @@ def _build_peers(
         clock=time.time,
         limits=limits,
     )
-    metadata_cache = SmallFilesForPeers(
+    metadata_cache = PeerMetadataCache(
         ingest.module_cache,
         upstream.client,
         sumdb.for_peers,
@@ -117,20 +117,20 @@ def _build_peers(
         clock=time.time,
         monotonic=time.monotonic,
     )
-    private_modules = Colleagues(ingest.ingester, ingest.manifests, fetcher.meshes, limits=limits)
+    private_modules = PrivateModuleFetcher(ingest.ingester, ingest.manifests, fetcher.meshes, limits=limits)
     return Peers(fetcher=fetcher, private_modules=private_modules, metadata_cache=metadata_cache)
 
 
 def _build_prefetcher(
-    core: CoreParts, ingest: IngestParts, sources: Sources, fetcher: Fetcher, local_files: HeldVersions
-) -> LookAhead:
+    core: CoreParts, ingest: IngestParts, sources: Sources, fetcher: Fetcher, local_files: LocalFiles
+) -> Prefetcher:
     async def may_prefetch() -> bool:
         """Wait until it is known whether the connection is metered, and return whether to prefetch."""
         policy = core.swarms.policy
-        await policy.line_known.wait()
-        return not policy.is_metered and ingest.disk_limiter.why_full() is None
+        await policy.metered_known.wait()
+        return not policy.is_metered and ingest.disk_limiter.full_reason() is None
 
-    return LookAhead(
+    return Prefetcher(
         fetcher,
         local_files,
         sources.policy_check,

@@ -8,13 +8,13 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.ingest.burst_detector import BurstDetector
-from p2pmods.ingest.ingester import Intake
-from p2pmods.ingest.manifests import Manifests
-from p2pmods.ingest.prover import Proofs
-from p2pmods.ingest.stream_prover import GateProofs
+from p2pmods.ingest.ingester import Ingester
+from p2pmods.ingest.manifests import ManifestVerifier
+from p2pmods.ingest.prover import Prover
+from p2pmods.ingest.stream_prover import StreamProver
 from p2pmods.ingest.write_behind import WriteBehind
-from p2pmods.maintenance.disk_limit import DiskLimiter, is_cut_off, limit_on
-from p2pmods.maintenance.tasks import Upkeep
+from p2pmods.maintenance.disk_limit import DiskLimiter, is_offline, limit_in_bytes
+from p2pmods.maintenance.tasks import Maintenance
 from p2pmods.node import open_files
 from p2pmods.store.module_cache import ModuleCache
 
@@ -28,24 +28,24 @@ if TYPE_CHECKING:
 class IngestParts:
     """The result of `build_ingest`."""
 
-    ingester: Intake
-    prover: Proofs
-    stream_prover: GateProofs
-    manifests: Manifests
+    ingester: Ingester
+    prover: Prover
+    stream_prover: StreamProver
+    manifests: ManifestVerifier
     write_behind: WriteBehind
     burst: BurstDetector
     module_cache: ModuleCache | None  # None if the `module_cache` setting is off
     disk_limiter: DiskLimiter
-    maintenance: Upkeep
+    maintenance: Maintenance
     max_open_files: int  # the process's limit on file descriptors
 
 
 def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts, sumdb: SumdbParts) -> IngestParts:
     """Build the write path of the store. This raises the process's limit on open files."""
     config, store, background, limits = context.config, context.store, context.background, context.limits
-    store.trust(core.signers)
+    store.set_trusted_signers(core.signers)
     burst = BurstDetector()
-    prover = Proofs(
+    prover = Prover(
         store,
         sumdb.client,
         core.alarms,
@@ -59,29 +59,31 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
     module_cache = ModuleCache(config.module_cache) if config.module_cache else None
     disk_limiter = DiskLimiter(
         store,
-        partial(limit_on, config.disk_limit, config.data),
-        is_cut_off=lambda: is_cut_off(upstream.client.statistics(), now=time.time()),
-        locate=core.swarms.neighbours.locate,
-        wait_calm=prover.wait_calm,
+        partial(limit_in_bytes, config.disk_limit, config.data),
+        is_offline=lambda: is_offline(upstream.client.statistics(), now=time.time()),
+        locate=core.swarms.commands.locate,
+        wait_idle=prover.wait_idle,
         clock=time.time,
-        limits=limits.upkeep,
+        limits=limits.maintenance,
         module_cache=module_cache,
     )
     max_open_files = open_files.raise_limit()
-    commits = replace(limits.commits, temporary=open_files.commits_for(max_open_files, limits.commits.temporary))
-    write_behind = WriteBehind(
-        store, background, burst, prover.committed, limits=commits, on_shortage=disk_limiter.wake
+    commits = replace(
+        limits.commits, max_temp_files=open_files.max_pending_commits(max_open_files, limits.commits.max_temp_files)
     )
-    manifests = Manifests(store.manifests, core.signers, core.alarms, background)
+    write_behind = WriteBehind(
+        store, background, burst, prover.on_committed, limits=commits, on_shortage=disk_limiter.wake
+    )
+    manifests = ManifestVerifier(store.manifests, core.signers, core.alarms, background)
     return IngestParts(
-        ingester=Intake(store, prover, core.alarms, write_behind, manifests),
+        ingester=Ingester(store, prover, core.alarms, write_behind, manifests),
         prover=prover,
-        stream_prover=GateProofs(prover, background, wait_calm=prover.wait_calm, limits=limits.proofs),
+        stream_prover=StreamProver(prover, background, wait_idle=prover.wait_idle, limits=limits.proofs),
         manifests=manifests,
         write_behind=write_behind,
         burst=burst,
         module_cache=module_cache,
         disk_limiter=disk_limiter,
-        maintenance=Upkeep(store, module_cache, prover, disk_limiter, limits=limits.upkeep),
+        maintenance=Maintenance(store, module_cache, prover, disk_limiter, limits=limits.maintenance),
         max_open_files=max_open_files,
     )

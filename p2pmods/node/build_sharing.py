@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 from p2pmods.api.build_processes import caches_in_use
 from p2pmods.api.share import Share
 from p2pmods.buildcache.service import BuildCache
-from p2pmods.fetch.peers.client import RelayFetching
+from p2pmods.fetch.peers.client import RelayFetcher
 from p2pmods.node.swarm_runner import MeshParts
 from p2pmods.sharing.files import PeerFiles, public_files
-from p2pmods.sharing.manifest_signer import Vouching
+from p2pmods.sharing.manifest_signer import ManifestSigner
 from p2pmods.sharing.replicator import Replicator
 from p2pmods.sharing.withdrawal_reports import WithdrawalReports
 from p2pmods.store.datadir.seed_file import SeedFile
@@ -45,7 +45,7 @@ def build_sharing(
     store, background, limits, swarms = context.store, context.background, context.limits, core.swarms
     key, peer_sumdb = core.key, sumdb.for_peers
     build_cache = _new_build_cache(context, core)
-    signer = Vouching(store, ingest.module_cache, fetch.fetcher, ingest.manifests, lambda: key.private)
+    signer = ManifestSigner(store, ingest.module_cache, fetch.fetcher, ingest.manifests, lambda: key.private)
     reports = WithdrawalReports(
         fetch.policy_check, swarms.meshes, fetch.withdrawals.has_file, background, limits.policy
     )
@@ -53,7 +53,7 @@ def build_sharing(
     if peer_sumdb is None:
         return SharingParts(build_cache=build_cache, share=None)
     if fetch.peers is not None:
-        relay = RelayFetching(
+        relay = RelayFetcher(
             store, peer_sumdb, core.alarms, ingest.disk_limiter, ingest.write_behind, background, limits.proofs
         )
         parts = MeshParts(
@@ -62,13 +62,13 @@ def build_sharing(
             is_ci=bool(context.environ.get("CI")),
             store=store,
             upstream=upstream.client,
-            checksums=sumdb.client,
-            checksums_for_peers=peer_sumdb,
+            sumdb=sumdb.client,
+            peer_sumdb=peer_sumdb,
             peer_files=lambda policy: PeerFiles(store, peer_sumdb, policy, fetch.local_files, fetch.fetcher, signer),
             services=(relay.serve, reports.serve, build_cache.serve),
         )
         swarms.build(parts, _build_replicator(context, sumdb, ingest) if context.config.seed else None)
-        upstream.client.when_back(swarms.pardon_all)  # peers that failed during the outage had nothing to send
+        upstream.client.on_online(swarms.unban_all)  # peers that failed during the outage had nothing to send
     files = public_files(store, peer_sumdb, core.privacy.is_private, fetch.local_files, fetch.fetcher, signer)
     share = Share(files, fetch.policy_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
     return SharingParts(build_cache=build_cache, share=share)
@@ -82,7 +82,7 @@ def _new_build_cache(context: NodeContext, core: CoreParts) -> BuildCache:
         core.signers,
         core.alarms,
         context.background,
-        context.limits.compiled,
+        context.limits.build_cache,
         caches_in_use=caches_in_use,
     )
 
@@ -97,7 +97,7 @@ def _build_replicator(context: NodeContext, sumdb: SumdbParts, ingest: IngestPar
         ingest.stream_prover,
         SeedFile(config.data),
         disk_limiter=ingest.disk_limiter,
-        checksums_for_peers=sumdb.for_peers if config.swarm.secret is None else None,
+        peer_sumdb=sumdb.for_peers if config.swarm.secret is None else None,
         clock=time.time,
         limits=context.limits.mesh.seeds,
     )

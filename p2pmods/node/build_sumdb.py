@@ -6,38 +6,38 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.ingest.peer_prover import AnonymousUpstream, ChecksumsForPeers, FetchedFiles
-from p2pmods.store.files.sumdb import ChecksumFiles
-from p2pmods.sumdb_client.client import DatabaseChecksums
-from p2pmods.sumdb_client.interface import NoChecksums
+from p2pmods.ingest.peer_prover import AnonymousUpstream, MemorySumdbCache, PeerSumdbClient
+from p2pmods.store.files.sumdb import SumdbFiles
+from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.interface import NoSumdb
 
 if TYPE_CHECKING:
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_upstream import UpstreamParts
-    from p2pmods.sumdb_client.interface import Checksums
+    from p2pmods.sumdb_client.interface import SumdbClient
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SumdbParts:
     """The result of `build_sumdb`."""
 
-    client: Checksums  # for this node's own builds
-    for_peers: ChecksumsForPeers | None  # looks up records anonymously on behalf of peers; None with GOSUMDB=off
+    client: SumdbClient  # for this node's own builds
+    for_peers: PeerSumdbClient | None  # looks up records anonymously on behalf of peers; None with GOSUMDB=off
 
 
 def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts) -> SumdbParts:
     """Build the checksum database clients, or a stub if GOSUMDB is off."""
     config, setting = context.config, context.config.sumdb
     if setting is None:
-        return SumdbParts(client=NoChecksums(), for_peers=None)
+        return SumdbParts(client=NoSumdb(), for_peers=None)
 
     def is_public(path: str) -> bool:
         return not core.privacy.is_private(path)
 
-    on_alarm = partial(core.alarms.database_contradicted_itself, setting.name)
-    files = ChecksumFiles(config.data, setting.name, clock=upstream.clock.latest)
-    fetched = FetchedFiles(files.root, context.limits.for_peers.memory)
-    client = DatabaseChecksums(
+    on_alarm = partial(core.alarms.database_forked, setting.name)
+    files = SumdbFiles(config.data, setting.name, clock=upstream.clock.latest)
+    fetched = MemorySumdbCache(files.root, context.limits.for_peers.max_cache_bytes)
+    client = CachingSumdbClient(
         setting.verifier_key,
         data=config.data,
         source=upstream.client,
@@ -46,15 +46,15 @@ def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts) 
         gopath=config.gopath,
         module_cache=config.module_cache,
         on_alarm=on_alarm,
-        peers=core.swarms.checksum_peers,
-        may_name=is_public,
+        peers=core.swarms.sumdb_peers,
+        may_share_path=is_public,
         files=files,
-        fetched=fetched,
+        memory_cache=fetched,
         source_for_heads=AnonymousUpstream(upstream.client) if config.swarm.secret is None else None,
-        is_dating=config.cooldown > 0,
-        limits=context.limits.checksums,
+        track_growth=config.cooldown > 0,
+        limits=context.limits.sumdb,
     )
-    for_peers = ChecksumsForPeers(
+    for_peers = PeerSumdbClient(
         client,
         setting.verifier_key,
         fetched,
@@ -63,8 +63,8 @@ def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts) 
         url=setting.url,
         nursery=context.background,
         on_alarm=on_alarm,
-        peers=core.swarms.checksum_peers,
-        may_name=is_public,
+        peers=core.swarms.sumdb_peers,
+        may_share_path=is_public,
         limits=context.limits.for_peers,
     )
     return SumdbParts(client=client, for_peers=for_peers)

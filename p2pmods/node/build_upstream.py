@@ -12,11 +12,11 @@ from p2pmods.mesh.discovery.interfaces import InterfaceKind, read_interfaces
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.node.health import CheckedClock
 from p2pmods.upstream.goproxy_list import Upstream
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.host_probe import HostProbe
 from p2pmods.upstream.vcs.client import VersionControl
-from p2pmods.upstream.vcs.errors import HostRule
+from p2pmods.upstream.vcs.errors import InternalHostGuard
 
 if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
@@ -44,27 +44,29 @@ class UpstreamParts:
 def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
     """Build the upstream clients. The caller must close `proxy` after all tasks have ended."""
     config, environ = context.config, context.environ
-    reachability = OfflineState(forced=config.offline)
+    reachability = HostReachability(forced=config.offline)
     proxy = ProxyClient(
         reachability,
         limits=context.limits.upstream,
         environ=environ,
         goauth=partial(core.go_settings.get, "GOAUTH"),
-        strangers=config.swarm.secret is None,
+        public_peers=config.swarm.secret is None,
     )
     # Built even if the node finds no `go` command, because the environment of a `p2pmods run` may have one.
     vcs = VersionControl(
         find_go(environ),
         config.data / "tmp" / "vcs",
-        offline=reachability,
+        reachability=reachability,
         limits=context.limits.vcs,
-        hosts=HostRule(core.privacy.private, environ=environ),
+        hosts=InternalHostGuard(core.privacy.private, environ=environ),
         vcs_credentials=config.vcs_credentials,
         environ=environ,
-        reach=proxy.reach,
-        node=lambda: f"{context.url}/{config.api_token}" if config.api_token else context.url,
+        host_checker=proxy.host_checker,
+        node_url=lambda: f"{context.url}/{config.api_token}" if config.api_token else context.url,
     )
-    client = Upstream(config.upstream, no_proxy=core.privacy.no_proxy, client=proxy, vcs=vcs, offline=reachability)
+    client = Upstream(
+        config.upstream, no_proxy=core.privacy.no_proxy, client=proxy, vcs=vcs, reachability=reachability
+    )
     return UpstreamParts(client=client, proxy=proxy, vcs=vcs, clock=CheckedClock(client.statistics))
 
 

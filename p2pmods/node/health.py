@@ -49,6 +49,10 @@ def health_report(upstream: UpstreamStatistics, mesh: Mesh | None) -> dict[str, 
     }
     if mesh is None:
         return report
-    vpn = ("alone" if mesh.presence.is_loopback_only else "beside") if mesh.presence.tunnels else None
+    vpn = (
+        ("alone" if mesh.local_addresses.is_loopback_only else "beside")
+        if mesh.local_addresses.vpn_addresses
+        else None
+    )
     outdated = sorted(mesh.links.outdated.keys() & mesh.links.linked())
-    return {**report, "mdns": mesh.mdns_problem, "silent": mesh.silent, "vpn": vpn, "outdated": outdated}
+    return {**report, "mdns": mesh.mdns_problem, "silent": mesh.unresponsive_count, "vpn": vpn, "outdated": outdated}

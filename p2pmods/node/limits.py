@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from p2pmods.api.limits import ApiLimits
-from p2pmods.buildcache.limits import CompiledLimits
+from p2pmods.buildcache.limits import BuildCacheLimits
 from p2pmods.fetch.limits import PolicyLimits, SearchLimits
-from p2pmods.ingest.limits import CommitLimits, ForPeersLimits, ProofLimits
-from p2pmods.maintenance.limits import UpkeepLimits
+from p2pmods.ingest.limits import CommitLimits, PeerFetchLimits, ProofLimits
+from p2pmods.maintenance.limits import MaintenanceLimits
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.store.limits import StoreLimits
-from p2pmods.sumdb_client.limits import ChecksumLimits
+from p2pmods.sumdb_client.limits import SumdbLimits
 from p2pmods.upstream.limits import UpstreamLimits
 from p2pmods.upstream.vcs.client import VcsLimits
 
@@ -25,11 +25,11 @@ class NodeLimits:
     search: SearchLimits = field(default_factory=SearchLimits)
     policy: PolicyLimits = field(default_factory=PolicyLimits)
     proofs: ProofLimits = field(default_factory=ProofLimits)
-    checksums: ChecksumLimits = field(default_factory=ChecksumLimits)
-    for_peers: ForPeersLimits = field(default_factory=ForPeersLimits)
+    sumdb: SumdbLimits = field(default_factory=SumdbLimits)
+    for_peers: PeerFetchLimits = field(default_factory=PeerFetchLimits)
     upstream: UpstreamLimits = field(default_factory=UpstreamLimits)
     vcs: VcsLimits = field(default_factory=VcsLimits)
-    compiled: CompiledLimits = field(default_factory=CompiledLimits)
+    build_cache: BuildCacheLimits = field(default_factory=BuildCacheLimits)
     commits: CommitLimits = field(default_factory=CommitLimits)
-    upkeep: UpkeepLimits = field(default_factory=UpkeepLimits)
+    maintenance: MaintenanceLimits = field(default_factory=MaintenanceLimits)
     mesh: MeshLimits = field(default_factory=MeshLimits)

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from p2pmods.config import Config
-    from p2pmods.control.running_node import ControlCommands
+    from p2pmods.control.running_node import NodeCommands
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.httpd.server import Server
-    from p2pmods.ingest.prover import Proofs
+    from p2pmods.ingest.prover import Prover
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.swarm_runner import NodeKey
     from p2pmods.node.swarms import Swarms
     from p2pmods.store.store import Store
-    from p2pmods.sumdb_client.interface import Checksums
+    from p2pmods.sumdb_client.interface import SumdbClient
     from p2pmods.upstream.goproxy_list import Upstream
 
 
@@ -27,10 +27,10 @@ class Node:
     url: str
     store: Store
     upstream: Upstream
-    checksums: Checksums
-    proofs: Proofs
+    sumdb: SumdbClient
+    prover: Prover
     fetcher: Fetcher
-    commands: ControlCommands
+    commands: NodeCommands
     swarms: Swarms
     key: NodeKey
     server: Server

@@ -28,41 +28,47 @@ class NodeFile:
     token: str
 
 
-def write_node_file(data: Path, facts: NodeFile) -> None:
+def write_node_file(data: Path, content: NodeFile) -> None:
     """Write node.json atomically, readable only by its owner.
 
     If the disk of `data` is full or read-only, write it to a fallback directory, where commands also look. Raises
     OSError if neither location can be written.
     """
-    fallback = fs.elsewhere(data)
+    fallback = fs.fallback_directory(data)
     try:
-        _write(data, facts)
+        _write(data, content)
     except OSError as error:
-        if not fs.takes_no_writes(error):
+        if not fs.is_unwritable_error(error):
             raise
         with suppress(FileExistsError):
             fallback.mkdir(mode=0o700)
-        if not fs.is_ours(fallback):
+        if not fs.is_private_directory(fallback):
             raise
-        _write(fallback, facts)
+        _write(fallback, content)
     else:
-        _remove_elsewhere(data)
+        _remove_fallback(data)
 
 
-def _write(data: Path, facts: NodeFile) -> None:
-    table = {"pid": os.getpid(), "api": facts.api, "peer": facts.peer, "node_id": facts.node_id, "token": facts.token}
-    fs.write_whole(data / NODE_FILE, json.dumps({**table, "version": __version__}).encode(), is_synced=False)
+def _write(data: Path, content: NodeFile) -> None:
+    table = {
+        "pid": os.getpid(),
+        "api": content.api,
+        "peer": content.peer,
+        "node_id": content.node_id,
+        "token": content.token,
+    }
+    fs.write_atomic(data / NODE_FILE, json.dumps({**table, "version": __version__}).encode(), is_synced=False)
 
 
 def remove_node_file(data: Path) -> None:
     """Remove node.json from the data directory and from the fallback directory."""
     fs.remove(data / NODE_FILE)
-    _remove_elsewhere(data)
+    _remove_fallback(data)
 
 
-def _remove_elsewhere(data: Path) -> None:
-    fallback = fs.elsewhere(data)
-    if fs.is_ours(fallback):
+def _remove_fallback(data: Path) -> None:
+    fallback = fs.fallback_directory(data)
+    if fs.is_private_directory(fallback):
         fs.remove(fallback / NODE_FILE)
         with suppress(OSError):
             fallback.rmdir()

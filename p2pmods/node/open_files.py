@@ -8,21 +8,21 @@ from typing import Final
 from p2pmods.httpd.parser import ServerLimits
 
 # The highest limit to request. More is useless, and some child processes close every possible descriptor in turn.
-ENOUGH: Final = 65_536
-APART: Final = 64  # Descriptors reserved for the index, the mesh, listening sockets and the log.
+MAX_OPEN_FILES: Final = 65_536
+RESERVED_FILES: Final = 64  # Descriptors reserved for the index, the mesh, listening sockets and the log.
 # Descriptors for one request: the client's connection, the connection to the source, and the temporary file.
-A_REQUEST: Final = 3
-A_COMMIT: Final = 2  # Descriptors for one temporary file that is waiting to be committed.
+FILES_PER_REQUEST: Final = 3
+FILES_PER_COMMIT: Final = 2  # Descriptors for one temporary file that is waiting to be committed.
 
 
 def raise_limit() -> int:
     """Raise the soft limit on open files as far as the hard limit allows, and return the new limit."""
     if sys.platform == "win32":
-        return ENOUGH
+        return MAX_OPEN_FILES
     import resource
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = ENOUGH if hard == resource.RLIM_INFINITY else min(ENOUGH, hard)
+    wanted = MAX_OPEN_FILES if hard == resource.RLIM_INFINITY else min(MAX_OPEN_FILES, hard)
     for number in (wanted, 10_240):  # macOS may reject anything above 10,240, whatever the hard limit
         if soft != resource.RLIM_INFINITY and soft < number <= wanted:
             try:
@@ -30,16 +30,19 @@ def raise_limit() -> int:
             except (OSError, ValueError):
                 continue
             return number
-    return ENOUGH if soft == resource.RLIM_INFINITY else soft
+    return MAX_OPEN_FILES if soft == resource.RLIM_INFINITY else soft
 
 
-def limits_for(files: int) -> ServerLimits:
+def server_limits(max_files: int) -> ServerLimits:
     """Return the HTTP server's limits for a process that may open `max_files` files."""
     defaults = ServerLimits()
-    connections = min(defaults.connections, (files - APART) // A_REQUEST)
-    return ServerLimits(connections=max(8, connections), leaving=max(4, min(defaults.leaving, files // 16)))
+    connections = min(defaults.max_connections, (max_files - RESERVED_FILES) // FILES_PER_REQUEST)
+    return ServerLimits(
+        max_connections=max(8, connections),
+        max_surplus_connections=max(4, min(defaults.max_surplus_connections, max_files // 16)),
+    )
 
 
-def commits_for(files: int, most: int) -> int:
+def max_pending_commits(max_files: int, ceiling: int) -> int:
     """Return how many temporary files may wait to be committed: at most `ceiling`, using 1/16 of all descriptors."""
-    return max(2, min(most, files // 16 // A_COMMIT))
+    return max(2, min(ceiling, max_files // 16 // FILES_PER_COMMIT))

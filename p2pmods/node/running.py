@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.httpd.listening import listen, url_of
+from p2pmods.httpd.listening import listen, listener_url
 from p2pmods.httpd.server import shield
 from p2pmods.node.assembly import build_node, serve
 from p2pmods.node.build_core import NodeContext, effective_config
 from p2pmods.node.limits import NodeLimits
 from p2pmods.store.store import Store
-from p2pmods.upstream.net.dial import look_up_names_apart
+from p2pmods.upstream.net.dial import use_resolver_threads
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -40,11 +40,11 @@ async def run_node(
     """
     environ = os.environ if environ is None else environ
     limits = limits or NodeLimits()
-    look_up_names_apart()
+    use_resolver_threads()
     store = await trio.to_thread.run_sync(partial(Store.open, config.data, limits=limits.store))
     with ExitStack() as cleanup:
         cleanup.callback(store.close)
-        async with trio.open_nursery() as nursery, _background(nursery) as background:
+        async with trio.open_nursery() as nursery, _open_background_tasks(nursery) as background:
             listeners = await listen(config.listen.host, config.listen.port)
             for listener in listeners:
                 cleanup.enter_context(listener)
@@ -55,7 +55,7 @@ async def run_node(
                 limits=limits,
                 store=store,
                 background=background,
-                url=url_of(listeners[0]),
+                url=listener_url(listeners[0]),
                 host=host,
                 port=port,
             )
@@ -63,19 +63,19 @@ async def run_node(
 
 
 @asynccontextmanager
-async def _background(nursery: trio.Nursery) -> AsyncIterator[Tasks]:
+async def _open_background_tasks(nursery: trio.Nursery) -> AsyncIterator[Tasks]:
     """Open the task group for shared downloads and other background work.
 
     It is shielded from the node's cancellation until the block exits, so that responses in progress can finish.
     """
-    background: Tasks = await nursery.start(_hold)
+    background: Tasks = await nursery.start(_run_shielded_tasks)
     try:
         yield background
     finally:
         background.cancel_scope.cancel()
 
 
-async def _hold(*, task_status: trio.TaskStatus[Tasks]) -> None:
+async def _run_shielded_tasks(*, task_status: trio.TaskStatus[Tasks]) -> None:
     async with open_tasks() as background:
         shield(background.cancel_scope)
         task_status.started(background)

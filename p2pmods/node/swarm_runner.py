@@ -11,22 +11,22 @@ import structlog
 import trio
 
 from p2pmods.concurrency.backoff import Backoff, Restarts, Retry
-from p2pmods.concurrency.supervision import Started, border
+from p2pmods.concurrency.supervision import OnceTaskStatus, error_boundary
 from p2pmods.errors import MESH_OFF, SUMDB_OFF, StoreError
 from p2pmods.hints import hint
 from p2pmods.mesh.discovery.ports import CannotListenForPeers
 from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart
-from p2pmods.mesh.upload_policy import UploadRate
+from p2pmods.mesh.upload_policy import UploadRateLimiter
 from p2pmods.protocol.directory.messages import (
     CAPTIVE,
-    DATABASE,
     FAILING,
+    HAS_SUMDB,
     METERED,
     NO_UPSTREAM,
     ORIGIN,
     PROXY,
     UPLOADS,
-    Ability,
+    Capabilities,
 )
 from p2pmods.protocol.identity.key import SEED_SIZE, format_key, parse_key
 from p2pmods.protocol.identity.key import node_id as id_of_key
@@ -41,32 +41,32 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.gomod.module import FileKey
-    from p2pmods.ingest.peer_prover import ChecksumsForPeers
+    from p2pmods.ingest.peer_prover import PeerSumdbClient
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.membership.names import MachineNames
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.sharing.files import PeerFiles
     from p2pmods.store.store import Store
-    from p2pmods.sumdb_client.interface import Checksums
+    from p2pmods.sumdb_client.interface import SumdbClient
     from p2pmods.upstream.goproxy_list import Upstream
 
-BEGAN: Final = time.monotonic()  # The approximate time at which the process started, on the monotonic clock.
+PROCESS_START: Final = time.monotonic()  # The approximate time at which the process started, on the monotonic clock.
 
 log = structlog.get_logger()
 
 
-def is_for_own_swarms_only(config: Config) -> bool:
+def has_custom_sumdb(config: Config) -> bool:
     """Return whether the node uses a different checksum database than the public swarm, and so cannot join it."""
     return config.sumdb is not None and not config.sumdb.is_public
 
 
-def why_no_mesh(config: Config) -> str | None:
+def mesh_disabled_reason(config: Config) -> str | None:
     """Return the reason why the node can join no swarm, or None if it can."""
     if not config.mesh:
         return MESH_OFF
     if config.sumdb is None:
         return SUMDB_OFF
-    if config.swarm.secret is None and is_for_own_swarms_only(config):
+    if config.swarm.secret is None and has_custom_sumdb(config):
         return (
             "the public swarm does not support a custom checksum database"
             f"\nhint: create a team with `{hint('swarm create NAME')}`, or join one"
@@ -74,7 +74,7 @@ def why_no_mesh(config: Config) -> str | None:
     return None
 
 
-def swarm_of(config: Config) -> Swarm:
+def configured_swarm(config: Config) -> Swarm:
     """Return the swarm that the `swarm` setting names."""
     setting = config.swarm
     return PUBLIC if setting.secret is None else Swarm(setting.name, setting.secret)
@@ -91,12 +91,12 @@ class NodeKey:
     def node_id(self) -> str:
         return id_of_key(self.private)
 
-    def replace(self, was: str) -> None:
+    def replace(self, old_id: str) -> None:
         """Switch to a new key, because another running node also has the ID `old_id`.
 
         Does nothing if the mesh of another swarm noticed the duplicate first and has already replaced the key.
         """
-        if self.node_id != was:
+        if self.node_id != old_id:
             return
         seed = secrets.token_bytes(SEED_SIZE)
         try:
@@ -104,7 +104,7 @@ class NodeKey:
         except StoreError as error:
             self.private = parse_key(format_key(seed))
             log.warning("failed to save the new node key; the next start will use the old one", reason=str(error))
-        log.warning("another node is using this node's key; switched to a new key", was=was, node_id=self.node_id)
+        log.warning("another node is using this node's key; switched to a new key", was=old_id, node_id=self.node_id)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,15 +116,15 @@ class MeshParts:
     is_ci: bool  # whether the environment variable CI is set
     store: Store
     upstream: Upstream
-    checksums: Checksums
-    checksums_for_peers: ChecksumsForPeers
+    sumdb: SumdbClient
+    peer_sumdb: PeerSumdbClient
     peer_files: Callable[[SharingPolicy], PeerFiles]  # returns the files that a swarm with this policy may download
     services: Sequence[Callable[[Mesh], None]]  # each is called with every new mesh, to register its request handlers
     # The upload rate limit that all meshes share.
-    rate_cap: UploadRate = field(default_factory=lambda: UploadRate(None))
+    rate_cap: UploadRateLimiter = field(default_factory=lambda: UploadRateLimiter(None))
 
 
-class SwarmEntry:
+class SwarmRunner:
     """Runs the node's mesh in the swarm that `config` names, and replaces the mesh when it has to restart.
 
     The constructor binds the peer sockets, trying `ports` as `open_sockets` describes. `on_new_mesh` is called each
@@ -139,7 +139,7 @@ class SwarmEntry:
         parts: MeshParts,
         policy: SharingPolicy,
         ports: Sequence[int],
-        on_new_mesh: Callable[[SwarmEntry], None],
+        on_new_mesh: Callable[[SwarmRunner], None],
         limits: MeshLimits,
     ) -> None:
         self.setting = config.swarm
@@ -150,22 +150,22 @@ class SwarmEntry:
         self._ports = ports
         self._on_new_mesh = on_new_mesh
         self._scope = trio.CancelScope()  # cancels `run`, even if it has not started yet
-        self._ended = trio.Event()
-        sumdb, peer_sumdb, upstream = parts.checksums, parts.checksums_for_peers, parts.upstream
+        self._stopped = trio.Event()
+        sumdb, peer_sumdb, upstream = parts.sumdb, parts.peer_sumdb, parts.upstream
 
         def on_uploaded(peer: str, key: FileKey, size: int, files: int) -> None:
-            parts.store.count_given(size, files)
-            if policy.owns(key.module.path):
-                parts.store.log_given(key, peer)
+            parts.store.count_upload(size, files)
+            if policy.is_team_module(key.module.path):
+                parts.store.log_upload(key, peer)
 
         self._context = MeshContext(
             peer_files=parts.peer_files(policy),
-            ability=lambda: ability_of(config, policy, sumdb, upstream),
-            tree=sumdb.tree_state,
-            reply=peer_sumdb.reply,
-            note_head=sumdb.note_peer_head,
-            on_given=on_uploaded,
-            rate_cap=parts.rate_cap,
+            capabilities=lambda: current_capabilities(config, policy, sumdb, upstream),
+            tree_state=sumdb.tree_state,
+            answer_sumdb=peer_sumdb.reply,
+            check_head=sumdb.check_peer_head,
+            on_uploaded=on_uploaded,
+            rate_limiter=parts.rate_cap,
             names=parts.names,
             limits=limits,
         )
@@ -173,9 +173,11 @@ class SwarmEntry:
 
     def _new_mesh(self) -> Mesh:
         config, parts = self._config, self._parts
-        started = trio.current_time() - (time.monotonic() - BEGAN)
-        start = MeshStart(self._ports, may_meet=not parts.is_ci, started=started)
-        mesh = Mesh(swarm_of(config), parts.key.private, parts.store, self.policy, config, start, self._context)
+        started = trio.current_time() - (time.monotonic() - PROCESS_START)
+        start = MeshStart(self._ports, may_wait_for_peers=not parts.is_ci, started_at=started)
+        mesh = Mesh(
+            configured_swarm(config), parts.key.private, parts.store, self.policy, config, start, self._context
+        )
         for serve in parts.services:
             serve(mesh)
         return mesh
@@ -186,48 +188,48 @@ class SwarmEntry:
         After an internal error, start a new mesh with backoff. If another running node has the same key, start a new
         mesh with a new key.
         """
-        status = Started(task_status)
+        status = OnceTaskStatus(task_status)
         restarts = Restarts("mesh", self._backoff)
         try:
             with self._scope:
                 while True:
-                    with border("mesh") as run:
+                    with error_boundary("mesh") as run:
                         await _run_until_cloned(self.mesh, status)
-                    if run.fault is not None:
+                    if run.internal_error is not None:
                         status.started()
                         self.mesh.sockets.close()
                         await restarts.wait()
                     else:
                         self._parts.key.replace(self.mesh.node_id)
-                    await self._begin_anew()
+                    await self._restart()
         finally:
             self.mesh.sockets.close()
-            self._ended.set()
+            self._stopped.set()
 
-    async def say_farewell(self) -> None:
+    async def graceful_leave(self) -> None:
         """Release this node's leases, and notify the peers that are downloading from it."""
-        with trio.move_on_after(self._limits.swarms.farewell):
-            await self.mesh.zip_claims.leave()
+        with trio.move_on_after(self._limits.swarms.leave_timeout):
+            await self.mesh.zip_claims.release_all()
         self.mesh.incoming_files.close()
         self.mesh.piece_lists.piece_sources.close()
 
-    async def end(self) -> None:
+    async def stop(self) -> None:
         """Leave the swarm gracefully, and wait for `run` to return."""
-        await self.say_farewell()
+        await self.graceful_leave()
         self._scope.cancel()
-        await self._ended.wait()
+        await self._stopped.wait()
 
     @property
     def _backoff(self) -> Backoff:
         limits = self._limits.swarms
-        return Backoff(limits.again_after, limits.max_restart_delay)
+        return Backoff(limits.restart_delay, limits.max_restart_delay)
 
-    async def _begin_anew(self) -> None:
+    async def _restart(self) -> None:
         """Replace the mesh with a new one, retrying with backoff until that succeeds."""
         retry = Retry("restart the mesh", self._backoff)
         while True:
             reason = "internal error"
-            with border("mesh restart"):
+            with error_boundary("mesh restart"):
                 try:
                     self.mesh = self._new_mesh()
                     break
@@ -238,26 +240,28 @@ class SwarmEntry:
         self._on_new_mesh(self)
 
 
-async def _run_until_cloned(mesh: Mesh, status: Started) -> None:
+async def _run_until_cloned(mesh: Mesh, status: OnceTaskStatus) -> None:
     """Run `mesh` until it finds another running node with the same key."""
     async with trio.open_nursery() as nursery:
         await nursery.start(mesh.run)
         status.started()
-        await mesh.cloned.wait()
+        await mesh.key_cloned.wait()
         nursery.cancel_scope.cancel()
 
 
-def ability_of(config: Config, policy: SharingPolicy, checksums: Checksums, upstream: Upstream) -> Ability:
+def current_capabilities(
+    config: Config, policy: SharingPolicy, sumdb: SumdbClient, upstream: Upstream
+) -> Capabilities:
     """Return what this node can currently do for its peers."""
     statistics = upstream.statistics()
     steps = {step.kind for step in config.upstream}
     kind = NO_UPSTREAM
-    if statistics.state != "off" and not upstream.is_forbidden:
+    if statistics.state != "off" and not upstream.is_forced_offline:
         kind = PROXY if "url" in steps else ORIGIN
-    flags = DATABASE if checksums.statistics().state in ("ok", "unreached") else 0
-    flags |= UPLOADS if policy.gives else 0
+    flags = HAS_SUMDB if sumdb.statistics().state in ("ok", "unreached") else 0
+    flags |= UPLOADS if policy.is_uploading else 0
     flags |= METERED if policy.is_metered else 0
     flags |= CAPTIVE if statistics.is_captive else 0
     flags |= FAILING if statistics.state == "offline" else 0
     success = statistics.last_success
-    return Ability(kind, flags, None if success is None else max(0, int(time.time() - success)))
+    return Capabilities(kind, flags, None if success is None else max(0, int(time.time() - success)))

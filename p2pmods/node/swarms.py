@@ -27,29 +27,29 @@ from p2pmods.concurrency.supervision import supervised
 from p2pmods.config.joined_swarms import (
     MAX_ADDRESSES,
     MAX_SWARMS,
-    OwnSwarm,
+    PrivateSwarm,
     new_secret,
-    read_own_swarms,
-    with_own_swarm,
-    write_own_swarms,
+    read_joined_swarms,
+    with_joined_swarm,
+    write_joined_swarms,
 )
 from p2pmods.config.shared_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, Address, SwarmSetting
 from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.errors import UserError, printable
 from p2pmods.hints import hint
-from p2pmods.mesh.discovery.interfaces import current_presence
+from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.mesh.secret_rotation import addresses_of, hand_over, meet
+from p2pmods.mesh.secret_rotation import connect_member, distribute_secret, own_addresses
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.upload_policy import UploadPolicy
-from p2pmods.node.swarm_runner import SwarmEntry, is_for_own_swarms_only, why_no_mesh
+from p2pmods.node.swarm_runner import SwarmRunner, has_custom_sumdb, mesh_disabled_reason
 from p2pmods.protocol.identity.swarm import Swarm
-from p2pmods.protocol.membership.messages import NewSecret, SecretTaken
-from p2pmods.protocol.wire.events import FIRST_OWN_CODE
+from p2pmods.protocol.membership.messages import NewSecret, NewSecretAck
+from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 from p2pmods.store.datadir.fs import make_directories, remove_tree
-from p2pmods.sumdb_client.peer_source import NoPeers, PeerChecksumSource
+from p2pmods.sumdb_client.peer_source import NoPeers, PeerSumdbSource
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -65,28 +65,32 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.sharing.replicator import Replicator
 
-DIRECTORY: Final = "swarms"  # The subdirectory of the data directory that contains one directory for each team.
+SWARMS_DIRECTORY: Final = (
+    "swarms"  # The subdirectory of the data directory that contains one directory for each team.
+)
 # The ports for teams. The range is fixed so that a firewall rule can allow it.
-PORTS: Final = range(PEER_PORT + 1, PEER_PORT + 1 + MAX_SWARMS)
-LOOK: Final = 0.05  # Seconds between checks of whether the members have connected with the new secret.
-CHANGED: Final = "the team's secret was rotated"
-SHOWN: Final = 8  # The number of characters of a node ID to show in error messages.
+TEAM_PORTS: Final = range(PEER_PORT + 1, PEER_PORT + 1 + MAX_SWARMS)
+ROTATION_POLL_INTERVAL: Final = (
+    0.05  # Seconds between checks of whether the members have connected with the new secret.
+)
+ROTATED_REASON: Final = "the team's secret was rotated"
+SHORT_ID_LENGTH: Final = 8  # The number of characters of a node ID to show in error messages.
 
 log = structlog.get_logger()
 
 
-def directory_of(data: Path, swarm: OwnSwarm) -> Path:
+def team_directory(data: Path, swarm: PrivateSwarm) -> Path:
     """Return the directory in which the mesh for `swarm` keeps its files."""
-    return data / DIRECTORY / Swarm(swarm.name, swarm.secret).discovery_tag
+    return data / SWARMS_DIRECTORY / Swarm(swarm.name, swarm.secret).discovery_tag
 
 
-def config_of(config: Config, swarm: OwnSwarm) -> Config:
+def team_config(config: Config, swarm: PrivateSwarm) -> Config:
     """Return the settings for the mesh of a team, and create its directory.
 
     The mesh gets its own port and directory, and never acts as a seed. Raises UserError if the directory cannot be
     created.
     """
-    listen, directory = config.peer_listen, directory_of(config.data, swarm)
+    listen, directory = config.peer_listen, team_directory(config.data, swarm)
     try:
         make_directories(config.data, directory / "tmp")
     except OSError as error:
@@ -101,14 +105,14 @@ def config_of(config: Config, swarm: OwnSwarm) -> Config:
     )
 
 
-def in_only_swarm(config: Config) -> Config:
+def with_fallback_swarm(config: Config) -> Config:
     """Return `config`, with the first saved team in place of the public swarm if the node cannot join the latter.
 
     Raises UserError if DATA/swarms.json is damaged.
     """
-    if not config.mesh or config.swarm.secret is not None or not is_for_own_swarms_only(config):
+    if not config.mesh or config.swarm.secret is not None or not has_custom_sumdb(config):
         return config
-    first = next(iter(read_own_swarms(config.data).values()), None)
+    first = next(iter(read_joined_swarms(config.data).values()), None)
     return config if first is None else replace(config, swarm=first.setting, peers=(*config.peers, *first.peers))
 
 
@@ -123,9 +127,9 @@ class Swarms:
     """
 
     def __init__(self, config: Config, privacy: Privacy, nursery: Tasks, limits: MeshLimits) -> None:
-        self.problem = why_no_mesh(config)
-        self.neighbours = MeshCommands(self.meshes, self.problem)
-        if config.mesh and self.problem is not None and is_for_own_swarms_only(config):
+        self.problem = mesh_disabled_reason(config)
+        self.commands = MeshCommands(self.meshes, self.problem)
+        if config.mesh and self.problem is not None and has_custom_sumdb(config):
             self.problem = (  # `with_fallback_swarm` applies only at startup
                 "it started with a custom checksum database and no team, which turns off peer sharing"
                 "\nhint: restart the node, then run this command again"
@@ -136,20 +140,20 @@ class Swarms:
         self._limits = limits
         self._nursery = nursery
         # The policy of a node without a mesh. It only tracks whether the connection is metered.
-        self._alone = SharingPolicy("", lambda _: True, is_public=False)
+        self._meshless_policy = SharingPolicy("", lambda _: True, is_public=False)
         self._privacy = privacy
         # The teams in DATA/swarms.json, by name.
-        self._kept: dict[str, OwnSwarm] = {}
+        self._saved: dict[str, PrivateSwarm] = {}
         try:
-            self._kept = read_own_swarms(config.data)
+            self._saved = read_joined_swarms(config.data)
             # Do this before any task starts, so that none can leak these paths.
-            privacy.share(SharedPaths.of(config, self._kept.values()))
+            privacy.set_shared(SharedPaths.from_config(config, self._saved.values()))
         except UserError as error:
             log.warning("failed to load teams; not joining any of them", reason=str(error))
-        self._entries: list[SwarmEntry] = []  # has two runners for a team that is rotating its secret
+        self._runners: list[SwarmRunner] = []  # has two runners for a team that is rotating its secret
         # during a rotation, maps the old setting to the new one
-        self._followers: dict[SwarmSetting, SwarmSetting] = {}
-        self._changing = trio.Lock()
+        self._successors: dict[SwarmSetting, SwarmSetting] = {}
+        self._lock = trio.Lock()
 
     def build(self, parts: MeshParts, replicator: Replicator | None) -> None:
         """Create the mesh of the first swarm. Raises CannotListenForPeers.
@@ -157,17 +161,17 @@ class Swarms:
         Call this before `start`, and only if `problem` is None. `replicator` is None unless the node is a seed.
         """
         self._parts = parts
-        self.neighbours.replicator = replicator
-        self._add(self._config, parts, (PEER_PORT,))
+        self.commands.replicator = replicator
+        self._add_runner(self._config, parts, (PEER_PORT,))
 
     def meshes(self) -> list[Mesh]:
         """Return the current meshes, starting with `first`. Do not keep them: a mesh is replaced when it restarts."""
-        return [runner.mesh for runner in self._entries]
+        return [runner.mesh for runner in self._runners]
 
     @property
     def first(self) -> Mesh | None:
         """The mesh of the first swarm, or None if the node is in no swarm."""
-        return self._entries[0].mesh if self._entries else None
+        return self._runners[0].mesh if self._runners else None
 
     @property
     def address(self) -> str | None:
@@ -177,25 +181,25 @@ class Swarms:
     @property
     def policy(self) -> SharingPolicy:
         """The sharing policy of the first swarm. Even without a swarm, it knows whether the connection is metered."""
-        return self._alone if self.first is None else self.first.policy
+        return self._meshless_policy if self.first is None else self.first.policy
 
-    def checksum_peers(self) -> PeerChecksumSource:
+    def sumdb_peers(self) -> PeerSumdbSource:
         """Return the source that requests checksum records from peers."""
-        return NoPeers() if self.first is None else self.first.checksums
+        return NoPeers() if self.first is None else self.first.sumdb_peers
 
     def record_home(self, module: ModuleVersion) -> str | None:
         """Return the ID of the home to ask for the checksum record of `module`, or None if there is none to ask."""
         mesh = self.first
-        return mesh.peers.record_home(module) if mesh is not None and mesh.policy.may_look_up(module.path) else None
+        return mesh.lookups.record_home(module) if mesh is not None and mesh.policy.may_look_up(module.path) else None
 
-    def sharing(self, path: str) -> list[str]:
+    def teams_sharing(self, path: str) -> list[str]:
         """Return the names of the teams that share this private module path."""
-        return [mesh.swarm.name for mesh in self.meshes() if mesh.policy.owns(path)]
+        return [mesh.swarm.name for mesh in self.meshes() if mesh.policy.is_team_module(path)]
 
     def owns(self, swarm: SwarmSetting, path: str) -> bool:
         """Return whether `swarm` shares this private module path. During a rotation, the old secret counts too."""
         owner = self._privacy.owner(path)
-        return owner is not None and owner in (swarm, self._followers.get(swarm))
+        return owner is not None and owner in (swarm, self._successors.get(swarm))
 
     def report(self) -> list[dict[str, Any]]:
         """Return `swarms` of `status --json`, starting with the first swarm.
@@ -203,12 +207,12 @@ class Swarms:
         Each item has the swarm's `name`, the number of connected `members`, those members as `nodes`, this node's
         `address` in the swarm, and the `patterns` of the private paths that the swarm shares.
         """
-        saved = {swarm.setting: swarm for swarm in self._kept.values()}
-        settings = dict.fromkeys([*(runner.setting for runner in self._entries[:1]), *saved])
-        return [_report(setting.name, saved.get(setting), self._mesh_of(setting)) for setting in settings]
+        saved = {swarm.setting: swarm for swarm in self._saved.values()}
+        settings = dict.fromkeys([*(runner.setting for runner in self._runners[:1]), *saved])
+        return [_report(setting.name, saved.get(setting), self._find_mesh(setting)) for setting in settings]
 
-    def _mesh_of(self, swarm: SwarmSetting) -> Mesh | None:
-        return next((runner.mesh for runner in self._entries if runner.setting == swarm), None)
+    def _find_mesh(self, swarm: SwarmSetting) -> Mesh | None:
+        return next((runner.mesh for runner in self._runners if runner.setting == swarm), None)
 
     def patterns(self) -> str:
         """Return the patterns of all private paths that the node's teams share, separated by commas."""
@@ -220,64 +224,64 @@ class Swarms:
 
     async def start(self) -> None:
         """Start the meshes of all swarms. Without a mesh, only monitor whether the connection is metered."""
-        if self.neighbours.replicator is not None:
-            await self._nursery.start(supervised, "seed replication", self.neighbours.replicator.run)
-        if self._entries:
-            await self._nursery.start(self._entries[0].run)
+        if self.commands.replicator is not None:
+            await self._nursery.start(supervised, "seed replication", self.commands.replicator.run)
+        if self._runners:
+            await self._nursery.start(self._runners[0].run)
         else:
-            watch = UploadPolicy(self._config.upload_limit, self._config.metered, self._alone, lambda: None)
+            watch = UploadPolicy(self._config.upload_limit, self._config.metered, self._meshless_policy, lambda: None)
             await self._nursery.start(supervised, "metered connection monitor", watch.run)
-        for swarm in self._kept.values():
+        for swarm in self._saved.values():
             try:
-                await self._begin(swarm)
+                await self._start_mesh(swarm)
             except UserError as error:
                 log.warning("failed to rejoin team", swarm=swarm.name, reason=str(error))
 
-    async def join(self, swarm: OwnSwarm) -> list[str]:
+    async def join(self, swarm: PrivateSwarm) -> list[str]:
         """Join a team and save it for future starts. Raises UserError.
 
         Returns the addresses at which teammates can reach this node.
         """
-        async with self._changing:
-            saved = with_own_swarm(await self._read(), swarm, self._config.swarm)
-            old, new = self._kept.get(swarm.name), saved[swarm.name]
+        async with self._lock:
+            saved = with_joined_swarm(await self._load(), swarm, self._config.swarm)
+            old, new = self._saved.get(swarm.name), saved[swarm.name]
             if old is not None and old.secret != new.secret:
-                await self._follow(old, new, saved)
-                self._nursery.start_soon(self._leave_old, old, new)
+                await self._switch_secret(old, new, saved)
+                self._nursery.start_soon(self._retire_old_secret, old, new)
             else:
-                await self._keep(saved)
-                if new != old or self._mesh_of(new.setting) is None:
-                    await self._end(new.name)
-                    await self._begin(new)
+                await self._save(saved)
+                if new != old or self._find_mesh(new.setting) is None:
+                    await self._stop_meshes(new.name)
+                    await self._start_mesh(new)
             return list(map(str, self._endpoints(new)))
 
     async def leave(self, name: str) -> bool:
         """Leave a team and delete its secret. Return False if the node was not in it. Raises UserError."""
-        async with self._changing:
-            saved = await self._read()
+        async with self._lock:
+            saved = await self._load()
             swarm = saved.pop(name, None)
             if swarm is None:
                 return False
-            await self._keep(saved)
-            await self._end(name)
-            await trio.to_thread.run_sync(remove_tree, directory_of(self._config.data, swarm))
+            await self._save(saved)
+            await self._stop_meshes(name)
+            await trio.to_thread.run_sync(remove_tree, team_directory(self._config.data, swarm))
             return True
 
-    def find(self, name: str) -> OwnSwarm | None:
+    def find(self, name: str) -> PrivateSwarm | None:
         """Return the team as in an invite, with this node's addresses, or None if the node is not in it."""
-        found = self._kept.get(name)
+        found = self._saved.get(name)
         if found is None and name == self._config.swarm.name and self._config.swarm.secret is not None:
-            found = OwnSwarm(name, self._config.swarm.secret)
+            found = PrivateSwarm(name, self._config.swarm.secret)
         if found is None or not (endpoints := self._endpoints(found)):
             return found
         return replace(
             found, peers=tuple(Address(endpoint.host, endpoint.port) for endpoint in endpoints[:MAX_ADDRESSES])
         )
 
-    def _endpoints(self, swarm: OwnSwarm) -> Sequence[Endpoint]:
+    def _endpoints(self, swarm: PrivateSwarm) -> Sequence[Endpoint]:
         """Return the endpoints at which the members of `swarm` can reach this node."""
-        mesh = self._mesh_of(swarm.setting)
-        return () if mesh is None else mesh.presence.endpoints
+        mesh = self._find_mesh(swarm.setting)
+        return () if mesh is None else mesh.local_addresses.endpoints
 
     # Secret rotation
 
@@ -287,158 +291,168 @@ class Swarms:
         The member whose ID starts with `without` is revoked: it does not get the secret. Returns that member's full
         ID, and for each other member None or the reason why it did not accept the secret.
         """
-        async with self._changing:
-            saved = await self._read()
+        async with self._lock:
+            saved = await self._load()
             old = saved.get(name)
             if old is None:
                 raise UserError(
                     f"cannot rotate the secret: this node has not joined a team named {printable(name)}"
                     f"\nhint: list your teams with `{hint('swarm list')}`"
                 )
-            mesh = self._mesh_of(old.setting)
-            members = frozenset[str]() if mesh is None else mesh.links.linked() | mesh.peers.known
-            revoked = _member(members, without) if without else None
+            mesh = self._find_mesh(old.setting)
+            members = frozenset[str]() if mesh is None else mesh.links.linked() | mesh.lookups.other_directors
+            revoked = _find_member(members, without) if without else None
             new = replace(old, secret=new_secret(old.secret), peers=())
-            await self._follow(old, new, {**saved, name: new}, revoked)
+            await self._switch_secret(old, new, {**saved, name: new}, revoked)
         try:
-            new_mesh = self._mesh_of(new.setting)
+            new_mesh = self._find_mesh(new.setting)
             if mesh is None or new_mesh is None:
                 return revoked, {}
-            return revoked, await hand_over(mesh, new_mesh, members - {revoked}, revoked, self._nursery)
+            return revoked, await distribute_secret(mesh, new_mesh, members - {revoked}, revoked, self._nursery)
         finally:
-            self._nursery.start_soon(self._leave_old, old, new)
+            self._nursery.start_soon(self._retire_old_secret, old, new)
 
-    async def _told(self, mesh: Mesh, call: PeerRequest) -> None:
+    async def _handle_new_secret(self, mesh: Mesh, call: PeerRequest) -> None:
         with trio.CancelScope(shield=True):  # finish even if the sender disconnects
-            found = await self._take(mesh, call.peer, call.message)
+            found = await self._adopt_secret(mesh, call.peer, call.message)
         if isinstance(found, str):
-            await call.refuse(FIRST_OWN_CODE, found)
+            await call.refuse(FIRST_MESSAGE_CODE, found)
         else:
-            await call.reply(SecretTaken(addresses_of(found)))
+            await call.reply(NewSecretAck(own_addresses(found)))
 
-    async def _take(self, mesh: Mesh, sender: str, told: NewSecret) -> Mesh | str:
+    async def _adopt_secret(self, mesh: Mesh, sender: str, message: NewSecret) -> Mesh | str:
         """Adopt a new secret that a teammate sent over `mesh`. Return the new mesh, or the reason for refusing."""
-        async with self._changing:
-            old = self._kept.get(mesh.swarm.name)
-            new_mesh = None if old is None else self._mesh_of(old.setting)
-            if old is None or new_mesh is None or old.secret not in (mesh.swarm.secret, told.secret):
+        async with self._lock:
+            old = self._saved.get(mesh.swarm.name)
+            new_mesh = None if old is None else self._find_mesh(old.setting)
+            if old is None or new_mesh is None or old.secret not in (mesh.swarm.secret, message.secret):
                 return "it has left the team or already has a different secret"
-            if old.secret == told.secret:
+            if old.secret == message.secret:
                 return new_mesh
-            new = replace(old, secret=told.secret, peers=())
+            new = replace(old, secret=message.secret, peers=())
             try:
-                await self._follow(old, new, with_own_swarm(await self._read(), new, self._config.swarm), told.out)
+                await self._switch_secret(
+                    old, new, with_joined_swarm(await self._load(), new, self._config.swarm), message.revoked
+                )
             except UserError as error:
                 return str(error).partition("\nhint: ")[0]  # the hint is useless on the sender's machine
-            new_mesh = self._mesh_of(new.setting)
+            new_mesh = self._find_mesh(new.setting)
         assert new_mesh is not None
-        log.info("a teammate rotated the team's secret", swarm=new.name, without=printable(told.out or ""))
-        self._nursery.start_soon(meet, new_mesh, sender, told.addresses)
-        self._nursery.start_soon(self._pass_on, mesh, new_mesh, old, new, told.out)
+        log.info("a teammate rotated the team's secret", swarm=new.name, without=printable(message.revoked or ""))
+        self._nursery.start_soon(connect_member, new_mesh, sender, message.addresses)
+        self._nursery.start_soon(self._forward_secret, mesh, new_mesh, old, new, message.revoked)
         return new_mesh
 
-    async def _pass_on(self, mesh: Mesh, now: Mesh, old: OwnSwarm, new: OwnSwarm, out: str | None) -> None:
+    async def _forward_secret(
+        self, mesh: Mesh, new_mesh: Mesh, old: PrivateSwarm, new: PrivateSwarm, revoked: str | None
+    ) -> None:
         """Forward the new secret to the leaves, which only directors are connected to, and then stop the old mesh."""
-        await hand_over(mesh, now, mesh.links.linked() - mesh.peers.known, out, self._nursery)
-        await self._leave_old(old, new)
+        await distribute_secret(
+            mesh, new_mesh, mesh.links.linked() - mesh.lookups.other_directors, revoked, self._nursery
+        )
+        await self._retire_old_secret(old, new)
 
-    async def _follow(self, old: OwnSwarm, new: OwnSwarm, kept: dict[str, OwnSwarm], out: str | None = None) -> None:
+    async def _switch_secret(
+        self, old: PrivateSwarm, new: PrivateSwarm, saved: dict[str, PrivateSwarm], revoked: str | None = None
+    ) -> None:
         """Start a mesh with the new secret, and save the list `saved`, which contains it. Raises UserError.
 
         The meshes with older secrets keep running, but accept no new members and disconnect `revoked`.
         """
         earlier = [mesh for mesh in self.meshes() if mesh.swarm.name == old.name]
-        if len(earlier) >= (max_secrets := self._limits.members.secrets):
+        if len(earlier) >= (max_secrets := self._limits.members.max_secrets):
             raise UserError(
                 f"rate limited: the secret of {old.name} was just rotated {max_secrets} times"
                 "\nhint: try again in a minute"
             )
-        await self._begin(new)
-        self._followers[old.setting] = new.setting
+        await self._start_mesh(new)
+        self._successors[old.setting] = new.setting
         try:
-            await self._keep(kept)
+            await self._save(saved)
         except UserError:
-            del self._followers[old.setting]
-            await self._end(new.name, new.secret)
+            del self._successors[old.setting]
+            await self._stop_meshes(new.name, new.secret)
             raise
         for mesh in earlier:
-            mesh.links.keep_only((mesh.links.linked() | mesh.peers.known) - {out}, CHANGED)
+            mesh.links.keep_only((mesh.links.linked() | mesh.lookups.other_directors) - {revoked}, ROTATED_REASON)
 
-    async def _leave_old(self, old: OwnSwarm, new: OwnSwarm) -> None:
+    async def _retire_old_secret(self, old: PrivateSwarm, new: PrivateSwarm) -> None:
         """Stop the old mesh once its members have connected to the new one and finished downloading."""
-        old_mesh, mesh = self._mesh_of(old.setting), self._mesh_of(new.setting)
+        old_mesh, mesh = self._find_mesh(old.setting), self._find_mesh(new.setting)
         if old_mesh is not None and mesh is not None:
-            with trio.move_on_after(self._limits.swarms.meeting):
+            with trio.move_on_after(self._limits.swarms.rotation_timeout):
                 while not old_mesh.links.linked() <= mesh.links.linked():  # noqa: ASYNC110 - either may change
-                    await trio.sleep(LOOK)
-            if old.setting == self._config.swarm and (latest := self._kept.get(old.name)) is not None:
-                self._entries.sort(key=lambda runner: runner.setting != latest.setting)
-                self._config = replace(self._config, swarm=self._entries[0].setting)
-            with trio.move_on_after(self._limits.swarms.last_uploads):
-                await old_mesh.links.finish(CHANGED)
-        await self._end(old.name, old.secret)
-        self._lead()
-        self._followers.pop(old.setting, None)
-        await trio.to_thread.run_sync(remove_tree, directory_of(self._config.data, old))
+                    await trio.sleep(ROTATION_POLL_INTERVAL)
+            if old.setting == self._config.swarm and (latest := self._saved.get(old.name)) is not None:
+                self._runners.sort(key=lambda runner: runner.setting != latest.setting)
+                self._config = replace(self._config, swarm=self._runners[0].setting)
+            with trio.move_on_after(self._limits.swarms.rotation_drain_timeout):
+                await old_mesh.links.drain(ROTATED_REASON)
+        await self._stop_meshes(old.name, old.secret)
+        self._promote_first()
+        self._successors.pop(old.setting, None)
+        await trio.to_thread.run_sync(remove_tree, team_directory(self._config.data, old))
 
-    async def _keep(self, swarms: dict[str, OwnSwarm]) -> None:
+    async def _save(self, swarms: dict[str, PrivateSwarm]) -> None:
         """Write the list of teams to disk, and update the private paths that they share. Raises UserError."""
-        await trio.to_thread.run_sync(write_own_swarms, self._config.data, swarms.values())
-        await trio.to_thread.run_sync(self._privacy.share, SharedPaths.of(self._config, swarms.values()))
-        self._kept = swarms
+        await trio.to_thread.run_sync(write_joined_swarms, self._config.data, swarms.values())
+        await trio.to_thread.run_sync(
+            self._privacy.set_shared, SharedPaths.from_config(self._config, swarms.values())
+        )
+        self._saved = swarms
 
-    async def _read(self) -> dict[str, OwnSwarm]:
-        return await trio.to_thread.run_sync(read_own_swarms, self._config.data)
+    async def _load(self) -> dict[str, PrivateSwarm]:
+        return await trio.to_thread.run_sync(read_joined_swarms, self._config.data)
 
-    async def _begin(self, swarm: OwnSwarm) -> None:
+    async def _start_mesh(self, swarm: PrivateSwarm) -> None:
         """Start the mesh for a team, unless it is running or the node has no meshes. Raises UserError."""
-        if self._parts is None or self._mesh_of(swarm.setting) is not None:
+        if self._parts is None or self._find_mesh(swarm.setting) is not None:
             return  # two meshes in one swarm would each see the other as a node with a duplicate key
-        config = config_of(self._config, swarm)
+        config = team_config(self._config, swarm)
         try:
-            runner = self._add(config, self._parts, PORTS)
+            runner = self._add_runner(config, self._parts, TEAM_PORTS)
         except OSError as error:
             raise UserError(f"cannot use {config.data}: {error.strerror or error}") from error
         with trio.CancelScope(shield=True):  # every runner in the list must be running
             await self._nursery.start(runner.run)
 
-    def _add(self, config: Config, parts: MeshParts, ports: Sequence[int]) -> SwarmEntry:
+    def _add_runner(self, config: Config, parts: MeshParts, ports: Sequence[int]) -> SwarmRunner:
         policy = SharingPolicy(
-            parts.checksums.name,
+            parts.sumdb.name,
             self._privacy.is_private,
             is_public=config.swarm.secret is None,
-            owns=partial(self.owns, config.swarm),
+            is_team_module=partial(self.owns, config.swarm),
         )
-        runner = SwarmEntry(config, parts, policy, ports, self._connect, self._limits)
+        runner = SwarmRunner(config, parts, policy, ports, self._on_new_mesh, self._limits)
         policy.paused = self.policy.paused
-        self._entries.append(runner)
-        self._connect(runner)
+        self._runners.append(runner)
+        self._on_new_mesh(runner)
         return runner
 
-    def _connect(self, entry: SwarmEntry) -> None:
+    def _on_new_mesh(self, runner: SwarmRunner) -> None:
         """Set up a runner's new mesh. Teammates cannot rotate a secret that comes only from the `swarm` setting."""
-        if entry.mesh is not self.first or any(swarm.setting == entry.setting for swarm in self._kept.values()):
-            entry.mesh.links.on(NewSecret, partial(self._told, entry.mesh))
-        self._lead()
+        if runner.mesh is not self.first or any(swarm.setting == runner.setting for swarm in self._saved.values()):
+            runner.mesh.links.on(NewSecret, partial(self._handle_new_secret, runner.mesh))
+        self._promote_first()
 
-    def _lead(self) -> None:
+    def _promote_first(self) -> None:
         """Give the first mesh its extra duties, unless the mesh that had them is still running."""
         if self.first is not None and not any(mesh.is_first.is_set() for mesh in self.meshes()):
             self.first.is_first.set()
-            if self.neighbours.replicator is not None:
-                self.neighbours.replicator.serve(self.first)
+            if self.commands.replicator is not None:
+                self.commands.replicator.serve(self.first)
             self.on_new_first()
 
-    async def _end(self, name: str, secret: bytes | None = None) -> None:
+    async def _stop_meshes(self, name: str, secret: bytes | None = None) -> None:
         """Stop the team's mesh for `secret`, or all of its meshes.
 
         The team stays saved, and the first mesh is never stopped.
         """
-        for runner in self._entries[1:]:
+        for runner in self._runners[1:]:
             if runner.setting.name == name and secret in (None, runner.setting.secret):
                 with trio.CancelScope(shield=True):  # finish even if the command disconnects
-                    await runner.end()
-                self._entries = [other for other in self._entries if other is not runner]
+                    await runner.stop()
+                self._runners = [other for other in self._runners if other is not runner]
 
     async def withdraw_private(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Update the first mesh's advertisements whenever the private patterns change. Runs until canceled.
@@ -448,30 +462,32 @@ class Swarms:
         task_status.started()
         before = self._privacy.state
         while True:
-            await trio.sleep(self._limits.swarms.private_look)
+            await trio.sleep(self._limits.swarms.private_poll_interval)
             if (now := self._privacy.state) != before and self.first is not None:
-                self.first.offers.reconsider()
+                self.first.store_advertiser.reconsider()
                 before = now
 
-    def pardon_all(self) -> None:
+    def unban_all(self) -> None:
         """Lift the bans on peers that failed to deliver files, in all meshes."""
         for mesh in self.meshes():
-            mesh.pardon_all()
+            mesh.unban_all()
 
     async def finish_uploads(self) -> None:
         """Wait until canceled, and then give the uploads in flight a limited time to finish."""
         try:
             await trio.sleep_forever()
         finally:
-            with trio.CancelScope(shield=True, deadline=trio.current_time() + self._limits.swarms.handover):
+            with trio.CancelScope(
+                shield=True, deadline=trio.current_time() + self._limits.swarms.upload_drain_timeout
+            ):
                 for mesh in self.meshes():
                     await mesh.sender.wait_idle()
 
-    async def say_farewell(self) -> None:
+    async def graceful_leave(self) -> None:
         """Release the node's leases in all swarms and notify its peers, because the node is stopping."""
         async with trio.open_nursery() as nursery:
-            for runner in self._entries:
-                nursery.start_soon(runner.say_farewell)
+            for runner in self._runners:
+                nursery.start_soon(runner.graceful_leave)
 
     def close(self) -> None:
         """Close the sockets of all meshes, including one that was built but never ran."""
@@ -479,33 +495,33 @@ class Swarms:
             mesh.sockets.close()
 
 
-class SwarmsAtRest(Swarms):
+class StoppedSwarms(Swarms):
     """The swarms of a node that is not running. `problem` and the addresses describe its next start."""
 
     def __init__(self, config: Config, privacy: Privacy, nursery: Tasks) -> None:
         super().__init__(config, privacy, nursery, MeshLimits())
 
-    def _endpoints(self, swarm: OwnSwarm) -> Sequence[Endpoint]:
+    def _endpoints(self, swarm: PrivateSwarm) -> Sequence[Endpoint]:
         """Choose the port that the node will use for `swarm`, and return its endpoints. Raises UserError."""
-        config = in_only_swarm(self._config)
-        self.problem = why_no_mesh(config)
+        config = with_fallback_swarm(self._config)
+        self.problem = mesh_disabled_reason(config)
         if self.problem is not None:
             return ()
         swarm_config, ports = (
-            (config, (PEER_PORT,)) if swarm.setting == config.swarm else (config_of(config, swarm), PORTS)
+            (config, (PEER_PORT,)) if swarm.setting == config.swarm else (team_config(config, swarm), TEAM_PORTS)
         )
         with closing(open_sockets(swarm_config.peer_listen, swarm_config.data, ports)) as sockets:
-            return current_presence(swarm_config.peer_listen, sockets.port)[0].endpoints
+            return read_local_addresses(swarm_config.peer_listen, sockets.port)[0].endpoints
 
 
-def _report(name: str, swarm: OwnSwarm | None, mesh: Mesh | None) -> dict[str, Any]:
+def _report(name: str, swarm: PrivateSwarm | None, mesh: Mesh | None) -> dict[str, Any]:
     nodes = [] if mesh is None else sorted(mesh.connected())
-    names = {} if mesh is None else mesh.context.names.shown(nodes)
+    names = {} if mesh is None else mesh.context.names.display_names(nodes)
     return {
         "name": name,
         "members": len(nodes),
         "nodes": [
-            {"node_id": node, "name": names.get(node), "address": _host_of(mesh, node)}
+            {"node_id": node, "name": names.get(node), "address": _peer_host(mesh, node)}
             for node in nodes
             if mesh is not None
         ],
@@ -514,23 +530,23 @@ def _report(name: str, swarm: OwnSwarm | None, mesh: Mesh | None) -> dict[str, A
     }
 
 
-def _host_of(mesh: Mesh, node: str) -> str | None:
-    return mesh.links.host(node) or next((endpoint.host for endpoint in mesh.own_record.addresses(node)), None)
+def _peer_host(mesh: Mesh, node: str) -> str | None:
+    return mesh.links.host(node) or next((endpoint.host for endpoint in mesh.records.addresses(node)), None)
 
 
-def _member(members: Iterable[str], beginning: str) -> str:
+def _find_member(members: Iterable[str], prefix: str) -> str:
     """Return the member whose ID starts with `prefix`. Raises UserError unless there is exactly one."""
-    found = [node for node in members if node.startswith(beginning)]
+    found = [node for node in members if node.startswith(prefix)]
     if len(found) == 1:
         return found[0]
     if found:
         raise UserError(
-            f"secret not rotated: several teammates have a node ID that starts with {beginning}"
+            f"secret not rotated: several teammates have a node ID that starts with {prefix}"
             "\nhint: use a longer prefix"
         )
-    connected = ", ".join(sorted(node[:SHOWN] for node in members)) or "none"
+    connected = ", ".join(sorted(node[:SHORT_ID_LENGTH] for node in members)) or "none"
     raise UserError(
-        f"secret not rotated: no connected teammate's node ID starts with {printable(beginning)}"
+        f"secret not rotated: no connected teammate's node ID starts with {printable(prefix)}"
         f" (connected: {connected})"
         "\nhint: if that machine is offline, omit `--without`; only connected teammates receive the new secret"
     )

@@ -17,7 +17,7 @@ from p2pmods.protocol.identity.key import (
     SIGNATURE_SIZE,
     check_signature,
     node_id,
-    public_of_id,
+    public_key_from_id,
     sign,
 )
 from p2pmods.protocol.wire.codec import at_most, between, decode_as, encode, encode_part, message, part, size
@@ -27,18 +27,18 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-STANDARD: Final = "std"  # the module name of standard library packages
-HASH: Final = 32  # bytes in the `go` command's action and output IDs (SHA-256)
-TAG: Final = 16  # bytes in a tag, which identifies a variant or a module version
+STDLIB: Final = "std"  # the module name of standard library packages
+HASH_SIZE: Final = 32  # bytes in the `go` command's action and output IDs (SHA-256)
+TAG_SIZE: Final = 16  # bytes in a tag, which identifies a variant or a module version
 MAX_MODULES: Final = 4000  # tags in one ListCompiled, so that it fits in 64 KiB
 MAX_NAME: Final = 1000  # characters in a module or package name
 _DOMAIN: Final = "compiled package"
 _LENGTH: Final = struct.Struct(">H")
 
 
-def tag_of(text: str) -> bytes:
+def make_tag(text: str) -> bytes:
     """Return the tag of `text`: a prefix of its SHA-256."""
-    return hashlib.sha256(text.encode(errors="replace")).digest()[:TAG]
+    return hashlib.sha256(text.encode(errors="replace")).digest()[:TAG_SIZE]
 
 
 def source_tag(node: str, module: str, h1: str) -> bytes:
@@ -46,38 +46,38 @@ def source_tag(node: str, module: str, h1: str) -> bytes:
 
     The tag does not reveal the hash, and it is of no use to any other node.
     """
-    return tag_of(f"{node} {module} {h1}")
+    return make_tag(f"{node} {module} {h1}")
 
 
 @part
-class Compiled:
+class CompiledPackage:
     """A build cache entry: `package` of `module` compiles to `size` bytes with the hash `output`.
 
     `module` is PATH@VERSION or STDLIB. `action` is the `go` command's hash of all inputs to the compilation.
     `variant` is the tag of the Go version, the platform and the build flags.
     """
 
-    variant: bytes = attrs.field(validator=size(TAG))
+    variant: bytes = attrs.field(validator=size(TAG_SIZE))
     module: str = attrs.field(validator=at_most(MAX_NAME))
     package: str = attrs.field(validator=at_most(MAX_NAME))
-    action: bytes = attrs.field(validator=size(HASH))
-    output: bytes = attrs.field(validator=size(HASH))
+    action: bytes = attrs.field(validator=size(HASH_SIZE))
+    output: bytes = attrs.field(validator=size(HASH_SIZE))
     size: int = attrs.field(validator=between(1, 1 << 40))
 
 
 @message(100)
-class WhatCompiled:
+class ListCompiled:
     """Request: which packages of these modules has the peer compiled? The response is CompiledFollows.
 
     `modules` is a concatenation of tags.
     """
 
-    variant: bytes = attrs.field(validator=size(TAG))
-    modules: bytes = attrs.field(validator=at_most(MAX_MODULES * TAG))
+    variant: bytes = attrs.field(validator=size(TAG_SIZE))
+    modules: bytes = attrs.field(validator=at_most(MAX_MODULES * TAG_SIZE))
 
     @property
     def tags(self) -> frozenset[bytes]:
-        return frozenset(self.modules[offset : offset + TAG] for offset in range(0, len(self.modules), TAG))
+        return frozenset(self.modules[offset : offset + TAG_SIZE] for offset in range(0, len(self.modules), TAG_SIZE))
 
 
 @message(101)
@@ -90,16 +90,16 @@ class CompiledFollows:
 
 
 @message(102)
-class Word:
+class Attestation:
     """A signed statement that `node` compiled a package itself. It is sent in the body of a response."""
 
-    compiled: Compiled
+    compiled: CompiledPackage
     node: str = attrs.field(validator=size(NODE_ID_SIZE))
     signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
 
-    def is_genuine(self) -> bool:
+    def has_valid_signature(self) -> bool:
         try:
-            check_signature(public_of_id(self.node), _DOMAIN, encode_part(self.compiled), self.signature)
+            check_signature(public_key_from_id(self.node), _DOMAIN, encode_part(self.compiled), self.signature)
         except MalformedData:
             return False
         return True
@@ -109,40 +109,40 @@ class Word:
 class GetCompiled:
     """Request: send the package with this action ID and output ID. The response is CompiledFollows."""
 
-    action: bytes = attrs.field(validator=size(HASH))
-    output: bytes = attrs.field(validator=size(HASH))
+    action: bytes = attrs.field(validator=size(HASH_SIZE))
+    output: bytes = attrs.field(validator=size(HASH_SIZE))
 
 
 @message(104)
-class WordsDiffer:
+class AttestationConflict:
     """Notice: two nodes have attested to different outputs for the same action."""
 
-    first: Word
-    second: Word
+    first: Attestation
+    second: Attestation
 
-    def is_true(self) -> bool:
+    def is_valid(self) -> bool:
         """Return whether the two attestations really conflict and both signatures are valid."""
         first, second = self.first.compiled, self.second.compiled
         differs = (first.variant, first.action) == (second.variant, second.action) and first.output != second.output
-        return differs and self.first.is_genuine() and self.second.is_genuine()
+        return differs and self.first.has_valid_signature() and self.second.has_valid_signature()
 
 
-def word_of(key: Ed25519PrivateKey, compiled: Iterable[Compiled]) -> list[Word]:
+def sign_attestations(key: Ed25519PrivateKey, compiled: Iterable[CompiledPackage]) -> list[Attestation]:
     """Return an attestation for each entry, signed with `key`."""
     node = node_id(key)
-    return [Word(entry, node, sign(key, _DOMAIN, encode_part(entry))) for entry in compiled]
+    return [Attestation(entry, node, sign(key, _DOMAIN, encode_part(entry))) for entry in compiled]
 
 
-def join_words(words: Iterable[Word]) -> bytes:
+def pack_attestations(attestations: Iterable[Attestation]) -> bytes:
     """Encode attestations for a response body, each with a 2-byte length prefix."""
-    return b"".join(_LENGTH.pack(len(data)) + data for data in map(encode, words))
+    return b"".join(_LENGTH.pack(len(data)) + data for data in map(encode, attestations))
 
 
-def split_words(body: bytes) -> list[Word]:
+def unpack_attestations(body: bytes) -> list[Attestation]:
     """Decode the output of `pack_attestations` without checking the signatures. Raises MalformedData."""
     attestations, offset = [], 0
     while offset < len(body):
         start = offset + _LENGTH.size
         offset = start + int.from_bytes(body[offset:start])
-        attestations.append(decode_as(Word, body[start:offset]))
+        attestations.append(decode_as(Attestation, body[start:offset]))
     return attestations

@@ -15,11 +15,11 @@ from p2pmods.errors import MalformedData
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.manifest import open_manifest
 from p2pmods.util.bounded_dict import BoundedDict
-from p2pmods.util.token_bucket import PeerLimits
+from p2pmods.util.token_bucket import PeerRateLimiter
 
 if TYPE_CHECKING:
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.ingest.manifests import Manifests
+    from p2pmods.ingest.manifests import ManifestVerifier
     from p2pmods.store.store import Store
     from p2pmods.trust.manifest import Manifest
 
@@ -27,35 +27,35 @@ if TYPE_CHECKING:
 # are accepted, and accepted reports that are forwarded. The forwarding limit is the lowest, so that one teammate's
 # fabricated reports cannot use up a forwarding node's allowance at other nodes, which it needs for the conflicts that
 # it finds itself.
-READ_OF_EACH: Final = (1.0, 100.0)
-READ_OF_ALL: Final = (10.0, 1000.0)
-HEARD_OF_EACH: Final = (1 / 600, 20.0)
-HEARD_OF_ALL: Final = (1 / 60, 200.0)
-PASSED_ON_OF_EACH: Final = (1 / 600, 5.0)
-PASSED_ON_OF_ALL: Final = (1 / 60, 50.0)
-_REMEMBERED: Final = 1000  # Pairs of manifests that are remembered as already reported.
+PARSE_RATE_PER_PEER: Final = (1.0, 100.0)
+PARSE_RATE: Final = (10.0, 1000.0)
+ACCEPT_RATE_PER_PEER: Final = (1 / 600, 20.0)
+ACCEPT_RATE: Final = (1 / 60, 200.0)
+FORWARD_RATE_PER_PEER: Final = (1 / 600, 5.0)
+FORWARD_RATE: Final = (1 / 60, 50.0)
+_MAX_SEEN: Final = 1000  # Pairs of manifests that are remembered as already reported.
 
 
-class Notices:
+class ConflictReports:
     """Handles teammates' reports of conflicting manifests."""
 
-    def __init__(self, store: Store, fetcher: Fetcher, manifests: Manifests) -> None:
+    def __init__(self, store: Store, fetcher: Fetcher, manifests: ManifestVerifier) -> None:
         self._store = store
         self._fetcher = fetcher
         self._manifests = manifests
-        self._turn = trio.Lock()  # Without it, concurrent reports could exceed the rate limits.
-        self._read = PeerLimits(READ_OF_EACH, READ_OF_ALL)
-        self._heard = PeerLimits(HEARD_OF_EACH, HEARD_OF_ALL)
-        self._passed_on = PeerLimits(PASSED_ON_OF_EACH, PASSED_ON_OF_ALL)
-        self._told: BoundedDict[frozenset[Manifest], None] = BoundedDict(_REMEMBERED)
+        self._lock = trio.Lock()  # Without it, concurrent reports could exceed the rate limits.
+        self._parse_limit = PeerRateLimiter(PARSE_RATE_PER_PEER, PARSE_RATE)
+        self._accept_limit = PeerRateLimiter(ACCEPT_RATE_PER_PEER, ACCEPT_RATE)
+        self._forward_limit = PeerRateLimiter(FORWARD_RATE_PER_PEER, FORWARD_RATE)
+        self._seen: BoundedDict[frozenset[Manifest], None] = BoundedDict(_MAX_SEEN)
 
-    async def heard(self, peer: str, module: ModuleVersion, first: bytes, second: bytes) -> bool:
+    async def on_report(self, peer: str, module: ModuleVersion, first: bytes, second: bytes) -> bool:
         """Handle `peer`'s report that two manifests conflict. Return whether it is valid, new and may be
         forwarded.
         """
-        async with self._turn:
+        async with self._lock:
             now = trio.current_time()
-            if not self._heard.is_left(peer, now=now) or not self._read.admits(peer, now=now):
+            if not self._accept_limit.has_token(peer, now=now) or not self._parse_limit.allow(peer, now=now):
                 return False
             try:
                 signed_first, signed_second = open_manifest(first, module), open_manifest(second, module)
@@ -63,18 +63,18 @@ class Notices:
                 return False
             pair = frozenset((signed_first.manifest, signed_second.manifest))
             if self._has_any(module):
-                is_new = await self._manifests.differ(signed_first, signed_second)
+                is_new = await self._manifests.report_conflict(signed_first, signed_second)
             else:
-                is_new = pair not in self._told and signed_first.manifest.contradicts(signed_second.manifest)
+                is_new = pair not in self._seen and signed_first.manifest.contradicts(signed_second.manifest)
             if not is_new:
                 return False
-            self._told[pair] = None
-            self._heard.admits(peer, now=now)
-            return self._passed_on.admits(peer, now=now)
+            self._seen[pair] = None
+            self._accept_limit.allow(peer, now=now)
+            return self._forward_limit.allow(peer, now=now)
 
     def _has_any(self, module: ModuleVersion) -> bool:
         """Return whether this node has a file of the version, or has accepted a manifest for it."""
-        if self._manifests.read(module) is not None or self._store.pinned.of(module):
+        if self._manifests.read(module) is not None or self._store.pinned.files_for(module):
             return True
         keys = [FileKey(module, kind) for kind in FileKind]
-        return any(self._store.held(key) or self._fetcher.get_uncommitted(key) for key in keys)
+        return any(self._store.indexed_copies(key) or self._fetcher.get_uncommitted(key) for key in keys)

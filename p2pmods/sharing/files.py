@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.errors import MalformedData, SourceError, StoreError, SumdbError
-from p2pmods.fetch.local_files import needed
-from p2pmods.gomod.info import format_info, parse_info, synthesise_info, version_and_time
-from p2pmods.gomod.listing import in_order
+from p2pmods.fetch.local_files import required_kinds
+from p2pmods.gomod.info import format_info, parse_info, synthesize_info, version_and_time
+from p2pmods.gomod.listing import sort_versions
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.outcome import FetchFailed
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.sender import OpenFile
-from p2pmods.protocol.transfer.messages import MAX_SMALL, GetSmall, SmallFiles, SmallFilesBody
+from p2pmods.protocol.transfer.messages import MAX_METADATA, GetMetadata, MetadataBody, MetadataFiles
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.store.datadir import fs
 
@@ -28,14 +28,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.local_files import HeldVersions
-    from p2pmods.ingest.outcome import Served
-    from p2pmods.ingest.peer_prover import ChecksumsForPeers
-    from p2pmods.sharing.manifest_signer import Vouching
+    from p2pmods.fetch.local_files import LocalFiles
+    from p2pmods.ingest.outcome import FetchResult
+    from p2pmods.ingest.peer_prover import PeerSumdbClient
+    from p2pmods.sharing.manifest_signer import ManifestSigner
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile
 
-MOST_LISTED: Final = 200  # Versions of one module in a response to a peer.
+MAX_LISTED_VERSIONS: Final = 200  # Versions of one module in a response to a peer.
 
 
 class PeerFiles:
@@ -47,18 +47,18 @@ class PeerFiles:
     def __init__(
         self,
         store: Store,
-        checksums: ChecksumsForPeers,
+        sumdb: PeerSumdbClient,
         policy: SharingPolicy,
-        holdings: HeldVersions,
+        local_files: LocalFiles,
         fetcher: Fetcher,
-        vouching: Vouching,
+        manifest_signer: ManifestSigner,
     ) -> None:
-        self.vouch = vouching.vouch
-        self.warned = vouching.warned
+        self.signed_manifest = manifest_signer.vouch
+        self.handle_conflict = manifest_signer.warned
         self._store = store
-        self._checksums = checksums
+        self._sumdb = sumdb
         self._policy = policy
-        self._holdings = holdings
+        self._local_files = local_files
         self._fetcher = fetcher
 
     def open_file(self, key: FileKey, sha256: str | None) -> OpenFile | None:
@@ -68,8 +68,8 @@ class PeerFiles:
         """
         if not self._policy.may_ask(key.module.path):
             return None
-        for stored in self._store.held(key):
-            if self._policy.may_give(stored) and sha256 in (None, stored.sha256):
+        for stored in self._store.indexed_copies(key):
+            if self._policy.may_upload(stored) and sha256 in (None, stored.sha256):
                 try:
                     return OpenFile(stored.size, stored.sha256, self._store.open_file(stored))
                 except StoreError:
@@ -77,7 +77,7 @@ class PeerFiles:
         result = self._fetcher.get_uncommitted(key)
         if result is None or sha256 not in (None, result.sha256) or not self._is_proven(result):
             return None
-        return _open_served(result)
+        return _open_result(result)
 
     async def open_by_hash(self, key: FileKey, h1: str) -> OpenFile | None:
         """Open the `.mod` or zip with this hash, wherever it is on this machine. The caller must close it.
@@ -88,43 +88,46 @@ class PeerFiles:
         if not self._policy.may_ask(key.module.path):
             return None
         if not self._policy.is_public:
-            result = await self._fetcher.held.find(key, h1)
-            return None if result is None else _open_served(result)
-        if not await trio.to_thread.run_sync(self._fetcher.held.has, key, h1):
+            result = await self._fetcher.local_by_hash.find(key, h1)
+            return None if result is None else _open_result(result)
+        if not await trio.to_thread.run_sync(self._fetcher.local_by_hash.has, key, h1):
             return None
         return self._open_offered(key, h1) or await self._prove_and_open(key, h1)
 
     def _open_offered(self, key: FileKey, h1: str) -> OpenFile | None:
-        files: list[StoredFile | Served | None] = [*self._store.held(key), self._fetcher.get_uncommitted(key)]
+        files: list[StoredFile | FetchResult | None] = [
+            *self._store.indexed_copies(key),
+            self._fetcher.get_uncommitted(key),
+        ]
         matching = (self.open_file(key, file.sha256) for file in files if file is not None and file.h1 == h1)
         return next((opened for opened in matching if opened is not None), None)
 
     async def _prove_and_open(self, key: FileKey, h1: str) -> OpenFile | None:
         """Fetch the proof for a cached but unverified file, then open the file if it can now be offered."""
-        with trio.move_on_after(self._checksums.limits.proof), suppress(SourceError, SumdbError):
-            await self._fetcher.attach_proof(key.module, await self._checksums.start(key.module).wait())
+        with trio.move_on_after(self._sumdb.limits.proof_timeout), suppress(SourceError, SumdbError):
+            await self._fetcher.attach_proof(key.module, await self._sumdb.start(key.module).wait())
         return self._open_offered(key, h1)
 
     def has_by_hash(self, key: FileKey, h1: str) -> bool:
         """Return whether `open_by_hash` would probably find the file. Blocks briefly."""
-        return self._policy.may_ask(key.module.path) and self._fetcher.held.has(key, h1)
+        return self._policy.may_ask(key.module.path) and self._fetcher.local_by_hash.has(key, h1)
 
-    async def look_again(self, module: ModuleVersion) -> bool:
+    async def reverify(self, module: ModuleVersion) -> bool:
         """Verify again any files of `module` that changed on disk, and return whether there were any.
 
         Files change, for example, when the store is copied or restored from a backup.
         """
         changed = [key for kind in (FileKind.MOD, FileKind.ZIP) if self._has_changed(key := FileKey(module, kind))]
-        if self._checksums.held_proof(module) is None:
+        if self._sumdb.cached_proof(module) is None:
             return False  # Without a cached proof, verifying would query the database with this user's settings.
         for key in changed:
             with suppress(FetchFailed, StoreError):
-                await self._fetcher.get(key, only_held=True)
+                await self._fetcher.get(key, cached_only=True)
         return bool(changed)
 
     def _has_changed(self, key: FileKey) -> bool:
-        for stored in self._store.held(key):
-            if self._policy.may_give(stored):
+        for stored in self._store.indexed_copies(key):
+            if self._policy.may_upload(stored):
                 try:
                     os.close(self._store.open_file(stored))
                 except StoreError:
@@ -133,53 +136,54 @@ class PeerFiles:
 
     def versions(self, path: str) -> list[str]:
         """Return the versions of a module that may be uploaded, limited to the highest MAX_LISTED_VERSIONS."""
-        if not self._policy.may_ask(path) or not self._policy.gives:
+        if not self._policy.may_ask(path) or not self._policy.is_uploading:
             return []
-        highest = in_order(self._holdings.deliverable(path))[-MOST_LISTED:]
-        if self._policy.owns(path):
+        highest = sort_versions(self._local_files.deliverable(path))[-MAX_LISTED_VERSIONS:]
+        if self._policy.is_team_module(path):
             return highest  # The requester accepts only versions that have a signed manifest.
-        return [version for version in highest if self._gives_all(ModuleVersion(path, version))]
+        return [version for version in highest if self._may_upload_all(ModuleVersion(path, version))]
 
-    def _gives_all(self, module: ModuleVersion) -> bool:
+    def _may_upload_all(self, module: ModuleVersion) -> bool:
         return all(
-            any(map(self._policy.may_give, self._store.held(FileKey(module, kind)))) for kind in needed(module.path)
+            any(map(self._policy.may_upload, self._store.indexed_copies(FileKey(module, kind))))
+            for kind in required_kinds(module.path)
         )
 
-    def held_small(self, question: GetSmall) -> SmallFilesBody | None:
+    def cached_metadata(self, request: GetMetadata) -> MetadataBody | None:
         """Return the cached `.info` and `.mod` that may be uploaded, or None if the requested one is not among
         them.
         """
-        key = question.key
-        metadata = self._collect(key.module, question)
+        key = request.key
+        metadata = self._collect(key.module, request)
         requested = metadata.files.info if key.kind is FileKind.INFO else metadata.files.mod
         return metadata if requested is not None else None
 
-    async def fetch_small(self, question: GetSmall) -> SmallFilesBody | None:
+    async def fetch_metadata(self, request: GetMetadata) -> MetadataBody | None:
         """Fetch the requested metadata anonymously from the upstream, then return it as if it were cached.
 
         Returns None if the fetch fails or the connection is metered.
         """
         if self._policy.is_metered:
             return None
-        key = question.key
-        proof = self._checksums.start(key.module)  # In parallel with the file, because the peer needs both.
+        key = request.key
+        proof = self._sumdb.start(key.module)  # In parallel with the file, because the peer needs both.
         try:
             await self._fetcher.get_for_peer(key)
-            with trio.move_on_after(self._checksums.limits.proof):
+            with trio.move_on_after(self._sumdb.limits.proof_timeout):
                 await proof.wait()
         except (FetchFailed, SourceError, SumdbError, StoreError):
             return None
-        return self.held_small(question)
+        return self.cached_metadata(request)
 
-    def _collect(self, module: ModuleVersion, question: GetSmall) -> SmallFilesBody:
+    def _collect(self, module: ModuleVersion, request: GetMetadata) -> MetadataBody:
         mod = self._mod(module)
-        info = self._info(module) if mod is not None or self._checksums.held_proof(module) is not None else None
+        info = self._info(module) if mod is not None or self._sumdb.cached_proof(module) is not None else None
         bundle = None
         if mod is not None or info is not None:
-            bundle = self._checksums.reply(
-                AskRecord(self._checksums.name, module.path, module.version, question.tree, question.levels)
+            bundle = self._sumdb.reply(
+                AskRecord(self._sumdb.name, module.path, module.version, request.tree, request.levels)
             )
-        return SmallFilesBody(SmallFiles(info, mod), bundle if isinstance(bundle, RecordBundle) else None)
+        return MetadataBody(MetadataFiles(info, mod), bundle if isinstance(bundle, RecordBundle) else None)
 
     def _mod(self, module: ModuleVersion) -> bytes | None:
         key = FileKey(module, FileKind.MOD)
@@ -187,7 +191,7 @@ class PeerFiles:
         if opened is None:
             return None
         with opened:
-            if opened.size > MAX_SMALL:
+            if opened.size > MAX_METADATA:
                 return None
             return opened.read(0, opened.size)
 
@@ -197,28 +201,30 @@ class PeerFiles:
         The Time cannot be verified.
         """
         files = [
-            stored for kind in (FileKind.MOD, FileKind.ZIP) for stored in self._store.held(FileKey(module, kind))
+            stored
+            for kind in (FileKind.MOD, FileKind.ZIP)
+            for stored in self._store.indexed_copies(FileKey(module, kind))
         ]
-        if not any(map(self._policy.may_give, files)):
+        if not any(map(self._policy.may_upload, files)):
             return None
-        return self._info(module) or format_info(synthesise_info(module))
+        return self._info(module) or format_info(synthesize_info(module))
 
     def _info(self, module: ModuleVersion) -> bytes | None:
         key = FileKey(module, FileKind.INFO)
-        data = self._small_bytes(key)
+        data = self._read_metadata(key)
         if data is None:
             return None
         try:
             body = format_info(version_and_time(parse_info(data)))
         except MalformedData:
             return None
-        return body if len(body) <= MAX_SMALL else None
+        return body if len(body) <= MAX_METADATA else None
 
-    def _small_bytes(self, key: FileKey) -> bytes | None:
+    def _read_metadata(self, key: FileKey) -> bytes | None:
         result = self._fetcher.get_uncommitted(key)
         if result is not None:
             return result.body
-        for stored in self._store.held(key):
+        for stored in self._store.indexed_copies(key):
             try:
                 return self._read(stored)
             except (StoreError, OSError):
@@ -232,30 +238,30 @@ class PeerFiles:
         finally:
             os.close(descriptor)
 
-    def _is_proven(self, served: Served) -> bool:
+    def _is_proven(self, result: FetchResult) -> bool:
         """Return whether the file was verified when it was ingested, or by a proof that has arrived since."""
-        if served.proven:
+        if result.proven:
             return True
-        proof = self._checksums.held_proof(served.key.module)
-        h1 = None if proof is None else {FileKind.MOD: proof.mod_h1, FileKind.ZIP: proof.zip_h1}.get(served.key.kind)
-        return h1 is not None and h1 == served.h1
+        proof = self._sumdb.cached_proof(result.key.module)
+        h1 = None if proof is None else {FileKind.MOD: proof.mod_h1, FileKind.ZIP: proof.zip_h1}.get(result.key.kind)
+        return h1 is not None and h1 == result.h1
 
 
 def public_files(
     store: Store,
-    checksums: ChecksumsForPeers,
+    sumdb: PeerSumdbClient,
     is_private: Callable[[str], bool],
-    holdings: HeldVersions,
+    local_files: LocalFiles,
     fetcher: Fetcher,
-    vouching: Vouching,
+    manifest_signer: ManifestSigner,
 ) -> PeerFiles:
     """Return the files that anyone may download, regardless of what this node's meshes currently share."""
-    policy = SharingPolicy(checksums.name, is_private, is_public=True)
-    return PeerFiles(store, checksums, policy, holdings, fetcher, vouching)
+    policy = SharingPolicy(sumdb.name, is_private, is_public=True)
+    return PeerFiles(store, sumdb, policy, local_files, fetcher, manifest_signer)
 
 
-def _open_served(served: Served) -> OpenFile:
-    if served.open is not None:
-        return OpenFile(served.size, served.sha256, served.open())
-    assert served.body is not None
-    return OpenFile(served.size, served.sha256, None, served.body)
+def _open_result(result: FetchResult) -> OpenFile:
+    if result.open is not None:
+        return OpenFile(result.size, result.sha256, result.open())
+    assert result.body is not None
+    return OpenFile(result.size, result.sha256, None, result.body)

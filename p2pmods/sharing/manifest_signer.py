@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.errors import MalformedData, StoreError
-from p2pmods.gomod.info import MAX_INFO, format_info, parse_info, synthesise_info, version_and_time
+from p2pmods.gomod.info import MAX_INFO, format_info, parse_info, synthesize_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.manifests import mod_h1_by_zip
+from p2pmods.ingest.manifests import mod_h1_from_zip
 from p2pmods.ingest.outcome import FetchFailed
-from p2pmods.protocol.transfer.messages import Vouched
-from p2pmods.sharing.conflict_reports import Notices
+from p2pmods.protocol.transfer.messages import ManifestReply
+from p2pmods.sharing.conflict_reports import ConflictReports
 from p2pmods.store.datadir import fs
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.trust.manifest import Manifest, SignedManifest, sign_manifest
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.ingest.manifests import Manifests
+    from p2pmods.ingest.manifests import ManifestVerifier
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
 
-ORIGINS: Final = frozenset({SourceKind.UPSTREAM, SourceKind.VCS, SourceKind.PUBLISHED})
+ORIGIN_SOURCES: Final = frozenset({SourceKind.UPSTREAM, SourceKind.VCS, SourceKind.PUBLISHED})
 
 
-class Vouching:
+class ManifestSigner:
     """Creates this node's manifests and answers teammates' requests for them.
 
     `key` returns the node's private key.
@@ -47,7 +47,7 @@ class Vouching:
         store: Store,
         module_cache: ModuleCache | None,
         fetcher: Fetcher,
-        manifests: Manifests,
+        manifests: ManifestVerifier,
         key: Callable[[], Ed25519PrivateKey],
     ) -> None:
         self._store = store
@@ -55,59 +55,59 @@ class Vouching:
         self._fetcher = fetcher
         self._manifests = manifests
         self._key = key
-        manifests.held, manifests.sign = self._held, self._sign
-        self.warned = Notices(store, fetcher, manifests).heard
+        manifests.local_hash, manifests.sign = self._local_hash, self._sign
+        self.warned = ConflictReports(store, fetcher, manifests).on_report
 
-    async def vouch(self, module: ModuleVersion) -> Vouched | None:
+    async def vouch(self, module: ModuleVersion) -> ManifestReply | None:
         """Return the manifest to send to a teammate, or None if there is none.
 
         This node signs the manifest if it got the version from its origin. Otherwise it sends the stored one.
         """
         signed = await self._sign(module) or self._manifests.read(module)
-        return None if signed is None else Vouched(signed.note, await self._info(module))
+        return None if signed is None else ManifestReply(signed.note, await self._info(module))
 
     async def _sign(self, module: ModuleVersion) -> SignedManifest | None:
-        manifest = await self._from_origin(module)
+        manifest = await self._origin_manifest(module)
         # The version may have been blocked while it was downloading.
         if manifest is None or self._store.marks(module):
             return None
-        return await self._manifests.add(sign_manifest(manifest, self._key()))
+        return await self._manifests.add_own(sign_manifest(manifest, self._key()))
 
-    async def _from_origin(self, module: ModuleVersion) -> Manifest | None:
-        mod_h1, zip_h1 = [await self._h1(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP)]
-        if mod_h1 is None and zip_h1 is not None and self._held(FileKey(module, FileKind.MOD)) is None:
-            mod_h1 = await self._mod_h1_by_zip(module)
+    async def _origin_manifest(self, module: ModuleVersion) -> Manifest | None:
+        mod_h1, zip_h1 = [await self._origin_hash(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP)]
+        if mod_h1 is None and zip_h1 is not None and self._local_hash(FileKey(module, FileKind.MOD)) is None:
+            mod_h1 = await self._mod_h1_from_zip(module)
         return None if mod_h1 is None else Manifest(module, mod_h1, zip_h1)
 
-    async def _mod_h1_by_zip(self, module: ModuleVersion) -> str | None:
+    async def _mod_h1_from_zip(self, module: ModuleVersion) -> str | None:
         with suppress(FetchFailed, StoreError, OSError):
-            result = await self._fetcher.get(FileKey(module, FileKind.ZIP), only_held=True)
+            result = await self._fetcher.get(FileKey(module, FileKind.ZIP), cached_only=True)
             file = os.fdopen(result.open(), "rb") if result.open is not None else io.BytesIO(result.body or b"")
-            return await trio.to_thread.run_sync(mod_h1_by_zip, module, file)
+            return await trio.to_thread.run_sync(mod_h1_from_zip, module, file)
         return None
 
-    def _held(self, key: FileKey) -> tuple[str, str] | None:
+    def _local_hash(self, key: FileKey) -> tuple[str, str] | None:
         """Return the hash and the source of a file that is already on this machine, or None."""
         pending = self._fetcher.get_uncommitted(key)
         if pending is not None and pending.h1 is not None:
             return pending.h1, pending.source.value
-        servable = (stored for stored in self._store.held(key) if self._store.still_counts(stored))
+        servable = (stored for stored in self._store.indexed_copies(key) if self._store.is_still_trusted(stored))
         return next(((stored.h1, stored.source.id) for stored in servable if stored.h1 is not None), None)
 
-    async def _h1(self, key: FileKey) -> str | None:
+    async def _origin_hash(self, key: FileKey) -> str | None:
         """Return the hash of a file that came from its origin, or None if it came from a teammate."""
         pending = self._fetcher.get_uncommitted(key)
         if pending is not None:
-            return pending.h1 if pending.source in ORIGINS else None
+            return pending.h1 if pending.source in ORIGIN_SOURCES else None
         with suppress(FetchFailed, StoreError):
-            await self._fetcher.get(key, only_held=True)  # This hashes a file that is only in Go's module cache.
-            rows = self._store.held(key)
+            await self._fetcher.get(key, cached_only=True)  # This hashes a file that is only in Go's module cache.
+            rows = self._store.indexed_copies(key)
             for stored in rows:
                 is_direct_download = stored.source.kind is SourceKind.MODULE_CACHE and self._is_from_origin(
                     key.module
                 )
                 # The `go` command may have downloaded different content.
-                if stored.h1 == rows[0].h1 and (is_direct_download or stored.source.kind in ORIGINS):
+                if stored.h1 == rows[0].h1 and (is_direct_download or stored.source.kind in ORIGIN_SOURCES):
                     return stored.h1
         return None
 
@@ -124,9 +124,9 @@ class Vouching:
         return False
 
     async def _info(self, module: ModuleVersion) -> bytes:
-        info = synthesise_info(module)
+        info = synthesize_info(module)
         with suppress(FetchFailed, StoreError, MalformedData):
-            result = await self._fetcher.get(FileKey(module, FileKind.INFO), only_held=True)
+            result = await self._fetcher.get(FileKey(module, FileKind.INFO), cached_only=True)
             if result.body is not None:
                 info = version_and_time(parse_info(result.body))
         return format_info(info)

@@ -15,25 +15,25 @@ import structlog
 import trio
 
 from p2pmods.concurrency.backoff import Backoff, FailureLog, Retry
-from p2pmods.concurrency.supervision import border
+from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.concurrency.timers import seconds_until
-from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, SourceError, StoreError, SumdbError, words
+from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, SourceError, StoreError, SumdbError, describe_error
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.ingester import take_peer_small, take_peer_zip
+from p2pmods.ingest.ingester import ingest_peer_metadata, ingest_peer_zip
 from p2pmods.ingest.spool import Spool
-from p2pmods.mesh.directory.keys import file_of_name
+from p2pmods.mesh.directory.keys import parse_directory_name
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.copy_queue import CopyQueue
-from p2pmods.protocol.directory.messages import Entrust, Entrusted
-from p2pmods.protocol.wire.events import FIRST_OWN_CODE
+from p2pmods.protocol.directory.messages import Replicate, ReplicateAck
+from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.ingest.ingester import Intake
-    from p2pmods.ingest.peer_prover import ChecksumsForPeers
-    from p2pmods.ingest.stream_prover import GateProofs
+    from p2pmods.ingest.ingester import Ingester
+    from p2pmods.ingest.peer_prover import PeerSumdbClient
+    from p2pmods.ingest.stream_prover import StreamProver
     from p2pmods.maintenance.disk_limit import DiskLimiter
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
@@ -42,9 +42,9 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.messages import Holder
     from p2pmods.store.datadir.seed_file import SeedFile
     from p2pmods.store.store import Store
-    from p2pmods.sumdb_client.interface import Checksums
+    from p2pmods.sumdb_client.interface import SumdbClient
 
-NOT_OURS: Final = FIRST_OWN_CODE  # The error code for a request from outside this network.
+FOREIGN_NETWORK: Final = FIRST_MESSAGE_CODE  # The error code for a request from outside this network.
 
 log = structlog.get_logger()
 
@@ -72,23 +72,23 @@ class Replicator:
     def __init__(
         self,
         store: Store,
-        intake: Intake,
-        checksums: Checksums,
-        gate_proofs: GateProofs,
+        ingester: Ingester,
+        sumdb: SumdbClient,
+        stream_prover: StreamProver,
         file: SeedFile,
         *,
         disk_limiter: DiskLimiter,
-        checksums_for_peers: ChecksumsForPeers | None,
+        peer_sumdb: PeerSumdbClient | None,
         clock: Callable[[], float],
         limits: SeedLimits,
     ) -> None:
         self._store = store
-        self._intake = intake
-        self._checksums = checksums
-        self._gate_proofs = gate_proofs
+        self._ingester = ingester
+        self._sumdb = sumdb
+        self._stream_prover = stream_prover
         self._file = file
         self._disk_limiter = disk_limiter
-        self._checksums_for_peers = checksums_for_peers
+        self._peer_sumdb = peer_sumdb
         self._clock = clock
         self._limits = limits
         self._queue = CopyQueue(limits)
@@ -96,14 +96,14 @@ class Replicator:
         self._problem: str | None = None
         self._copy_log = FailureLog("failed to copy a module to this seed; will retry")
         self._is_saved = True
-        self._save_retry = Retry("save the seed's copy queue", Backoff(self._limits.save))
+        self._save_retry = Retry("save the seed's copy queue", Backoff(self._limits.save_interval))
         self._changed = trio.lowlevel.ParkingLot()
         self._mesh: Mesh
 
     def serve(self, mesh: Mesh) -> None:
         """Accept replication requests from `mesh`, and download the copies through it."""
         self._mesh = mesh
-        mesh.links.on(Entrust, self._entrusted)
+        mesh.links.on(Replicate, self._on_replicate)
 
     def statistics(self) -> ReplicatorStatistics:
         return ReplicatorStatistics(self._copied, len(self._queue), self._problem)
@@ -115,26 +115,26 @@ class Replicator:
         task_status.started()
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._save_now_and_then)
-                for _ in range(self._limits.copies):
+                nursery.start_soon(self._save_periodically)
+                for _ in range(self._limits.max_concurrent_copies):
                     nursery.start_soon(self._work)
         finally:
             self._save()
 
-    async def _entrusted(self, call: PeerRequest) -> None:
-        if self._mesh.policy.is_public and not self._mesh.presence.is_within(call.host):
-            await call.refuse(NOT_OURS, "this seed copies modules only for its own network")
+    async def _on_replicate(self, call: PeerRequest) -> None:
+        if self._mesh.policy.is_public and not self._mesh.local_addresses.is_local_or_internal(call.host):
+            await call.refuse(FOREIGN_NETWORK, "this seed copies modules only for its own network")
             return
         now, at, accepted = trio.current_time(), self._clock(), 0
         for name in call.message.files:
             with suppress(InvalidPath, InvalidVersion):  # No such file can exist, so the name counts as accepted.
-                if not self._queue.put(file_of_name(name), call.peer, now=now, at=at):
+                if not self._queue.put(parse_directory_name(name), call.peer, now=now, unix_time=at):
                     break
             accepted += 1
-        self._turn()
-        await call.reply(Entrusted(accepted))
+        self._on_queue_changed()
+        await call.reply(ReplicateAck(accepted))
 
-    def _turn(self) -> None:
+    def _on_queue_changed(self) -> None:
         """Mark the queue as unsaved and wake the workers."""
         self._is_saved = False
         self._changed.unpark_all()
@@ -146,49 +146,49 @@ class Replicator:
                 with trio.move_on_after(seconds_until(self._queue.next_timer())):
                     await self._changed.park()
                 continue
-            await self._wait_turn()
-            is_done = await self._try(copy)
+            await self._wait_until_allowed()
+            is_done = await self._try_copy(copy)
             now = trio.current_time()
             if is_done:
                 self._queue.done(copy, now=now)
             else:
-                self._queue.failed(copy, now=now, at=self._clock())
-            self._turn()
+                self._queue.failed(copy, now=now, unix_time=self._clock())
+            self._on_queue_changed()
 
-    async def _wait_turn(self) -> None:
+    async def _wait_until_allowed(self) -> None:
         """Wait until this node may copy and is not busy with uploads."""
-        while (problem := self._why_not()) is not None:
+        while (problem := self._suspension_reason()) is not None:
             if problem != self._problem:
                 log.warning("seed replication suspended", reason=problem)
             self._problem = problem
-            await trio.sleep(self._limits.look)
+            await trio.sleep(self._limits.poll_interval)
         self._problem = None
-        with trio.move_on_after(self._limits.busy_for):
-            while self._mesh.sender.statistics().now >= self._limits.busy:  # noqa: ASYNC110 - no event to wait for
-                await trio.sleep(self._limits.busy_for / 40)
+        with trio.move_on_after(self._limits.max_busy_delay):
+            while self._mesh.sender.statistics().in_flight >= self._limits.busy_uploads:  # noqa: ASYNC110 - no event to wait for
+                await trio.sleep(self._limits.max_busy_delay / 40)
 
-    def _why_not(self) -> str | None:
+    def _suspension_reason(self) -> str | None:
         policy = self._mesh.policy
-        if not policy.gives:
-            return f"uploads are off ({policy.reluctance or 'paused'})"
+        if not policy.is_uploading:
+            return f"uploads are off ({policy.suspend_reason or 'paused'})"
         if policy.is_metered:  # With `upload_limit`, uploads may be on even so.
             return "the connection is metered"
-        if (problem := self._disk_limiter.why_full()) is not None:
+        if (problem := self._disk_limiter.full_reason()) is not None:
             return problem
         with suppress(OSError):
             disk = shutil.disk_usage(self._file.path.parent)
-            if disk.free < min(disk.total // 10, self._limits.free):
+            if disk.free < min(disk.total // 10, self._limits.min_free_bytes):
                 return "the disk is nearly full"
         return None
 
-    async def _try(self, copy: Copy) -> bool:
+    async def _try_copy(self, copy: Copy) -> bool:
         """Attempt one copy. Return True if it succeeded or is no longer wanted."""
-        with border("seed replication", module=str(copy.module)):
+        with error_boundary("seed replication", module=str(copy.module)):
             try:
-                with trio.fail_after(self._limits.copy):
+                with trio.fail_after(self._limits.copy_timeout):
                     await self._copy(copy)
             except (PeerError, SourceError, SumdbError, StoreError, trio.TooSlowError) as error:
-                self._copy_log.failed(words(error), module=str(copy.module))
+                self._copy_log.failed(describe_error(error), module=str(copy.module))
             else:
                 return True
         return False
@@ -197,32 +197,33 @@ class Replicator:
         """Copy the missing files of one version. Raises PeerError, SourceError, SumdbError or StoreError."""
         if not self._mesh.policy.may_look_up(copy.module.path) or self._store.marks(copy.module):
             return
-        missing = [key for key in copy.names if not self._is_held(key)]
+        missing = [key for key in copy.file_keys if not self._is_cached(key)]
         if not missing:
             return
-        found = await self._mesh.peers.locate_all(copy.names)
+        found = await self._mesh.lookups.locate_all(copy.file_keys)
         holders = {
-            key: [holder for holder in candidates if self._may_give(holder)] for key, candidates in found.items()
+            key: [holder for holder in candidates if self._is_usable_provider(holder)]
+            for key, candidates in found.items()
         }
-        await self._copy_small(copy, [holder.node for candidates in holders.values() for holder in candidates])
+        await self._copy_metadata(copy, [holder.node for candidates in holders.values() for holder in candidates])
         for key in missing:
             if key.kind is FileKind.ZIP:
                 await self._copy_zip(key, holders.get(key, []))
                 self._copied += 1
 
-    def _is_held(self, key: FileKey) -> bool:
-        return any(map(self._mesh.policy.may_give, self._store.held(key)))
+    def _is_cached(self, key: FileKey) -> bool:
+        return any(map(self._mesh.policy.may_upload, self._store.indexed_copies(key)))
 
-    def _may_give(self, holder: Holder) -> bool:
-        return holder.node != self._mesh.node_id and not self._mesh.blame.is_struck(holder.node)
+    def _is_usable_provider(self, holder: Holder) -> bool:
+        return holder.node != self._mesh.node_id and not self._mesh.bans.is_banned(holder.node)
 
-    async def _copy_small(self, copy: Copy, nodes: Sequence[str]) -> None:
+    async def _copy_metadata(self, copy: Copy, nodes: Sequence[str]) -> None:
         """Copy the `.mod`, the `.info` and the record that verifies all files of the version."""
         mod, info = FileKey(copy.module, FileKind.MOD), FileKey(copy.module, FileKind.INFO)
-        if self._is_held(mod) and self._checksums.held_proof(copy.module) is not None:
+        if self._is_cached(mod) and self._sumdb.cached_proof(copy.module) is not None:
             return
-        found = await self._mesh.peers.first_small(
-            mod, list(dict.fromkeys(nodes))[: self._mesh.context.limits.receiving.holders], held_only=True
+        found = await self._mesh.lookups.first_metadata(
+            mod, list(dict.fromkeys(nodes))[: self._mesh.context.limits.download.max_providers], held_only=True
         )
         if found is None:
             if copy.with_zip:  # Peers that have the zip may lack the `.mod`.
@@ -231,35 +232,37 @@ class Replicator:
         if found[1].record is None:
             await self._look_up(copy.module)
         for key in (mod, info):
-            if not self._store.held(key):
+            if not self._store.indexed_copies(key):
                 node, metadata = found
-                bans, at = self._mesh.blame, self._clock()
-                await take_peer_small(self._intake, self._checksums, bans, key, node, metadata, at=at)
+                bans, at = self._mesh.bans, self._clock()
+                await ingest_peer_metadata(self._ingester, self._sumdb, bans, key, node, metadata, at=at)
 
     async def _look_up(self, module: ModuleVersion) -> None:
         """Look up the record anonymously first, so that the ingester does not query this user's own upstreams."""
-        if self._checksums_for_peers is not None and self._checksums.held_proof(module) is None:
-            await self._checksums_for_peers.start(module).wait()
+        if self._peer_sumdb is not None and self._sumdb.cached_proof(module) is None:
+            await self._peer_sumdb.start(module).wait()
 
     async def _copy_zip(self, key: FileKey, holders: list[Holder]) -> None:
-        if (problem := self._disk_limiter.why_full(max((holder.size for holder in holders), default=0))) is not None:
+        if (
+            problem := self._disk_limiter.full_reason(max((holder.size for holder in holders), default=0))
+        ) is not None:
             raise StoreError(problem)
         await self._look_up(key.module)
-        with self._gate_proofs.from_peers(self._mesh, key) as gate:
+        with self._stream_prover.gate_for_peers(self._mesh, key) as gate:
             buffer = PieceBuffer(Spool(self._store.temp), gate)
             try:
-                providers = await self._mesh.receiving.from_holders(key, holders, buffer, None)
+                providers = await self._mesh.receiver.from_holders(key, holders, buffer, None)
                 content, at = buffer.storage.content(), self._clock()
-                await take_peer_zip(
-                    self._intake, self._mesh.blame, key, content, giver=providers[-1], culprit=providers[0], at=at
+                await ingest_peer_zip(
+                    self._ingester, self._mesh.bans, key, content, provider=providers[-1], culprit=providers[0], at=at
                 )
             except BaseException:
                 buffer.discard()
                 raise
 
-    async def _save_now_and_then(self) -> None:
+    async def _save_periodically(self) -> None:
         while True:
-            await trio.sleep(self._limits.save)
+            await trio.sleep(self._limits.save_interval)
             if not self._is_saved and self._save_retry.is_due:
                 self._is_saved = True
                 problem = await trio.to_thread.run_sync(self._write, self._copied, self._queue.entries())

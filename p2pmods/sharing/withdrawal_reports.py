@@ -13,7 +13,7 @@ import trio
 from p2pmods.errors import InvalidPath, InvalidVersion
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.messages import WithdrawalReport
-from p2pmods.util.token_bucket import PeerLimits
+from p2pmods.util.token_bucket import PeerRateLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -40,7 +40,7 @@ class WithdrawalReports:
         self._meshes = meshes
         self._has_file = has_file
         self._nursery = nursery
-        self._rate = PeerLimits(limits.reports_of_peer, limits.reports)
+        self._rate = PeerRateLimiter(limits.report_rate_per_peer, limits.report_rate)
 
     def serve(self, mesh: Mesh) -> None:
         mesh.links.on(WithdrawalReport, self._receive)
@@ -48,13 +48,13 @@ class WithdrawalReports:
     def send(self, module: ModuleVersion, senders: set[str]) -> None:
         """Report `module` to the peers that sent it, and to those that the directory lists as having its zip."""
         for index, mesh in enumerate(self._meshes()):
-            if mesh.policy.may_ask(module.path) and not mesh.peers.is_alone:
+            if mesh.policy.may_ask(module.path) and not mesh.lookups.is_alone:
                 self._notify(mesh, module, senders)
                 if index == 0 and mesh.policy.may_look_up(module.path):  # Only the first mesh has a directory.
                     self._nursery.start_soon(self._notify_holders, mesh, module, senders)
 
     async def _notify_holders(self, mesh: Mesh, module: ModuleVersion, notified: set[str]) -> None:
-        holders = await mesh.peers.locate(FileKey(module, FileKind.ZIP))
+        holders = await mesh.lookups.locate(FileKey(module, FileKind.ZIP))
         self._notify(mesh, module, {holder.node for holder in holders} - notified)
 
     def _notify(self, mesh: Mesh, module: ModuleVersion, nodes: set[str]) -> None:
@@ -65,6 +65,6 @@ class WithdrawalReports:
         report: WithdrawalReport = call.message
         with suppress(InvalidPath, InvalidVersion):
             key = FileKey(ModuleVersion(report.path, report.version), FileKind.ZIP)
-            if self._has_file(key) and self._rate.admits(call.peer, now=trio.current_time()):
+            if self._has_file(key) and self._rate.allow(call.peer, now=trio.current_time()):
                 self._policy_check.recheck(key.module)
         await trio.lowlevel.checkpoint()

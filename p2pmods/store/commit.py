@@ -27,9 +27,9 @@ from p2pmods.errors import HashMismatch, StoreError
 from p2pmods.gomod.module import FileKind
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.store.datadir import fs
-from p2pmods.store.files.quarantine import adopt, hash_file
+from p2pmods.store.files.quarantine import hash_file, link_or_copy
 from p2pmods.store.files.temp import TempFile
-from p2pmods.store.types import StoredFile, rank
+from p2pmods.store.types import StoredFile, evidence_strength
 from p2pmods.store.verification import FileVerifier, stored_file
 from p2pmods.trust.evidence import Evidence, SourceKind, SumdbProof
 
@@ -57,31 +57,31 @@ class Committer:
         key = verified.key
         if is_toolchain(key.module.path) and key.kind is not FileKind.INFO and not verified.proven:
             raise StoreError(f"{key}: refusing to cache an unverified toolchain")
-        with self._core.stripe(key.module.path):
-            self._core.marks.check(key, is_anew=verified.source.kind is SourceKind.PUBLISHED)
-            existing = self._held_instead(verified)
+        with self._core.path_lock(key.module.path):
+            self._core.marks.check(key, is_republish=verified.source.kind is SourceKind.PUBLISHED)
+            existing = self._keep_existing(verified)
             if existing is not None:
                 if isinstance(content, TempFile):
                     content.discard()
                 return existing
             try:
-                stored = self._place(verified, content)
+                stored = self._install(verified, content)
                 self._core.rows.put(stored)
             except StoreError as error:
-                self._core.trouble = str(error)
+                self._core.disk_error = str(error)
                 raise
-            self._core.trouble = None
-            self._core.audit.entered(stored)
-            self._core.publish(key.module.path)
+            self._core.disk_error = None
+            self._core.audit.committed(stored)
+            self._core.update_file_proxy(key.module.path)
             return stored
 
-    def _held_instead(self, verified: VerifiedFile) -> StoredFile | None:
+    def _keep_existing(self, verified: VerifiedFile) -> StoredFile | None:
         """Return the stored file if it should be kept, or None if `verified` should take its place.
 
         If both have the same content, the new evidence is added to the stored file.
         """
         row = self._core.rows.get(verified.key)
-        if row is None or row.synthesised or not row.sha256:
+        if row is None or row.synthesized or not row.sha256:
             return None
         existing = self._verifier.verify(verified.key)
         if existing is None:
@@ -90,7 +90,9 @@ class Committer:
         # Zips with different bytes can have the same h1. The `go` command treats them as equal, so keep the first.
         if existing.sha256 == checked.sha256 or (existing.h1 is not None and existing.h1 == checked.h1):
             return self.merge(existing, verified.evidence)
-        if rank(verified.evidence, self._core.signers) <= rank(existing.evidence, self._core.signers):
+        if evidence_strength(verified.evidence, self._core.signers) <= evidence_strength(
+            existing.evidence, self._core.signers
+        ):
             self._core.audit.refused(
                 verified.key, verified.source, "differs from the cached copy and has no stronger verification"
             )
@@ -101,48 +103,52 @@ class Committer:
         self._core.quarantine(existing, f"replaced by a different, better verified copy from {verified.source.id}")
         return None
 
-    def merge(self, held: StoredFile, evidence: tuple[Evidence, ...]) -> StoredFile | None:
+    def merge(self, existing: StoredFile, evidence: tuple[Evidence, ...]) -> StoredFile | None:
         """Add `evidence` to the row of `existing` and return the new row.
 
         Returns None if the row is gone or now describes different content. Raises StoreError.
         """
-        rows, key, in_module_cache = self._core.rows, held.key, held.in_module_cache
+        rows, key, in_module_cache = self._core.rows, existing.key, existing.in_module_cache
         before = rows.get(key, in_module_cache=in_module_cache)
-        if before is None or not _is_same(before, held):
+        if before is None or not _has_same_content(before, existing):
             return None
-        if merged(before.evidence, evidence) == before.evidence:
+        if merge_evidence(before.evidence, evidence) == before.evidence:
             return before
 
         def add(row: StoredFile) -> StoredFile:
-            return replace(row, evidence=merged(row.evidence, evidence)) if _is_same(row, held) else row
+            return (
+                replace(row, evidence=merge_evidence(row.evidence, evidence))
+                if _has_same_content(row, existing)
+                else row
+            )
 
         after = rows.update(key, add, in_module_cache=in_module_cache)
-        if after is None or not _is_same(after, held):
+        if after is None or not _has_same_content(after, existing):
             return None
         if not in_module_cache:
-            self._core.audit.proved(after)
+            self._core.audit.evidence_added(after)
         return after
 
-    def _place(self, verified: VerifiedFile, content: Content) -> StoredFile:
+    def _install(self, verified: VerifiedFile, content: Content) -> StoredFile:
         target = self._core.layout.file(verified.key)
         try:
             fs.make_directories(self._core.layout.modules, target.parent)
             match content:
                 case TempFile():
-                    self._place_temp(verified, content, target)
+                    self._install_temp(verified, content, target)
                 case bytes():
-                    self._place_bytes(verified, content, target)
+                    self._install_bytes(verified, content, target)
                 case Path():
-                    self._place_external(verified, content, target)
-            status = self._sync_name(target)
+                    self._install_external(verified, content, target)
+            status = self._sync_directory_entry(target)
         except OSError as error:
             raise fs.store_error("commit", target, error) from error
         stored = stored_file(verified, target, status)
         if isinstance(content, Path):
-            self._core.link_changed(content, stored)
+            self._core.refresh_cached_fingerprint(content, stored)
         return stored
 
-    def _sync_name(self, target: Path) -> os.stat_result:
+    def _sync_directory_entry(self, target: Path) -> os.stat_result:
         try:
             fs.sync_directory(target.parent)
             return os.lstat(target)
@@ -151,28 +157,28 @@ class Committer:
             fs.remove(target)
             raise
 
-    def _place_temp(self, verified: VerifiedFile, temp: TempFile, target: Path) -> None:
-        if temp.trouble is not None:
-            raise StoreError(str(temp.trouble))  # Raising the stored error would create a reference cycle.
+    def _install_temp(self, verified: VerifiedFile, temp: TempFile, target: Path) -> None:
+        if temp.spill_error is not None:
+            raise StoreError(str(temp.spill_error))  # Raising the stored error would create a reference cycle.
         if temp.size != verified.file.size:
             raise StoreError(f"{temp.path}: size is {temp.size} bytes, but {verified.file.size} bytes were verified")
         temp.sync()
         temp.check_identity()
         temp.move_to(target)
 
-    def _place_bytes(self, verified: VerifiedFile, data: bytes, target: Path) -> None:
+    def _install_bytes(self, verified: VerifiedFile, data: bytes, target: Path) -> None:
         _check_hash(verified, hashlib.sha256(data).hexdigest())
         with TempFile(self._core.layout.tmp) as temp:
             temp.write(data)
-            self._place_temp(verified, temp, target)
+            self._install_temp(verified, temp, target)
 
-    def _place_external(self, verified: VerifiedFile, source: Path, target: Path) -> None:
+    def _install_external(self, verified: VerifiedFile, source: Path, target: Path) -> None:
         """Link or copy `source` to `target`, hashing it again in case it was replaced after the caller verified
         it.
         """
         temporary = self._core.layout.tmp / f"{uuid.uuid4().hex}.adopted"
         try:
-            adopt(source, temporary)
+            link_or_copy(source, temporary)
             descriptor, before = fs.open_regular(temporary)
             try:
                 actual_sha256 = hash_file(descriptor)
@@ -188,16 +194,16 @@ class Committer:
             raise
 
 
-def _is_same(row: StoredFile, held: StoredFile) -> bool:
-    return (row.sha256, row.h1) == (held.sha256, held.h1)
+def _has_same_content(row: StoredFile, existing: StoredFile) -> bool:
+    return (row.sha256, row.h1) == (existing.sha256, existing.h1)
 
 
-def _check_hash(verified: VerifiedFile, found: str) -> None:
-    if found != verified.file.sha256:
-        raise HashMismatch(str(verified.key), verified.file.sha256, found, "the earlier verification")
+def _check_hash(verified: VerifiedFile, actual_sha256: str) -> None:
+    if actual_sha256 != verified.file.sha256:
+        raise HashMismatch(str(verified.key), verified.file.sha256, actual_sha256, "the earlier verification")
 
 
-def merged(old: tuple[Evidence, ...], new: tuple[Evidence, ...]) -> tuple[Evidence, ...]:
+def merge_evidence(old: tuple[Evidence, ...], new: tuple[Evidence, ...]) -> tuple[Evidence, ...]:
     """Combine `old` and `new` without duplicates, keeping only the newest proof from each checksum database.
 
     The result lists proofs first and has at most MAX_EVIDENCE items.

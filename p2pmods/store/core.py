@@ -14,13 +14,13 @@ from p2pmods.store.datadir import fs, prepare
 from p2pmods.store.files import quarantine
 from p2pmods.store.files.file_proxy import FileProxy
 from p2pmods.store.index import recovery
-from p2pmods.store.index.audit import Audit
+from p2pmods.store.index.audit import AuditLog
 from p2pmods.store.index.counters import TrafficCounters
 from p2pmods.store.index.database import Database
 from p2pmods.store.index.files_table import FileRows
-from p2pmods.store.index.side_tables import Mark, Marks, Notes
+from p2pmods.store.index.side_tables import Mark, Marks, SideTables
 from p2pmods.store.index.version_lists import UpstreamLists
-from p2pmods.trust.manifest import EVERYBODY
+from p2pmods.trust.manifest import ANY_SIGNER
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from p2pmods.store.types import StoredFile
 
 # number of locks that module paths are hashed onto
-_STRIPES: Final = 64
-ROOM: Final = 16 << 10  # bytes written to test whether the disk accepts writes
+_LOCK_STRIPES: Final = 64
+DISK_PROBE_SIZE: Final = 16 << 10  # bytes written to test whether the disk accepts writes
 QUARANTINED: Final = "quarantined"  # name of the counter of quarantined files
 
 
@@ -49,13 +49,13 @@ class StoreCore:
         self.limits: Final = limits
         self.layout: Final = layout
         self.clock: Final = clock
-        self.audit: Final = Audit(layout.audit, clock)
+        self.audit: Final = AuditLog(layout.audit, clock)
         self.database: Final = Database(
             layout.index, lambda connection: recovery.rebuild(connection, layout, clock(), limits)
         )
         self.rows: Final = FileRows(self.database, layout)
-        self.upstream_lists: Final = UpstreamLists(self.database, limits.answers)
-        self.notes: Final = Notes(self.database, limits)
+        self.upstream_lists: Final = UpstreamLists(self.database, limits.max_saved_responses)
+        self.side_tables: Final = SideTables(self.database, limits)
         try:
             self.marks: Final = Marks(self.database)
             self.counters: Final = TrafficCounters(self.database)
@@ -64,28 +64,28 @@ class StoreCore:
             raise
         self.file_proxy: Final = FileProxy(layout, self.rows, self.upstream_lists, clock)
         self.generation = 0
-        self.trouble: str | None = self.database.trouble
-        self.signers = EVERYBODY  # the nodes whose signatures on private modules are trusted
-        self._stripes = tuple(threading.RLock() for _ in range(_STRIPES))
-        self._root = _inode(layout.modules)
-        self.look_at_disk()
-        self._catch_up()
+        self.disk_error: str | None = self.database.read_only_reason
+        self.signers = ANY_SIGNER  # the nodes whose signatures on private modules are trusted
+        self._path_locks = tuple(threading.RLock() for _ in range(_LOCK_STRIPES))
+        self._modules_inode = _inode(layout.modules)
+        self.check_disk()
+        self._restore_marks_from_log()
 
-    def stripe(self, path: str) -> threading.RLock:
+    def path_lock(self, path: str) -> threading.RLock:
         """Return the lock to hold while adding, moving or removing files of the module path `path`."""
-        return self._stripes[hash(path) % _STRIPES]
+        return self._path_locks[hash(path) % _LOCK_STRIPES]
 
-    def is_there(self) -> bool:
+    def is_modules_dir_intact(self) -> bool:
         """Return False if `modules/` was deleted, replaced or unmounted after the store was opened.
 
         In that case a missing file is no reason to drop its row.
         """
         inode = _inode(self.layout.modules)
         # If the disk was full at startup, the directory may have been created later.
-        self._root = self._root or inode
-        return inode is not None and inode == self._root
+        self._modules_inode = self._modules_inode or inode
+        return inode is not None and inode == self._modules_inode
 
-    def add_mark_late(self, mark: Mark, *, is_noted: bool) -> bool:
+    def retry_add_mark(self, mark: Mark, *, is_logged: bool) -> bool:
         """Retry writing `mark` to the index. Return False if it is saved in neither the index nor the audit log.
 
         `is_logged` says whether the audit log has the mark. If the index still cannot be written, a flag file makes
@@ -99,10 +99,10 @@ class StoreCore:
                 self.layout.index_is_behind.touch(mode=0o600)
             except OSError:
                 return False
-            return is_noted
+            return is_logged
         return True
 
-    def _catch_up(self) -> None:
+    def _restore_marks_from_log(self) -> None:
         """Copy marks that only the audit log has into the index. Raises StoreError."""
         if not self.layout.index_is_behind.exists():
             return
@@ -112,11 +112,11 @@ class StoreCore:
             raise fs.store_error("read", self.layout.audit, error) from error
         try:
             for mark in marks:
-                if mark not in self.marks.of(mark.module):
+                if mark not in self.marks.lookup(mark.module):
                     self.marks.add(mark)
                 self.drop_rows(mark.module)
         except StoreError as error:  # The marks are in effect, and the next start retries the write.
-            self.trouble = str(error)
+            self.disk_error = str(error)
         else:
             fs.remove(self.layout.index_is_behind)
 
@@ -125,13 +125,13 @@ class StoreCore:
 
         A withdrawn version no longer needs a proof in either location.
         """
-        keys = [key for kind in FileKind if self.marks.of(key := FileKey(module, kind))]
+        keys = [key for kind in FileKind if self.marks.lookup(key := FileKey(module, kind))]
         rows = [
             self.rows.get(key, in_module_cache=in_module_cache) for key in keys for in_module_cache in (False, True)
         ]
         self.rows.delete([row for row in rows if row is not None])
 
-    def link_changed(self, cached: Path, row: StoredFile) -> None:
+    def refresh_cached_fingerprint(self, cached: Path, row: StoredFile) -> None:
         """Update the fingerprint of `cached`, the module cache's copy of `row`, after a hard link was added or
         removed.
 
@@ -147,44 +147,44 @@ class StoreCore:
                 in_module_cache=True,
             )
 
-    def look_at_disk(self) -> None:
+    def check_disk(self) -> None:
         """Update `disk_error` by writing a small test file and reopening a read-only index. Blocks briefly."""
         try:
             prepare.prepare(self.layout)
-            fs.write_whole(self.layout.tmp / "room", bytes(ROOM), is_synced=False)
+            fs.write_atomic(self.layout.tmp / "room", bytes(DISK_PROBE_SIZE), is_synced=False)
             fs.remove(self.layout.tmp / "room")
             self.database.open_to_write()
         except OSError as error:
-            self.trouble = str(fs.store_error("write to", self.layout.data, error))
+            self.disk_error = str(fs.store_error("write to", self.layout.data, error))
         except StoreError as error:
-            self.trouble = str(error).partition("\nhint: ")[0]  # Reports show it on one line.
+            self.disk_error = str(error).partition("\nhint: ")[0]  # Reports show it on one line.
         else:
-            self.trouble = None
+            self.disk_error = None
 
-    def publish(self, path: str) -> None:
+    def update_file_proxy(self, path: str) -> None:
         """Update `list` and the synthesized `.info` files for file:// readers. A failure only sets `disk_error`."""
         try:
             self.file_proxy.update(path)
         except OSError as error:
-            self.trouble = str(fs.store_error("write the version list", self.layout.list_file(path), error))
+            self.disk_error = str(fs.store_error("write the version list", self.layout.list_file(path), error))
         except StoreError as error:
-            self.trouble = str(error)
+            self.disk_error = str(error)
 
     def forget(self, stored: Iterable[StoredFile]) -> None:
         """Drop the rows of deleted files, if the index is writable. The caller must hold the module path's lock."""
         gone = list(stored)
-        if not gone or not self.is_there():
+        if not gone or not self.is_modules_dir_intact():
             return
         self.generation += 1
         with suppress(StoreError):
             self.rows.delete(gone)
-        self.publish(gone[0].key.module.path)
+        self.update_file_proxy(gone[0].key.module.path)
 
     def quarantine(self, stored: StoredFile, reason: str) -> None:
         """Move a file into quarantine, or raise StoreError. The caller must hold the module path's lock."""
         self.generation += 1
         try:
-            kept_as = quarantine.set_aside(self.layout, stored.key, stored.path, self.clock(), self.limits)
+            kept_as = quarantine.move_to_quarantine(self.layout, stored.key, stored.path, self.clock(), self.limits)
         except FileNotFoundError:
             kept_as = None
         except OSError as error:

@@ -19,7 +19,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
 from p2pmods.store.index.recovery import LIFT_EVENTS, unknown_file
 from p2pmods.store.index.side_tables import Mark, WithdrawnState
-from p2pmods.store.types import HeldZip, RemoveReport, StoredFile
+from p2pmods.store.types import RemoveReport, StoredFile, StoredZip
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterable
@@ -33,17 +33,17 @@ HIGH_WATER: Final = 0.8  # fraction of the disk limit above which eviction start
 LOW_WATER: Final = 0.6
 
 
-def is_above(held: int, limit: int) -> bool:
+def is_above_high_water(used_bytes: int, limit: int) -> bool:
     """Return whether a store of `used_bytes` is above the high-water mark for `limit`."""
-    return held > limit * HIGH_WATER
+    return used_bytes > limit * HIGH_WATER
 
 
-def surplus(held: int, limit: int) -> int:
+def bytes_to_evict(used_bytes: int, limit: int) -> int:
     """Return the number of bytes to evict to reach the low-water mark, or 0 if not above the high-water mark."""
-    return held - int(limit * LOW_WATER) if is_above(held, limit) else 0
+    return used_bytes - int(limit * LOW_WATER) if is_above_high_water(used_bytes, limit) else 0
 
 
-def in_order(zips: Iterable[HeldZip], *, now: float, in_use: float) -> list[HeldZip]:
+def eviction_order(zips: Iterable[StoredZip], *, now: float, in_use_duration: float) -> list[StoredZip]:
     """Return the zips that may be evicted, best candidates first.
 
     Zips that are also in the module cache come first. Within that group and within the rest, zips from version
@@ -52,18 +52,24 @@ def in_order(zips: Iterable[HeldZip], *, now: float, in_use: float) -> list[Held
     Zips used in the last `in_use_duration` seconds are left out. So are zips last used in the future, because the
     clock may have been set back.
     """
-    unused = [candidate for candidate in zips if now - candidate.used >= in_use]
+    unused = [candidate for candidate in zips if now - candidate.last_used >= in_use_duration]
     return sorted(
-        unused, key=lambda candidate: (not candidate.is_cached, candidate.is_from_vcs, candidate.used, candidate.key)
+        unused,
+        key=lambda candidate: (
+            not candidate.in_module_cache,
+            candidate.is_from_vcs,
+            candidate.last_used,
+            candidate.key,
+        ),
     )
 
 
-def last_copies_last(ordered: Iterable[HeldZip], elsewhere: Collection[FileKey]) -> list[HeldZip]:
+def defer_last_copies(ordered: Iterable[StoredZip], elsewhere: Collection[FileKey]) -> list[StoredZip]:
     """Move zips that are in neither the module cache nor `elsewhere` to the end: they cannot be downloaded again."""
-    return sorted(ordered, key=lambda candidate: not (candidate.is_cached or candidate.key in elsewhere))
+    return sorted(ordered, key=lambda candidate: not (candidate.in_module_cache or candidate.key in elsewhere))
 
 
-def enough(ordered: Iterable[HeldZip], size: int) -> list[HeldZip]:
+def select_by_size(ordered: Iterable[StoredZip], size: int) -> list[StoredZip]:
     """Return the shortest prefix of `ordered` that totals at least `size` bytes, or all of it."""
     chosen = []
     for candidate in ordered:
@@ -84,19 +90,19 @@ class Evictor:
         self._core = core
         self._requested = requested
 
-    def evict(self, found: HeldZip, reason: str) -> int:
+    def evict(self, candidate: StoredZip, reason: str) -> int:
         """Evict one zip. See `Store.evict` for the contract.
 
         The file is deleted before its row. After a crash in between, the next lookup drops a row without a file,
         whereas a file without a row would be added to the store again.
         """
-        core, key = self._core, found.key
-        with core.stripe(key.module.path):
+        core, key = self._core, candidate.key
+        with core.path_lock(key.module.path):
             row = core.rows.get(key)
-            if row is None or not core.is_there() or self._is_wanted(found):
+            if row is None or not core.is_modules_dir_intact() or self._was_used_or_changed(candidate):
                 return 0
-            cached = self._cached(row)
-            if found.is_cached and cached is None:
+            cached = self._module_cache_copy(row)
+            if candidate.in_module_cache and cached is None:
                 return 0  # It was chosen because of its copy in the module cache, which is now gone or changed.
             try:
                 fs.unlink(row.path)
@@ -107,17 +113,17 @@ class Evictor:
             core.audit.evicted(row, reason)
             core.forget([row])
             if cached is not None:
-                core.link_changed(cached.path, cached)
+                core.refresh_cached_fingerprint(cached.path, cached)
             return row.size
 
-    def take_back(self, verified: VerifiedFile) -> None:
+    def roll_back(self, verified: VerifiedFile) -> None:
         """Undo the commit of `verified`. See `Store.roll_back`.
 
         A file that was stored earlier has a different source and is left alone. On a full disk, the new file may have
         no row.
         """
         core, key = self._core, verified.key
-        with core.stripe(key.module.path), suppress(StoreError):
+        with core.path_lock(key.module.path), suppress(StoreError):
             row = core.rows.get(key)
             if row is None or row.source == verified.source:
                 fs.remove(core.layout.file(key))
@@ -125,14 +131,14 @@ class Evictor:
                 core.audit.evicted(row, "the other files of this version could not be cached")
                 core.forget([row])
 
-    def _is_wanted(self, found: HeldZip) -> bool:
+    def _was_used_or_changed(self, candidate: StoredZip) -> bool:
         """Return whether the zip was requested or changed after it was listed.
 
         `_requested` must be checked first, because an entry is removed from it only after the row has the new time.
         """
-        return found.key in self._requested or self._core.rows.zip(found.key) != found
+        return candidate.key in self._requested or self._core.rows.zip(candidate.key) != candidate
 
-    def _cached(self, row: StoredFile) -> StoredFile | None:
+    def _module_cache_copy(self, row: StoredFile) -> StoredFile | None:
         """Return the module cache's row for the same zip, if that file is unchanged since it was verified."""
         cached = self._core.rows.get(row.key, in_module_cache=True)
         if cached is None or cached.h1 != row.h1:
@@ -156,7 +162,7 @@ class Withdrawer:
     def remove(self, module: ModuleVersion) -> RemoveReport:
         """Delete a version's files and leave a tombstone. See `Store.remove`."""
         core = self._core
-        with core.stripe(module.path):
+        with core.path_lock(module.path):
             is_logged = core.audit.marked("removed", module)
             mark, failure = Mark(module, WithdrawnState.REMOVED, "", "", core.clock()), None
             try:
@@ -177,20 +183,20 @@ class Withdrawer:
                 files, size = files + 1, size + length
             if failure is None:
                 core.drop_rows(module)
-                core.publish(module.path)
-            elif not core.add_mark_late(mark, is_noted=is_logged or core.audit.marked("removed", module)):
+                core.update_file_proxy(module.path)
+            elif not core.retry_add_mark(mark, is_logged=is_logged or core.audit.marked("removed", module)):
                 raise failure
             return RemoveReport(module, files, size)
 
     def withdraw(self, mark: Mark) -> None:
         """Set `mark` and, unless it is a block, quarantine the files. See `Store.poison` and `Store.withdraw`."""
         core, module = self._core, mark.module
-        with core.stripe(module.path):
+        with core.path_lock(module.path):
             is_logged = core.audit.marked(mark.state.value, module, mark.kind, mark.reason)
             try:
                 core.marks.add(mark)
             except StoreError:  # The disk may be full.
-                if not core.add_mark_late(mark, is_noted=is_logged):
+                if not core.retry_add_mark(mark, is_logged=is_logged):
                     raise
             finally:
                 core.generation += 1  # Only after the mark is in effect, so that no response cache is refilled.
@@ -199,12 +205,12 @@ class Withdrawer:
                 if stored.path.exists():  # Even if it has no row: file:// readers do not use the index.
                     core.quarantine(stored, f"{mark.state.value}: {mark.reason}")
             core.drop_rows(module)
-            core.publish(module.path)
+            core.update_file_proxy(module.path)
 
     def lift(self, module: ModuleVersion, state: WithdrawnState) -> bool:
         """Remove a mark. Return False if there was none. Raises StoreError."""
         core = self._core
-        with core.stripe(module.path):
+        with core.path_lock(module.path):
             lifted = core.marks.lift(module, state)
             if lifted:
                 core.generation += 1

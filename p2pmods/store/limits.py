@@ -13,32 +13,32 @@ class StoreLimits:
     """
 
     # When one of these limits is exceeded, the oldest entries are dropped.
-    quarantine_files: int = 100  # corrupt files kept for inspection
-    quarantine_bytes: int = 1 << 30  # fits two zips of the maximum size; the newest file is always kept
-    pinned_bytes: int = 4 << 30  # total size of pinned files; a dropped one is requested from peers again
-    refusals: int = 10_000  # refused files that `p2pmods why` can report
-    receipts: int = 100_000  # applies separately to sources of pinned files and uploads of private files
-    answers: int = 50_000  # upstream responses to version queries, for use during an outage
-    verdicts: int = 100_000  # verdicts waiting to be written; only reached while the index is read-only
+    max_quarantine_files: int = 100  # corrupt files kept for inspection
+    max_quarantine_bytes: int = 1 << 30  # fits two zips of the maximum size; the newest file is always kept
+    max_pinned_bytes: int = 4 << 30  # total size of pinned files; a dropped one is requested from peers again
+    max_refusals: int = 10_000  # refused files that `p2pmods why` can report
+    max_receipts: int = 100_000  # applies separately to sources of pinned files and uploads of private files
+    max_saved_responses: int = 50_000  # upstream responses to version queries, for use during an outage
+    max_unsaved_verdicts: int = 100_000  # verdicts waiting to be written; only reached while the index is read-only
     # projects beyond `max_projects` whose zips are remembered, so that an alarm can name them
-    older_projects: int = 200
-    projects: int = 8  # projects shown on the dashboard
+    max_older_projects: int = 200
+    max_projects: int = 8  # projects shown on the dashboard
     # Files per project, which are all looked up for each report. A larger project is not recorded.
-    project_files: int = 20_000
+    max_files_per_project: int = 20_000
 
     # Evidence is never removed, so these limits stop new evidence from being saved.
-    evidence_bytes: int = 4 << 30  # Beyond this size, only the hashes of files are saved.
-    contradictions: int = 10_000  # Beyond this number of conflicts, nothing is saved.
+    max_evidence_bytes: int = 4 << 30  # Beyond this size, only the hashes of files are saved.
+    max_conflicts: int = 10_000  # Beyond this number of conflicts, nothing is saved.
 
     # How long after its last request or its arrival a zip is protected from eviction, because a build may need it.
-    in_use: float = 3600.0
+    in_use_duration: float = 3600.0
     # How long a verdict is valid. After that, the upstream is probed again before a cached zip is served.
-    verdict_age: float = 24 * 3600.0
-    scrub_age: float = 14 * 24 * 3600.0  # time between two scrubs of the same file
+    verdict_ttl: float = 24 * 3600.0
+    scrub_interval: float = 14 * 24 * 3600.0  # time between two scrubs of the same file
     scrub_rate: float = 8 << 20  # bytes per second that the scrubber reads
 
-    page: int = 500  # rows per batch in a worker thread; lookups wait for the batch to finish
-    flush: float = 5.0  # time between writes of counters and request times; a crash loses the unwritten ones
-    flushed: int = 256  # request times per flush, which blocks the trio thread for a few milliseconds
-    verified_bytes: int = 64 << 20  # bytes that `p2pmods verify` reads between checks for cancellation
-    verifiers: int = 2  # threads that verify changed files; one per core of a small machine
+    page_size: int = 500  # rows per batch in a worker thread; lookups wait for the batch to finish
+    flush_interval: float = 5.0  # time between writes of counters and request times; a crash loses the unwritten ones
+    flush_batch_size: int = 256  # request times per flush, which blocks the trio thread for a few milliseconds
+    verify_batch_bytes: int = 64 << 20  # bytes that `p2pmods verify` reads between checks for cancellation
+    max_verify_threads: int = 2  # threads that verify changed files; one per core of a small machine

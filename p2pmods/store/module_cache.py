@@ -14,16 +14,16 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from p2pmods.concurrency.supervision import log_fault
+from p2pmods.concurrency.supervision import log_internal_error
 from p2pmods.errors import InvalidPath, MalformedData, ZipRefused
 from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.listing import in_order
+from p2pmods.gomod.listing import sort_versions
 from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import FileKey, FileKind, escape_path
 from p2pmods.store.datadir import fs
-from p2pmods.store.datadir.layout import VERSIONS, parse_names
+from p2pmods.store.datadir.layout import VERSIONS_DIR, parse_names
 from p2pmods.store.index.recovery import walk
-from p2pmods.store.types import HeldVersion, StoredFile
+from p2pmods.store.types import CachedVersion, StoredFile
 from p2pmods.store.verification import check_file
 from p2pmods.trust.evidence import Evidence, FromModuleCache, Source, SourceKind
 
@@ -54,7 +54,7 @@ class ModuleCache:
         path = self.download / key.url_path
         return path if fs.is_inside(self.download, path) else None
 
-    def h1_of(self, key: FileKey) -> str | None:
+    def read_h1(self, key: FileKey) -> str | None:
         """Return the `h1:` hash of a `.mod` file, or the hash that the `go` command recorded for a zip.
 
         Returns None for a missing file or an `.info`.
@@ -78,12 +78,12 @@ class ModuleCache:
                 if stat.S_ISREG(os.lstat(name).st_mode):
                     yield key, Path(name)
 
-    def versions(self, path: str) -> list[HeldVersion]:
+    def versions(self, path: str) -> list[CachedVersion]:
         """Return the versions that have at least one file here, in semver order.
 
         The `go` command's own `list` file is not used, because it omits some versions.
         """
-        directory = self.download / escape_path(path) / VERSIONS
+        directory = self.download / escape_path(path) / VERSIONS_DIR
         found: dict[str, set[FileKind]] = {}
         try:
             names = os.listdir(directory)  # noqa: PTH208  # We need names, not paths.
@@ -92,7 +92,7 @@ class ModuleCache:
         for key, name in parse_names(escape_path(path), names):
             if fs.is_inside(self.download, directory / name):
                 found.setdefault(key.module.version, set()).add(key.kind)
-        return [HeldVersion.of(version, found[version]) for version in in_order(found)]
+        return [CachedVersion.from_kinds(version, found[version]) for version in sort_versions(found)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +101,7 @@ class ScanReport:
 
     files: int
     new: int
-    gone: int
+    deleted: int
 
 
 class ModuleCacheScanner:
@@ -115,36 +115,38 @@ class ModuleCacheScanner:
         self._core = core
         self._module_cache = module_cache
 
-    def scan(self, rest: Callable[[], None] = lambda: None) -> ScanReport:
+    def scan(self, pause: Callable[[], None] = lambda: None) -> ScanReport:
         """Update the index from the names and status of all files, calling `pause` after each batch.
 
         Blocks. Raises StoreError.
         """
         known: dict[FileKey, StoredFile] = {}
-        for page in self._known():
+        for page in self._indexed_pages():
             known.update((row.key, row) for row in page)
-            rest()
+            pause()
         files, new = 0, 0
         found = self._module_cache.scan()
-        while batch := list(itertools.islice(found, self._core.limits.page)):
+        while batch := list(itertools.islice(found, self._core.limits.page_size)):
             before = {key: known.pop(key, None) for key, _ in batch}
-            updated = [row for key, path in batch if (row := self._seen(key, path, before[key])) is not None]
+            updated = [
+                row for key, path in batch if (row := self._row_if_changed(key, path, before[key])) is not None
+            ]
             self._core.rows.put_many(updated, changed=[row.key for row in updated if before[row.key] is not None])
             files += len(batch)
             new += len(updated)
-            rest()
+            pause()
         self._core.rows.delete(known.values())
         return ScanReport(files, new, len(known))
 
-    def _known(self) -> Iterator[list[StoredFile]]:
+    def _indexed_pages(self) -> Iterator[list[StoredFile]]:
         last = None
-        while page := self._core.rows.page(last, self._core.limits.page, in_module_cache=True):
+        while page := self._core.rows.page(last, self._core.limits.page_size, in_module_cache=True):
             yield page
             last = page[-1].key
 
-    def _seen(self, key: FileKey, path: Path, row: StoredFile | None) -> StoredFile | None:
+    def _row_if_changed(self, key: FileKey, path: Path, row: StoredFile | None) -> StoredFile | None:
         """Return a new row for a file, or None if the file is unchanged, gone or must not be served."""
-        if self._core.marks.of(key):
+        if self._core.marks.lookup(key):
             return None
         try:
             status = path.lstat()
@@ -155,7 +157,7 @@ class ModuleCacheScanner:
         source = Source(SourceKind.MODULE_CACHE, str(self._module_cache.directory), self._core.clock())
         return StoredFile(key, path, status.st_size, "", None, source, (), "", in_module_cache=True)
 
-    def verify(self, rest: Callable[[], None] = lambda: None) -> int:
+    def verify(self, pause: Callable[[], None] = lambda: None) -> int:
         """Verify every unverified file, calling `pause` after each, and return their number.
 
         Blocks. Raises StoreError.
@@ -164,7 +166,7 @@ class ModuleCacheScanner:
         while batch := self._unverified():
             for row in batch:
                 self._verify(row)
-                rest()
+                pause()
             count += len(batch)
         return count
 
@@ -186,7 +188,7 @@ class ModuleCacheScanner:
                 after = replace(row, fingerprint="changing")  # This matches no file, so the next scan starts over.
         except Exception as error:  # One bad file must not keep the others from being verified.
             if not isinstance(error, (MalformedData, ZipRefused, OSError)):
-                log_fault("module cache read", error, file=str(row.path))
+                log_internal_error("module cache read", error, file=str(row.path))
             self._core.audit.refused(row.key, row.source, str(error))
             after = replace(row, fingerprint=fs.fingerprint(before))
         finally:

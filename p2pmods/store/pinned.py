@@ -17,7 +17,7 @@ from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKey, ModuleVersion
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.temp import TempFile
-from p2pmods.store.space import shortage_of
+from p2pmods.store.space import low_space_message
 from p2pmods.store.types import StoredFile
 from p2pmods.store.verification import check_file
 from p2pmods.trust.evidence import Pin, Source, SourceKind
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.store.datadir.layout import Layout
-    from p2pmods.store.index.side_tables import Notes
+    from p2pmods.store.index.side_tables import SideTables
     from p2pmods.trust.files import CheckedFile, VerifiedFile
 
-_REMEMBERED: Final = 20_000  # files whose check results are cached
-_STRIPES: Final = 16  # number of locks that file paths are hashed onto
+_MAX_CACHED_CHECKS: Final = 20_000  # files whose check results are cached
+_LOCK_STRIPES: Final = 16  # number of locks that file paths are hashed onto
 
 
 class PinnedFiles:
@@ -40,15 +40,15 @@ class PinnedFiles:
     Methods other than `has` may block while they read or write whole files, so call them in a worker thread.
     """
 
-    def __init__(self, layout: Layout, notes: Notes, max_bytes: int) -> None:
+    def __init__(self, layout: Layout, side_tables: SideTables, max_bytes: int) -> None:
         self._max_bytes = max_bytes
         self._directory = layout.pinned
         self._tmp = layout.tmp
-        self._notes = notes
+        self._side_tables = side_tables
         # For each path: the key and fingerprint at the time of the check, and its result or error.
-        self._read: BoundedDict[Path, tuple[FileKey, str, CheckedFile | MalformedData | ZipRefused]]
-        self._read = BoundedDict(_REMEMBERED)
-        self._reading = tuple(threading.Lock() for _ in range(_STRIPES))
+        self._check_results: BoundedDict[Path, tuple[FileKey, str, CheckedFile | MalformedData | ZipRefused]]
+        self._check_results = BoundedDict(_MAX_CACHED_CHECKS)
+        self._check_locks = tuple(threading.Lock() for _ in range(_LOCK_STRIPES))
         self._bytes: int | None = None  # total size of the files, once counted
 
     def has(self, key: FileKey, h1: str) -> bool:
@@ -82,20 +82,20 @@ class PinnedFiles:
         Results and rejections are cached, so an unchanged file is read only once however often it is requested.
         Raises MalformedData, ZipRefused or OSError.
         """
-        with self._reading[hash(path) % _STRIPES]:
+        with self._check_locks[hash(path) % _LOCK_STRIPES]:
             descriptor, status = fs.open_regular(path)
             try:
-                entry, fingerprint = self._read.get(path), fs.fingerprint(status)
+                entry, fingerprint = self._check_results.get(path), fs.fingerprint(status)
                 if entry is None or entry[:2] != (key, fingerprint):  # Two forks may share a go.mod.
-                    entry = key, fingerprint, _verdict(key, status.st_size, descriptor)
-                    self._read[path] = entry
+                    entry = key, fingerprint, _check_or_error(key, status.st_size, descriptor)
+                    self._check_results[path] = entry
             finally:
                 os.close(descriptor)
         if isinstance(entry[2], Exception):
             raise entry[2].with_traceback(None)
         return entry[2], fingerprint
 
-    def keep(self, verified: VerifiedFile, content: TempFile | bytes) -> None:
+    def save(self, verified: VerifiedFile, content: TempFile | bytes) -> None:
         """Store a file that was admitted because of its go.sum hash.
 
         If this raises StoreError or OSError, the caller still owns a TempFile.
@@ -104,9 +104,9 @@ class PinnedFiles:
         path = None if checked.h1 is None else self._path(checked.key, checked.h1)
         if path is None or checked.h1 is None:
             raise ValueError("only a file with a hash can be pinned")
-        if shortage := shortage_of(self._directory.parent):
+        if shortage := low_space_message(self._directory.parent):
             raise StoreError(shortage)
-        self._make_room(checked.size)
+        self._evict_to_fit(checked.size)
         if isinstance(content, bytes):
             with TempFile(self._tmp) as temp:
                 temp.write(content)
@@ -114,26 +114,26 @@ class PinnedFiles:
         else:
             content.move_to(path)
         with suppress(StoreError):  # The file is usable without this record.
-            self._notes.add_pinned(checked.key, checked.h1, verified.source)
+            self._side_tables.add_pinned(checked.key, checked.h1, verified.source)
 
-    def give_way(self, key: FileKey, h1: str) -> None:
+    def mark_expendable(self, key: FileKey, h1: str) -> None:
         """Mark a file that no local client has requested yet, so that it is evicted first."""
         path = self._path(key, h1)
         if path is not None:
             with suppress(OSError):
                 os.utime(path, (0, 0))
 
-    def of(self, module: ModuleVersion) -> list[StoredFile]:
+    def files_for(self, module: ModuleVersion) -> list[StoredFile]:
         """Return the pinned files of `module` as they were recorded, without reading them. Raises StoreError."""
         found = []
-        for kind, h1, source in self._notes.pinned(module):
+        for kind, h1, source in self._side_tables.pinned(module):
             key = FileKey(module, kind)
             path = self._path(key, h1)
             if path is not None and path.exists():
                 found.append(StoredFile(key, path, path.stat().st_size, "", h1, source, (Pin("go.sum"),), ""))
         return found
 
-    def gives_way(self, path: Path) -> bool:
+    def is_expendable(self, path: Path) -> bool:
         """Return whether the file at `path` was marked with `mark_expendable`, or is gone."""
         try:
             return path.lstat().st_mtime == 0
@@ -143,10 +143,10 @@ class PinnedFiles:
     def modules(self) -> set[ModuleVersion]:
         """Return the versions that have a pinned file that a local build requested. Raises StoreError."""
         try:
-            names = {path.name for path in self._directory.iterdir() if not self.gives_way(path)}
+            names = {path.name for path in self._directory.iterdir() if not self.is_expendable(path)}
         except OSError:
             return set()
-        recorded = self._notes.all_pinned() if names else []
+        recorded = self._side_tables.all_pinned() if names else []
         return {
             key.module for key, h1 in recorded if (path := self._path(key, h1)) is not None and path.name in names
         }
@@ -155,7 +155,7 @@ class PinnedFiles:
         digest = h1_digest(h1)
         return None if digest is None else self._directory / f"{digest.hex()}.{key.kind.value}"
 
-    def _make_room(self, size: int) -> None:
+    def _evict_to_fit(self, size: int) -> None:
         """Account for `size` new bytes, and remove the oldest files if the total exceeds the limit."""
         if self._bytes is not None and self._bytes + size <= self._max_bytes:
             self._bytes += size
@@ -172,7 +172,7 @@ class PinnedFiles:
         return [(path, path.lstat()) for path in self._directory.iterdir()]
 
 
-def _verdict(key: FileKey, size: int, descriptor: int) -> CheckedFile | MalformedData | ZipRefused:
+def _check_or_error(key: FileKey, size: int, descriptor: int) -> CheckedFile | MalformedData | ZipRefused:
     try:
         return check_file(key, size, descriptor)
     except (MalformedData, ZipRefused) as error:

@@ -45,7 +45,7 @@ def is_low_on_space(directory: Path) -> bool:
         return False
 
 
-def shortage_of(data: Path) -> str | None:
+def low_space_message(data: Path) -> str | None:
     """Return a message for the user if the disk of the data directory is low on space, else None."""
     if _USES_RESERVE.get() or not is_low_on_space(data):
         return None

@@ -29,7 +29,7 @@ from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.eviction import Evictor, Withdrawer
 from p2pmods.store.files import quarantine
 from p2pmods.store.files.manifests import ManifestFiles
-from p2pmods.store.files.sumdb import FROZEN
+from p2pmods.store.files.sumdb import FROZEN_FILE
 from p2pmods.store.files.temp import TempFile
 from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.index.side_tables import Mark, WithdrawnState
@@ -37,18 +37,18 @@ from p2pmods.store.index.verdicts import Verdicts
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
-from p2pmods.store.space import shortage_of, using_reserve
+from p2pmods.store.space import low_space_message, using_reserve
 from p2pmods.store.types import (
     Alarm,
-    Amount,
+    CachedVersion,
     FileTraffic,
-    HeldVersion,
-    HeldZip,
-    RefusedBytes,
-    RememberedAnswer,
+    RefusedFile,
     RemoveReport,
+    SavedResponse,
     StoredFile,
-    rank,
+    StoredZip,
+    Usage,
+    evidence_strength,
 )
 from p2pmods.store.verification import FileVerifier, Scrubber, ScrubReport
 from p2pmods.trust.evidence import SourceKind
@@ -62,15 +62,15 @@ if TYPE_CHECKING:
     from p2pmods.store.datadir.prepare import Lock
     from p2pmods.store.index.database import Row
     from p2pmods.trust.evidence import Evidence, Source
-    from p2pmods.trust.files import Statement, VerifiedFile
+    from p2pmods.trust.files import ExpectedHash, VerifiedFile
     from p2pmods.trust.manifest import Signers
 
 __all__ = ["Store", "StoreStatistics", "StoredFile"]
 
-_NOTED: Final = 10_000  # refusals and private uploads remembered, so that each is logged only once
-COUNTING: Final = 0.02  # largest fraction of time spent counting the files in the module cache
-MAX_FACTS: Final = 1 << 20  # bytes; an evidence.json or a signed note typically has a few thousand
-_GIVEN: Final = "given"
+_MAX_LOGGED_EVENTS: Final = 10_000  # refusals and private uploads remembered, so that each is logged only once
+MAX_COUNTING_SHARE: Final = 0.02  # largest fraction of time spent counting the files in the module cache
+MAX_EVIDENCE_READ_SIZE: Final = 1 << 20  # bytes; an evidence.json or a signed note typically has a few thousand
+_UPLOAD_COUNTER: Final = "given"
 _SOURCES: Final = frozenset(kind.value for kind in SourceKind)
 _STORED_ZIPS: Final = "SELECT COUNT(*) FROM files WHERE kind = 'zip' AND place = 0"
 # A rejected file in Go's module cache has a fingerprint but no hash.
@@ -99,10 +99,10 @@ class StoreStatistics:
     quarantined: int = 0
     alarms: tuple[Alarm, ...] = ()
     traffic: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
-    given: FileTraffic = field(default_factory=FileTraffic)
-    traffic_now: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
-    given_now: FileTraffic = field(default_factory=FileTraffic)
-    trouble: str | None = None
+    uploaded: FileTraffic = field(default_factory=FileTraffic)
+    traffic_since_start: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
+    uploaded_since_start: FileTraffic = field(default_factory=FileTraffic)
+    disk_error: str | None = None
     traffic_today: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
 
 
@@ -114,7 +114,7 @@ class Store:
 
     def __init__(self, core: StoreCore, lock: Lock) -> None:
         self._core = core
-        self._evidence = quarantine.Evidence(core.layout, core.limits)
+        self._evidence = quarantine.EvidenceDirectory(core.layout, core.limits)
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
         self._requested: dict[FileKey, float] = {}
         self._flushed_at = core.clock()
@@ -122,8 +122,8 @@ class Store:
         self._is_counted = False
         self._stored_zips = self._module_cache_zips = 0
         self._unproven: tuple[int, dict[str, int]] = (-1, {})
-        self._in_module_cache: tuple[int, Amount] = (-1, Amount())
-        self._count_again = 0.0  # monotonic time before which the module cache is not recounted
+        self._in_module_cache: tuple[int, Usage] = (-1, Usage())
+        self._next_count_at = 0.0  # monotonic time before which the module cache is not recounted
         self._lock = lock
         self.limits = core.limits
         self._verifier = FileVerifier(core)
@@ -131,11 +131,11 @@ class Store:
         self._withdrawer = Withdrawer(core)
         self._evictor = Evictor(core, self._requested)
         self._scrubber = Scrubber(core, self._verifier)
-        self._limiter = trio.CapacityLimiter(core.limits.verifiers)
-        self.pinned = PinnedFiles(core.layout, core.notes, core.limits.pinned_bytes)
+        self._limiter = trio.CapacityLimiter(core.limits.max_verify_threads)
+        self.pinned = PinnedFiles(core.layout, core.side_tables, core.limits.max_pinned_bytes)
         self.manifests = ManifestFiles(core.layout)
-        self._noted: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_NOTED)
-        self._receivers: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_NOTED)
+        self._logged_refusals: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
+        self._logged_uploads: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
 
     @classmethod
     def open(cls, data: Path, *, clock: Callable[[], float] = time.time, limits: StoreLimits | None = None) -> Store:
@@ -144,7 +144,7 @@ class Store:
         prepare.prepare(layout)
         lock = prepare.lock(layout)
         try:
-            prepare.sweep(layout)
+            prepare.clear_tmp(layout)
             return cls(StoreCore(layout, clock, limits or StoreLimits()), lock)
         except BaseException:
             lock.release()
@@ -174,10 +174,10 @@ class Store:
         """
         return self._core.generation
 
-    def look_at_disk(self) -> str | None:
+    def check_disk(self) -> str | None:
         """Test whether the disk accepts writes. Return None if it does, or else the reason. Blocks briefly."""
-        self._core.look_at_disk()
-        return self._core.trouble or self.shortage()
+        self._core.check_disk()
+        return self._core.disk_error or self.low_space_message()
 
     def rotate_log(self) -> bool:
         """Compact the audit log if it is large enough, and return whether it was. Blocks. Raises StoreError."""
@@ -195,7 +195,7 @@ class Store:
         try:
             row = self._core.rows.get(key)
         except StoreError as error:
-            self._core.trouble = str(error)
+            self._core.disk_error = str(error)
             return None
         try:
             status = os.lstat(row.path if row is not None else self._core.layout.file_name(key))
@@ -205,7 +205,7 @@ class Store:
             raise trio.WouldBlock from None  # The file is gone. `get` will drop its row.
         if row is None or fs.fingerprint(status) != row.fingerprint:
             raise trio.WouldBlock  # The file has changed, or a crash prevented its row from being written.
-        if row.synthesised:
+        if row.synthesized:
             return None
         self._requested[key] = self._core.clock()
         return row
@@ -231,7 +231,7 @@ class Store:
         try:
             return self._verifier.verify(key)
         except StoreError as error:
-            self._core.trouble = str(error)
+            self._core.disk_error = str(error)
             return None
 
     def find_damaged(self, files: Iterable[StoredFile]) -> dict[FileKey, str]:
@@ -251,7 +251,7 @@ class Store:
 
     def forget_module_cache(self) -> None:
         """Drop the module cache from the index, after the user has disabled its use. Raises StoreError."""
-        self._core.rows.forget_module_cache(self.limits.page)
+        self._core.rows.forget_module_cache(self.limits.page_size)
 
     def open_file(self, stored: StoredFile) -> int:
         """Open `stored` for reading and return the descriptor, which the caller must close.
@@ -269,34 +269,34 @@ class Store:
             raise StoreChanged(f"{stored.key} has changed since it was verified")
         return descriptor
 
-    def trust(self, signers: Signers) -> None:
+    def set_trusted_signers(self, signers: Signers) -> None:
         """Set the nodes whose signatures on private modules are trusted from now on."""
         self._core.signers = signers
 
-    def still_counts(self, stored: StoredFile) -> bool:
+    def is_still_trusted(self, stored: StoredFile) -> bool:
         """Return whether `stored` may still be served. A file backed only by signatures needs enough trusted ones."""
-        return not stored.evidence or rank(stored.evidence, self._core.signers) > 0
+        return not stored.evidence or evidence_strength(stored.evidence, self._core.signers) > 0
 
-    def held(self, key: FileKey) -> list[StoredFile]:
+    def indexed_copies(self, key: FileKey) -> list[StoredFile]:
         """Return the index rows of `key` in the store and the module cache.
 
         The files are not checked, and may never have been. The result is empty for a file that has a mark.
         """
-        if self._core.marks.of(key):
+        if self._core.marks.lookup(key):
             return []
         rows = (self._core.rows.get(key), self._core.rows.get(key, in_module_cache=True))
-        return [row for row in rows if row is not None and not row.synthesised]
+        return [row for row in rows if row is not None and not row.synthesized]
 
-    def which_held(self, keys: Iterable[FileKey]) -> set[FileKey]:
+    def filter_stored(self, keys: Iterable[FileKey]) -> set[FileKey]:
         """Return the keys that are in the store. Blocks in proportion to their number. Raises StoreError."""
-        return self._core.rows.which_held([key for key in keys if not self._core.marks.of(key)])
+        return self._core.rows.filter_stored([key for key in keys if not self._core.marks.lookup(key)])
 
-    def which_unproven(self, modules: Iterable[ModuleVersion]) -> set[FileKey]:
+    def filter_unproven(self, modules: Iterable[ModuleVersion]) -> set[FileKey]:
         """Return the `.mod` files and zips of `modules` that are in the store or the module cache without any proof.
 
         Blocks in proportion to the number of modules. Raises StoreError.
         """
-        return self._core.rows.which_unproven([module for module in modules if not self._core.marks.of(module)])
+        return self._core.rows.filter_unproven([module for module in modules if not self._core.marks.lookup(module)])
 
     def watch(self, on_change: Callable[[Iterable[FileKey]], None] | None) -> None:
         """Register `on_change` to receive the keys of changed rows, for both the store and the module cache.
@@ -311,8 +311,8 @@ class Store:
         Also returns the key to pass as `after` for the following page, or None at the end. Blocks briefly. Raises
         StoreError.
         """
-        page = self._core.rows.page(after, self.limits.page, in_module_cache=in_module_cache)
-        proven = [row for row in page if row.proven and not self._core.marks.of(row.key)]
+        page = self._core.rows.page(after, self.limits.page_size, in_module_cache=in_module_cache)
+        proven = [row for row in page if row.proven and not self._core.marks.lookup(row.key)]
         return proven, page[-1].key if page else None
 
     def pages(self) -> Iterator[list[StoredFile]]:
@@ -320,10 +320,10 @@ class Store:
 
         Blocks briefly for each page. Raises StoreError.
         """
-        page = self._core.rows.page(None, self.limits.page)
+        page = self._core.rows.page(None, self.limits.page_size)
         while page:
             yield page
-            page = self._core.rows.page(page[-1].key, self.limits.page)
+            page = self._core.rows.page(page[-1].key, self.limits.page_size)
 
     def search(self, text: str, limit: int) -> tuple[int, list[Row]]:
         """Find cached versions by name; see `FileRows.search`. Blocks."""
@@ -333,7 +333,7 @@ class Store:
         """Return the module paths that have a version published on this node. Blocks. Raises StoreError."""
         return self._core.rows.published()
 
-    def versions(self, path: str) -> list[HeldVersion]:
+    def versions(self, path: str) -> list[CachedVersion]:
         """Return the versions of a module path that have files in the store, in semver order."""
         return self._core.file_proxy.versions(path)
 
@@ -344,7 +344,7 @@ class Store:
 
         A file that is created while the disk is low on space cannot be committed.
         """
-        return TempFile(self._core.layout.tmp, self.shortage())
+        return TempFile(self._core.layout.tmp, self.low_space_message())
 
     def commit(self, verified: VerifiedFile, content: Content) -> StoredFile:
         """Store a verified file and return its row. Blocks.
@@ -361,31 +361,31 @@ class Store:
         """
         return self._committer.commit(verified, content)
 
-    def adopt_pinned(self, kept: StoredFile, statement: Statement) -> None:
+    def promote_pinned(self, pinned_file: StoredFile, expected: ExpectedHash) -> None:
         """Move a pinned file into the store, now that `expected` makes it valid for every client.
 
         A corrupt file is deleted instead. Blocks. Raises the same errors as `commit`.
         """
         try:
-            checked, _ = self.pinned.check(kept.key, kept.path)
-            verified = admit(checked, kept.source, [statement])
+            checked, _ = self.pinned.check(pinned_file.key, pinned_file.path)
+            verified = admit(checked, pinned_file.source, [expected])
             with using_reserve(), self.temp() as temp:
-                with fs.stream_regular(kept.path) as stream:
-                    while part := stream.read(fs.WINDOW):
+                with fs.stream_regular(pinned_file.path) as stream:
+                    while part := stream.read(fs.CHUNK_SIZE):
                         temp.write(part)
                 self.commit(verified, temp)
         except (MalformedData, ZipRefused, HashMismatch) as error:
-            self.refuse(kept.key, kept.source, str(error))
+            self.refuse(pinned_file.key, pinned_file.source, str(error))
         except OSError as error:
-            raise fs.store_error("read", kept.path, error) from error
-        fs.remove(kept.path)
+            raise fs.store_error("read", pinned_file.path, error) from error
+        fs.remove(pinned_file.path)
 
-    def add_evidence(self, held: StoredFile | FileKey, *evidence: Evidence) -> StoredFile | None:
+    def add_evidence(self, file: StoredFile | FileKey, *evidence: Evidence) -> StoredFile | None:
         """Add `evidence` to a file and return its new row. A FileKey refers to the copy in the store.
 
         Returns None if the file is gone or its contents were replaced. Raises StoreError.
         """
-        row = self._core.rows.get(held) if isinstance(held, FileKey) else held
+        row = self._core.rows.get(file) if isinstance(file, FileKey) else file
         return None if row is None or not row.sha256 else self._committer.merge(row, evidence)
 
     def refuse(self, key: FileKey, source: Source, reason: str) -> None:
@@ -395,25 +395,25 @@ class Store:
         endlessly.
         """
         if source.kind is SourceKind.MODULE_CACHE:
-            if (key, reason) in self._noted:
+            if (key, reason) in self._logged_refusals:
                 return
-            self._noted[key, reason] = None
+            self._logged_refusals[key, reason] = None
         self._core.audit.refused(key, source, reason)
         with suppress(StoreError):
-            self._core.notes.add_refusal(RefusedBytes(key, source, reason))
+            self._core.side_tables.add_refusal(RefusedFile(key, source, reason))
 
-    def refusals(self, module: ModuleVersion) -> list[RefusedBytes]:
-        return self._core.notes.refusals(module)
+    def refusals(self, module: ModuleVersion) -> list[RefusedFile]:
+        return self._core.side_tables.refusals(module)
 
-    def all_refusals(self) -> list[RefusedBytes]:
+    def all_refusals(self) -> list[RefusedFile]:
         """Return the refusals of all modules, oldest first. Blocks."""
-        return self._core.notes.all_refusals()
+        return self._core.side_tables.all_refusals()
 
-    def log_given(self, key: FileKey, node: str) -> None:
+    def log_upload(self, key: FileKey, node: str) -> None:
         """Record in the audit log, once, that a private file was uploaded in whole or in part to `node`."""
-        if (key, node) not in self._receivers:
-            self._receivers[key, node] = None
-            self._core.audit.given(key, node)
+        if (key, node) not in self._logged_uploads:
+            self._logged_uploads[key, node] = None
+            self._core.audit.uploaded(key, node)
 
     def receivers(self, module: ModuleVersion) -> dict[str, float]:
         """Return the nodes that received private files of `module`, each with the time of the first upload.
@@ -423,35 +423,35 @@ class Store:
 
     # Eviction and withdrawal
 
-    def zips_page(self, after: FileKey | None) -> tuple[list[HeldZip], FileKey | None]:
+    def zips_page(self, after: FileKey | None) -> tuple[list[StoredZip], FileKey | None]:
         """Return the next page of zips that are candidates for eviction.
 
         Also returns the key to pass as `after` for the following page, or None at the end. Blocks briefly. Raises
         StoreError.
         """
-        page = self._core.rows.zips(after, self.limits.page)
+        page = self._core.rows.zips(after, self.limits.page_size)
         return page, page[-1].key if page else None
 
-    def zip(self, key: FileKey) -> HeldZip | None:
+    def zip(self, key: FileKey) -> StoredZip | None:
         """Return the zip `key` as `zips_page` would list it, or None. Blocks briefly. Raises StoreError."""
         return self._core.rows.zip(key)
 
-    def evict(self, found: HeldZip, reason: str) -> int:
+    def evict(self, candidate: StoredZip, reason: str) -> int:
         """Remove a zip from the store, never from the module cache, and return the number of bytes freed.
 
         Returns 0 and keeps the zip if it was requested or changed after it was listed. Open descriptors stay
         readable. Blocks briefly. Raises StoreError if the zip cannot be removed.
         """
-        return self._evictor.evict(found, reason)
+        return self._evictor.evict(candidate, reason)
 
-    def take_back(self, files: Iterable[VerifiedFile]) -> None:
+    def roll_back(self, files: Iterable[VerifiedFile]) -> None:
         """Remove those of `files` that were committed, after the rest of their version failed to commit. Blocks."""
         for verified in files:
-            self._evictor.take_back(verified)
+            self._evictor.roll_back(verified)
 
     def quarantine(self, key: FileKey, reason: str) -> None:
         """Move a stored file into quarantine. Raises StoreError if that fails."""
-        with self._core.stripe(key.module.path):
+        with self._core.path_lock(key.module.path):
             row = self._core.rows.get(key)
             if row is not None:
                 self._core.quarantine(row, reason)
@@ -465,7 +465,7 @@ class Store:
             Mark(key.module, WithdrawnState.POISONED, key.kind.value, reason, self._core.clock())
         )
 
-    def absolve(self, module: ModuleVersion) -> bool:
+    def unpoison(self, module: ModuleVersion) -> bool:
         """Remove the poison mark at the user's request. Return False if there was none."""
         return self._withdrawer.lift(module, WithdrawnState.POISONED)
 
@@ -476,8 +476,8 @@ class Store:
         """
         for alarm in alarms:
             if alarm.poisoned is not None:
-                self.absolve(alarm.poisoned)
-        self._core.notes.put_alarms([replace(alarm, acknowledged=True) for alarm in alarms])
+                self.unpoison(alarm.poisoned)
+        self._core.side_tables.put_alarms([replace(alarm, acknowledged=True) for alarm in alarms])
         for alarm in alarms:
             self._core.audit.alarm("acknowledged", alarm.id)
 
@@ -507,28 +507,28 @@ class Store:
         self._core.marks.check(subject)
 
     def marks(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
-        return self._core.marks.of(subject)
+        return self._core.marks.lookup(subject)
 
     def all_marks(self) -> list[Mark]:
         return self._core.marks.all()
 
     # Saved upstream responses
 
-    def remember(self, path: str, query: str, answer: RememberedAnswer) -> None:
+    def save_response(self, path: str, query: str, response: SavedResponse) -> None:
         """Save an upstream's response to `query` (such as "list", "@latest" or "main") for `path`. Raises
         StoreError.
         """
-        self._core.upstream_lists.remember(path, query, answer)
+        self._core.upstream_lists.save_response(path, query, response)
 
-    def recall(self, path: str, query: str) -> RememberedAnswer | None:
+    def load_response(self, path: str, query: str) -> SavedResponse | None:
         """Return the last saved response, however old it is, or None. Raises StoreError."""
-        return self._core.upstream_lists.recall(path, query)
+        return self._core.upstream_lists.load_response(path, query)
 
-    def saw(self, path: str, versions: Iterable[str]) -> None:
+    def record_versions(self, path: str, versions: Iterable[str]) -> None:
         """Record the canonical versions that an upstream listed for `path`; see `highest`. Raises StoreError."""
-        if self._core.upstream_lists.saw(path, versions):
-            with self._core.stripe(path):
-                self._core.publish(path)
+        if self._core.upstream_lists.record_versions(path, versions):
+            with self._core.path_lock(path):
+                self._core.update_file_proxy(path)
 
     def highest(self, path: str) -> str | None:
         """Return the version that `go` would pick as the latest of all ever seen, or None. Raises StoreError."""
@@ -536,8 +536,8 @@ class Store:
 
     # Alarms
 
-    def keep_contradiction(
-        self, key: FileKey | str, statement: Mapping[str, Any], blobs: Mapping[str, bytes | Path]
+    def save_conflict(
+        self, key: FileKey | str, details: Mapping[str, Any], blobs: Mapping[str, bytes | Path]
     ) -> str | None:
         """Permanently save both sides of a conflict about `key`, and return the directory's name under `evidence/`.
 
@@ -546,7 +546,7 @@ class Store:
         """
         core = self._core
         try:
-            return self._evidence.keep(key, statement, blobs, core.clock())
+            return self._evidence.save(key, details, blobs, core.clock())
         except OSError as error:
             raise fs.store_error("save evidence in", core.layout.evidence, error) from error
 
@@ -554,22 +554,22 @@ class Store:
         """Return the file `name` under `evidence/`, or None if it is missing or exceeds MAX_EVIDENCE_READ_SIZE."""
         try:
             with fs.stream_regular(self._core.layout.evidence / name) as file:
-                data = file.read(MAX_FACTS + 1)
+                data = file.read(MAX_EVIDENCE_READ_SIZE + 1)
         except (OSError, ValueError):
             return None
-        return data if len(data) <= MAX_FACTS else None
+        return data if len(data) <= MAX_EVIDENCE_READ_SIZE else None
 
     def raise_alarm(self, alarm_id: str, text: str, evidence: str | None = None) -> None:
         """Show an alarm until the user acknowledges it. Raising it again resets that. Raises StoreError."""
         self._core.audit.alarm("alarm", alarm_id, text, evidence)
-        self._core.notes.put_alarms([Alarm(alarm_id, self._core.clock(), text, evidence, acknowledged=False)])
+        self._core.side_tables.put_alarms([Alarm(alarm_id, self._core.clock(), text, evidence, acknowledged=False)])
 
     def alarms(self) -> list[Alarm]:
         """Return all alarms ever raised, plus one for each currently poisoned version, oldest first.
 
         Raises StoreError.
         """
-        alarms = self._core.notes.alarms()
+        alarms = self._core.side_tables.alarms()
         poisoned = [mark for mark in self._core.marks.all() if mark.state is WithdrawnState.POISONED]
         if not poisoned:
             return list(alarms)
@@ -584,7 +584,7 @@ class Store:
         """Return whether this checksum database has signed conflicting logs, so that no new data from it is
         trusted.
         """
-        return (self._core.layout.sumdb / database / FROZEN).exists()
+        return (self._core.layout.sumdb / database / FROZEN_FILE).exists()
 
     # The proof queue, which consists of the rows of `files` that have no proof
 
@@ -610,7 +610,7 @@ class Store:
             self._unproven = writes, self._core.rows.unproven_by_path()
         return self._unproven[1]
 
-    def count_held(self) -> None:
+    def refresh_counts(self) -> None:
         """Count the files now, so that the next calls to `statistics` and `in_module_cache` are quick.
 
         Blocks in proportion to the size of the store. Never raises.
@@ -641,43 +641,45 @@ class Store:
     def count(self, kind: SourceKind, size: int, files: int = 1) -> None:
         """Count `files` responses, totaling `size` bytes, as served from a source of this kind."""
         self._core.counters.add(kind.value, files, size)
-        self._flush_now_and_then()
+        self._flush_if_due()
 
-    def count_given(self, size: int, files: int = 1) -> None:
-        self._core.counters.add(_GIVEN, files, size)
-        self._flush_now_and_then()
+    def count_upload(self, size: int, files: int = 1) -> None:
+        self._core.counters.add(_UPLOAD_COUNTER, files, size)
+        self._flush_if_due()
 
     def flush(self) -> None:
         """Save the counters, verdicts and request times. Blocks. Raises StoreError."""
-        for _ in range(0, len(self._requested) + 1, self._core.limits.flushed):
-            self._flush_some()
+        for _ in range(0, len(self._requested) + 1, self._core.limits.flush_batch_size):
+            self._flush_batch()
 
-    def _flush_some(self) -> bool:
+    def _flush_batch(self) -> bool:
         """Save the counters, the verdicts and one batch of request times. Return whether there may be more."""
         self._core.counters.flush()
         self.verdicts.flush()
-        requested = dict(itertools.islice(self._requested.copy().items(), self._core.limits.flushed))
+        requested = dict(itertools.islice(self._requested.copy().items(), self._core.limits.flush_batch_size))
         if requested:
             self._core.rows.touch(requested)
         # Remove them only now that the rows have the times; `Evictor` relies on it.
         for key, at in requested.items():
             if self._requested.get(key) == at:
                 self._requested.pop(key, None)
-        return len(requested) == self._core.limits.flushed
+        return len(requested) == self._core.limits.flush_batch_size
 
-    def _flush_now_and_then(self) -> None:
-        if abs(self._core.clock() - self._flushed_at) <= self._core.limits.flush:  # The clock may have been set back.
+    def _flush_if_due(self) -> None:
+        if (
+            abs(self._core.clock() - self._flushed_at) <= self._core.limits.flush_interval
+        ):  # The clock may have been set back.
             return
         try:
-            if self._flush_some():
+            if self._flush_batch():
                 return  # The next request flushes another batch.
         except StoreError as error:
-            self._core.trouble = str(error)
+            self._core.disk_error = str(error)
         self._flushed_at = self._core.clock()
 
-    def shortage(self) -> str | None:
+    def low_space_message(self) -> str | None:
         """Return a message if the disk is so low on space that new files should not be cached, else None."""
-        return shortage_of(self._core.layout.data)
+        return low_space_message(self._core.layout.data)
 
     def statistics(self) -> StoreStatistics:
         """Return the store's statistics. Never raises: a broken index is reported in `disk_error`."""
@@ -689,7 +691,7 @@ class Store:
             if not is_counted:
                 self._count_store()
         except StoreError as error:
-            core.trouble = str(error)
+            core.disk_error = str(error)
         modules, files, size = self._totals[1]
         total = core.counters.total()
         return StoreStatistics(
@@ -699,29 +701,29 @@ class Store:
             quarantined=total.get(QUARANTINED, FileTraffic()).files,
             alarms=alarms,
             traffic={name: total.get(name, FileTraffic()) for name in sorted(_SOURCES)},
-            given=total.get(_GIVEN, FileTraffic()),
-            traffic_now=self.traffic_now(),
-            given_now=core.counters.now().get(_GIVEN, FileTraffic()),
-            trouble=core.trouble or self.shortage(),
+            uploaded=total.get(_UPLOAD_COUNTER, FileTraffic()),
+            traffic_since_start=self.traffic_since_start(),
+            uploaded_since_start=core.counters.since_start().get(_UPLOAD_COUNTER, FileTraffic()),
+            disk_error=core.disk_error or self.low_space_message(),
             traffic_today={name: core.counters.today(name) for name in _SOURCES},
         )
 
-    def in_module_cache(self) -> Amount:
+    def in_module_cache(self) -> Usage:
         """Return totals for the files that only the module cache has, as last counted. Raises StoreError.
 
         While the index is written constantly, recounts are rate limited by MAX_COUNTING_SHARE.
         """
         writes, now = self._core.database.writes, time.monotonic()
-        if self._in_module_cache[0] != writes and now >= self._count_again:
+        if self._in_module_cache[0] != writes and now >= self._next_count_at:
             started = time.thread_time()
             self._module_cache_zips = self._count_rows(_MODULE_CACHE_ZIPS)
             self._in_module_cache = writes, self._core.rows.in_module_cache()
-            self._count_again = now + (time.thread_time() - started) / COUNTING
+            self._next_count_at = now + (time.thread_time() - started) / MAX_COUNTING_SHARE
         return self._in_module_cache[1]
 
-    def traffic_now(self) -> dict[str, FileTraffic]:
+    def traffic_since_start(self) -> dict[str, FileTraffic]:
         """Return the traffic since the store was opened. Unlike `statistics`, this does not count the stored
         files.
         """
-        now = self._core.counters.now()
+        now = self._core.counters.since_start()
         return {name: now.get(name, FileTraffic()) for name in sorted(_SOURCES)}

@@ -23,7 +23,7 @@ from p2pmods.trust.evidence import (
     source_from_json,
     source_to_json,
 )
-from p2pmods.trust.manifest import EVERYBODY, Signers
+from p2pmods.trust.manifest import ANY_SIGNER, Signers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -49,14 +49,14 @@ class StoredFile:
     evidence: tuple[Evidence, ...]
     fingerprint: str
     in_module_cache: bool = False
-    synthesised: bool = False
+    synthesized: bool = False
 
     @property
     def proven(self) -> bool:
         """Whether the file has a checksum database proof, and so may be shared with any peer."""
         return is_proven(self.evidence)
 
-    def facts(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, Any]:
         """Return the fields that the audit log records and `p2pmods why --json` prints."""
         return {
             "size": self.size,
@@ -67,7 +67,7 @@ class StoredFile:
         }
 
     @classmethod
-    def from_facts(cls, key: FileKey, facts: Mapping[str, Any], layout: Layout) -> StoredFile:
+    def from_json(cls, key: FileKey, data: Mapping[str, Any], layout: Layout) -> StoredFile:
         """Build an unverified row for a stored file from the output of `to_json`.
 
         Raises KeyError, TypeError, ValueError or MalformedData.
@@ -75,11 +75,11 @@ class StoredFile:
         return cls(
             key=key,
             path=layout.file(key),
-            size=int(facts["size"]),
-            sha256=str(facts["sha256"]),
-            h1=None if facts["h1"] is None else str(facts["h1"]),
-            source=source_from_json(facts["source"]),
-            evidence=tuple(map(evidence_from_json, facts["evidence"])),
+            size=int(data["size"]),
+            sha256=str(data["sha256"]),
+            h1=None if data["h1"] is None else str(data["h1"]),
+            source=source_from_json(data["source"]),
+            evidence=tuple(map(evidence_from_json, data["evidence"])),
             fingerprint="",
         )
 
@@ -96,9 +96,9 @@ class StoredFile:
             h1=row["h1"],
             source=Source(SourceKind(row["source_kind"]), row["source_id"], row["source_at"]),
             evidence=tuple(map(evidence_from_json, json.loads(row["evidence"]))),
-            fingerprint=fs.kept_fingerprint(row["fingerprint"]),
+            fingerprint=fs.normalize_fingerprint(row["fingerprint"]),
             in_module_cache=bool(row["place"]),
-            synthesised=bool(row["synthesised"]),
+            synthesized=bool(row["synthesised"]),
         )
 
 
@@ -120,22 +120,22 @@ FILE_COLUMNS: Final[dict[str, tuple[str, Callable[[StoredFile], object]]]] = {
     "source_at": ("REAL NOT NULL", lambda file: float(file.source.at)),
     "evidence": ("TEXT NOT NULL", lambda file: _compact([evidence_to_json(item) for item in file.evidence])),
     "proven": ("INTEGER NOT NULL", lambda file: int(file.proven)),
-    "synthesised": ("INTEGER NOT NULL", lambda file: int(file.synthesised)),
+    "synthesised": ("INTEGER NOT NULL", lambda file: int(file.synthesized)),
     "fingerprint": ("TEXT NOT NULL", lambda file: file.fingerprint),
 }
 
 
-def rank(evidence: tuple[Evidence, ...], signers: Signers = EVERYBODY) -> int:
+def evidence_strength(evidence: tuple[Evidence, ...], signers: Signers = ANY_SIGNER) -> int:
     """Return the strength of `evidence`, which decides between two different files with the same name.
 
     Signatures count only if they satisfy `signers`. Returns 0 if no evidence counts.
     """
-    counted = [item for item in evidence if not isinstance(item, Signed) or signers.suffice(item.signers)]
+    counted = [item for item in evidence if not isinstance(item, Signed) or signers.is_satisfied_by(item.signers)]
     return max((len(STRONGEST_FIRST) - STRONGEST_FIRST.index(type(item)) for item in counted), default=0)
 
 
 @dataclass(frozen=True, slots=True)
-class HeldZip:
+class StoredZip:
     """A zip in the store, with the details that eviction needs.
 
     `last_used` is the Unix time of its last request from this machine, or else of its arrival. `in_module_cache` is
@@ -146,13 +146,13 @@ class HeldZip:
     key: FileKey
     size: int
     sha256: str
-    used: float
-    is_cached: bool
+    last_used: float
+    in_module_cache: bool
     is_from_vcs: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class RememberedAnswer:
+class SavedResponse:
     """A saved upstream response to `list`, `@latest` or another query. `source.at` is when it was fetched."""
 
     body: bytes
@@ -160,7 +160,7 @@ class RememberedAnswer:
 
 
 @dataclass(frozen=True, slots=True)
-class RefusedBytes:
+class RefusedFile:
     """A record of a file that was offered as `key` and refused."""
 
     key: FileKey
@@ -183,9 +183,9 @@ class Alarm:
     acknowledged: bool
 
     @property
-    def short(self) -> str:
+    def short_id(self) -> str:
         """An eight-digit hex abbreviation of `id` for the user to type."""
-        return _short(self.id)
+        return _short_id(self.id)
 
     @property
     def poisoned(self) -> ModuleVersion | None:
@@ -195,7 +195,7 @@ class Alarm:
 
 
 @lru_cache(1 << 14)
-def _short(alarm_id: str) -> str:
+def _short_id(alarm_id: str) -> str:
     return hashlib.sha256(alarm_id.encode()).hexdigest()[:8]
 
 
@@ -211,7 +211,7 @@ class FileTraffic:
 
 
 @dataclass(frozen=True, slots=True)
-class Amount:
+class Usage:
     """The numbers of module versions, files and bytes in a cache. The field names are JSON keys."""
 
     modules: int = 0
@@ -229,7 +229,7 @@ class RemoveReport:
 
 
 @dataclass(frozen=True, slots=True)
-class HeldVersion:
+class CachedVersion:
     """A version and which of its files are cached, not counting synthesized ones.
 
     The last three field names must match the values of FileKind.
@@ -241,5 +241,5 @@ class HeldVersion:
     zip: bool
 
     @classmethod
-    def of(cls, version: str, kinds: Collection[FileKind]) -> HeldVersion:
+    def from_kinds(cls, version: str, kinds: Collection[FileKind]) -> CachedVersion:
         return cls(version, FileKind.INFO in kinds, FileKind.MOD in kinds, FileKind.ZIP in kinds)

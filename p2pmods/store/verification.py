@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.supervision import border, stop_if_cancelled
+from p2pmods.concurrency.supervision import error_boundary, stop_if_cancelled
 from p2pmods.errors import MalformedData, StoreError, ZipRefused
 from p2pmods.gomod.info import MAX_INFO
 from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.store.datadir import fs
-from p2pmods.store.files.file_proxy import synthesised_info, synthesised_row
+from p2pmods.store.files.file_proxy import synthesized_info, synthesized_row
 from p2pmods.store.files.quarantine import hash_file
 from p2pmods.store.index.recovery import unknown_file, walk
 from p2pmods.store.types import StoredFile
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 
 # Errors that are caused by a lack of resources and say nothing about the file.
-_NOT_THE_FILES_FAULT: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
+_RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 
 
 class FileVerifier:
@@ -48,13 +48,13 @@ class FileVerifier:
     def __init__(self, core: StoreCore) -> None:
         self._core = core
 
-    def verify(self, key: FileKey, *, thoroughly: bool = False) -> StoredFile | None:
+    def verify(self, key: FileKey, *, force: bool = False) -> StoredFile | None:
         """Return the file if it still has the committed contents.
 
         Returns None if it is missing, or if it is corrupt and has been quarantined. With `force`, the file is read
         even if its status is unchanged. Raises StoreError if a disk or index failure prevents the check.
         """
-        with self._core.stripe(key.module.path):
+        with self._core.path_lock(key.module.path):
             row = self._core.rows.get(key)
             known = row or unknown_file(self._core.layout, key, self._core.clock())
             try:
@@ -63,13 +63,13 @@ class FileVerifier:
                 self._core.forget([row] if row else [])
                 return None
             except OSError as error:
-                if error.errno in _NOT_THE_FILES_FAULT:
+                if error.errno in _RESOURCE_ERRNOS:
                     raise fs.store_error("open", known.path, error) from error
                 self._core.quarantine(known, f"cannot be opened: {error.strerror}")
                 return None
             try:
-                if row is not None and not thoroughly and fs.fingerprint(status) == row.fingerprint:
-                    return None if row.synthesised else row
+                if row is not None and not force and fs.fingerprint(status) == row.fingerprint:
+                    return None if row.synthesized else row
                 if known.sha256:
                     return self._compare(known, descriptor)
                 return self._check_unknown(known, descriptor, status)
@@ -84,25 +84,25 @@ class FileVerifier:
         damaged: dict[FileKey, str] = {}
         refreshed: list[tuple[StoredFile, StoredFile]] = []
         for row in rows:
-            status = _status_if_same(row)
+            status = _status_if_intact(row)
             if status is None:
-                reason = self._why_damaged(row.key)
+                reason = self._damage_reason(row.key)
                 if reason is not None:
                     damaged[row.key] = reason
             elif fs.fingerprint(status) != row.fingerprint:
                 refreshed.append((row, replace(row, fingerprint=fs.fingerprint(status), size=status.st_size)))
         if refreshed:
             try:
-                self._core.rows.replace(refreshed)
+                self._core.rows.update_fingerprints(refreshed)
             except StoreError as error:  # The index is read-only, so the next request verifies them again.
-                self._core.trouble = str(error)
+                self._core.disk_error = str(error)
         return damaged
 
-    def _why_damaged(self, key: FileKey) -> str | None:
+    def _damage_reason(self, key: FileKey) -> str | None:
         """Check the file again under its path's lock, so that it cannot be replaced, and return why it is corrupt."""
         try:
-            row = None if self._core.marks.of(key) else self._core.rows.get(key)
-            if row is None or row.synthesised or self.verify(key, thoroughly=True) is not None:
+            row = None if self._core.marks.lookup(key) else self._core.rows.get(key)
+            if row is None or row.synthesized or self.verify(key, force=True) is not None:
                 return None
         except StoreError as error:
             return str(error)
@@ -124,41 +124,41 @@ class FileVerifier:
         # Store the status from before the read, so that a concurrent change triggers another verification.
         fingerprint = fs.fingerprint(before)
         if row.fingerprint == fingerprint:
-            return None if row.synthesised else row
+            return None if row.synthesized else row
         try:
             fresh = self._core.rows.update(
                 row.key, lambda current: replace(current, fingerprint=fingerprint, size=before.st_size)
             )
         except StoreError as error:  # The index is read-only. Serve the file, and verify it again next time.
-            self._core.trouble = str(error)
+            self._core.disk_error = str(error)
             fresh = replace(row, fingerprint=fingerprint, size=before.st_size)
-        return None if fresh is None or fresh.synthesised else fresh
+        return None if fresh is None or fresh.synthesized else fresh
 
-    def _check_unknown(self, found: StoredFile, descriptor: int, status: os.stat_result) -> StoredFile | None:
+    def _check_unknown(self, placeholder: StoredFile, descriptor: int, status: os.stat_result) -> StoredFile | None:
         """Run all checks on a file that has no recorded hash, as if it came from the module cache."""
-        key, core = found.key, self._core
+        key, core = placeholder.key, self._core
         source = Source(SourceKind.MODULE_CACHE, str(core.layout.modules), core.clock())
         try:
-            if key.kind is FileKind.INFO and fs.pread(descriptor, 0, MAX_INFO) == synthesised_info(key.module):
-                core.rows.put(synthesised_row(key, core.layout, synthesised_info(key.module), core.clock(), status))
+            if key.kind is FileKind.INFO and fs.pread(descriptor, 0, MAX_INFO) == synthesized_info(key.module):
+                core.rows.put(synthesized_row(key, core.layout, synthesized_info(key.module), core.clock(), status))
                 return None
             checked = check_file(key, status.st_size, descriptor)
             verified = admit(checked, source, (), require_proof=is_toolchain(key.module.path))
         except (MalformedData, ZipRefused, NeedsProof, OSError) as error:
-            core.quarantine(found, f"not in the index, and failed verification: {error}")
+            core.quarantine(placeholder, f"not in the index, and failed verification: {error}")
             return None
-        stored = stored_file(verified, found.path, status)
+        stored = stored_file(verified, placeholder.path, status)
         try:
             core.rows.put(stored)
         except StoreError as error:
-            core.trouble = str(error)
+            core.disk_error = str(error)
             return stored
-        core.audit.entered(stored)
-        core.publish(key.module.path)
+        core.audit.committed(stored)
+        core.update_file_proxy(key.module.path)
         return stored
 
 
-def _status_if_same(row: StoredFile) -> os.stat_result | None:
+def _status_if_intact(row: StoredFile) -> os.stat_result | None:
     """Return the file's status from before reading it, or None if the file does not have the recorded hash."""
     try:
         descriptor, status = fs.open_regular(row.path)
@@ -180,9 +180,7 @@ def check_file(key: FileKey, size: int, descriptor: int) -> CheckedFile:
         case FileKind.MOD:
             return check_mod(key, fs.pread(descriptor, 0, MAX_GO_MOD + 1))
         case FileKind.ZIP:
-            return check_zip(
-                key, size, lambda offset, length: fs.pread(descriptor, offset, length), from_stranger=False
-            )
+            return check_zip(key, size, lambda offset, length: fs.pread(descriptor, offset, length), untrusted=False)
 
 
 def stored_file(verified: VerifiedFile, path: Path, status: os.stat_result) -> StoredFile:
@@ -201,8 +199,8 @@ def stored_file(verified: VerifiedFile, path: Path, status: os.stat_result) -> S
 
 
 # bytes; the rate limit charges at least this per file, because opening one also takes time
-SMALLEST: Final = 64 << 10
-_BATCH: Final = 64
+MIN_SCRUB_COST: Final = 64 << 10
+_SCRUB_BATCH_SIZE: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,39 +235,39 @@ class Scrubber:
             for stored in batch:
                 is_intact = await trio.to_thread.run_sync(self._check, stored)
                 files, size, damaged = files + 1, size + stored.size, damaged + (not is_intact)
-                await trio.sleep(max(stored.size, SMALLEST) / self._core.limits.scrub_rate)
+                await trio.sleep(max(stored.size, MIN_SCRUB_COST) / self._core.limits.scrub_rate)
         return ScrubReport(files, size, damaged)
 
     def _due(self) -> list[StoredFile]:
-        now, age = self._core.clock(), self._core.limits.scrub_age
-        return self._core.rows.read_long_ago(_BATCH, now - age, now + age)
+        now, age = self._core.clock(), self._core.limits.scrub_interval
+        return self._core.rows.due_for_scrub(_SCRUB_BATCH_SIZE, now - age, now + age)
 
     def _check(self, stored: StoredFile) -> bool:
         """Verify one file from disk. Return False if it is no longer in the store."""
         _drop_from_page_cache(stored)
         found: StoredFile | None = stored
         failure = None
-        with border("cache read", file=str(stored.key)):
+        with error_boundary("cache read", file=str(stored.key)):
             try:
-                found = self._verifier.verify(stored.key, thoroughly=True)
+                found = self._verifier.verify(stored.key, force=True)
             except StoreError as error:  # A disk failure affects all files, so stop the scrub.
                 failure = error
         if failure is not None:
             raise failure
-        self._core.rows.was_read(stored.key, self._core.clock())
-        return found is not None or stored.synthesised
+        self._core.rows.record_read(stored.key, self._core.clock())
+        return found is not None or stored.synthesized
 
     def _add_missing_rows(self) -> None:
         core = self._core
         for key, _ in walk(core.layout.modules):
             stop_if_cancelled()
-            if core.rows.get(key) is None and not core.marks.of(key):
-                with border("cache read", file=str(key)), suppress(StoreError):
+            if core.rows.get(key) is None and not core.marks.lookup(key):
+                with error_boundary("cache read", file=str(key)), suppress(StoreError):
                     self._verifier.verify(key)
         for path in core.rows.paths():
             stop_if_cancelled()
-            with core.stripe(path):
-                core.publish(path)
+            with core.path_lock(path):
+                core.update_file_proxy(path)
 
 
 def _drop_from_page_cache(stored: StoredFile) -> None:

@@ -17,28 +17,28 @@ if TYPE_CHECKING:
 MAX_LEVELS: Final = 8  # Tile levels. No tree head can count 256**8 records.
 
 
-def tiles_for_record(record: int, size: int, asker: int, levels: int = MAX_LEVELS) -> tuple[Tile, ...]:
+def tiles_for_record(record: int, size: int, peer_size: int, levels: int = MAX_LEVELS) -> tuple[Tile, ...]:
     """Return the tiles that prove `record` (which is below `size`) to the peer, most important first.
 
     If the peer's tree contains the record, the peer keeps its own head. It gets the lowest `levels` tiles of the
     record's chain at their width in its tree, except those that are narrower at the sender. Otherwise it must advance
     to the sender's tree, and also gets the tiles for that.
     """
-    if record < asker:
-        return _as_wide_for(chain(record, min(size, asker)), asker)[:levels]
-    return tuple(dict.fromkeys((*chain(record, size), *tiles_for_head(size, asker))))
+    if record < peer_size:
+        return _with_same_width(chain(record, min(size, peer_size)), peer_size)[:levels]
+    return tuple(dict.fromkeys((*chain(record, size), *tiles_for_head(size, peer_size))))
 
 
-def tiles_for_head(size: int, asker: int) -> tuple[Tile, ...]:
+def tiles_for_head(size: int, peer_size: int) -> tuple[Tile, ...]:
     """Return the tiles for advancing from the peer's tree to the sender's.
 
     These are `chain(size, size)` and `chain(peer_size, size)`.
     """
-    if asker >= size:
+    if peer_size >= size:
         return ()
-    older = chain(asker, size) if asker else ()
+    older = chain(peer_size, size) if peer_size else ()
     return tuple(dict.fromkeys((*right_edge(size), *older)))
 
 
-def _as_wide_for(tiles: Iterable[Tile], asker: int) -> tuple[Tile, ...]:
-    return tuple(tile for tile in tiles if width_in(tile.position, asker) == tile.width)
+def _with_same_width(tiles: Iterable[Tile], peer_size: int) -> tuple[Tile, ...]:
+    return tuple(tile for tile in tiles if width_in(tile.position, peer_size) == tile.width)

@@ -68,14 +68,14 @@ class Advance:
         # Sort from the top level down, so that each full tile follows the parent that verifies it.
         object.__setattr__(self, "tiles", tuple(sorted(wanted, reverse=True)))
 
-    def check(self, answers: Mapping[Tile, bytes]) -> ProvenHead:
+    def check(self, contents: Mapping[Tile, bytes]) -> ProvenHead:
         """Verify the content of all `tiles`, and return the verified head.
 
         Raises MalformedData if they do not hash to the signed root of `new`, which is the fault of the sender rather
         than the database. Raises SumdbSecurityError if they do but `new` does not contain `old`, which means that the
         database has signed two different logs.
         """
-        proven = {tile.position: _exact(tile, answers[tile]) for tile in self.tiles}
+        proven = {tile.position: _check_size(tile, contents[tile]) for tile in self.tiles}
         if tree_root(self.new.size, proven) != self.new.tree.root:
             raise MalformedData("tiles", f"hashes do not match the root of the tree of size {self.new.size}")
         for tile in self.tiles:
@@ -115,12 +115,12 @@ def check_record(record: Record, tile: bytes) -> None:
         raise MalformedData("record", f"text does not match record {record.id} of the log")
 
 
-def edge_position(position: Position, size: int) -> bool:
+def is_on_edge(position: Position, size: int) -> bool:
     """Return whether the tile at `position` is partial, and thus on the right edge, in a tree of `size` records."""
     return 0 < width_in(position, size) < 256
 
 
-def _exact(tile: Tile, hashes: bytes) -> bytes:
+def _check_size(tile: Tile, hashes: bytes) -> bytes:
     if len(hashes) != tile.size:
         raise MalformedData("tile", f"{tile.path} has {len(hashes)} bytes instead of {tile.size}")
     return hashes

@@ -70,7 +70,7 @@ def make_signer(name: str, seed: bytes) -> Signer:
     """Return the signer called `name` whose private key is derived from the 32-byte `seed`."""
     public = Ed25519PrivateKey.from_private_bytes(seed).public_key().public_bytes_raw()
     _check_name(name)
-    return Signer(verifier_of(name, public), seed)
+    return Signer(make_verifier(name, public), seed)
 
 
 def parse_verifier(key: str) -> Verifier:
@@ -85,10 +85,10 @@ def parse_verifier(key: str) -> Verifier:
         raise MalformedData("verifier key", "not an Ed25519 key")
     if bytes.fromhex(hash16) != _key_hash(name, encoded[1:]):
         raise MalformedData("verifier key", "the hash does not match the name and key")
-    return verifier_of(name, encoded[1:])
+    return make_verifier(name, encoded[1:])
 
 
-def verifier_of(name: str, public_key: bytes) -> Verifier:
+def make_verifier(name: str, public_key: bytes) -> Verifier:
     """Return the verifier called `name` for a 32-byte Ed25519 public key."""
     return Verifier(name, _key_hash(name, public_key), public_key)
 

@@ -62,11 +62,11 @@ def lookup_path(module: ModuleVersion) -> str:
     return f"{escape_path(module.path)}@{escape_version(module.version)}"
 
 
-def parse_lookup(answer: bytes) -> tuple[Record, bytes]:
+def parse_lookup(response: bytes) -> tuple[Record, bytes]:
     """Split a lookup response into its record and its note, verifying neither. Raises MalformedData."""
-    if len(answer) > MAX_LOOKUP:
+    if len(response) > MAX_LOOKUP:
         raise MalformedData("lookup response", f"larger than {MAX_LOOKUP} bytes")
-    number, _, rest = answer.partition(b"\n")
+    number, _, rest = response.partition(b"\n")
     text, separator, note = rest.partition(b"\n\n")
     if not separator or not _DECIMAL.fullmatch(number):
         raise MalformedData("lookup response", "expected a record followed by a tree head")

@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PublicKey
 
 _ML_DSA_44: Final = b"\x06"
-_TIME: Final = 8  # Bytes.
+_TIME_SIZE: Final = 8  # Bytes.
 # From cmd/go's modfetch/key.go.
-_PUBLIC: Final = """
+_PUBLIC_KEY: Final = """
 BjyK38Wvx91l/CPqPVRHgDgf+rabx7zGT36P7NdCmNXM6+rCZk6v9WdNxHntHWHwZAB5lDBTv3uxgOl8mpeDbKX/VXY991yo62slcnoNhfjIR6gT
 5oxK2KxOwZMDeLPhvh+G0Ny8ehSKrRvZYZ2XNZUvEUmN/jU++vV+/Ts035az2yRTt4s0Io1LKK+tvfQ22T6734wPEDrV1ZcPwQv9kADPjQn/FxUo
 wpn3OMdmQP0IG0rfhZEXCoG84/xd0ayEOl8nldLxfLsPxXbN2QbRKRiDj4A44F+BuaoxAd8WHtt51U7ilFG5QMn23Vgmx2DBnG47TWo2RRCdpWax
@@ -39,7 +39,7 @@ J4KUoFRxFtflXquGP6EwsEQAamWlWXsgvd3vsEkpT7UB+N4TGfL9Z7yLydgU2LaKunwRAtA=
 """
 # Maps a database's verifier key to its second key.
 SECOND_KEYS: Final = {
-    "sum.golang.org+033de0ae+Ac4zctda0e5eza+HJyk9SxEdh+s3Ux18htTTAD8OuAn8": base64.b64decode(_PUBLIC)[1:]
+    "sum.golang.org+033de0ae+Ac4zctda0e5eza+HJyk9SxEdh+s3Ux18htTTAD8OuAn8": base64.b64decode(_PUBLIC_KEY)[1:]
 }
 
 
@@ -54,7 +54,7 @@ def is_signed(name: str, key: bytes, text: bytes, signature: bytes) -> bool:
     Returns True if the system's OpenSSL does not support ML-DSA, because the `go` command checks it again.
     """
     try:
-        _load(key).verify(signature[_TIME:], signed_message(name, text, signature[:_TIME]))
+        _load(key).verify(signature[_TIME_SIZE:], signed_message(name, text, signature[:_TIME_SIZE]))
     except UnsupportedAlgorithm:
         return True
     except (InvalidSignature, ValueError):

@@ -15,19 +15,19 @@ import trio
 
 from p2pmods.concurrency.backoff import Backoff, FailureLog, Retry
 from p2pmods.errors import MalformedData, NotFound, PeerError, SourceError, StoreError, SumdbError
-from p2pmods.store.files.sumdb import BothDirectories, ChecksumFiles
+from p2pmods.store.files.sumdb import LayeredSumdbDirectory, SumdbFiles
 from p2pmods.sumdb.note import parse_verifier
 from p2pmods.sumdb.records import Proof, format_lookup
 from p2pmods.sumdb.tiles import parse_tile_path
 from p2pmods.sumdb.tlog import HASH_SIZE, leaf_hash, open_head
-from p2pmods.sumdb_client.interface import ChecksumStatistics, DatabaseAlarm
-from p2pmods.sumdb_client.limits import ChecksumLimits
-from p2pmods.sumdb_client.local_go_state import LocalClients
-from p2pmods.sumdb_client.log import CheckedLog
-from p2pmods.sumdb_client.peer_heads import SeenHeads
+from p2pmods.sumdb_client.interface import DatabaseAlarm, SumdbStatistics
+from p2pmods.sumdb_client.limits import SumdbLimits
+from p2pmods.sumdb_client.local_go_state import LocalGoState
+from p2pmods.sumdb_client.log import VerifiedLog
+from p2pmods.sumdb_client.peer_heads import HeadChecker
 from p2pmods.sumdb_client.peer_replies import PeerReplies
-from p2pmods.sumdb_client.peer_source import NoPeers, PeerChecksumSource, levels_wanted
-from p2pmods.sumdb_client.records import ChecksumRecords, ProvenRecord
+from p2pmods.sumdb_client.peer_source import NoPeers, PeerSumdbSource, incomplete_levels
+from p2pmods.sumdb_client.records import ProvenRecord, RecordCache
 from p2pmods.sumdb_client.sources import LogSources
 from p2pmods.sumdb_client.tree_heads import TreeHeads
 from p2pmods.sumdb_client.upstream_source import LogSource, RemoteLog, SumdbSource
@@ -38,14 +38,14 @@ if TYPE_CHECKING:
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.protocol.wire.sumdb_messages import Question, RecordBundle, Reply
+    from p2pmods.protocol.wire.sumdb_messages import RecordBundle, SumdbReply, SumdbRequest
     from p2pmods.store.files.sumdb import SumdbDirectory
     from p2pmods.sumdb.growth import LogGrowth
     from p2pmods.sumdb.tiles import Tile
-    from p2pmods.sumdb_client.peer_heads import PeerHead
+    from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 
 
-class DatabaseChecksums:
+class CachingSumdbClient:
     """The SumdbClient for a real checksum database. See SumdbClient for the methods.
 
     Arguments:
@@ -76,48 +76,46 @@ class DatabaseChecksums:
         gopath: Path | None = None,
         module_cache: Path | None = None,
         on_alarm: Callable[[DatabaseAlarm], None] = lambda _: None,
-        peers: Callable[[], PeerChecksumSource] = NoPeers,
-        may_name: Callable[[str], bool] = lambda _: False,
-        files: ChecksumFiles | None = None,
-        clients: LocalClients | None = None,
-        fetched: SumdbDirectory | None = None,
+        peers: Callable[[], PeerSumdbSource] = NoPeers,
+        may_share_path: Callable[[str], bool] = lambda _: False,
+        files: SumdbFiles | None = None,
+        go_state: LocalGoState | None = None,
+        memory_cache: SumdbDirectory | None = None,
         source_for_heads: SumdbSource | None = None,
-        is_dating: bool = False,
-        limits: ChecksumLimits | None = None,
+        track_growth: bool = False,
+        limits: SumdbLimits | None = None,
     ) -> None:
         verifier = parse_verifier(key)
-        files = files or ChecksumFiles(data, verifier.name)
+        files = files or SumdbFiles(data, verifier.name)
         remote = RemoteLog(verifier.name, source, url)
-        clients = clients or LocalClients(verifier, gopath, module_cache)
-        cache = clients.directory
-        if fetched is not None:
-            cache = fetched if cache is None else BothDirectories(fetched, cache)
-        log = CheckedLog(
-            verifier, files, cache, nursery=nursery, on_alarm=on_alarm, limits=limits or ChecksumLimits()
-        )
-        sources = LogSources(log, remote, peers, may_name, nursery)
+        go_state = go_state or LocalGoState(verifier, gopath, module_cache)
+        cache = go_state.directory
+        if memory_cache is not None:
+            cache = memory_cache if cache is None else LayeredSumdbDirectory(memory_cache, cache)
+        log = VerifiedLog(verifier, files, cache, nursery=nursery, on_alarm=on_alarm, limits=limits or SumdbLimits())
+        sources = LogSources(log, remote, peers, may_share_path, nursery)
         head_sources = sources
         if source_for_heads is not None:
             head_sources = LogSources(
-                log, RemoteLog(verifier.name, source_for_heads, url), NoPeers, may_name, nursery
+                log, RemoteLog(verifier.name, source_for_heads, url), NoPeers, may_share_path, nursery
             )
-        checker = SeenHeads(verifier, log, sources, head_sources, nursery=nursery)
-        heads = TreeHeads(log, checker, sources, clients, nursery=nursery)
+        checker = HeadChecker(verifier, log, sources, head_sources, nursery=nursery)
+        heads = TreeHeads(log, checker, sources, go_state, nursery=nursery)
         self.name = verifier.name
         self._files = files
-        self._is_dating = is_dating
-        self._dating_log = FailureLog("failed to fetch today's tree head of the checksum database; will retry")
+        self._track_growth = track_growth
+        self._growth_log = FailureLog("failed to fetch today's tree head of the checksum database; will retry")
         self._remote = remote
         self._log = log
-        self._seen = checker
+        self._checker = checker
         self._heads = heads
         self._sources = sources
-        self._for_heads = head_sources
-        self._records = ChecksumRecords(verifier, files, sources, cache, log, checker, heads, nursery=nursery)
-        self._replies = PeerReplies(log, self._records, may_name)
+        self._head_sources = head_sources
+        self._records = RecordCache(verifier, files, sources, cache, log, checker, heads, nursery=nursery)
+        self._replies = PeerReplies(log, self._records, may_share_path)
 
     @property
-    def limits(self) -> ChecksumLimits:
+    def limits(self) -> SumdbLimits:
         return self._log.limits
 
     @property
@@ -125,20 +123,20 @@ class DatabaseChecksums:
         return self._files.growth
 
     async def supported(self) -> None:
-        await self._heads.need()
+        await self._heads.ensure_head()
 
     async def latest(self) -> bytes:
-        return (await self._heads.need()).note
+        return (await self._heads.ensure_head()).note
 
     async def lookup(self, module: ModuleVersion) -> bytes:
         proven = await self._records.get(module)
-        return format_lookup(proven.record, (await self._heads.need()).note)
+        return format_lookup(proven.record, (await self._heads.ensure_head()).note)
 
     async def prove(self, module: ModuleVersion) -> Proof:
         return self._proof(await self._records.get(module))
 
-    def held_proof(self, module: ModuleVersion) -> Proof | None:
-        cached = self._records.held(module)
+    def cached_proof(self, module: ModuleVersion) -> Proof | None:
+        cached = self._records.cached(module)
         return None if cached is None else self._proof(cached)
 
     async def prove_from(self, module: ModuleVersion, source: LogSource) -> Proof:
@@ -150,83 +148,83 @@ class DatabaseChecksums:
             tile = parse_tile_path(path.replace("8/data/", "8/0/", 1) if is_data else path)
         except MalformedData as error:
             raise NotFound(self.name, str(error)) from error
-        await self._heads.reach(tile)
-        hashes = (await self._sources.use(partial(self._log.tile, tile.position)))[: tile.size]
+        await self._heads.advance_to_tile(tile)
+        hashes = (await self._sources.fetch(partial(self._log.tile, tile.position)))[: tile.size]
         return await self._data_tile(tile, hashes) if is_data else hashes
 
     async def receive(self, module: ModuleVersion, bundle: RecordBundle | None, node_id: str) -> Proof:
         return self._proof(await self._records.receive(module, bundle, node_id))
 
-    def reply(self, question: Question) -> Reply:
-        return self._replies.reply(question)
+    def reply(self, request: SumdbRequest) -> SumdbReply:
+        return self._replies.reply(request)
 
     def oldest_head(self, record: int) -> bytes:
         head = self._log.oldest_with(record)
         return b"" if head is None else head.note
 
     def tree_state(self) -> tuple[int, int]:
-        return self._log.head.size if self._log.head else 0, levels_wanted(self._log)
+        return self._log.head.size if self._log.head else 0, incomplete_levels(self._log)
 
-    async def note_peer_head(self, note: bytes, node_id: str) -> PeerHead:
+    async def check_peer_head(self, note: bytes, node_id: str) -> PeerHeadResult:
         try:
             head = open_head(note, self._log.verifier)
         except MalformedData as error:
             raise PeerError(node_id, f"sent an invalid tree head: {error}") from error
         with contextlib.suppress(SourceError, SumdbError):
             if self._log.head is None:
-                await self._heads.find_first(self._for_heads)
-            await self._heads.need()
-        return await self._seen.meet(head, node_id)
+                await self._heads.find_first(self._head_sources)
+            await self._heads.ensure_head()
+        return await self._checker.check_peer_head(head, node_id)
 
     def freeze(self, alarm: DatabaseAlarm) -> None:
         """Stop accepting new data, because another client of the same database has raised an alarm."""
         self._log.alarm = self._log.alarm or alarm
 
-    async def follow_clients(self) -> None:
+    async def sync_with_go(self) -> None:
         """Merge the local `go` command's tree head into the log. On failure, `statistics().problem` says why."""
-        await self._heads.follow_clients()
+        await self._heads.sync_with_go()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        await self._records.count_held()
-        await self._heads.follow_clients(local_only=True)
+        await self._records.count_stored()
+        await self._heads.sync_with_go(local_only=True)
         task_status.started()
         await trio.to_thread.run_sync(self._files.remove_replaced_tiles)
-        backoff = Backoff(self.limits.again)
+        backoff = Backoff(self.limits.retry_interval)
         go_retry = Retry("check the local go command's tree head of the checksum database", backoff)
         peers_retry = Retry("check new tree heads of the checksum database", backoff)
         while True:
             if go_retry.is_due or self._heads.problem is None:
-                await self.follow_clients()
+                await self.sync_with_go()
                 go_retry.record(self._heads.problem)
-            if peers_retry.is_due or self._seen.problem is None:
-                await self._seen.try_again()
-                peers_retry.record(self._seen.problem)
-            if self._is_dating:
-                await self._see_head_of_day()
+            if peers_retry.is_due or self._checker.problem is None:
+                await self._checker.retry_unchecked()
+                peers_retry.record(self._checker.problem)
+            if self._track_growth:
+                await self._fetch_daily_head()
             with contextlib.suppress(StoreError):
                 await trio.to_thread.run_sync(self._files.flush)
-            await trio.sleep(self.limits.again)
+            await trio.sleep(self.limits.retry_interval)
 
-    async def _see_head_of_day(self) -> None:
+    async def _fetch_daily_head(self) -> None:
         """Fetch the latest tree head if none has been recorded today, at most once per `growth_interval`."""
-        is_recent = trio.current_time() < self._seen.refreshed + self.limits.dating
+        is_recent = trio.current_time() < self._checker.refreshed_at + self.limits.growth_interval
         if is_recent or self._files.today in self.growth.sizes:
             return
         try:
-            await self._sources.with_upstream(self._seen.refresh)
+            await self._sources.with_upstream(self._checker.refresh)
         except (SourceError, SumdbError) as error:
-            self._dating_log.failed(str(error), retry_in_s=self.limits.dating)
+            self._growth_log.failed(str(error), retry_in_s=self.limits.growth_interval)
 
-    def statistics(self) -> ChecksumStatistics:
+    def statistics(self) -> SumdbStatistics:
         head, alarm = self._log.head, self._log.alarm
-        return ChecksumStatistics(
+        return SumdbStatistics(
             self.name,
             "frozen" if alarm else "ok" if head else "unreached",
             head.size if head else None,
             self._records.count,
             len(self._log.heads),
             alarm,
-            self._files.problem or self._heads.problem or self._seen.problem,
+            self._files.write_error or self._heads.problem or self._checker.problem,
         )
 
     def _proof(self, proven: ProvenRecord) -> Proof:

@@ -16,18 +16,18 @@ from p2pmods.protocol.wire.sumdb_messages import NotHeld
 from p2pmods.store.files.sumdb import DatabaseAlarm
 from p2pmods.sumdb.growth import LogGrowth
 from p2pmods.sumdb.records import Proof
-from p2pmods.sumdb_client.peer_heads import PeerHead
+from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 
 if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.protocol.wire.sumdb_messages import Question, RecordBundle, Reply
+    from p2pmods.protocol.wire.sumdb_messages import RecordBundle, SumdbReply, SumdbRequest
     from p2pmods.sumdb_client.upstream_source import LogSource
 
-__all__ = ["ChecksumStatistics", "Checksums", "DatabaseAlarm", "NoChecksums", "PeerHead", "Proof"]
+__all__ = ["DatabaseAlarm", "NoSumdb", "PeerHeadResult", "Proof", "SumdbClient", "SumdbStatistics"]
 
 
 @dataclass(frozen=True, slots=True)
-class ChecksumStatistics:
+class SumdbStatistics:
     """A snapshot of a checksum database client, for status reports.
 
     `state` is one of:
@@ -51,7 +51,7 @@ class ChecksumStatistics:
     problem: str | None = None
 
 
-class Checksums(Protocol):
+class SumdbClient(Protocol):
     """A client of one checksum database.
 
     Its methods raise:
@@ -85,7 +85,7 @@ class Checksums(Protocol):
     async def prove(self, module: ModuleVersion) -> Proof:
         """Return the verified record of `module`, fetching it if it is not cached."""
 
-    def held_proof(self, module: ModuleVersion) -> Proof | None:
+    def cached_proof(self, module: ModuleVersion) -> Proof | None:
         """Return the verified record of `module` if it is cached. Never waits."""
 
     async def prove_from(self, module: ModuleVersion, source: LogSource) -> Proof:
@@ -99,7 +99,7 @@ class Checksums(Protocol):
         current head.
         """
 
-    def reply(self, question: Question) -> Reply:
+    def reply(self, request: SumdbRequest) -> SumdbReply:
         """Answer a peer's request from verified, cached data. Never waits."""
 
     def oldest_head(self, record: int) -> bytes:
@@ -108,7 +108,7 @@ class Checksums(Protocol):
     def tree_state(self) -> tuple[int, int]:
         """Return the current head's size and how many tile levels may be incomplete, for an AskRecord message."""
 
-    async def note_peer_head(self, note: bytes, node_id: str) -> PeerHead:
+    async def check_peer_head(self, note: bytes, node_id: str) -> PeerHeadResult:
         """Check a peer's tree head for consistency with the current head. Call this when a head is first seen.
 
         Fetches the tiles that connect the two if the upstream is reachable. Raises PeerError if the database did not
@@ -118,10 +118,10 @@ class Checksums(Protocol):
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Follow the local `go` command's tree head and retry unchecked heads, until canceled."""
 
-    def statistics(self) -> ChecksumStatistics: ...
+    def statistics(self) -> SumdbStatistics: ...
 
 
-class NoChecksums:
+class NoSumdb:
     """The SumdbClient for GOSUMDB=off. Every request fails with an error that names the setting."""
 
     name = "off"
@@ -142,7 +142,7 @@ class NoChecksums:
     async def prove(self, module: ModuleVersion) -> Proof:
         raise Unavailable("checksum database", f"cannot verify {module}: disabled by GOSUMDB=off")
 
-    def held_proof(self, module: ModuleVersion) -> Proof | None:
+    def cached_proof(self, module: ModuleVersion) -> Proof | None:
         return None
 
     async def prove_from(self, module: ModuleVersion, source: LogSource) -> Proof:
@@ -151,14 +151,14 @@ class NoChecksums:
     async def receive(self, module: ModuleVersion, bundle: RecordBundle | None, node_id: str) -> Proof:
         raise Unavailable("checksum database", f"cannot verify {module}: disabled by GOSUMDB=off")
 
-    def reply(self, question: Question) -> Reply:
+    def reply(self, request: SumdbRequest) -> SumdbReply:
         return NotHeld()
 
     def oldest_head(self, record: int) -> bytes:
         return b""
 
-    async def note_peer_head(self, note: bytes, node_id: str) -> PeerHead:
-        return PeerHead.LATER
+    async def check_peer_head(self, note: bytes, node_id: str) -> PeerHeadResult:
+        return PeerHeadResult.LATER
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
@@ -166,5 +166,5 @@ class NoChecksums:
     def tree_state(self) -> tuple[int, int]:
         return 0, 0
 
-    def statistics(self) -> ChecksumStatistics:
-        return ChecksumStatistics(self.name, "off")
+    def statistics(self) -> SumdbStatistics:
+        return SumdbStatistics(self.name, "off")

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 MAX_LOOKUPS_READ: Final = 20_000  # Cached lookup responses to read when searching for a first head.
 
 
-class LocalClients:
+class LocalGoState:
     """Reads the tree heads that the `go` command has saved.
 
     `gopath` may be a list of directories. The `go` command keeps its head under the first.

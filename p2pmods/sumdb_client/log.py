@@ -44,7 +44,7 @@ from p2pmods.errors import (
     SumdbSecurityError,
     Unavailable,
 )
-from p2pmods.sumdb.database import Advance, ProvenHead, check_contains, check_full_tile, edge_position
+from p2pmods.sumdb.database import Advance, ProvenHead, check_contains, check_full_tile, is_on_edge
 from p2pmods.sumdb.note import has_all_signatures
 from p2pmods.sumdb.tiles import FULL, Position, Tile, chain, parent, right_edge, width_in
 from p2pmods.util.bounded_dict import BoundedDict
@@ -53,17 +53,17 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from p2pmods.concurrency.supervision import Tasks
-    from p2pmods.store.files.sumdb import ChecksumFiles, DatabaseAlarm, SumdbDirectory
+    from p2pmods.store.files.sumdb import DatabaseAlarm, SumdbDirectory, SumdbFiles
     from p2pmods.sumdb.note import Verifier
     from p2pmods.sumdb.tlog import Tree, TreeHead
-    from p2pmods.sumdb_client.limits import ChecksumLimits
+    from p2pmods.sumdb_client.limits import SumdbLimits
     from p2pmods.sumdb_client.upstream_source import LogSource
 
 
 T = TypeVar("T")
 
 
-class CheckedLog:
+class VerifiedLog:
     """Reads, fetches and verifies tiles, and advances the current head, which never moves back.
 
     `go_cache` is the `go` command's own tile cache, if its location is known. Missing tiles come from the `source`
@@ -76,26 +76,26 @@ class CheckedLog:
     def __init__(
         self,
         verifier: Verifier,
-        files: ChecksumFiles,
-        clients: SumdbDirectory | None,
+        files: SumdbFiles,
+        go_cache: SumdbDirectory | None,
         *,
         nursery: Tasks,
         on_alarm: Callable[[DatabaseAlarm], None],
-        limits: ChecksumLimits,
+        limits: SumdbLimits,
     ) -> None:
         self.limits = limits
         self.verifier = verifier
         self.name = verifier.name
         self.alarm = files.load_alarm()
         self._files = files
-        self._clients = clients
+        self._go_cache = go_cache
         self._on_alarm = on_alarm
         self._heads = {head.size: head for head in files.load_heads(verifier)}
         self._edge: ProvenHead | None = None
-        self._contained: BoundedDict[Tree, None] = BoundedDict(limits.trees)
-        self._tiles: BoundedDict[Position, bytes] = BoundedDict(limits.tiles)
+        self._consistent_trees: BoundedDict[Tree, None] = BoundedDict(limits.max_consistent_trees)
+        self._tiles: BoundedDict[Position, bytes] = BoundedDict(limits.max_cached_tiles)
         self._singleflight: Singleflight[bytes] = Singleflight(nursery, (SourceError, SumdbError, PeerError))
-        self._moving = trio.Lock()
+        self._merge_lock = trio.Lock()
 
     @property
     def head(self) -> TreeHead | None:
@@ -114,7 +114,7 @@ class CheckedLog:
                 return head
         return self.head
 
-    def held_tile(self, position: Position) -> bytes | None:
+    def cached_tile(self, position: Position) -> bytes | None:
         """Return a verified tile at its width in the current head, or None if it must be fetched.
 
         Only memory and this node's files are consulted.
@@ -122,18 +122,18 @@ class CheckedLog:
         head = self.head
         if head is None or not width_in(position, head.size):
             return None
-        if edge_position(position, head.size):
-            edge = self._held_edge(head)
+        if is_on_edge(position, head.size):
+            edge = self._cached_edge(head)
             return None if edge is None else edge.edge[position]
         if position in self._tiles:
             self._tiles.move_to_end(position)
             return self._tiles[position]
-        above = self.held_tile(parent(position))
-        return None if above is None else self._proven_in(self._files, position, above)
+        above = self.cached_tile(parent(position))
+        return None if above is None else self._read_verified(self._files, position, above)
 
     async def tile(self, position: Position, source: LogSource) -> bytes:
         """Return a verified tile at its width in the current head, fetching and storing it and the tiles above it."""
-        cached = self.held_tile(position)
+        cached = self.cached_tile(position)
         if cached is not None:
             return cached
         # The source is part of the key so that one source is never blamed for another's error.
@@ -141,19 +141,19 @@ class CheckedLog:
 
     async def merge(self, head: TreeHead, source: LogSource) -> None:
         """Verify and store `head`, and make it the current head if it is newer."""
-        async with self._moving:
-            self.refuse_when_frozen()
+        async with self._merge_lock:
+            self.raise_if_frozen()
             current = self.head
             if current is not None and head.size <= current.size:
-                await self._add(head, current, source)
+                await self._add_older_head(head, current, source)
                 return
             proven = await self._prove(Advance(self.name, current, head), source)
-            self._files.date_head(head.size)
+            self._files.record_head_size(head.size)
             await self._write(lambda: self._commit(proven.tiles, [*self.heads, head]))
             self._heads[head.size] = head
             self._edge = proven
 
-    def compare(self, head: TreeHead) -> bool:
+    def is_known_consistent(self, head: TreeHead) -> bool:
         """Return whether the stored tiles prove that the current head contains `head`.
 
         False means that they are not enough to tell; `prove_contains` or `merge` can then decide. If the two heads
@@ -163,26 +163,26 @@ class CheckedLog:
         if stored is not None and stored.tree != head.tree:
             reason = f"two signed tree heads of size {head.size} have different root hashes"
             raise self._freeze(SumdbSecurityError(self.name, stored.note, head.note, reason), {})
-        if stored is not None or not head.size or head.tree in self._contained:
+        if stored is not None or not head.size or head.tree in self._consistent_trees:
             return True
         current = self.head
         if current is None or head.size > current.size:
             return False
-        tiles = {tile: self.held_tile(tile.position) for tile in chain(head.size, current.size)}
+        tiles = {tile: self.cached_tile(tile.position) for tile in chain(head.size, current.size)}
         cached = {tile: data for tile, data in tiles.items() if data is not None}
         if len(cached) < len(tiles):
             return False
         self._check_contains(current, head, cached)
         return True
 
-    def joins(self, head: TreeHead) -> bool:
+    def has_chain(self, head: TreeHead) -> bool:
         """Return whether all the tiles are stored that prove the current head to a node that has `head`."""
         current = self.head
         return current is not None and all(
-            self.held_tile(tile.position) is not None for tile in chain(head.size, current.size)
+            self.cached_tile(tile.position) is not None for tile in chain(head.size, current.size)
         )
 
-    async def join(self, head: TreeHead, source: LogSource) -> dict[Position, bytes]:
+    async def prove_contains(self, head: TreeHead, source: LogSource) -> dict[Position, bytes]:
         """Verify that the current head contains `head`, which must not be newer.
 
         Fetches and returns the tiles that connect the two.
@@ -195,7 +195,7 @@ class CheckedLog:
             self._check_contains(current, head, tiles)
         return {tile.position: data for tile, data in tiles.items()}
 
-    def refuse_when_frozen(self) -> None:
+    def raise_if_frozen(self) -> None:
         if self.alarm is not None:
             evidence = ", ".join(self.alarm.evidence)
             reason = f"frozen, so no new records are accepted: {self.alarm.reason} (saved in evidence/: {evidence})"
@@ -204,27 +204,27 @@ class CheckedLog:
     async def _fetch_tile(self, position: Position, source: LogSource) -> bytes:
         head = self.head
         assert head is not None
-        if edge_position(position, head.size):
+        if is_on_edge(position, head.size):
             proven = await self._prove(Advance(self.name, None, head), source)
             await self._write(lambda: self._files.save_tiles(proven.tiles))
             self._edge = proven
             return proven.edge[position]
         tile = Tile(*position, FULL)
-        data = await self._from_clients(tile, source) or await self._from_source(tile, source)
+        data = await self._from_go_cache(tile, source) or await self._from_source(tile, source)
         self._remember(position, data)
         await self._write(lambda: self._files.save_tiles({tile: data}))
         return data
 
-    async def _from_clients(self, tile: Tile, source: LogSource) -> bytes | None:
-        if self._clients is None or not any(self._clients.tiles(tile)):
+    async def _from_go_cache(self, tile: Tile, source: LogSource) -> bytes | None:
+        if self._go_cache is None or not any(self._go_cache.tiles(tile)):
             return None
-        return self._proven_in(self._clients, tile.position, await self.tile(parent(tile.position), source))
+        return self._read_verified(self._go_cache, tile.position, await self.tile(parent(tile.position), source))
 
     async def _from_source(self, tile: Tile, source: LogSource) -> bytes:
         """Fetch a tile in parallel with its parent, which verifies it. Retry once if the tile is wrong."""
         fetched = await gather(
             {
-                "tile": lambda: self._ask(source, tile),
+                "tile": lambda: self._request_tile(source, tile),
                 "above": lambda: self.tile(parent(tile.position), source),
             }
         )
@@ -232,14 +232,14 @@ class CheckedLog:
             check_full_tile(tile.position, fetched["tile"], fetched["above"])
             return fetched["tile"]
         except MalformedData:
-            retried = await self._ask(source, tile)
+            retried = await self._request_tile(source, tile)
         try:
             check_full_tile(tile.position, retried, fetched["above"])
         except MalformedData as error:
             raise SumdbError(f"{self.name}: {error}") from error
         return retried
 
-    async def _ask(self, source: LogSource, tile: Tile) -> bytes:
+    async def _request_tile(self, source: LogSource, tile: Tile) -> bytes:
         try:
             return await source.tile(tile)
         except MalformedData as error:
@@ -247,35 +247,35 @@ class CheckedLog:
 
     async def _prove(self, step: Advance, source: LogSource) -> ProvenHead:
         """Verify `step`, using local tiles where possible. If that fails, retry with all tiles from `source`."""
-        local = {tile: data for tile in step.tiles if (data := self._local(tile))}
+        local = {tile: data for tile in step.tiles if (data := self._local_tile(tile))}
         try:
-            return self._check(step, local | await self._ask_all(source, set(step.tiles) - set(local)))
+            return self._check(step, local | await self._request_tiles(source, set(step.tiles) - set(local)))
         except MalformedData:
-            fetched = await self._ask_all(source, set(step.tiles))
+            fetched = await self._request_tiles(source, set(step.tiles))
         try:
             return self._check(step, fetched)
         except MalformedData as error:
             raise SumdbError(f"{self.name}: {error}") from error
 
-    def _check(self, step: Advance, answers: Mapping[Tile, bytes]) -> ProvenHead:
+    def _check(self, step: Advance, tiles: Mapping[Tile, bytes]) -> ProvenHead:
         try:
-            return step.check(answers)
+            return step.check(tiles)
         except SumdbSecurityError as error:
-            raise self._freeze(error, answers) from None
+            raise self._freeze(error, tiles) from None
 
-    async def _ask_all(self, source: LogSource, tiles: set[Tile]) -> dict[Tile, bytes]:
-        return await gather({tile: partial(self._ask, source, tile) for tile in tiles})
+    async def _request_tiles(self, source: LogSource, tiles: set[Tile]) -> dict[Tile, bytes]:
+        return await gather({tile: partial(self._request_tile, source, tile) for tile in tiles})
 
-    def _local(self, tile: Tile) -> bytes | None:
-        directories = [self._files] if self._clients is None else [self._files, self._clients]
+    def _local_tile(self, tile: Tile) -> bytes | None:
+        directories = [self._files] if self._go_cache is None else [self._files, self._go_cache]
         return next((data for directory in directories for data in directory.tiles(tile)), None)
 
-    async def _add(self, head: TreeHead, current: TreeHead, source: LogSource) -> None:
+    async def _add_older_head(self, head: TreeHead, current: TreeHead, source: LogSource) -> None:
         """Verify and store a head that is not newer than `current`."""
-        self.compare(head)
+        self.is_known_consistent(head)
         if head.size in self._heads or not head.size:
             return
-        cached = await self.join(head, source)
+        cached = await self.prove_contains(head, source)
         edge = {tile: cached[tile.position][: tile.size] for tile in right_edge(head.size)}
         heads = sorted([*self._heads.values(), head], key=lambda head: head.size)
         await self._write(lambda: self._commit(edge, heads))
@@ -286,10 +286,10 @@ class CheckedLog:
         try:
             check_contains(self.name, newer, older, {tile.position: data for tile, data in tiles.items()})
         except SumdbSecurityError as error:
-            edge = self._held_edge(newer)  # Lets a reader of the evidence verify the other tiles.
+            edge = self._cached_edge(newer)  # Lets a reader of the evidence verify the other tiles.
             evidence = {tile: data[: tile.size] for tile, data in tiles.items()}
             raise self._freeze(error, evidence | dict(edge.tiles if edge else {})) from None
-        self._contained[older.tree] = None
+        self._consistent_trees[older.tree] = None
 
     def _commit(self, tiles: Mapping[Tile, bytes], heads: Sequence[TreeHead]) -> None:
         """Write the tiles, then the heads. Writing the heads file is the commit point."""
@@ -303,7 +303,7 @@ class CheckedLog:
             self._on_alarm(alarm)
         return error
 
-    def _held_edge(self, head: TreeHead) -> ProvenHead | None:
+    def _cached_edge(self, head: TreeHead) -> ProvenHead | None:
         """Return the verified right edge of `head` from memory or disk, or None if a tile is missing or damaged."""
         if self._edge is not None and self._edge.head == head:
             return self._edge
@@ -314,7 +314,7 @@ class CheckedLog:
             return None
         return self._edge
 
-    def _proven_in(self, directory: SumdbDirectory, position: Position, above: bytes) -> bytes | None:
+    def _read_verified(self, directory: SumdbDirectory, position: Position, above: bytes) -> bytes | None:
         """Return the full tile at `position` in `directory` if it matches its hash in the parent tile `above`."""
         for data in directory.tiles(Tile(*position, FULL)):
             try:

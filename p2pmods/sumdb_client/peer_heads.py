@@ -44,16 +44,16 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.sumdb.note import Verifier
     from p2pmods.sumdb.tlog import TreeHead
-    from p2pmods.sumdb_client.log import CheckedLog
+    from p2pmods.sumdb_client.log import VerifiedLog
     from p2pmods.sumdb_client.sources import LogSources
     from p2pmods.sumdb_client.upstream_source import LogSource
 
 
 _FAILURES: Final = (SourceError, SumdbError, PeerError)
-_ATTEMPTS: Final = 3  # Attempts to check one head. The current head may advance during an attempt.
+_MAX_ATTEMPTS: Final = 3  # Attempts to check one head. The current head may advance during an attempt.
 
 
-class PeerHead(StrEnum):
+class PeerHeadResult(StrEnum):
     """The result of checking a peer's head."""
 
     KNOWN = "known"  # The tiles that connect it to the current head were already stored.
@@ -63,7 +63,7 @@ class PeerHead(StrEnum):
     FROZEN = "frozen"  # The database has contradicted itself. The alarm was raised, now or earlier.
 
 
-class SeenHeads:
+class HeadChecker:
     """Checks other parties' tree heads against the current head, and advances to newer ones.
 
     `peer_head_sources` is used instead of `sources` for fetches that a peer's head causes.
@@ -72,26 +72,26 @@ class SeenHeads:
     def __init__(
         self,
         verifier: Verifier,
-        log: CheckedLog,
+        log: VerifiedLog,
         sources: LogSources,
-        for_peers: LogSources,
+        peer_head_sources: LogSources,
         *,
         nursery: Tasks,
     ) -> None:
         self._verifier = verifier
         self._log = log
         self._sources = sources
-        self._for_peers = for_peers
+        self._peer_head_sources = peer_head_sources
         self._no_source = NoSource(verifier.name)
         self._singleflight: Singleflight[None] = Singleflight(nursery, _FAILURES)
-        self._checks = TokenBucket(*log.limits.checks)
-        self._working = trio.Lock()
-        self._joins = TokenBucket(*log.limits.joins)
-        self._advances = TokenBucket(*log.limits.advances)
-        self._turns: BoundedDict[str, float] = BoundedDict(log.limits.turns)
+        self._record_head_bucket = TokenBucket(*log.limits.record_head_rate_limit)
+        self._peer_check_lock = trio.Lock()
+        self._older_head_bucket = TokenBucket(*log.limits.older_head_rate_limit)
+        self._newer_head_bucket = TokenBucket(*log.limits.newer_head_rate_limit)
+        self._last_check_by_peer: BoundedDict[str, float] = BoundedDict(log.limits.max_tracked_peers)
         self._unchecked: OrderedDict[str | Tree, tuple[TreeHead, str | None]] = OrderedDict()
-        self._slow_until = -math.inf
-        self.refreshed = -math.inf  # When a source was last asked for its latest head.
+        self._skip_wait_until = -math.inf
+        self.refreshed_at = -math.inf  # When a source was last asked for its latest head.
 
     @property
     def problem(self) -> str | None:
@@ -103,8 +103,8 @@ class SeenHeads:
 
     async def refresh(self, source: LogSource) -> None:
         """Fetch the latest head of `source`. Advance to it if it is newer, and otherwise only check it."""
-        self._log.refuse_when_frozen()
-        self.refreshed = trio.current_time()
+        self._log.raise_if_frozen()
+        self.refreshed_at = trio.current_time()
         try:
             head = open_head(await source.latest(), self._verifier)
         except MalformedData as error:
@@ -112,11 +112,11 @@ class SeenHeads:
         except NotFound as error:
             raise Unavailable(error.source, f"failed to get the latest tree head: {error.reason}") from error
         if self._is_newer(head):
-            await self._go_to(head, source)
+            await self._advance_to(head, source)
         else:
             await self.check(head, source.node_id)
 
-    async def go_past(self, head: TreeHead, source: LogSource) -> None:
+    async def advance_past(self, head: TreeHead, source: LogSource) -> None:
         """Advance the current head at least as far as `head`.
 
         Tries the latest head of `source` first, which saves further advances later.
@@ -128,7 +128,7 @@ class SeenHeads:
         except _FAILURES:
             pass  # Fall back to `head` itself.
         if self._is_newer(head):
-            await self._go_to(head, source)
+            await self._advance_to(head, source)
 
     async def connect(self, head: TreeHead, source: LogSource) -> None:
         """Store `head`, and advance to it if it is newer. Raises SumdbSecurityError if it is from a forked log."""
@@ -143,11 +143,11 @@ class SeenHeads:
                 await self.refresh(source)
             if self._is_newer(head):
                 raise
-            await self._log.join(head, source)
+            await self._log.prove_contains(head, source)
 
-    def begin(self, head: TreeHead, node_id: str | None) -> None:
+    def start_check(self, head: TreeHead, node_id: str | None) -> None:
         """Start fetching the tiles that `check` will need for the same head. Raises the same errors as `check`."""
-        if not self._log.compare(head) and node_id is None:
+        if not self._log.is_known_consistent(head) and node_id is None:
             self._fetch(head)
 
     async def check(self, head: TreeHead, node_id: str | None) -> None:
@@ -156,66 +156,66 @@ class SeenHeads:
         Raises SumdbSecurityError if it is inconsistent with the current head. Returns normally if it is consistent,
         and also if that cannot be determined quickly. The head is then checked later.
         """
-        if self._log.compare(head):
+        if self._log.is_known_consistent(head):
             return
-        timeout = self._log.limits.patience if trio.current_time() >= self._slow_until else 0.0
+        timeout = self._log.limits.upstream_head_start if trio.current_time() >= self._skip_wait_until else 0.0
         with trio.move_on_after(timeout) as scope:
             await self._check_contained(head, node_id)
-        if scope.cancelled_caught and not self._log.compare(head):
-            self._remember(head, node_id)
+        if scope.cancelled_caught and not self._log.is_known_consistent(head):
+            self._defer(head, node_id)
             if timeout:
-                self._slow_until = trio.current_time() + self._log.limits.again
+                self._skip_wait_until = trio.current_time() + self._log.limits.retry_interval
 
-    async def meet(self, head: TreeHead, node_id: str) -> PeerHead:
+    async def check_peer_head(self, head: TreeHead, node_id: str) -> PeerHeadResult:
         """Check a peer's own tree head, and remember it for a retry if that is not possible now."""
         if self._log.alarm is not None:
-            return PeerHead.FROZEN
+            return PeerHeadResult.FROZEN
         try:
-            outcome = await self._meet(head, node_id)
+            outcome = await self._check_peer_head(head, node_id)
         except SumdbSecurityError:
-            return PeerHead.FROZEN
+            return PeerHeadResult.FROZEN
         except _FAILURES:
-            outcome = PeerHead.LATER
-        if outcome is PeerHead.LATER:
-            self._remember(head, node_id)
+            outcome = PeerHeadResult.LATER
+        if outcome is PeerHeadResult.LATER:
+            self._defer(head, node_id)
         else:
             self._unchecked.pop(node_id, None)
         return outcome
 
-    async def try_again(self) -> None:
+    async def retry_unchecked(self) -> None:
         """Retry the unchecked heads, stopping at the first that still cannot be checked."""
         with contextlib.suppress(SumdbSecurityError):  # The alarm has already been raised.
             for key, (head, node_id) in list(self._unchecked.items()):
-                if not self._log.compare(head) and not await self._check_contained(head, node_id):
+                if not self._log.is_known_consistent(head) and not await self._check_contained(head, node_id):
                     self._unchecked.move_to_end(key)
                     return
                 self._unchecked.pop(key, None)
 
-    async def _go_to(self, head: TreeHead, source: LogSource) -> None:
+    async def _advance_to(self, head: TreeHead, source: LogSource) -> None:
         """Advance to `head`. If its tiles are unavailable, remember it so that it is checked later."""
         try:
             await self._log.merge(head, source)
         except SumdbSecurityError:
             raise
         except _FAILURES:
-            self._remember(head, source.node_id)
+            self._defer(head, source.node_id)
             raise
 
     async def _check_contained(self, head: TreeHead, node_id: str | None) -> bool:
         """Return whether the current head was proven to contain `head`. If not, remember it for a retry."""
         if node_id is not None:
             return await self._check_for_peer(head, node_id)
-        for _ in range(_ATTEMPTS):
+        for _ in range(_MAX_ATTEMPTS):
             try:
                 await self._fetch(head).wait()
             except SumdbSecurityError:
                 raise
             except _FAILURES:
                 break
-            if self._log.compare(head):
+            if self._log.is_known_consistent(head):
                 self._unchecked.pop(head.tree, None)
                 return True
-        self._remember(head, None)
+        self._defer(head, None)
         return False
 
     def _fetch(self, head: TreeHead) -> SharedWork[None]:
@@ -227,67 +227,69 @@ class SeenHeads:
         """Fetch the tiles that show whether `head` and the current head belong to the same log."""
         if not self._is_newer(head):
             with contextlib.suppress(Unavailable):
-                await self._log.join(head, self._no_source)
+                await self._log.prove_contains(head, self._no_source)
                 return
-        if not self._checks.take(now=trio.current_time()):
+        if not self._record_head_bucket.take(now=trio.current_time()):
             raise Unavailable(self._log.name, "too many tree heads are waiting for a consistency check")
-        step = self.go_past if self._is_newer(head) else self._log.join
+        step = self.advance_past if self._is_newer(head) else self._log.prove_contains
         await self._sources.with_upstream(partial(step, head))
 
     async def _check_for_peer(self, head: TreeHead, node_id: str) -> bool:
-        outcome = await self.meet(head, node_id)
-        if outcome is PeerHead.FROZEN:
-            self._log.refuse_when_frozen()
-        if outcome is PeerHead.LATER:
-            self._turn_taken(node_id)  # Otherwise each of the many heads in the peer's records would be tried.
-        return outcome is not PeerHead.LATER
+        outcome = await self.check_peer_head(head, node_id)
+        if outcome is PeerHeadResult.FROZEN:
+            self._log.raise_if_frozen()
+        if outcome is PeerHeadResult.LATER:
+            self._record_peer_check(node_id)  # Otherwise each of the many heads in the peer's records would be tried.
+        return outcome is not PeerHeadResult.LATER
 
-    async def _meet(self, head: TreeHead, node_id: str) -> PeerHead:
+    async def _check_peer_head(self, head: TreeHead, node_id: str) -> PeerHeadResult:
         if self._log.head is None:
-            return PeerHead.LATER
-        self._log.compare(head)
+            return PeerHeadResult.LATER
+        self._log.is_known_consistent(head)
         if self._is_known(head):
-            return PeerHead.KNOWN
-        if self._working.statistics().tasks_waiting >= self._log.limits.waiting:
-            return PeerHead.LATER
-        async with self._working:
+            return PeerHeadResult.KNOWN
+        if self._peer_check_lock.statistics().tasks_waiting >= self._log.limits.max_queued_heads:
+            return PeerHeadResult.LATER
+        async with self._peer_check_lock:
             if self._is_known(head):
-                return PeerHead.KNOWN
+                return PeerHeadResult.KNOWN
             is_newer = self._is_newer(head)
-            bucket = self._advances if is_newer else self._joins
-            if not self._is_turn(node_id) or not bucket.is_left(now=trio.current_time()):
-                return PeerHead.LATER
-            outcome = await (self._advance(head) if is_newer else self._join(head))
+            bucket = self._newer_head_bucket if is_newer else self._older_head_bucket
+            if not self._is_peer_due(node_id) or not bucket.has_token(now=trio.current_time()):
+                return PeerHeadResult.LATER
+            outcome = await (self._check_newer(head) if is_newer else self._check_older(head))
             bucket.take(now=trio.current_time())
-            self._turn_taken(node_id)
+            self._record_peer_check(node_id)
             return outcome
 
-    async def _join(self, head: TreeHead) -> PeerHead:
-        await self._for_peers.with_upstream(partial(self._log.join, head))
-        return PeerHead.JOINED
+    async def _check_older(self, head: TreeHead) -> PeerHeadResult:
+        await self._peer_head_sources.with_upstream(partial(self._log.prove_contains, head))
+        return PeerHeadResult.JOINED
 
-    async def _advance(self, head: TreeHead) -> PeerHead:
+    async def _check_newer(self, head: TreeHead) -> PeerHeadResult:
         try:
-            await self._for_peers.with_upstream(partial(self.connect, head))
+            await self._peer_head_sources.with_upstream(partial(self.connect, head))
         except SumdbSecurityError:
             raise
         except SumdbError:
-            return PeerHead.LATER
-        return PeerHead.JOINED if self._log.head != head else PeerHead.ADVANCED
+            return PeerHeadResult.LATER
+        return PeerHeadResult.JOINED if self._log.head != head else PeerHeadResult.ADVANCED
 
-    def _remember(self, head: TreeHead, node_id: str | None) -> None:
+    def _defer(self, head: TreeHead, node_id: str | None) -> None:
         key = node_id or head.tree
-        if key in self._unchecked or len(self._unchecked) < self._log.limits.unchecked:
+        if key in self._unchecked or len(self._unchecked) < self._log.limits.max_unchecked_heads:
             self._unchecked[key] = (head, node_id)
 
     def _is_newer(self, head: TreeHead) -> bool:
         return self._log.head is None or head.size > self._log.head.size
 
     def _is_known(self, head: TreeHead) -> bool:
-        return not self._is_newer(head) and self._log.joins(head)
+        return not self._is_newer(head) and self._log.has_chain(head)
 
-    def _is_turn(self, node_id: str) -> bool:
-        return trio.current_time() - self._turns.get(node_id, -math.inf) >= self._log.limits.again
+    def _is_peer_due(self, node_id: str) -> bool:
+        return (
+            trio.current_time() - self._last_check_by_peer.get(node_id, -math.inf) >= self._log.limits.retry_interval
+        )
 
-    def _turn_taken(self, node_id: str) -> None:
-        self._turns[node_id] = trio.current_time()
+    def _record_peer_check(self, node_id: str) -> None:
+        self._last_check_by_peer[node_id] = trio.current_time()

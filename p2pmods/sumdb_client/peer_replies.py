@@ -13,9 +13,9 @@ from p2pmods.protocol.wire.sumdb_messages import (
     AskTile,
     HeadBundle,
     NotHeld,
-    Question,
     RecordBundle,
-    Reply,
+    SumdbReply,
+    SumdbRequest,
     TileBytes,
     TileHashes,
 )
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.sumdb.tiles import Tile
     from p2pmods.sumdb.tlog import TreeHead
-    from p2pmods.sumdb_client.log import CheckedLog
-    from p2pmods.sumdb_client.records import ChecksumRecords
+    from p2pmods.sumdb_client.log import VerifiedLog
+    from p2pmods.sumdb_client.records import RecordCache
 
-_FRAME: Final = 64  # Bytes in a bundle besides its text, note and tiles.
-_TILE_FRAME: Final = 16  # Bytes in an encoded tile besides its hashes.
+_BUNDLE_OVERHEAD: Final = 64  # Bytes in a bundle besides its text, note and tiles.
+_TILE_OVERHEAD: Final = 16  # Bytes in an encoded tile besides its hashes.
 
 
 class PeerReplies:
@@ -41,48 +41,48 @@ class PeerReplies:
     A module path that `may_share_path` rejects is private, and gets the same reply as a record that is not cached.
     """
 
-    def __init__(self, log: CheckedLog, records: ChecksumRecords, may_name: Callable[[str], bool]) -> None:
+    def __init__(self, log: VerifiedLog, records: RecordCache, may_share_path: Callable[[str], bool]) -> None:
         self._log = log
         self._records = records
-        self._may_name = may_name
+        self._may_share_path = may_share_path
 
-    def reply(self, question: Question) -> Reply:
+    def reply(self, request: SumdbRequest) -> SumdbReply:
         """Return the reply to `request`. Never fetches or waits, and reads at most a few tiles from disk."""
         head = self._log.head
-        if question.database != self._log.name or head is None or len(head.note) > MAX_NOTE:
+        if request.database != self._log.name or head is None or len(head.note) > MAX_NOTE:
             return NotHeld()
-        if isinstance(question, AskRecord):
-            return self._record(question.module, head, question.size, question.levels)
-        if isinstance(question, AskTile):
-            return self._tile(question.tile, head)
-        return self._head(question, head)
+        if isinstance(request, AskRecord):
+            return self._record(request.module, head, request.size, request.levels)
+        if isinstance(request, AskTile):
+            return self._tile(request.tile, head)
+        return self._head(request, head)
 
-    def _record(self, module: ModuleVersion, head: TreeHead, asker: int, levels: int) -> Reply:
-        proven = self._records.held(module) if self._may_name(module.path) else None
+    def _record(self, module: ModuleVersion, head: TreeHead, peer_tree_size: int, levels: int) -> SumdbReply:
+        proven = self._records.cached(module) if self._may_share_path(module.path) else None
         if proven is None or len(proven.record.text) > MAX_TEXT:
             return NotHeld()
         record = proven.record
-        wanted = tiles_for_record(record.id, head.size, asker, levels)
-        tiles = self._held(wanted, MAX_MESSAGE - _FRAME - len(record.text) - len(head.note))
+        wanted = tiles_for_record(record.id, head.size, peer_tree_size, levels)
+        tiles = self._cached_tiles(wanted, MAX_MESSAGE - _BUNDLE_OVERHEAD - len(record.text) - len(head.note))
         return RecordBundle(record.id, record.text, head.note, tiles)
 
-    def _tile(self, tile: Tile, head: TreeHead) -> Reply:
+    def _tile(self, tile: Tile, head: TreeHead) -> SumdbReply:
         if width_in(tile.position, head.size) < tile.width:
             return NotHeld()
-        cached = self._log.held_tile(tile.position)
+        cached = self._log.cached_tile(tile.position)
         return NotHeld() if cached is None else TileBytes(cached[: tile.size])
 
-    def _head(self, question: AskHead, head: TreeHead) -> Reply:
-        wanted = () if question.size is None else tiles_for_head(head.size, question.size)
-        return HeadBundle(head.note, self._held(wanted, MAX_MESSAGE - _FRAME - len(head.note)))
+    def _head(self, request: AskHead, head: TreeHead) -> SumdbReply:
+        wanted = () if request.size is None else tiles_for_head(head.size, request.size)
+        return HeadBundle(head.note, self._cached_tiles(wanted, MAX_MESSAGE - _BUNDLE_OVERHEAD - len(head.note)))
 
-    def _held(self, wanted: Iterable[Tile], room: int) -> tuple[TileHashes, ...]:
+    def _cached_tiles(self, tiles: Iterable[Tile], free_bytes: int) -> tuple[TileHashes, ...]:
         """Return the cached tiles among `tiles` that fit into `free_bytes` of a message."""
         found: list[TileHashes] = []
-        for tile in wanted:
-            cached = self._log.held_tile(tile.position)
-            if cached is None or tile.size + _TILE_FRAME > room:
+        for tile in tiles:
+            cached = self._log.cached_tile(tile.position)
+            if cached is None or tile.size + _TILE_OVERHEAD > free_bytes:
                 continue
-            room -= tile.size + _TILE_FRAME
+            free_bytes -= tile.size + _TILE_OVERHEAD
             found.append(TileHashes(tile.level, tile.index, cached[: tile.size]))
         return tuple(found)

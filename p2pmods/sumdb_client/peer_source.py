@@ -11,8 +11,8 @@ from p2pmods.protocol.wire.sumdb_messages import (
     AskTile,
     HeadBundle,
     NotHeld,
-    Question,
     RecordBundle,
+    SumdbRequest,
     TileBytes,
 )
 from p2pmods.sumdb.bundle import MAX_LEVELS
@@ -23,23 +23,23 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.sumdb.tiles import Position, Tile
-    from p2pmods.sumdb_client.log import CheckedLog
+    from p2pmods.sumdb_client.log import VerifiedLog
 
-_FEW: Final = 8  # A level with more tiles than this counts as incomplete, without checking each.
+_MAX_TILES_TO_CHECK: Final = 8  # A level with more tiles than this counts as incomplete, without checking each.
 
 T = TypeVar("T")
 
 
-class PeerChecksumSource(Protocol):
+class PeerSumdbSource(Protocol):
     """The part of the mesh that the checksum database client uses."""
 
     async def candidates(self, module: ModuleVersion | None) -> Sequence[str]:
         """Return the peers to ask, best first, for the record of `module`, or for heads and tiles if it is None."""
 
-    async def ask(self, node_id: str, question: Question) -> object:
+    async def ask(self, node_id: str, request: SumdbRequest) -> object:
         """Send `request` to a peer and return its decoded reply. Raises PeerTimeout if none arrives in time."""
 
-    def blame(self, error: PeerError) -> None:
+    def ban(self, error: PeerError) -> None:
         """Ban the peer named in `error`, whose reply was invalid or late."""
 
 
@@ -49,10 +49,10 @@ class NoPeers:
     async def candidates(self, module: ModuleVersion | None) -> Sequence[str]:
         return ()
 
-    async def ask(self, node_id: str, question: Question) -> object:
+    async def ask(self, node_id: str, request: SumdbRequest) -> object:
         raise PeerError(node_id, "unreachable because this node is not in a swarm")
 
-    def blame(self, error: PeerError) -> None:
+    def ban(self, error: PeerError) -> None:
         return
 
 
@@ -61,8 +61,8 @@ class PeerLog:
 
     def __init__(
         self,
-        log: CheckedLog,
-        peers: Callable[[], PeerChecksumSource],
+        log: VerifiedLog,
+        peers: Callable[[], PeerSumdbSource],
         node_id: str,
         bundle: RecordBundle | None = None,
     ) -> None:
@@ -71,22 +71,22 @@ class PeerLog:
         self._peers = peers
         self._bundle = bundle
         self._note: bytes | None = None
-        self._brought: dict[Position, bytes] = {}
+        self._bundled_tiles: dict[Position, bytes] = {}
 
     async def latest(self) -> bytes:
         if self._note is None:
-            request = AskHead(self._log.name, _size(self._log))
-            return self._take(await self._ask(request, HeadBundle, "a tree head"))
+            request = AskHead(self._log.name, _tree_size(self._log))
+            return self._unpack(await self._ask(request, HeadBundle, "a tree head"))
         return self._note
 
     async def lookup(self, module: ModuleVersion) -> bytes:
         if self._bundle is None:
-            self._bundle = await self._ask(self._question(module), RecordBundle, f"the record of {module}")
+            self._bundle = await self._ask(self._record_request(module), RecordBundle, f"the record of {module}")
         bundle = self._bundle
-        return format_lookup(Record(bundle.id, bundle.text), self._take(bundle))
+        return format_lookup(Record(bundle.id, bundle.text), self._unpack(bundle))
 
     async def tile(self, tile: Tile) -> bytes:
-        bundled = self._brought.get(tile.position, b"")
+        bundled = self._bundled_tiles.get(tile.position, b"")
         if len(bundled) >= tile.size:
             return bundled[: tile.size]
         request = AskTile(self._log.name, tile.level, tile.index, tile.width)
@@ -95,40 +95,42 @@ class PeerLog:
             raise PeerError(self.node_id, f"sent {len(reply.hashes)} bytes for tile/{tile.path}")
         return reply.hashes
 
-    def _question(self, module: ModuleVersion) -> AskRecord:
+    def _record_request(self, module: ModuleVersion) -> AskRecord:
         try:
-            return AskRecord(self._log.name, module.path, module.version, _size(self._log), levels_wanted(self._log))
+            return AskRecord(
+                self._log.name, module.path, module.version, _tree_size(self._log), incomplete_levels(self._log)
+            )
         except ValueError as error:
             raise Unavailable(self.node_id, f"cannot request {module}: {error}") from error
 
-    def _take(self, bundle: RecordBundle | HeadBundle) -> bytes:
+    def _unpack(self, bundle: RecordBundle | HeadBundle) -> bytes:
         """Remember the tiles and the note in `bundle`, and return the note."""
         self._note = bundle.note
-        self._brought |= {(tile.level, tile.index): tile.hashes for tile in bundle.tiles}
+        self._bundled_tiles |= {(tile.level, tile.index): tile.hashes for tile in bundle.tiles}
         return self._note
 
-    async def _ask(self, question: Question, wanted: type[T], what: str) -> T:
-        reply = await self._peers().ask(self.node_id, question)
+    async def _ask(self, request: SumdbRequest, reply_type: type[T], what: str) -> T:
+        reply = await self._peers().ask(self.node_id, request)
         if isinstance(reply, NotHeld):
             raise Unavailable(self.node_id, f"does not have {what}")
-        if not isinstance(reply, wanted):
+        if not isinstance(reply, reply_type):
             raise PeerError(
                 self.node_id, f"sent an unexpected {type(reply).__name__} in response to a request for {what}"
             )
         return reply
 
 
-def levels_wanted(log: CheckedLog) -> int:
+def incomplete_levels(log: VerifiedLog) -> int:
     """Return how many of the lowest tile levels may be incomplete locally. All higher levels are fully cached."""
-    size = _size(log)
+    size = _tree_size(log)
     if not size:
         return MAX_LEVELS
     for level in reversed(range((size.bit_length() + 7) // 8)):
         count = -(-(size >> 8 * level) // 256)
-        if count > _FEW or any(log.held_tile((level, index)) is None for index in range(count)):
+        if count > _MAX_TILES_TO_CHECK or any(log.cached_tile((level, index)) is None for index in range(count)):
             return level + 1
     return 0
 
 
-def _size(log: CheckedLog) -> int:
+def _tree_size(log: VerifiedLog) -> int:
     return log.head.size if log.head else 0

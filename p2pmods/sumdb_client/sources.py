@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from p2pmods.concurrency.race import Attempt, NoOffer, race
-from p2pmods.concurrency.request_context import in_haste
-from p2pmods.concurrency.waiters import is_awaited, patience
+from p2pmods.concurrency.request_context import fail_fast
+from p2pmods.concurrency.waiters import has_waiting_client, timeout_unless_client_waits
 from p2pmods.errors import (
     MalformedData,
     NotFound,
@@ -22,7 +22,7 @@ from p2pmods.errors import (
     Unavailable,
 )
 from p2pmods.sumdb_client.peer_source import PeerLog
-from p2pmods.upstream.errors import Silent
+from p2pmods.upstream.errors import Unresponsive
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle
-    from p2pmods.sumdb_client.log import CheckedLog
-    from p2pmods.sumdb_client.peer_source import PeerChecksumSource
+    from p2pmods.sumdb_client.log import VerifiedLog
+    from p2pmods.sumdb_client.peer_source import PeerSumdbSource
     from p2pmods.sumdb_client.upstream_source import LogSource
 
 
@@ -46,20 +46,20 @@ class LogSources:
 
     def __init__(
         self,
-        log: CheckedLog,
+        log: VerifiedLog,
         upstream: LogSource,
-        peers: Callable[[], PeerChecksumSource],
-        may_name: Callable[[str], bool],
+        peers: Callable[[], PeerSumdbSource],
+        may_share_path: Callable[[str], bool],
         nursery: Tasks,
     ) -> None:
         self._log = log
         self._limits = log.limits
         self._upstream = upstream
         self._peers = peers
-        self._may_name = may_name
+        self._may_share_path = may_share_path
         self._nursery = nursery
 
-    async def use(self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None = None) -> T:
+    async def fetch(self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None = None) -> T:
         """Run `attempt` against the upstream and then against peers, and return the first successful result.
 
         This is a hedged request. Peers are tried once the upstream has failed or used up its head start, because a
@@ -74,15 +74,20 @@ class LogSources:
         attempts = [
             # This attempt continues even if a peer wins, because later requests need to know whether the upstream is
             # reachable.
-            Attempt(partial(self.with_upstream, attempt), self._limits.patience, final, lasting=self._nursery),
-            Attempt(partial(self._with_peers, attempt, module, tried_peers), final=Exception),
+            Attempt(
+                partial(self.with_upstream, attempt),
+                self._limits.upstream_head_start,
+                final,
+                background=self._nursery,
+            ),
+            Attempt(partial(self._with_peers, attempt, module, tried_peers), final_errors=Exception),
         ]
         try:
-            return await race(attempts, losing=Exception)
+            return await race(attempts, recoverable=Exception)
         except NoOffer:
             raise Unavailable(self._log.name, "the node is shutting down") from None
         except P2pmodsError as failure:
-            if isinstance(failure, Silent) and is_awaited():
+            if isinstance(failure, Unresponsive) and has_waiting_client():
                 return await self.with_upstream(attempt, is_hasty=False)
             if isinstance(failure, final) or not tried_peers:
                 raise
@@ -91,15 +96,15 @@ class LogSources:
             ) from failure
 
     async def _with_peers(
-        self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, asked: list[str]
+        self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, tried_peers: list[str]
     ) -> T:
-        if module is None or self._may_name(module.path):
-            asked += (await self._peers().candidates(module))[: self._limits.peers]
-        for node_id in asked:
+        if module is None or self._may_share_path(module.path):
+            tried_peers += (await self._peers().candidates(module))[: self._limits.max_peers]
+        for node_id in tried_peers:
             try:
                 return await self.with_peer(node_id, attempt)
             except PeerError as error:
-                self._peers().blame(error)
+                self._peers().ban(error)
             except SourceError:
                 pass  # This peer cannot help; try the next.
         raise NoOffer
@@ -109,9 +114,9 @@ class LogSources:
 
         With `fail_fast`, give up early on an unresponsive host so that peers can be tried.
         """
-        with in_haste(0.0 if is_hasty else math.inf), patience(self._limits.upstream):
+        with fail_fast(0.0 if is_hasty else math.inf), timeout_unless_client_waits(self._limits.upstream_timeout):
             return await attempt(self._upstream)
-        raise Unavailable(self._log.name, f"lookup timed out after {self._limits.upstream:.0f} seconds")
+        raise Unavailable(self._log.name, f"lookup timed out after {self._limits.upstream_timeout:.0f} seconds")
 
     async def with_peer(
         self, node_id: str, attempt: Callable[[LogSource], Awaitable[T]], bundle: RecordBundle | None = None
@@ -123,10 +128,10 @@ class LogSources:
         """
         source = PeerLog(self._log, self._peers, node_id, bundle)
         try:
-            with trio.fail_after(self._limits.peer):
+            with trio.fail_after(self._limits.peer_timeout):
                 return await attempt(source)
         except trio.TooSlowError:
-            raise Unavailable(node_id, f"lookup timed out after {self._limits.peer:.0f} seconds") from None
+            raise Unavailable(node_id, f"lookup timed out after {self._limits.peer_timeout:.0f} seconds") from None
         except SumdbSecurityError:
             raise
         except (SumdbError, MalformedData) as error:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from p2pmods.concurrency.waiters import patience
+from p2pmods.concurrency.waiters import timeout_unless_client_waits
 from p2pmods.errors import MalformedData, NotFound, Unavailable
 from p2pmods.sumdb.note import MAX_NOTE
 from p2pmods.sumdb.records import MAX_LOOKUP, lookup_path
@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.sumdb.tiles import Tile
 
-MAX_REQUESTS: Final = 24  # Concurrent requests. A cold build makes about 1,600 in total.
-DEADLINE: Final = 45.0  # Seconds for a response that no client is waiting for, including retries.
+MAX_IN_FLIGHT: Final = 24  # Concurrent requests. A cold build makes about 1,600 in total.
+REQUEST_TIMEOUT: Final = 45.0  # Seconds for a response that no client is waiting for, including retries.
 MAX_DATA_TILE: Final = 1 << 20  # Bytes. A data tile has 256 records of about 300 bytes each.
 
 
@@ -61,7 +61,7 @@ class RemoteLog:
         self._name = name
         self._url = url
         self._source = source
-        self._limiter = trio.CapacityLimiter(MAX_REQUESTS)
+        self._limiter = trio.CapacityLimiter(MAX_IN_FLIGHT)
 
     async def latest(self) -> bytes:
         return await self._read("latest", MAX_NOTE)
@@ -72,11 +72,11 @@ class RemoteLog:
     async def tile(self, tile: Tile) -> bytes:
         """Return a tile. If a partial tile no longer exists, request the full one, as the `go` command does."""
         try:
-            return _exact(await self._read(f"tile/{tile.path}", tile.size), tile)
+            return _check_size(await self._read(f"tile/{tile.path}", tile.size), tile)
         except NotFound as error:
             if tile.is_full:
                 raise Unavailable(error.source, f"missing tile/{tile.path}: {error.reason}") from error
-        return _exact(await self.tile(tile.full), tile.full)[: tile.size]
+        return _check_size(await self.tile(tile.full), tile.full)[: tile.size]
 
     async def data_tile(self, tile: Tile) -> bytes:
         """Return the texts of the records under the level-0 `tile`, separated by blank lines."""
@@ -85,10 +85,10 @@ class RemoteLog:
     async def _read(self, endpoint: str, limit: int) -> bytes:
         body = None
         async with self._limiter:
-            with patience(DEADLINE):
+            with timeout_unless_client_waits(REQUEST_TIMEOUT):
                 body = await self._source.fetch_sumdb(self._name, endpoint, url=self._url)
         if body is None:
-            raise Unavailable(self._name, f"request for {endpoint} timed out after {DEADLINE:.0f} seconds")
+            raise Unavailable(self._name, f"request for {endpoint} timed out after {REQUEST_TIMEOUT:.0f} seconds")
         if len(body) > limit:
             raise MalformedData(endpoint, f"{len(body)} bytes exceeds the limit of {limit}")
         return body
@@ -115,7 +115,7 @@ class NoSource:
         return Unavailable(self._name, f"{what} is not cached")
 
 
-def _exact(body: bytes, tile: Tile) -> bytes:
+def _check_size(body: bytes, tile: Tile) -> bytes:
     if len(body) != tile.size:
         raise MalformedData(f"tile/{tile.path}", f"got {len(body)} bytes, want {tile.size}")
     return body

@@ -19,9 +19,11 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-PATIENCE: Final = 2.0  # seconds to wait for a virus scanner or indexer to release a file, as in Go's robustio
-_HELD: Final = (5, 32)  # ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION
-_REMOTE: Final = re.compile(
+FILE_IN_USE_TIMEOUT: Final = (
+    2.0  # seconds to wait for a virus scanner or indexer to release a file, as in Go's robustio
+)
+_FILE_IN_USE_ERRORS: Final = (5, 32)  # ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION
+_NETWORK_FILE_SYSTEMS: Final = re.compile(
     r"nfs\d*|cifs|smb\w*|9p|afs|afpfs|webdav|ceph|lustre|beegfs|fuse\.(sshfs|s3fs|rclone|glusterfs)"
 )
 _OCTAL: Final = re.compile(r"\\([0-7]{3})")
@@ -37,16 +39,16 @@ if sys.platform == "win32":
     _SHARED: Final = 0x7  # FILE_SHARE_READ, FILE_SHARE_WRITE, and FILE_SHARE_DELETE, which allows renaming too
     _CREATE_NEW, _CREATE_ALWAYS, _OPEN_EXISTING, _OPEN_ALWAYS, _TRUNCATE_EXISTING = range(1, 6)
     _DELETE: Final = 0x10000  # the right to rename or remove
-    _THE_LINK_ITSELF: Final = 0x200000  # FILE_FLAG_OPEN_REPARSE_POINT
+    _OPEN_REPARSE_POINT: Final = 0x200000  # FILE_FLAG_OPEN_REPARSE_POINT
     _DISPOSITION_EX, _RENAME_EX = 21, 22  # FILE_INFO_BY_HANDLE_CLASS
     # flags for both classes: act with POSIX semantics, which frees the name even if the file is open
-    _AS_POSIX: Final = 0x3
+    _POSIX_SEMANTICS: Final = 0x3
     _NORMAL: Final = 0x80  # FILE_ATTRIBUTE_NORMAL
     _INVALID: Final = wintypes.HANDLE(-1).value
     _END_OF_FILE: Final = 38  # ERROR_HANDLE_EOF
-    _MOST: Final = 1 << 30  # bytes per call, because the counts have 32 bits
+    _MAX_IO_SIZE: Final = 1 << 30  # bytes per call, because the counts have 32 bits
 
-    class _Offset(ctypes.Structure):
+    class _Overlapped(ctypes.Structure):
         """The Win32 OVERLAPPED structure, used here only for its file offset."""
 
         _fields_ = (
@@ -76,7 +78,7 @@ if sys.platform == "win32":
             wintypes.LPVOID,
             wintypes.DWORD,
             wintypes.LPDWORD,
-            ctypes.POINTER(_Offset),
+            ctypes.POINTER(_Overlapped),
         )
 
     def open_file(path: Path | str, flags: int, _mode: int = 0o777) -> int:
@@ -98,16 +100,16 @@ if sys.platform == "win32":
             raise
 
     def _read_at(descriptor: int, offset: int, length: int) -> bytes:
-        buffer, count = ctypes.create_string_buffer(min(length, _MOST)), wintypes.DWORD()
-        overlapped = _Offset(low=offset & 0xFFFFFFFF, high=offset >> 32)
+        buffer, count = ctypes.create_string_buffer(min(length, _MAX_IO_SIZE)), wintypes.DWORD()
+        overlapped = _Overlapped(low=offset & 0xFFFFFFFF, high=offset >> 32)
         succeeded = _kernel.ReadFile(msvcrt.get_osfhandle(descriptor), buffer, len(buffer), count, overlapped)
         if not succeeded and ctypes.get_last_error() != _END_OF_FILE:
             raise _last_error()
         return ctypes.string_at(buffer, count.value)
 
     def _write_at(descriptor: int, offset: int, data: memoryview) -> int:
-        part, count = bytes(data[:_MOST]), wintypes.DWORD()
-        overlapped = _Offset(low=offset & 0xFFFFFFFF, high=offset >> 32)
+        part, count = bytes(data[:_MAX_IO_SIZE]), wintypes.DWORD()
+        overlapped = _Overlapped(low=offset & 0xFFFFFFFF, high=offset >> 32)
         if not _kernel.WriteFile(msvcrt.get_osfhandle(descriptor), part, len(part), count, overlapped):
             raise _last_error()
         return count.value
@@ -117,19 +119,21 @@ if sys.platform == "win32":
             os.replace(source, target)  # noqa: PTH105
         except PermissionError:  # MoveFileEx cannot replace an open file.
             name = str(target.absolute()).encode("utf-16-le", "surrogatepass")
-            if not _tell(source, _RENAME_EX, struct.pack("IPI", _AS_POSIX, 0, len(name)) + name + bytes(2)):
+            if not _set_file_information(
+                source, _RENAME_EX, struct.pack("IPI", _POSIX_SEMANTICS, 0, len(name)) + name + bytes(2)
+            ):
                 raise
 
     def _unlink(path: Path) -> None:
-        if not _tell(path, _DISPOSITION_EX, struct.pack("I", _AS_POSIX)):
+        if not _set_file_information(path, _DISPOSITION_EX, struct.pack("I", _POSIX_SEMANTICS)):
             os.unlink(path)  # noqa: PTH108
 
-    def _tell(path: Path, kind: int, information: bytes) -> bool:
+    def _set_file_information(path: Path, kind: int, information: bytes) -> bool:
         """Call SetFileInformationByHandle and return whether it succeeded.
 
         NTFS supports the two information classes used here, but FAT and most network shares do not.
         """
-        handle = _kernel.CreateFileW(str(path), _DELETE, _SHARED, None, _OPEN_EXISTING, _THE_LINK_ITSELF, None)
+        handle = _kernel.CreateFileW(str(path), _DELETE, _SHARED, None, _OPEN_EXISTING, _OPEN_REPARSE_POINT, None)
         if handle == _INVALID:
             return False
         succeeded = _kernel.SetFileInformationByHandle(handle, kind, information, len(information))
@@ -160,32 +164,32 @@ else:
         os.unlink(path)  # noqa: PTH108
 
 
-def reading(path: Path) -> BinaryIO:
+def open_for_reading(path: Path) -> BinaryIO:
     """Like `path.open("rb")`, but allow the file to be replaced or removed while it is open. Raises OSError."""
     return open(path, "rb", opener=open_file)
 
 
 def rename(source: Path, target: Path) -> None:
     """Like `os.replace`, but also work on Windows while the file is open."""
-    _patiently(lambda: _replace(source, target))
+    _retry_while_in_use(lambda: _replace(source, target))
 
 
 def unlink(path: Path) -> None:
     """Like `os.unlink`, but also work on Windows while the file is open."""
-    _patiently(lambda: _unlink(path))
+    _retry_while_in_use(lambda: _unlink(path))
 
 
-def _patiently(attempt: Callable[[], None]) -> None:
+def _retry_while_in_use(attempt: Callable[[], None]) -> None:
     """Call `attempt`, retrying with backoff while Windows reports that another program is using the file."""
-    deadline, pause = time.monotonic() + PATIENCE, 0.001
+    deadline, pause = time.monotonic() + FILE_IN_USE_TIMEOUT, 0.001
     while True:
         try:
             return attempt()
         except OSError as error:
-            if getattr(error, "winerror", None) not in _HELD or time.monotonic() > deadline:
+            if getattr(error, "winerror", None) not in _FILE_IN_USE_ERRORS or time.monotonic() > deadline:
                 raise
         time.sleep(pause)
-        pause = min(2 * pause, PATIENCE / 10)
+        pause = min(2 * pause, FILE_IN_USE_TIMEOUT / 10)
 
 
 def sync(descriptor: int) -> None:
@@ -216,7 +220,7 @@ def sync_directory(path: Path) -> None:
             os.close(descriptor)
 
 
-def write_whole(path: Path, data: bytes, *, scratch: Path | None = None, is_synced: bool = True) -> None:
+def write_atomic(path: Path, data: bytes, *, scratch: Path | None = None, is_synced: bool = True) -> None:
     """Atomically replace `path` with `data`, readable only by its owner. Raises OSError.
 
     The temporary file is created in the directory `scratch`, or else next to `path`. Pass `is_synced=False` for a
@@ -262,7 +266,7 @@ def pwrite(descriptor: int, offset: int, data: bytes) -> None:
         offset += written
 
 
-def remote_kind(directory: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str | None:
+def network_file_system_type(directory: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str | None:
     """Return the type of network file system that `directory` is on, or None if it is local or unknown."""
     path = directory.resolve()
     if str(path).startswith("\\\\"):
@@ -271,7 +275,7 @@ def remote_kind(directory: Path, mounts: Path = Path("/proc/self/mountinfo")) ->
     for point, point_kind in _mount_points(mounts):
         if path.is_relative_to(point) and len(point.parts) >= len(deepest.parts):
             deepest, kind = point, point_kind
-    return kind if _REMOTE.fullmatch(kind) else None
+    return kind if _NETWORK_FILE_SYSTEMS.fullmatch(kind) else None
 
 
 def _mount_points(mounts: Path) -> Iterator[tuple[Path, str]]:

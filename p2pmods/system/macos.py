@@ -15,27 +15,27 @@ import sys
 from typing import Final
 
 NO_ROUTE: Final = os.strerror(errno.EHOSTUNREACH)
-ALLOW: Final = "allow Python or p2pmods in System Settings > Privacy & Security > Local Network"
+ALLOW_HINT: Final = "allow Python or p2pmods in System Settings > Privacy & Security > Local Network"
 _MDNS: Final = ("224.0.0.251", 5353)
-_NO_QUESTION: Final = bytes(12)  # an empty DNS query, which gets no response
+_EMPTY_QUERY: Final = bytes(12)  # an empty DNS query, which gets no response
 
 
-def guards_local_network() -> bool:
+def restricts_local_network() -> bool:
     """Return whether this is macOS 15 (Darwin 24) or later."""
     system: str = sys.platform
     return system == "darwin" and int(platform.release().partition(".")[0]) >= 24
 
 
-def is_kept_from(address: str) -> bool:
+def is_local_network_blocked(address: str) -> bool:
     """Return whether this process is blocked from the network on which this machine has the IPv4 `address`.
 
     The probe is a multicast packet, which needs neither a route nor a receiver.
     """
-    if guards_local_network():
+    if restricts_local_network():
         try:
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
                 probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(address))
-                probe.sendto(_NO_QUESTION, _MDNS)
+                probe.sendto(_EMPTY_QUERY, _MDNS)
         except OSError as error:
             return error.errno == errno.EHOSTUNREACH
     return False

@@ -13,34 +13,34 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-STARTED: Final = 600.0  # seconds; an unpacked directory this old would be locked if its process were alive
+STALE_UNPACKED_AGE: Final = 600.0  # seconds; an unpacked directory this old would be locked if its process were alive
 
 
-def one_file() -> Path | None:
+def standalone_binary() -> Path | None:
     """Return the path of the standalone binary if this process was started from it, or None."""
     return Path(sys.executable) if getattr(sys, "frozen", False) else None
 
 
-def own_arguments() -> list[str]:
+def p2pmods_arguments() -> list[str]:
     """Return the arguments that make `sys.executable` run p2pmods.
 
     `-P` prevents imports from the current directory.
     """
-    return ["-P", "-m", "p2pmods"] if one_file() is None else []
+    return ["-P", "-m", "p2pmods"] if standalone_binary() is None else []
 
 
 def install_directory() -> Path:
     """Return the directory in which p2pmods is permanently installed."""
-    file = one_file()
+    file = standalone_binary()
     return Path(sys.prefix) if file is None else file.parent
 
 
-def started_process(pid: int, proc: Path) -> int:
+def launcher_pid(pid: int, proc: Path) -> int:
     """Return the PID of the process that was launched to run the node `pid`.
 
     For the standalone binary this is the parent, which unpacks the files and waits for its child.
     """
-    if one_file() is None:
+    if standalone_binary() is None:
         return pid
     try:
         return int((proc / str(pid) / "stat").read_text().rpartition(")")[2].split()[1])
@@ -48,13 +48,13 @@ def started_process(pid: int, proc: Path) -> int:
         return pid
 
 
-def free_children() -> None:
+def reset_child_environment() -> None:
     """Undo PyInstaller's changes to the environment that child processes inherit.
 
     Children then use the system's libraries, and a child p2pmods unpacks its own files, because a node may outlive
     the process that started it.
     """
-    if one_file() is None:
+    if standalone_binary() is None:
         return
     os.environ["PYINSTALLER_RESET_ENVIRONMENT"] = "1"
     if sys.platform == "linux":
@@ -64,7 +64,7 @@ def free_children() -> None:
             os.environ["LD_LIBRARY_PATH"] = before
 
 
-def hold_unpacked() -> None:
+def lock_unpacked_directory() -> None:
     """Lock this process's unpacked directory until it exits, and remove those left by killed processes.
 
     systemd-tmpfiles deletes old temporary files, but skips a directory that it cannot lock; see tmpfiles.d(5). It
@@ -79,7 +79,7 @@ def hold_unpacked() -> None:
         with suppress(OSError):
             status = other.lstat()
             is_ours = status.st_uid == os.geteuid() and (other / "p2pmods").is_dir()
-            if is_ours and time.time() - status.st_mtime > STARTED:
+            if is_ours and time.time() - status.st_mtime > STALE_UNPACKED_AGE:
                 lock = _lock(other, wait=False)
                 shutil.rmtree(other, ignore_errors=True)
                 os.close(lock)
@@ -98,7 +98,7 @@ def _lock(directory: Path, *, wait: bool = True) -> int:
     return descriptor
 
 
-def licences() -> str:
+def licenses() -> str:
     """Return the license texts of p2pmods and of all packages installed or bundled with it."""
     from importlib.metadata import distributions  # slow to load
 

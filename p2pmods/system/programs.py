@@ -18,21 +18,21 @@ if TYPE_CHECKING:
 
 EXE: Final = ".exe" if sys.platform == "win32" else ""
 _SCRIPTS: Final = (".bat", ".cmd") if EXE else ()
-_ENDINGS: Final = (".com", EXE, *_SCRIPTS) if EXE else ("",)  # the PATHEXT extensions that CreateProcess can start
+_EXTENSIONS: Final = (".com", EXE, *_SCRIPTS) if EXE else ("",)  # the PATHEXT extensions that CreateProcess can start
 _PLAIN_WORD: Final = re.compile(r"[\w@+:./\\-]+")
 
 
-def look_path(name: str, environ: Mapping[str, str], *, as_a_shell: bool = False) -> str | None:
+def look_path(name: str, environ: Mapping[str, str], *, like_shell: bool = False) -> str | None:
     """Return the program `name`, which is either a path or looked up on PATH in `environ`, or None.
 
     Relative PATH entries such as `.` are searched only with `like_shell`, which is for a command that the user typed.
     """
-    names = [name] if name.lower().endswith(_ENDINGS) else [name + extension for extension in _ENDINGS]
+    names = [name] if name.lower().endswith(_EXTENSIONS) else [name + extension for extension in _EXTENSIONS]
     if Path(name).name == name:
-        entries = _variable("PATH", environ, os.defpath).split(os.pathsep)
+        entries = _getenv("PATH", environ, os.defpath).split(os.pathsep)
         if EXE:  # On Windows an empty entry has no meaning, and most machines have one.
             entries = [entry.strip('"') for entry in entries if entry]
-        directories = [Path(entry) for entry in entries if as_a_shell or Path(entry).is_absolute()]
+        directories = [Path(entry) for entry in entries if like_shell or Path(entry).is_absolute()]
         names = [f"{directory}{os.sep}{candidate}" for directory in directories for candidate in names]
     return next(
         (candidate for candidate in names if os.access(candidate, os.X_OK) and Path(candidate).is_file()), None
@@ -50,16 +50,16 @@ def invocation(command: Sequence[str | Path], environ: Mapping[str, str]) -> lis
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
     if not program.lower().endswith(_SCRIPTS):
         return [program, *arguments]
-    words = " ".join(_for_cmd(word, environ) for word in (str(Path(program).absolute()), *arguments))
-    return f'"{of_windows("cmd")}" /d /v:off /s /c "{words}"'
+    words = " ".join(_quote_for_cmd(word, environ) for word in (str(Path(program).absolute()), *arguments))
+    return f'"{windows_program("cmd")}" /d /v:off /s /c "{words}"'
 
 
-def of_windows(name: str) -> str:
+def windows_program(name: str) -> str:
     """Return the path of a program in Windows' System32 directory, regardless of PATH."""
     return str(Path(os.environ.get("SYSTEMROOT", "C:\\Windows"), "System32", f"{name}.exe"))
 
 
-def _for_cmd(word: str, environ: Mapping[str, str]) -> str:
+def _quote_for_cmd(word: str, environ: Mapping[str, str]) -> str:
     """Quote an argument for a batch script, such as a version manager's `go.cmd`.
 
     cmd.exe parses these arguments, so an unquoted `|` would start another command. Quoting cannot protect a newline
@@ -67,13 +67,13 @@ def _for_cmd(word: str, environ: Mapping[str, str]) -> str:
     """
     if _PLAIN_WORD.fullmatch(word):
         return word
-    if set(word) & set("\r\n") or any(_variable(name, environ) for name in re.findall("%([^%:]+)(?=[%:])", word)):
+    if set(word) & set("\r\n") or any(_getenv(name, environ) for name in re.findall("%([^%:]+)(?=[%:])", word)):
         raise OSError(errno.EINVAL, "cannot pass a newline or a %VARIABLE% to a .bat or .cmd file")
     return '"' + re.sub(r'(\\*)("|\Z)', r"\1\1\2\2", word) + '"'
 
 
-def _variable(name: str, environ: Mapping[str, str], otherwise: str = "") -> str:
+def _getenv(name: str, environ: Mapping[str, str], default: str = "") -> str:
     """Return an environment variable, ignoring case in its name on Windows."""
     if EXE:
-        return next((value for key, value in environ.items() if key.upper() == name.upper()), otherwise)
-    return environ.get(name, otherwise)
+        return next((value for key, value in environ.items() if key.upper() == name.upper()), default)
+    return environ.get(name, default)

@@ -24,11 +24,11 @@ _ZIP64_FROM = 0xFFFF  # entries; archive/zip.uint16max
 
 def make_module_zip(module: ModuleVersion, files: Mapping[str, bytes]) -> bytes:
     """Return the zip of `module` with `files`, in order. The names are relative to the module's root."""
-    return craft_zip(Crafted(f"{module}/{name}".encode(), content) for name, content in files.items())
+    return craft_zip(CraftedEntry(f"{module}/{name}".encode(), content) for name, content in files.items())
 
 
 @dataclass(frozen=True, slots=True)
-class Crafted:
+class CraftedEntry:
     """One zip entry, which is valid unless a field overrides part of it.
 
     `local` and `central` override individual fields of the two headers: needed, flags, method, time, date, crc,
@@ -49,7 +49,7 @@ class Crafted:
 
 
 @dataclass(frozen=True, slots=True)
-class Ending:
+class ArchiveDefects:
     """Defects of a zip as a whole: extra bytes in various places, and wrong fields in the end records.
 
     `before` is prepended to the finished zip, as in a self-extracting archive. `shift` is added to the offset of the
@@ -67,9 +67,9 @@ class Ending:
     locator: int | None = None
 
 
-def craft_zip(entries: Iterable[Crafted], ending: Ending | None = None) -> bytes:
+def craft_zip(entries: Iterable[CraftedEntry], defects: ArchiveDefects | None = None) -> bytes:
     """Return the bytes of a zip with these entries and defects."""
-    ending = ending or Ending()
+    defects = defects or ArchiveDefects()
     out = bytearray()
     directory = bytearray()
     count = 0
@@ -77,15 +77,15 @@ def craft_zip(entries: Iterable[Crafted], ending: Ending | None = None) -> bytes
         out += entry.before
         directory += _add(out, entry)
         count += 1
-    out += ending.before_directory
-    offset = len(out) + ending.shift
-    out += directory + ending.after_directory
-    count = count if ending.count is None else ending.count
-    end = _end(len(out), count, len(directory), offset, ending)
-    return bytes(ending.before + out + end + ending.comment + ending.after)
+    out += defects.before_directory
+    offset = len(out) + defects.shift
+    out += directory + defects.after_directory
+    count = count if defects.count is None else defects.count
+    end = _end_records(len(out), count, len(directory), offset, defects)
+    return bytes(defects.before + out + end + defects.comment + defects.after)
 
 
-def _add(out: bytearray, entry: Crafted) -> bytes:
+def _add(out: bytearray, entry: CraftedEntry) -> bytes:
     """Append `entry` to `out`, and return its central directory header."""
     packed = entry.raw
     if packed is None:
@@ -141,12 +141,12 @@ def _central_header(f: Mapping[str, int | bytes]) -> bytes:
     return pack("<4s6H3I5H2I", b"PK\x01\x02", *numbers, *lengths) + name + extra + comment
 
 
-def _end(at: int, count: int, length: int, offset: int, ending: Ending) -> bytes:
+def _end_records(position: int, count: int, length: int, offset: int, defects: ArchiveDefects) -> bytes:
     """Return the end of central directory record, preceded by a zip64 record and its locator if they are needed."""
-    comment = len(ending.comment)
-    if not (count >= _ZIP64_FROM if ending.zip64 is None else ending.zip64):
+    comment = len(defects.comment)
+    if not (count >= _ZIP64_FROM if defects.zip64 is None else defects.zip64):
         return pack("<4s4H2IH", b"PK\x05\x06", 0, 0, count, count, length, offset, comment)
     record = pack("<4sQ2H2I4Q", b"PK\x06\x06", 44, 45, 45, 0, 0, count, count, length, offset)
-    locator = pack("<4sIQI", b"PK\x06\x07", 0, at if ending.locator is None else ending.locator, 1)
+    locator = pack("<4sIQI", b"PK\x06\x07", 0, position if defects.locator is None else defects.locator, 1)
     short = pack("<4s4H2IH", b"PK\x05\x06", 0, 0, 0xFFFF, 0xFFFF, 0xFFFFFFFF, 0xFFFFFFFF, comment)
     return record + locator + short

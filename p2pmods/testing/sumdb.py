@@ -16,7 +16,7 @@ from p2pmods.sumdb.tlog import EMPTY_ROOT, HASH_SIZE, Tree, format_tree, node_ha
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-Answer = tuple[int, bytes]  # HTTP status and body
+SumdbResponse = tuple[int, bytes]  # HTTP status and body
 
 _FOUND = 200
 _NOT_FOUND = 404
@@ -37,8 +37,8 @@ class ForkableLog:
         self._texts: list[bytes] = []
         self._ids: dict[str, int] = {}
         self._forks = 0
-        self._shown: int | None = None
-        self._changes: dict[str, Callable[[Answer], Answer]] = {}
+        self._visible_size: int | None = None
+        self._changes: dict[str, Callable[[SumdbResponse], SumdbResponse]] = {}
         self.requests: list[str] = []
 
     @property
@@ -79,7 +79,7 @@ class ForkableLog:
         modules = [ModuleVersion("example.com/filler", f"v0.{self.size + i}.0") for i in range(count)]
         for module in modules:
             text = f"{module} {self._forks}"
-            self.add(module, _invented_h1(f"{text} zip"), _invented_h1(f"{text} mod"))
+            self.add(module, _fake_h1(f"{text} zip"), _fake_h1(f"{text} mod"))
         return modules
 
     def tree(self, size: int | None = None) -> Tree:
@@ -103,14 +103,14 @@ class ForkableLog:
         level = self._levels[8 * tile.level] if 8 * tile.level < len(self._levels) else b""
         return bytes(level[start : start + tile.size])
 
-    def answer(self, path: str) -> Answer:
+    def respond(self, path: str) -> SumdbResponse:
         """Return the status and body for `path`: `supported`, `latest`, `lookup/…` or `tile/…`.
 
         The path may start with `/sumdb/<name>/`.
         """
         path = path.removeprefix(f"/sumdb/{self.name}").lstrip("/")
         self.requests.append(path)
-        response = self._honest_answer(path)
+        response = self._correct_response(path)
         for prefix, change in self._changes.items():
             if path.startswith(prefix):
                 response = change(response)
@@ -129,7 +129,7 @@ class ForkableLog:
 
     def roll_back(self, size: int | None) -> None:
         """Serve only the first `size` records from now on, or all of them again if `size` is None."""
-        self._shown = size
+        self._visible_size = size
 
     def sign_with(self, signer: Signer | None) -> None:
         """Sign with `signer` from now on, or with the log's own key again if it is None."""
@@ -162,14 +162,14 @@ class ForkableLog:
         """Respond with 200 and `body` (such as a login page) to every path that starts with `prefix`."""
         self.change(prefix, lambda _: (_FOUND, body))
 
-    def change(self, prefix: str, change: Callable[[Answer], Answer]) -> None:
+    def change(self, prefix: str, change: Callable[[SumdbResponse], SumdbResponse]) -> None:
         """Apply `change` to every response for a path that starts with `prefix`."""
         self._changes[prefix] = change
 
-    def behave(self) -> None:
+    def clear_faults(self) -> None:
         """Remove all injected faults."""
         self._changes.clear()
-        self._shown = None
+        self._visible_size = None
         self._signing = self._signer
 
     def _append(self, text: bytes) -> None:
@@ -185,8 +185,8 @@ class ForkableLog:
                 return
             new = node_hash(bytes(hashes[-2 * HASH_SIZE : -HASH_SIZE]), new)
 
-    def _honest_answer(self, path: str) -> Answer:
-        size = self.size if self._shown is None else min(self._shown, self.size)
+    def _correct_response(self, path: str) -> SumdbResponse:
+        size = self.size if self._visible_size is None else min(self._visible_size, self.size)
         kind, _, rest = path.partition("/")
         if path == "supported":
             return _FOUND, b""
@@ -196,10 +196,10 @@ class ForkableLog:
             number = self._ids[rest]
             return _FOUND, format_lookup(Record(number, self._texts[number]), self.head(size))
         if kind == "tile":
-            return self._tile_answer(rest, size)
+            return self._tile_response(rest, size)
         return _NOT_FOUND, b"not found: no such module version\n"
 
-    def _tile_answer(self, path: str, size: int) -> Answer:
+    def _tile_response(self, path: str, size: int) -> SumdbResponse:
         is_data = path.startswith("8/data/")
         try:
             tile = parse_tile_path(path.replace("8/data/", "8/0/", 1) if is_data else path)
@@ -213,7 +213,7 @@ class ForkableLog:
         return _FOUND, self.tile(tile)
 
 
-def _invented_h1(text: str) -> str:
+def _fake_h1(text: str) -> str:
     return f"h1:{base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()}"
 
 

@@ -16,13 +16,13 @@ import trio
 from p2pmods.gomod.info import Info, format_info
 from p2pmods.gomod.listing import format_list, latest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
-from p2pmods.testing.upstream_faults import Exchange, FakeRequest, FakeResponse, Fault, answer_text, send
+from p2pmods.testing.upstream_faults import Exchange, FakeRequest, FakeResponse, Fault, send, text_response
 
 if TYPE_CHECKING:
     import ssl
     from collections.abc import Mapping
 
-SumdbAnswer = Callable[[str], tuple[int, bytes]]
+SumdbHandler = Callable[[str], tuple[int, bytes]]
 
 _MAX_HEAD: Final = 16 << 10
 _RANGE: Final = re.compile(r"bytes=([0-9]+)-([0-9]*)")
@@ -30,7 +30,7 @@ FIRST_BYTE: Final = "bytes=0-0"
 
 
 @dataclass(slots=True)
-class _Order:
+class _FaultRule:
     """Applies `fault` to the next `times` requests whose path contains `part`."""
 
     part: str
@@ -45,7 +45,7 @@ class FakeUpstream:
     byte (policy probes), and `requests` lists the paths of all others.
     """
 
-    def __init__(self, *, sumdb: SumdbAnswer | None = None, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, *, sumdb: SumdbHandler | None = None, tls: ssl.SSLContext | None = None) -> None:
         """`sumdb` handles every path under `/sumdb/`. With `tls`, the server uses HTTPS."""
         self.files: dict[str, bytes] = {}
         self.log: list[FakeRequest] = []
@@ -53,9 +53,9 @@ class FakeUpstream:
         self.connections = 0
         self._sumdb = sumdb
         self._tls = tls
-        self._orders: list[_Order] = []
+        self._fault_rules: list[_FaultRule] = []
         self._admitted = 0  # open connections within the limit
-        self._most = math.inf
+        self._max_connections = math.inf
         self._refusal: Fault = send
         self.refused = 0  # requests on connections beyond the limit
         self._versions: dict[str, set[str]] = {}
@@ -69,7 +69,7 @@ class FakeUpstream:
         return [request.path for request in self.log if request.headers.get("range") != FIRST_BYTE]
 
     @property
-    def questions(self) -> list[str]:
+    def probes(self) -> list[str]:
         return [request.path for request in self.log if request.headers.get("range") == FIRST_BYTE]
 
     def add(
@@ -98,17 +98,17 @@ class FakeUpstream:
 
     def fault(self, part: str, fault: Fault, *, times: float = float("inf")) -> None:
         """Apply `fault` to the next `times` requests whose path contains `part`. Earlier rules take precedence."""
-        self._orders.append(_Order(part, fault, times))
+        self._fault_rules.append(_FaultRule(part, fault, times))
 
-    def admit(self, most: int, refusal: Fault) -> None:
+    def limit_connections(self, max_connections: int, refusal: Fault) -> None:
         """Serve at most `max_connections` connections at a time, and apply `refusal` to the requests on all
         others.
         """
-        self._most, self._refusal = most, refusal
+        self._max_connections, self._refusal = max_connections, refusal
 
-    def behave(self) -> None:
+    def clear_faults(self) -> None:
         """Remove all faults that were added with `fault`."""
-        self._orders.clear()
+        self._fault_rules.clear()
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[FakeUpstream]:
@@ -136,7 +136,7 @@ class FakeUpstream:
 
     async def _serve_connection(self, tcp: trio.SocketStream) -> None:
         self.connections += 1
-        is_admitted = self._admitted < self._most
+        is_admitted = self._admitted < self._max_connections
         self._admitted += is_admitted
         stream: trio.abc.Stream = tcp
         if self._tls is not None:
@@ -145,8 +145,8 @@ class FakeUpstream:
             buffer = bytearray()
             while (request := await _read_request(stream, buffer)) is not None:
                 self.log.append(request)
-                whole = partial(self.answer, replace(request, headers={}))
-                exchange = Exchange(stream, tcp, request, self.answer(request), whole, self.url)
+                whole = partial(self.respond, replace(request, headers={}))
+                exchange = Exchange(stream, tcp, request, self.respond(request), whole, self.url)
                 self.refused += not is_admitted
                 await (self._fault_for(request.path) if is_admitted else self._refusal)(exchange)
         except (trio.BrokenResourceError, trio.ClosedResourceError, _Hangup):
@@ -156,21 +156,21 @@ class FakeUpstream:
             await trio.aclose_forcefully(stream)
 
     def _fault_for(self, path: str) -> Fault:
-        for rule in self._orders:
+        for rule in self._fault_rules:
             if rule.part in path and rule.times > 0:
                 rule.times -= 1
                 return rule.fault
         return send
 
-    def answer(self, asked: FakeRequest) -> FakeResponse:
+    def respond(self, request: FakeRequest) -> FakeResponse:
         """Return the response of a correctly working proxy."""
-        if asked.path.startswith("/sumdb/") and self._sumdb is not None:
-            status, body = self._sumdb(asked.path.partition("?")[0])
+        if request.path.startswith("/sumdb/") and self._sumdb is not None:
+            status, body = self._sumdb(request.path.partition("?")[0])
             return FakeResponse(status, body, {"Content-Type": "text/plain; charset=utf-8"})
-        content = self.files.get(asked.path.partition("?")[0].replace("%21", "!"))
+        content = self.files.get(request.path.partition("?")[0].replace("%21", "!"))
         if content is None:
-            return answer_text(404, f"not found: {asked.path} is not here")
-        return _ranged(asked.headers, content)
+            return text_response(404, f"not found: {request.path} is not here")
+        return _ranged(request.headers, content)
 
 
 def _ranged(headers: Mapping[str, str], body: bytes) -> FakeResponse:
@@ -181,7 +181,7 @@ def _ranged(headers: Mapping[str, str], body: bytes) -> FakeResponse:
         return response
     start = int(match[1])
     if start >= len(body):
-        return answer_text(416, "range not satisfiable")
+        return text_response(416, "range not satisfiable")
     end = min(int(match[2] or len(body)), len(body) - 1)
     response.headers["Content-Range"] = f"bytes {start}-{end}/{len(body)}"
     return FakeResponse(206, body[start : end + 1], response.headers)

@@ -44,18 +44,18 @@ class Exchange:
 
     stream: trio.abc.Stream
     tcp: trio.SocketStream
-    asked: FakeRequest
-    answer: FakeResponse
-    whole: Callable[[], FakeResponse]
+    request: FakeRequest
+    response: FakeResponse
+    full_response: Callable[[], FakeResponse]
     base: str
 
-    async def head(self, answer: FakeResponse) -> None:
+    async def send_head(self, response: FakeResponse) -> None:
         """Send only the status line and headers of `response`."""
-        headers = {"Content-Length": str(len(answer.body)), **answer.headers}
-        lines = [f"HTTP/1.1 {answer.status} X", *(f"{name}: {value}" for name, value in headers.items() if value)]
+        headers = {"Content-Length": str(len(response.body)), **response.headers}
+        lines = [f"HTTP/1.1 {response.status} X", *(f"{name}: {value}" for name, value in headers.items() if value)]
         await self.stream.send_all("\r\n".join([*lines, "", ""]).encode("latin-1"))
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Close the connection with a TCP reset."""
         self.tcp.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.tcp.socket.close()
@@ -65,33 +65,33 @@ class Exchange:
 Fault = Callable[[Exchange], Awaitable[None]]
 
 
-def answer_text(status: int, text: str) -> FakeResponse:
+def text_response(status: int, text: str) -> FakeResponse:
     return FakeResponse(status, f"{text}\n".encode(), {"Content-Type": "text/plain; charset=utf-8"})
 
 
 async def send(exchange: Exchange) -> None:
     """Send the correct response, without any fault."""
-    await exchange.head(exchange.answer)
-    if exchange.asked.method != "HEAD":
-        await exchange.stream.send_all(exchange.answer.body)
+    await exchange.send_head(exchange.response)
+    if exchange.request.method != "HEAD":
+        await exchange.stream.send_all(exchange.response.body)
 
 
-def _answering(answer: FakeResponse) -> Fault:
+def _respond_with(response: FakeResponse) -> Fault:
     async def fault(exchange: Exchange) -> None:
-        await send(replace(exchange, answer=answer))
+        await send(replace(exchange, response=response))
 
     return fault
 
 
 def status(code: int, text: str = "go away", *, retry_after: str = "") -> Fault:
     """Return a fault that responds with the status `code`, such as 403, 429 or 500, and a text body."""
-    response = answer_text(code, text)
-    return _answering(replace(response, headers={**response.headers, "Retry-After": retry_after}))
+    response = text_response(code, text)
+    return _respond_with(replace(response, headers={**response.headers, "Retry-After": retry_after}))
 
 
 def body(data: bytes, content_type: str = "application/octet-stream") -> Fault:
     """Return a fault that responds with 200 and `data` instead of the file."""
-    return _answering(FakeResponse(200, data, {"Content-Type": content_type}))
+    return _respond_with(FakeResponse(200, data, {"Content-Type": content_type}))
 
 
 def login_page() -> Fault:
@@ -100,13 +100,13 @@ def login_page() -> Fault:
 
 
 def redirect(location: str, code: int = 302) -> Fault:
-    return _answering(FakeResponse(code, b"", {"Location": location}))
+    return _respond_with(FakeResponse(code, b"", {"Location": location}))
 
 
 def redirect_loop() -> Fault:
     async def fault(exchange: Exchange) -> None:
-        location = f"{exchange.base}{exchange.asked.path}"
-        await send(replace(exchange, answer=FakeResponse(302, b"", {"Location": location})))
+        location = f"{exchange.base}{exchange.request.path}"
+        await send(replace(exchange, response=FakeResponse(302, b"", {"Location": location})))
 
     return fault
 
@@ -115,12 +115,12 @@ def redirects(times: int) -> Fault:
     """Return a fault that redirects `times` times, each time to a longer query, and then responds correctly."""
 
     async def fault(exchange: Exchange) -> None:
-        path = exchange.asked.path
+        path = exchange.request.path
         if path.count("&hop") >= times:
             await send(exchange)
         else:
             location = f"{exchange.base}{path}{'' if '?' in path else '?'}&hop"
-            await send(replace(exchange, answer=FakeResponse(302, b"", {"Location": location})))
+            await send(replace(exchange, response=FakeResponse(302, b"", {"Location": location})))
 
     return fault
 
@@ -129,7 +129,7 @@ def only_if(is_allowed: Callable[[FakeRequest], bool], otherwise: Fault) -> Faul
     """Return a fault that responds correctly if `is_allowed` accepts the request, and else applies `otherwise`."""
 
     async def fault(exchange: Exchange) -> None:
-        await (send if is_allowed(exchange.asked) else otherwise)(exchange)
+        await (send if is_allowed(exchange.request) else otherwise)(exchange)
 
     return fault
 
@@ -138,20 +138,20 @@ def gzipped() -> Fault:
     """Return a fault that compresses every body, whether or not the client accepts gzip."""
 
     async def fault(exchange: Exchange) -> None:
-        response = exchange.answer
+        response = exchange.response
         headers = {**response.headers, "Content-Encoding": "gzip"}
-        await send(replace(exchange, answer=replace(response, body=gzip.compress(response.body), headers=headers)))
+        await send(replace(exchange, response=replace(response, body=gzip.compress(response.body), headers=headers)))
 
     return fault
 
 
-def wrong_length(more: int) -> Fault:
+def wrong_length(extra: int) -> Fault:
     """Return a fault that overstates the Content-Length by `extra` bytes and then closes the connection."""
 
     async def fault(exchange: Exchange) -> None:
-        response = exchange.answer
-        length = {"Content-Length": str(len(response.body) + more)}
-        await send(replace(exchange, answer=replace(response, headers={**response.headers, **length})))
+        response = exchange.response
+        length = {"Content-Length": str(len(response.body) + extra)}
+        await send(replace(exchange, response=replace(response, headers={**response.headers, **length})))
         await exchange.stream.aclose()
 
     return fault
@@ -161,8 +161,8 @@ def truncated(at: int) -> Fault:
     """Return a fault that closes the connection after `at` bytes of the body."""
 
     async def fault(exchange: Exchange) -> None:
-        await exchange.head(exchange.answer)
-        await exchange.stream.send_all(exchange.answer.body[:at])
+        await exchange.send_head(exchange.response)
+        await exchange.stream.send_all(exchange.response.body[:at])
         await exchange.stream.aclose()
 
     return fault
@@ -176,9 +176,9 @@ def reset(at: int | None = None) -> Fault:
 
     async def fault(exchange: Exchange) -> None:
         if at is not None:
-            await exchange.head(exchange.answer)
-            await exchange.stream.send_all(exchange.answer.body[:at])
-        exchange.cut()
+            await exchange.send_head(exchange.response)
+            await exchange.stream.send_all(exchange.response.body[:at])
+        exchange.abort()
 
     return fault
 
@@ -187,7 +187,7 @@ def ignore_range() -> Fault:
     """Return a fault that ignores Range and responds with 200 and the whole file."""
 
     async def fault(exchange: Exchange) -> None:
-        await send(replace(exchange, answer=exchange.whole()))
+        await send(replace(exchange, response=exchange.full_response()))
 
     return fault
 
@@ -215,8 +215,8 @@ def stall(at: int) -> Fault:
     """Return a fault that sends `at` bytes of the body and then hangs."""
 
     async def fault(exchange: Exchange) -> None:
-        await exchange.head(exchange.answer)
-        await exchange.stream.send_all(exchange.answer.body[:at])
+        await exchange.send_head(exchange.response)
+        await exchange.stream.send_all(exchange.response.body[:at])
         await trio.sleep_forever()
 
     return fault
@@ -226,10 +226,10 @@ def pause(at: int, seconds: float) -> Fault:
     """Return a fault that sends `at` bytes of the body, waits for `seconds`, and sends the rest."""
 
     async def fault(exchange: Exchange) -> None:
-        await exchange.head(exchange.answer)
-        await exchange.stream.send_all(exchange.answer.body[:at])
+        await exchange.send_head(exchange.response)
+        await exchange.stream.send_all(exchange.response.body[:at])
         await trio.sleep(seconds)
-        await exchange.stream.send_all(exchange.answer.body[at:])
+        await exchange.stream.send_all(exchange.response.body[at:])
 
     return fault
 
@@ -238,8 +238,8 @@ def trickle(piece: int = 1, every: float = 1.0) -> Fault:
     """Return a fault that sends `piece` bytes once per `every` seconds, which simulates a slow connection."""
 
     async def fault(exchange: Exchange) -> None:
-        await exchange.head(exchange.answer)
-        content = exchange.answer.body
+        await exchange.send_head(exchange.response)
+        content = exchange.response.body
         for start in range(0, len(content), piece):
             await exchange.stream.send_all(content[start : start + piece])
             await trio.sleep(every)
@@ -251,7 +251,7 @@ def endless(start: bytes = b"PK\x03\x04") -> Fault:
     """Return a fault that sends an endless body without a Content-Length."""
 
     async def fault(exchange: Exchange) -> None:
-        await exchange.head(FakeResponse(200, b"", {"Content-Length": "", "Connection": "close"}))
+        await exchange.send_head(FakeResponse(200, b"", {"Content-Length": "", "Connection": "close"}))
         await exchange.stream.send_all(start)
         while True:
             await exchange.stream.send_all(b"x" * 65536)

@@ -28,7 +28,7 @@ class SourceKind(StrEnum):
     IMPORT = "import"
 
     @property
-    def is_stranger(self) -> bool:
+    def is_untrusted(self) -> bool:
         """Whether anyone could have made the file, so that it needs a proof, a pin or a signature.
 
         This is true for every peer, including teammates.

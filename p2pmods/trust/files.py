@@ -82,13 +82,13 @@ class VerifiedFile:
         return is_proven(self.evidence)
 
 
-def pinned(verified: VerifiedFile, pin: Pin) -> VerifiedFile:
+def with_pin(verified: VerifiedFile, pin: Pin) -> VerifiedFile:
     """Return a copy of `verified` with a go.sum pin added to its evidence."""
     return VerifiedFile(verified.file, verified.source, (*verified.evidence, pin), _SEAL)
 
 
 @dataclass(frozen=True, slots=True)
-class Statement:
+class ExpectedHash:
     """The h1 that a file must have, and the evidence for that, such as a checksum database proof or a go.sum pin."""
 
     h1: str
@@ -119,18 +119,18 @@ def check_mod(key: FileKey, data: bytes) -> CheckedFile:
     return CheckedFile(key, len(data), hashlib.sha256(data).hexdigest(), hash_go_mod(data), _SEAL)
 
 
-def check_zip(key: FileKey, size: int, pread: Callable[[int, int], bytes], *, from_stranger: bool) -> CheckedFile:
+def check_zip(key: FileKey, size: int, pread: Callable[[int, int], bytes], *, untrusted: bool) -> CheckedFile:
     """Check a zip by reading all of it through `pread(offset, length)`. Raises ZipRefused.
 
     An `untrusted` zip is inflated exactly as the `go` command would do it. Files from the user's own upstreams,
     version control or module cache, which `go` would have accepted anyway, use a faster inflater.
     """
-    summary = check_module_zip(key.module, size, pread, inflater=EXACT if from_stranger else FAST)
+    summary = check_module_zip(key.module, size, pread, inflater=EXACT if untrusted else FAST)
     return CheckedFile(key, size, summary.sha256, summary.h1, _SEAL)
 
 
 def admit(
-    checked: CheckedFile, source: Source, statements: Sequence[Statement], *, require_proof: bool = False
+    checked: CheckedFile, source: Source, expected_hashes: Sequence[ExpectedHash], *, require_proof: bool = False
 ) -> VerifiedFile:
     """Decide whether a checked file may be stored and served to the local `go` command.
 
@@ -140,17 +140,17 @@ def admit(
     cache or a publisher, or if it is an `.info`. Other files raise NeedsProof. With `require_proof`, which is set for
     toolchains, so does any `.mod` or zip that lacks a checksum database proof.
     """
-    for expected in statements:
+    for expected in expected_hashes:
         if checked.h1 is not None and expected.h1 != checked.h1:
             raise HashMismatch(str(checked.key), expected.h1, checked.h1, expected.evidence.kind)
-    evidence = [expected.evidence for expected in statements if checked.h1 is not None]
+    evidence = [expected.evidence for expected in expected_hashes if checked.h1 is not None]
     if source.kind in (SourceKind.UPSTREAM, SourceKind.VCS):
         evidence.append(FromUpstream(source.id))
     elif source.kind is SourceKind.MODULE_CACHE:
         evidence.append(FromModuleCache(source.id))
     elif source.kind is SourceKind.PUBLISHED:
         evidence.append(FromPublisher(source.id))
-    elif source.kind.is_stranger and checked.key.kind is FileKind.INFO:
+    elif source.kind.is_untrusted and checked.key.kind is FileKind.INFO:
         evidence.append(FromPeer(source.id))
     elif not evidence:
         raise NeedsProof(str(checked.key))

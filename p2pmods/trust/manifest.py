@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.errors import MalformedData
 from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKind, ModuleVersion
-from p2pmods.protocol.identity.key import node_id, public_of_id
-from p2pmods.sumdb.note import MAX_SIGNATURES, Verifier, join_note, make_signer, open_note, verifier_of
+from p2pmods.protocol.identity.key import node_id, public_key_from_id
+from p2pmods.sumdb.note import MAX_SIGNATURES, Verifier, join_note, make_signer, make_verifier, open_note
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 HEADER: Final = "p2pmods manifest v1"
-_MOD: Final = "/go.mod"
+_GO_MOD_SUFFIX: Final = "/go.mod"
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,7 @@ class Manifest:
         """The bytes that are signed."""
         name = f"{self.module.path} {self.module.version}"
         zip_line = [] if self.zip_h1 is None else [f"{name} {self.zip_h1}"]
-        return "".join(f"{line}\n" for line in (HEADER, *zip_line, f"{name}{_MOD} {self.mod_h1}")).encode()
+        return "".join(f"{line}\n" for line in (HEADER, *zip_line, f"{name}{_GO_MOD_SUFFIX} {self.mod_h1}")).encode()
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +69,7 @@ class SignedManifest:
         """The signed note, as it is stored and sent."""
         return join_note(self.manifest.text, self.signatures.values())
 
-    def with_signatures_of(self, other: SignedManifest, signers: Signers | None = None) -> SignedManifest:
+    def merge_signatures(self, other: SignedManifest, signers: Signers | None = None) -> SignedManifest:
         """Return this manifest with the signatures of `other` added, up to MAX_SIGNATURES. The texts must be equal.
 
         Signatures that `signers` trusts come first, because anyone can generate enough keys to fill the limit.
@@ -77,7 +77,7 @@ class SignedManifest:
         if other.manifest != self.manifest:
             raise ValueError("cannot merge signatures of different manifests")
         both = {**self.signatures, **other.signatures}
-        trusted = (signers or EVERYBODY).counted(both)
+        trusted = (signers or ANY_SIGNER).trusted(both)
         ordered = sorted(both.items(), key=lambda signature: signature[0] not in trusted)
         return SignedManifest(self.manifest, dict(ordered[:MAX_SIGNATURES]))
 
@@ -90,21 +90,21 @@ class Signers:
     it means that this node downloaded the version from its origin.
     """
 
-    named: frozenset[str] = frozenset()
-    need: int = 1
-    own: str = ""
+    allowed: frozenset[str] = frozenset()
+    required: int = 1
+    local_id: str = ""
 
-    def counted(self, nodes: Iterable[str]) -> frozenset[str]:
+    def trusted(self, nodes: Iterable[str]) -> frozenset[str]:
         """Return the nodes among `nodes` whose signatures are trusted."""
-        return frozenset(nodes) & (self.named | {self.own}) if self.named else frozenset(nodes)
+        return frozenset(nodes) & (self.allowed | {self.local_id}) if self.allowed else frozenset(nodes)
 
-    def suffice(self, nodes: Iterable[str]) -> bool:
+    def is_satisfied_by(self, nodes: Iterable[str]) -> bool:
         """Return whether signatures from `nodes` are enough to trust a manifest."""
         nodes = frozenset(nodes)
-        return self.own in nodes or len(self.counted(nodes)) >= self.need
+        return self.local_id in nodes or len(self.trusted(nodes)) >= self.required
 
 
-EVERYBODY: Final = Signers()
+ANY_SIGNER: Final = Signers()
 
 
 def sign_manifest(manifest: Manifest, key: Ed25519PrivateKey) -> SignedManifest:
@@ -120,7 +120,7 @@ def open_manifest(note: bytes, module: ModuleVersion) -> SignedManifest:
     Signatures that are not from a node key are ignored. Raises MalformedData if the note is invalid or describes
     another module version.
     """
-    text, signatures = open_note(note, _verifier_of_node)
+    text, signatures = open_note(note, _node_verifier)
     if not signatures:
         raise MalformedData("manifest", "not signed by any node")
     manifest = _parse(text, module)
@@ -137,13 +137,13 @@ def _parse(text: bytes, module: ModuleVersion) -> Manifest:
         if path != module.path or h1_digest(h1) is None:
             raise MalformedData("manifest", f"not a valid manifest for {module}")
         hashes[version] = h1
-    if module.version + _MOD not in hashes:
+    if module.version + _GO_MOD_SUFFIX not in hashes:
         raise MalformedData("manifest", f"missing hash for the go.mod of {module}")
-    return Manifest(module, hashes[module.version + _MOD], hashes.get(module.version))
+    return Manifest(module, hashes[module.version + _GO_MOD_SUFFIX], hashes.get(module.version))
 
 
-def _verifier_of_node(name: str) -> Verifier | None:
+def _node_verifier(name: str) -> Verifier | None:
     try:
-        return verifier_of(name, public_of_id(name))
+        return make_verifier(name, public_key_from_id(name))
     except MalformedData:
         return None

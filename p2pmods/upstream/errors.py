@@ -8,7 +8,7 @@ from p2pmods.errors import NotFound, Refused, SourceError, Unavailable
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
+class FailedAttempt:
     """A failed request to one upstream: its name (without credentials), the reason, and the HTTP status, if any."""
 
     source: str
@@ -25,11 +25,11 @@ class UpstreamFailed(SourceError):
         reason: str,
         *,
         status: int | None = None,
-        attempts: tuple[Attempt, ...] = (),
+        attempts: tuple[FailedAttempt, ...] = (),
         advice: str = "",
     ) -> None:
         super().__init__(source, reason, advice=advice)
-        self.attempts = attempts or (Attempt(source, reason, status),)
+        self.attempts = attempts or (FailedAttempt(source, reason, status),)
 
 
 class UpstreamNotFound(UpstreamFailed, NotFound):
@@ -64,7 +64,7 @@ class Unreachable(UpstreamUnavailable):
     """The upstream could not be reached: DNS or the connection failed, it timed out, or a captive portal answered."""
 
 
-class Silent(Unreachable):
+class Unresponsive(Unreachable):
     """The host has not responded so far. Try other sources, and if they fail, retry without `fail_fast`."""
 
 
@@ -72,7 +72,7 @@ class CaptivePortal(Unreachable):
     """The response was a web page instead of the file, probably the login page of a captive portal."""
 
 
-class ProxiesLackIt(Unreachable):
+class NotOnAnyProxy(Unreachable):
     """Every proxy responded "not found", and the next GOPROXY entry, version control, is unreachable.
 
     The `go` command reports this as "not found", because a module does not exist without a repository for its path.
@@ -89,17 +89,17 @@ class StepFailures:
     _NOT_FOUND, _PROXY, _DIRECT = range(3)
 
     def __init__(self) -> None:
-        self._attempts: tuple[Attempt, ...] = ()
+        self._attempts: tuple[FailedAttempt, ...] = ()
         self._best: UpstreamFailed | None = None
         self._rank = self._NOT_FOUND
-        self._proxies_lack_it = False
+        self._is_on_no_proxy = False
 
     def add(self, error: UpstreamFailed, *, direct: bool) -> None:
         """Record the failure of one entry. `direct` is true if the entry was version control."""
         self._attempts += error.attempts
         not_found = isinstance(error, NotFound)
         if direct:
-            self._proxies_lack_it = self._best is not None and self._rank == self._NOT_FOUND
+            self._is_on_no_proxy = self._best is not None and self._rank == self._NOT_FOUND
             self._best, self._rank = error, self._DIRECT
         elif self._rank <= self._PROXY and not not_found:
             self._best, self._rank = error, self._PROXY
@@ -111,7 +111,7 @@ class StepFailures:
         best = self._best
         if best is None:
             return UpstreamNotFound("upstream", "the upstream list is empty")
-        if self._proxies_lack_it and isinstance(best, Unreachable):
+        if self._is_on_no_proxy and isinstance(best, Unreachable):
             reason = f"not found on any proxy, and its repository is unreachable: {best.reason}"
-            return ProxiesLackIt(best.source, reason, attempts=self._attempts)
+            return NotOnAnyProxy(best.source, reason, attempts=self._attempts)
         return type(best)(best.source, best.reason, attempts=self._attempts, advice=best.advice)

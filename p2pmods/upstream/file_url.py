@@ -16,7 +16,7 @@ from p2pmods.upstream.errors import UpstreamNotFound, UpstreamRefused, UpstreamU
 from p2pmods.upstream.proxy.transfer import Transfer
 
 if TYPE_CHECKING:
-    from p2pmods.upstream.limits import Want
+    from p2pmods.upstream.limits import ResourceKind
     from p2pmods.upstream.sink import Sink
 
 _READ_SIZE = 1 << 20
@@ -33,7 +33,9 @@ def file_path(url: str, path: str, *, windows: bool = os.name == "nt") -> str:
     return f"{directory.rstrip('/')}/{path}"
 
 
-async def fetch_from_directory(url: str, path: str, want: Want, sink: Sink, *, follow_links: bool = True) -> None:
+async def fetch_from_directory(
+    url: str, path: str, kind: ResourceKind, sink: Sink, *, follow_links: bool = True
+) -> None:
     """Copy the file at `path` into `sink`, like `ProxyClient.fetch`. A permission error is treated like a 403.
 
     If `follow_links` is false, a file that symbolic links place outside the directory is reported as not found. On a
@@ -42,7 +44,7 @@ async def fetch_from_directory(url: str, path: str, want: Want, sink: Sink, *, f
     elements = path.split("/")
     if ".." in elements or "\0" in path or "\\" in path or (os.name == "nt" and ":" in path):
         raise UpstreamNotFound(url, "invalid module proxy path")
-    transfer = Transfer(url, want, sink)
+    transfer = Transfer(url, kind, sink)
     try:
         with await trio.to_thread.run_sync(_open, url, path, follow_links) as file:
             while data := await trio.to_thread.run_sync(file.read, _READ_SIZE):

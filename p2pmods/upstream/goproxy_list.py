@@ -15,25 +15,25 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from p2pmods.concurrency.request_context import is_in_haste
+from p2pmods.concurrency.request_context import is_fail_fast
 from p2pmods.errors import NotFound, Refused, SourceError
 from p2pmods.gomod.module import FileKey, escape_path, escape_version, unescape_path
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream.errors import (
     MalwareRefusal,
-    Silent,
     StepFailures,
+    Unresponsive,
     UpstreamFailed,
     UpstreamNotFound,
     UpstreamRefused,
     UpstreamUnavailable,
 )
 from p2pmods.upstream.file_url import fetch_from_directory
-from p2pmods.upstream.limits import WANTS, Want
+from p2pmods.upstream.limits import RESOURCE_KINDS, ResourceKind
 from p2pmods.upstream.policy import Availability, PolicyClient
 from p2pmods.upstream.prefix_search import LIST, current_probe
-from p2pmods.upstream.proxy.client_env import CommandShell, shell_for
-from p2pmods.upstream.sink import SILENT, BytesSink, Sink, TransferListener
+from p2pmods.upstream.proxy.client_env import ClientEnvironment, client_env_for
+from p2pmods.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListener
 from p2pmods.upstream.sumdb import SumdbAccess
 from p2pmods.util.bounded_dict import BoundedDict
 
@@ -42,13 +42,13 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.goproxy import ProxyStep
     from p2pmods.gomod.patterns import PathMatcher
-    from p2pmods.upstream.net.reachability import OfflineState
+    from p2pmods.upstream.net.reachability import HostReachability
     from p2pmods.upstream.proxy.client import ProxyClient
     from p2pmods.upstream.proxy.hosts import HostStatistics
     from p2pmods.upstream.vcs.client import VersionControl
 
 _VCS: Final = "version control"
-MAX_NAMED: Final = 64  # the number of files that `statistics` can list as being downloaded
+MAX_RECENT_FILES: Final = 64  # the number of files that `statistics` can list as being downloaded
 
 T = TypeVar("T")
 
@@ -83,20 +83,20 @@ class Upstream:
         no_proxy: PathMatcher,
         client: ProxyClient,
         vcs: VersionControl | None,
-        offline: OfflineState,
+        reachability: HostReachability,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._steps = steps
         self._no_proxy = no_proxy
         self._client = client
         self._vcs = vcs
-        self._offline = offline
+        self._reachability = reachability
         self._clock = clock
         # infinity while the download is in progress
-        self._fetched: BoundedDict[FileKey, float] = BoundedDict(MAX_NAMED)
+        self._finished_at: BoundedDict[FileKey, float] = BoundedDict(MAX_RECENT_FILES)
         self._policy = PolicyClient(client, steps)
-        self._sumdb = SumdbAccess(steps, self._get, offline)
-        self._sumdb_for_peers = SumdbAccess(steps, partial(self._get, anonymous=True), offline)
+        self._sumdb = SumdbAccess(steps, self._get, reachability)
+        self._anonymous_sumdb = SumdbAccess(steps, partial(self._get, anonymous=True), reachability)
 
     async def fetch_file(
         self,
@@ -105,7 +105,7 @@ class Upstream:
         accept: Callable[[Source], Awaitable[T]],
         *,
         anonymous: bool = False,
-        listener: TransferListener = SILENT,
+        listener: TransferListener = NULL_LISTENER,
     ) -> T:
         """Download one immutable file into an empty sink, and return the result of `accept`. Raises UpstreamFailed.
 
@@ -117,10 +117,10 @@ class Upstream:
 
         async def from_proxy(step: ProxyStep) -> T:
             sink.restart()
-            client_env = None if anonymous else shell_for(key.module.path)
-            kind = WANTS[key.kind]
-            await self._fetch(step, key.url_path, kind, sink, listener, anonymous=anonymous, shell=client_env)
-            return await _accepted(accept, self._source(step))
+            client_env = None if anonymous else client_env_for(key.module.path)
+            kind = RESOURCE_KINDS[key.kind]
+            await self._fetch(step, key.url_path, kind, sink, listener, anonymous=anonymous, client_env=client_env)
+            return await _run_accept(accept, self._source(step))
 
         async def from_vcs(vcs: VersionControl) -> T:
             if anonymous:
@@ -129,27 +129,27 @@ class Upstream:
                 )
             sink.restart()
             await vcs.fetch_file(key, sink)
-            return await _accepted(accept, self._source(None))
+            return await _run_accept(accept, self._source(None))
 
-        self._fetched[key] = math.inf
+        self._finished_at[key] = math.inf
         try:
             return (await self._search(key.module.path, key.url_path, from_proxy, from_vcs))[0]
         finally:
-            self._fetched[key] = trio.current_time()
+            self._finished_at[key] = trio.current_time()
 
     async def probe_zip(self, key: FileKey, *, corporate_only: bool) -> Availability:
         """Check whether the proxies serve a zip; see `PolicyClient.probe`. Raises PolicyRefusal."""
         path = key.module.path
-        if self.is_forbidden or not self._steps:
+        if self.is_forced_offline or not self._steps:
             return Availability.UNKNOWN
         if self._no_proxy.matches(path):
             return Availability.ABSENT
-        return await self._policy.probe(key.url_path, shell_for(path), corporate_only=corporate_only)
+        return await self._policy.probe(key.url_path, client_env_for(path), corporate_only=corporate_only)
 
     async def fetch_list(self, path: str) -> tuple[bytes, Source]:
         """Return the body of `@v/list` and its source. Raises UpstreamFailed or InvalidPath."""
         url = f"{escape_path(path)}/@v/list"
-        request = partial(self._get, path=url, want=Want.LIST, shell=shell_for(path))
+        request = partial(self._get, path=url, kind=ResourceKind.LIST, client_env=client_env_for(path))
         return await self._search(path, url, request, lambda vcs: vcs.versions(path))
 
     async def fetch_latest(self, path: str) -> tuple[bytes, Source]:
@@ -158,7 +158,7 @@ class Upstream:
         Raises NotFound if the upstream has none, in which case the caller should use the version list.
         """
         url = f"{escape_path(path)}/@latest"
-        request = partial(self._get, path=url, want=Want.INFO, shell=shell_for(path))
+        request = partial(self._get, path=url, kind=ResourceKind.INFO, client_env=client_env_for(path))
         return await self._search(path, url, request, lambda vcs: vcs.query(path, "latest"))
 
     async def fetch_query(self, path: str, query: str) -> tuple[bytes, Source]:
@@ -166,7 +166,7 @@ class Upstream:
         InvalidVersion.
         """
         url = f"{escape_path(path)}/@v/{escape_version(query)}.info"
-        request = partial(self._get, path=url, want=Want.INFO, shell=shell_for(path))
+        request = partial(self._get, path=url, kind=ResourceKind.INFO, client_env=client_env_for(path))
         return await self._search(path, url, request, lambda vcs: vcs.query(path, query))
 
     async def fetch_sumdb(
@@ -178,62 +178,62 @@ class Upstream:
         GOSUMDB) is given, it goes only there. Module paths in GONOPROXY are looked up at the database itself. See
         `fetch_file` for `anonymous`. Raises UpstreamFailed.
         """
-        if url is None and self._is_for_version_control_alone(endpoint):
+        if url is None and self._is_noproxy_lookup(endpoint):
             url = f"https://{name}"
-        return await (self._sumdb_for_peers if anonymous else self._sumdb).fetch(name, endpoint, url)
+        return await (self._anonymous_sumdb if anonymous else self._sumdb).fetch(name, endpoint, url)
 
-    def _is_for_version_control_alone(self, endpoint: str) -> bool:
+    def _is_noproxy_lookup(self, endpoint: str) -> bool:
         """Return whether `endpoint` is a lookup of a module path that matches GONOPROXY."""
         if not endpoint.startswith("lookup/"):
             return False
         return self._no_proxy.matches(unescape_path(endpoint.removeprefix("lookup/").rpartition("@")[0]))
 
-    def when_lost(self, told: Callable[[], None]) -> None:
+    def on_offline(self, callback: Callable[[], None]) -> None:
         """Set the function to call when no upstream host responds anymore."""
-        self._offline.on_lost = told
+        self._reachability.on_offline = callback
 
-    def when_back(self, told: Callable[[], None]) -> None:
+    def on_online(self, callback: Callable[[], None]) -> None:
         """Set the function to call when an upstream host responds again after the node was offline."""
-        self._offline.on_back = told
+        self._reachability.on_online = callback
 
     def network_changed(self) -> None:
         """Reset the connections and circuit breakers; see `ProxyClient.network_changed`."""
         self._client.network_changed()
 
     @property
-    def is_forbidden(self) -> bool:
+    def is_forced_offline(self) -> bool:
         """Whether the node, or the command that the calling task serves, is in offline mode."""
-        return self._offline.forced
+        return self._reachability.is_forced_offline
 
     @property
-    def is_lost(self) -> bool:
+    def is_unreachable(self) -> bool:
         """Whether requests are allowed but no upstream host responds."""
-        return self._offline.offline and not self.is_forbidden
+        return self._reachability.is_offline and not self.is_forced_offline
 
     @property
     def is_offline(self) -> bool:
         """Whether the upstream is unavailable for any reason: it is turned off, unreachable, or in offline mode."""
-        return not self._steps or self._steps[0].kind == "off" or self._offline.offline
+        return not self._steps or self._steps[0].kind == "off" or self._reachability.is_offline
 
     def statistics(self) -> UpstreamStatistics:
         """Return a snapshot for the status report, the metrics and the dashboard."""
         hosts = self._client.statistics()
         successes = [host.last_success for host in hosts if host.last_success is not None]
-        state = "offline" if self._offline.offline else "online"
+        state = "offline" if self._reachability.is_offline else "online"
         if not self._steps or self._steps[0].kind == "off":
             state = "off"
         return UpstreamStatistics(
             state,
-            self._offline.is_captive(now=trio.current_time()),
+            self._reachability.is_captive(now=trio.current_time()),
             tuple(step.redacted for step in self._steps),
             max(successes, default=None),
             hosts,
             tuple(
                 key
-                for key, ended in self._fetched.items()
-                if trio.current_time() < ended + self._client.limits.just_now
+                for key, ended in self._finished_at.items()
+                if trio.current_time() < ended + self._client.limits.recent_file_duration
             ),
-            not self._offline.is_untried,
+            not self._reachability.is_untried,
         )
 
     async def _search(
@@ -248,11 +248,13 @@ class Upstream:
         if probe is None or len(steps) < 2:
             return await self._walk(path, from_proxy, from_vcs)
 
-        async def request(step: ProxyStep, other: str) -> bytes:
-            if self._no_proxy.matches(other):
+        async def request(step: ProxyStep, other_path: str) -> bytes:
+            if self._no_proxy.matches(other_path):
                 raise UpstreamNotFound(step.redacted, "private module paths are not sent to a proxy")
-            kind = Want.LIST if probe.endpoint == LIST else Want.INFO
-            return await self._get(step, f"{escape_path(other)}/{probe.endpoint}", kind, shell=shell_for(other))
+            kind = ResourceKind.LIST if probe.endpoint == LIST else ResourceKind.INFO
+            return await self._get(
+                step, f"{escape_path(other_path)}/{probe.endpoint}", kind, client_env=client_env_for(other_path)
+            )
 
         return await probe.walk(lambda step: self._walk(path, step, from_vcs), from_proxy, request, steps)
 
@@ -263,8 +265,8 @@ class Upstream:
         from_vcs: Callable[[VersionControl], Awaitable[T]],
     ) -> tuple[T, Source]:
         """Try each entry in order, like modfetch.TryProxies. Paths in GONOPROXY are never sent to a proxy."""
-        if self.is_forbidden:
-            raise UpstreamUnavailable("upstream", self._offline.offline_reason)
+        if self.is_forced_offline:
+            raise UpstreamUnavailable("upstream", self._reachability.offline_reason)
         failures = StepFailures()
         if self._no_proxy.matches(path):
             return await self._from_vcs(from_vcs)
@@ -276,7 +278,7 @@ class Upstream:
                     raise UpstreamNotFound("off", "module lookup disabled by GOPROXY=off")
                 result = await from_proxy(step)
             except UpstreamFailed as error:
-                if isinstance(error, Silent) and is_in_haste():
+                if isinstance(error, Unresponsive) and is_fail_fast():
                     raise  # only a request that has waited for this entry may move on to the next
                 failures.add(error, direct=step.kind == "direct")
                 if isinstance(error, MalwareRefusal) or not (step.fall_through_any or isinstance(error, NotFound)):
@@ -301,44 +303,51 @@ class Upstream:
         self,
         step: ProxyStep,
         path: str,
-        want: Want,
+        kind: ResourceKind,
         *,
         anonymous: bool = False,
-        shell: CommandShell | None = None,
+        client_env: ClientEnvironment | None = None,
     ) -> bytes:
         sink = BytesSink()
-        await self._fetch(step, path, want, sink, anonymous=anonymous, shell=shell)
+        await self._fetch(step, path, kind, sink, anonymous=anonymous, client_env=client_env)
         return sink.getvalue()
 
     async def _fetch(
         self,
         step: ProxyStep,
         path: str,
-        want: Want,
+        kind: ResourceKind,
         sink: Sink,
-        listener: TransferListener = SILENT,
+        listener: TransferListener = NULL_LISTENER,
         *,
         anonymous: bool = False,
-        shell: CommandShell | None = None,
+        client_env: ClientEnvironment | None = None,
     ) -> None:
         assert step.url is not None
         if not step.url.startswith("file:"):
             has_next = step.fall_through_any and step is not self._steps[-1]
             try:
                 await self._client.fetch(
-                    step.url, path, want, sink, listener, anonymous=anonymous, has_next=has_next, shell=shell
+                    step.url,
+                    path,
+                    kind,
+                    sink,
+                    listener,
+                    anonymous=anonymous,
+                    has_fallback=has_next,
+                    client_env=client_env,
                 )
             except UpstreamRefused as error:
-                if anonymous or want in (Want.LIST, Want.SUMDB):
+                if anonymous or kind in (ResourceKind.LIST, ResourceKind.SUMDB):
                     raise
-                raise await self._policy.refusal_in(error, step.url, shell) or error from error.__cause__
+                raise await self._policy.classify_refusal(error, step.url, client_env) or error from error.__cause__
         elif anonymous:
             raise UpstreamRefused(step.redacted, "local directories are not read on behalf of peers")
         else:
-            await fetch_from_directory(step.redacted, path, want, sink)
+            await fetch_from_directory(step.redacted, path, kind, sink)
 
 
-async def _accepted(accept: Callable[[Source], Awaitable[T]], source: Source) -> T:
+async def _run_accept(accept: Callable[[Source], Awaitable[T]], source: Source) -> T:
     """Call `accept`, and convert its SourceError into the corresponding UpstreamFailed."""
     try:
         return await accept(source)

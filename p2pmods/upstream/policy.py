@@ -32,7 +32,7 @@ from p2pmods.upstream.errors import (
     UpstreamNotFound,
 )
 from p2pmods.upstream.file_url import file_path
-from p2pmods.upstream.limits import Want
+from p2pmods.upstream.limits import ResourceKind
 from p2pmods.upstream.sink import BytesSink
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.goproxy import ProxyStep
     from p2pmods.upstream.proxy.client import ProxyClient
-    from p2pmods.upstream.proxy.client_env import CommandShell
+    from p2pmods.upstream.proxy.client_env import ClientEnvironment
     from p2pmods.upstream.proxy.response import ResponseHead
 
 _POLICY_STATUSES: Final = (403, 451)
@@ -74,7 +74,7 @@ class PolicyClient:
         self._steps = steps
         self._methods = {step.url: _ProbeMethod(None, trio.Lock()) for step in steps}
 
-    async def probe(self, path: str, shell: CommandShell | None, *, corporate_only: bool) -> Availability:
+    async def probe(self, path: str, client_env: ClientEnvironment | None, *, corporate_only: bool) -> Availability:
         """Probe the GOPROXY list for the zip at `path`, in the order that `go` uses.
 
         With `corporate_only`, stop at the first proxy that is not a corporate proxy. Raises PolicyRefusal if the last
@@ -84,14 +84,17 @@ class PolicyClient:
         for step in self._steps:
             if step.kind == "direct":
                 return Availability.ABSENT if refusal else result
-            if step.url is None or (corporate_only and not await self._is_corporate(step.url, shell)):
+            if step.url is None or (corporate_only and not await self._is_corporate(step.url, client_env)):
                 return Availability.UNKNOWN
             try:
-                await self._probe_proxy(step.url, path, shell)
+                await self._probe_proxy(step.url, path, client_env)
             except NotFound:
                 continue
             except UpstreamFailed as error:
-                result, refusal = Availability.UNKNOWN, await self.refusal_in(error, step.url, shell) or refusal
+                result, refusal = (
+                    Availability.UNKNOWN,
+                    await self.classify_refusal(error, step.url, client_env) or refusal,
+                )
                 if isinstance(refusal, MalwareRefusal) or not step.fall_through_any:
                     break
             else:
@@ -100,7 +103,9 @@ class PolicyClient:
             raise refusal
         return result
 
-    async def refusal_in(self, error: UpstreamFailed, base: str, shell: CommandShell | None) -> PolicyRefusal | None:
+    async def classify_refusal(
+        self, error: UpstreamFailed, base: str, client_env: ClientEnvironment | None
+    ) -> PolicyRefusal | None:
         """Convert `error` from the proxy at `base` to a PolicyRefusal. Return None if it is not about the version."""
         status = error.attempts[-1].status
         if status not in _POLICY_STATUSES or isinstance(error, RedirectRefused):
@@ -108,34 +113,38 @@ class PolicyClient:
         limits = self._client.limits
         if isinstance(error, MalwareNotice):
             with trio.move_on_after(limits.malware_control_timeout):
-                if isinstance(await self._control(base, _NO_MODULE, shell), MalwareNotice):
+                if isinstance(await self._control_request(base, _NO_MODULE, client_env), MalwareNotice):
                     return None
             return MalwareRefusal(error.source, error.reason, status=status)
         # A corporate proxy may refuse all unknown modules (an allow list) or the checksum database, but not both. If
         # a public proxy refuses unknown zips, it is refusing this whole network.
-        with trio.move_on_after(limits.probe):
-            for path in (_NO_MODULE, _UNKNOWN_ZIP) if await self._is_corporate(base, shell) else (_UNKNOWN_ZIP,):
-                failure = await self._control(base, path, shell)
+        with trio.move_on_after(limits.probe_timeout):
+            for path in (_NO_MODULE, _UNKNOWN_ZIP) if await self._is_corporate(base, client_env) else (_UNKNOWN_ZIP,):
+                failure = await self._control_request(base, path, client_env)
                 if failure is None or failure.attempts[-1].status not in (None, *_DENIAL_STATUSES):
                     return PolicyRefusal(error.source, error.reason, status=status)
         return None
 
-    async def _control(self, base: str, path: str, shell: CommandShell | None) -> UpstreamFailed | None:
+    async def _control_request(
+        self, base: str, path: str, client_env: ClientEnvironment | None
+    ) -> UpstreamFailed | None:
         """Send a control request and return its error, or None if it succeeds."""
         try:
-            await self._client.fetch(base, path, Want.SUMDB, BytesSink(), has_next=True, shell=shell)
+            await self._client.fetch(
+                base, path, ResourceKind.SUMDB, BytesSink(), has_fallback=True, client_env=client_env
+            )
         except UpstreamFailed as error:
             return error
         return None
 
-    async def _is_corporate(self, base: str, shell: CommandShell | None) -> bool:
+    async def _is_corporate(self, base: str, client_env: ClientEnvironment | None) -> bool:
         """Return whether the proxy is on an internal network or is used with credentials."""
         try:
-            return await self._client.sends_login(base, shell) or await self._client.is_inside(base)
+            return await self._client.sends_login(base, client_env) or await self._client.is_internal(base)
         except UpstreamFailed:
             return False
 
-    async def _probe_proxy(self, base: str, path: str, shell: CommandShell | None) -> None:
+    async def _probe_proxy(self, base: str, path: str, client_env: ClientEnvironment | None) -> None:
         """Return normally if the proxy serves the zip at `path`. Otherwise raise UpstreamFailed."""
         if base.startswith("file:"):
             if not await trio.to_thread.run_sync(os.path.isfile, file_path(base, path), abandon_on_cancel=True):
@@ -143,15 +152,15 @@ class PolicyClient:
             return
         state = self._methods[base]
         if state.method is None:  # Detection takes two requests, so only one probe does it while the others wait.
-            with trio.move_on_after(self._client.limits.probe_detection_wait) as scope:
+            with trio.move_on_after(self._client.limits.probe_detection_timeout) as scope:
                 async with state.detecting:
                     if state.method is None:
                         scope.deadline = math.inf
-                        await self._request(state, base, path, shell)
+                        await self._request(state, base, path, client_env)
                         return
-        await self._request(state, base, path, shell)
+        await self._request(state, base, path, client_env)
 
-    async def _request(self, known: _ProbeMethod, base: str, path: str, shell: CommandShell | None) -> None:
+    async def _request(self, state: _ProbeMethod, base: str, path: str, client_env: ClientEnvironment | None) -> None:
         """Send a probe with the method that suits the proxy, and record which one that is. Raises UpstreamFailed.
 
         A GET for the first byte is subject to the same rules as a download, so it is preferred. But a proxy that
@@ -159,24 +168,26 @@ class PolicyClient:
         because many proxies do not implement the method, and the reason for a refusal is in the body.
         """
         head = None
-        if known.method != b"GET":
-            head = await self._successful_head(base, path, shell)
-            if head is not None and (known.method == b"HEAD" or not head.has_ranges):
-                known.method = b"HEAD"
+        if state.method != b"GET":
+            head = await self._successful_head(base, path, client_env)
+            if head is not None and (state.method == b"HEAD" or not head.has_ranges):
+                state.method = b"HEAD"
                 return
-        first_byte = await self._client.probe_zip(base, path, b"GET", shell)
+        first_byte = await self._client.probe_zip(base, path, b"GET", client_env)
         if first_byte.status == 206:
-            known.method = b"GET"
-        elif known.method != b"HEAD":  # if HEAD has worked before, its failure this time was transient
-            known.method = b"GET" if head is None else b"HEAD"
+            state.method = b"GET"
+        elif state.method != b"HEAD":  # if HEAD has worked before, its failure this time was transient
+            state.method = b"GET" if head is None else b"HEAD"
 
-    async def _successful_head(self, base: str, path: str, shell: CommandShell | None) -> ResponseHead | None:
+    async def _successful_head(
+        self, base: str, path: str, client_env: ClientEnvironment | None
+    ) -> ResponseHead | None:
         """Send a HEAD request and return the response, or None unless it shows that the zip exists.
 
         Raises Unreachable.
         """
         try:
-            head = await self._client.probe_zip(base, path, b"HEAD", shell)
+            head = await self._client.probe_zip(base, path, b"HEAD", client_env)
         except Unreachable:
             raise
         except UpstreamFailed:

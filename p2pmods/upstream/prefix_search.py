@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.goproxy import ProxyStep
 
-    Request = Callable[[ProxyStep, str], Awaitable[object]]  # Requests a module path from a proxy.
+    ProxyRequest = Callable[[ProxyStep, str], Awaitable[object]]  # Requests a module path from a proxy.
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -43,15 +43,15 @@ LATEST: Final = "@latest"
 AMBIGUOUS_TIMEOUT: Final = 1.5  # seconds
 ARRIVAL_SPREAD: Final = 0.1  # seconds by which the other probes of the same search may arrive later
 BURST_WINDOW: Final = 1.0  # seconds within which the requests of an unidentified client count as one command
-MAX_REMEMBERED: Final = 2048  # requests per command
+MAX_TRACKED_REQUESTS: Final = 2048  # requests per command
 MAX_DEPTH: Final = 32  # elements of an import path; longer paths are not treated as probes
 _QUERY_FOR_LIST: Final = re.compile(r"|latest|upgrade|patch|[<>].*|v[0-9]+(\.[0-9]+)?")  # modload.newQueryMatcher
 
-_current: ContextVar[Probe | None] = ContextVar("probe", default=None)
+_current: ContextVar[PrefixProbe | None] = ContextVar("probe", default=None)
 
 
 @dataclass(slots=True)
-class _Answer:
+class _ProbeResult:
     """The result of one request to a proxy. `is_found` is None if the request failed."""
 
     started: float
@@ -78,9 +78,9 @@ class PrefixSearch:
         self.targets = set(map(_parse_target, targets or ()))
         self.has_fallback = has_fallback
         self._is_listed = is_listed
-        self.requested: BoundedDict[tuple[str, str], float] = BoundedDict(MAX_REMEMBERED)
-        self.answers: BoundedDict[tuple[ProxyStep, str, str], _Answer] = BoundedDict(MAX_REMEMBERED)
-        self._modules: BoundedDict[tuple[str, str | None], None] = BoundedDict(MAX_REMEMBERED)
+        self.requested: BoundedDict[tuple[str, str], float] = BoundedDict(MAX_TRACKED_REQUESTS)
+        self.results: BoundedDict[tuple[ProxyStep, str, str], _ProbeResult] = BoundedDict(MAX_TRACKED_REQUESTS)
+        self._modules: BoundedDict[tuple[str, str | None], None] = BoundedDict(MAX_TRACKED_REQUESTS)
 
     def note_module(self, path: str, version: str) -> None:
         """Record that the command requested this module's go.mod, which it never does as a mere probe."""
@@ -100,20 +100,20 @@ class PrefixSearch:
         `is_package` reports whether `path` is a directory inside a cached module.
         """
         self.requested[path, endpoint] = trio.current_time()
-        token = _current.set(Probe(self, path, endpoint, version, is_package))
+        token = _current.set(PrefixProbe(self, path, endpoint, version, is_package))
         try:
             yield
         finally:
             _current.reset(token)
 
 
-def current_probe(url: str) -> Probe | None:
+def current_probe(url: str) -> PrefixProbe | None:
     """Return the client request that the calling task serves, if it is for this path of the proxy protocol."""
     probe = _current.get()
     return probe if probe is not None and url == f"{escape_path(probe.path)}/{probe.endpoint}" else None
 
 
-class Probe:
+class PrefixProbe:
     """One request that may be part of a prefix search."""
 
     def __init__(
@@ -135,7 +135,7 @@ class Probe:
         self,
         walk: Callable[[Callable[[ProxyStep], Awaitable[T]]], Awaitable[R]],
         from_proxy: Callable[[ProxyStep], Awaitable[T]],
-        request: Request,
+        request: ProxyRequest,
         steps: Sequence[ProxyStep],
     ) -> R:
         """Run `walk(from_proxy)` over `steps`, but raise a proxy's "not found" where `go` would stop.
@@ -181,11 +181,11 @@ class Probe:
         assert error is not None
         raise error
 
-    async def _time_left(self, step: ProxyStep, request: Request) -> float:
+    async def _time_left(self, step: ProxyStep, request: ProxyRequest) -> float:
         """Return how many seconds the upstreams after `step` get: zero, AMBIGUOUS_TIMEOUT or infinity."""
         search = self._search
         if self.endpoint == LATEST:  # `go` requests it only from a proxy that has just served the version list.
-            listed = search.answers.get((step, self.path, LIST))
+            listed = search.results.get((step, self.path, LIST))
             is_final = listed is not None and listed.is_found and listed.started >= self._since
             return AMBIGUOUS_TIMEOUT if is_final and not step.fall_through_any else math.inf
         import_paths = self._import_paths()
@@ -221,7 +221,7 @@ class Probe:
         named = {path for path, end in search.targets if is_included(path, end)}
         return named | seen.difference(prefix for path in seen | named for prefix in _prefixes(path)[1:])
 
-    async def _find_module(self, step: ProxyStep, import_path: str, request: Request) -> str | None:
+    async def _find_module(self, step: ProxyStep, import_path: str, request: ProxyRequest) -> str | None:
         """Return a prefix of `import_path` whose response makes `go` stop at this proxy, or None if there is none."""
         for prefix in _prefixes(import_path):
             is_found = prefix != self.path and await self._proxy_has(step, prefix, request)
@@ -234,9 +234,9 @@ class Probe:
                 return prefix
         return None
 
-    async def _proxy_has(self, step: ProxyStep, path: str, request: Request) -> bool | None:
+    async def _proxy_has(self, step: ProxyStep, path: str, request: ProxyRequest) -> bool | None:
         key = (step, path, self.endpoint)
-        result = self._search.answers.get(key)
+        result = self._search.results.get(key)
         if result is None or result.started < self._since:
             try:
                 await self._record(step, path, partial(request, step, path))
@@ -250,7 +250,7 @@ class Probe:
 
     async def _record(self, step: ProxyStep, path: str, request: Callable[[], Awaitable[T]]) -> T:
         """Make a request and share its outcome with the command's other probes."""
-        record = self._search.answers[step, path, self.endpoint] = _Answer(trio.current_time())
+        record = self._search.results[step, path, self.endpoint] = _ProbeResult(trio.current_time())
         try:
             result = await request()
         except (NotFound, InvalidPath, trio.Cancelled):

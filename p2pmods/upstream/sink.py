@@ -26,21 +26,21 @@ class Sink(Protocol):
 class TransferListener:
     """Receives callbacks about the progress of a transfer. This base class ignores them."""
 
-    def expects(self, length: int | None) -> None:
+    def on_response(self, length: int | None) -> None:
         """Handle the start of a response. `length` is the size of the whole file in bytes, if known."""
 
-    def comes_from(self, servers: Sequence[str] | None) -> None:
+    def on_servers(self, servers: Sequence[str] | None) -> None:
         """Handle the IP addresses of the servers: the last one sends the body, and the others redirected to it.
 
         `servers` is None if the file is not known to be public there, because the request used the user's credentials
         or a web proxy.
         """
 
-    def limited(self) -> None:
+    def on_rate_limited(self) -> None:
         """Handle a pause in the transfer that the upstream demanded with Retry-After."""
 
 
-SILENT: Final = TransferListener()
+NULL_LISTENER: Final = TransferListener()
 
 
 class BytesSink:

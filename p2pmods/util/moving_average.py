@@ -19,7 +19,7 @@ class MovingAverage:
         self._monotonic = monotonic
 
     @contextmanager
-    def measured(self) -> Iterator[None]:
+    def measure(self) -> Iterator[None]:
         """Time the block. Only a success is sampled, because an immediate failure would look fast."""
         started = self._monotonic()
         yield

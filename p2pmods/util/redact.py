@@ -18,23 +18,23 @@ _URL: Final = re.compile(
 )
 
 
-def without_secrets(text: str) -> str:
+def redact_urls(text: str) -> str:
     """Return `text` with each secret in its URLs replaced by `…`."""
-    return _URL.sub(_without_secrets, text) if "://" in text else text
+    return _URL.sub(_redact_match, text) if "://" in text else text
 
 
-def without_login(text: str) -> str:
+def redact_invalid_url(text: str) -> str:
     """Redact everything before the last `@`, and any query, from text that is not a valid URL.
 
     This is broader than `redact_urls` because a password may contain any character, even a slash.
     """
     before, at, after = text.rpartition("@")
     if not at:
-        return without_secrets(text)
+        return redact_urls(text)
     location, mark, _ = after.partition("?")
     return HIDDEN if "?" in before else f"{HIDDEN}@{location}{f'?{HIDDEN}' * bool(mark)}"
 
 
-def _without_secrets(url: re.Match[str]) -> str:
+def _redact_match(url: re.Match[str]) -> str:
     login, query = (f"{HIDDEN}@" if url["login"] else ""), (f"?{HIDDEN}" if url["query"] else "")
     return f"://{login}{url['place']}{query}"

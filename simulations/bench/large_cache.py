@@ -69,10 +69,10 @@ def _rows(workshop: Workshop, count: int) -> list[Row]:
 
         def check(some: list[list[str]]) -> None:
             for start in range(0, len(some), AT_ONCE):
-                api.post("check", {"keys": some[start : start + AT_ONCE], "toolchain": None}, deadline=DEADLINE)
+                api.post("check", {"keys": some[start : start + AT_ONCE], "toolchain": None}, timeout=DEADLINE)
 
         def verify() -> None:
-            api.post("verify", {"all": True}, deadline=DEADLINE)
+            api.post("verify", {"all": True}, timeout=DEADLINE)
 
         def join() -> None:
             others.enter_context(running_node(workshop, data.with_name("peer"), NOBODY, peers=(node.peer_address(),)))

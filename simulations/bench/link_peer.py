@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from p2pmods.httpd.listening import listen
 from p2pmods.logs import configure_logs
 from p2pmods.mesh.links.pool import Links
-from p2pmods.mesh.links.sockets import contexts
+from p2pmods.mesh.links.sockets import tls_contexts
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm
@@ -112,7 +112,7 @@ async def _ask(links: Links, peer: str, trips: int, at_once: int) -> float:
 
 
 def serve_plain(directory: Path) -> None:
-    context = contexts(SWARM, SERVER, directory).server
+    context = tls_contexts(SWARM, SERVER, directory).server
     with socket.create_server(("127.0.0.1", 0)) as listener:
         print(f"ready {listener.getsockname()[1]}", flush=True)
         while True:
@@ -132,7 +132,7 @@ def _serve_plainly(stream: ssl.SSLSocket) -> None:
 
 
 def load_plain(directory: Path, port: int, size: int, trips: int) -> dict[str, float]:
-    context = contexts(SWARM, CLIENT, directory).client
+    context = tls_contexts(SWARM, CLIENT, directory).client
     with context.wrap_socket(socket.create_connection(("127.0.0.1", port))) as stream:
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         _pull_plainly(stream, size // 10)  # A warm-up, which is not counted.

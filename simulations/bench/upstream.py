@@ -19,7 +19,7 @@ import trio
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.zipcheck import check_module_zip
-from p2pmods.testing.modzips import Crafted, craft_zip, deflate, make_module_zip
+from p2pmods.testing.modzips import CraftedEntry, craft_zip, deflate, make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.testing.upstream_faults import FakeRequest, FakeResponse, send
@@ -37,10 +37,10 @@ _BLOCK: Final = 8_000_000  # Bytes of one file in a large zip.
 class CountingUpstream(FakeUpstream):
     """A FakeUpstream that also reports over HTTP how often a path was requested."""
 
-    def answer(self, asked: FakeRequest) -> FakeResponse:
-        if not asked.path.startswith(COUNT):
-            return super().answer(asked)
-        wanted = asked.path.removeprefix(COUNT)
+    def respond(self, request: FakeRequest) -> FakeResponse:
+        if not request.path.startswith(COUNT):
+            return super().respond(request)
+        wanted = request.path.removeprefix(COUNT)
         return FakeResponse(200, str(self.requests.count(wanted)).encode())
 
 
@@ -49,7 +49,7 @@ class World:
 
     def __init__(self) -> None:
         self.log = ForkableLog("sum.example.org", "bench")
-        self.upstream = CountingUpstream(sumdb=self.log.answer)
+        self.upstream = CountingUpstream(sumdb=self.log.respond)
         self.sums: list[str] = []
 
     def publish(self, module: ModuleVersion, mod: bytes, data: bytes) -> None:
@@ -74,8 +74,8 @@ class World:
         packed = deflate(content)
         names = [f"{module}/data{number}.bin".encode() for number in range(megabytes * 1_000_000 // _BLOCK)]
         mod = go_mod(module.path)
-        files = [Crafted(name, content, raw=packed) for name in names]
-        self.publish(module, mod, craft_zip([Crafted(f"{module}/go.mod".encode(), mod), *files]))
+        files = [CraftedEntry(name, content, raw=packed) for name in names]
+        self.publish(module, mod, craft_zip([CraftedEntry(f"{module}/go.mod".encode(), mod), *files]))
 
 
 def small_modules() -> list[ModuleVersion]:

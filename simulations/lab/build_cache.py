@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import psutil
 
-from p2pmods.config.build_cache import switch_on
+from p2pmods.config.build_cache import enable
 from simulations.bench.children import BenchFailed
 from simulations.bench.plan import FULL
 from simulations.bench.remote_upstream import running_tool
@@ -67,7 +67,7 @@ class Builder:
         shutil.copytree(source, self._work, dirs_exist_ok=True, copy_function=shutil.copyfile)
         self._go(UPSTREAM_URL, "mod", "download")
         self.compiled = 0
-        switch_on(machine.data, trimpath=False)
+        enable(machine.data, trimpath=False)
 
     def build(self, goproxy: str, *, is_cold: bool = True, fault: Callable[[], None] = lambda: None) -> float:
         """Build the package and return the elapsed seconds. A node sees only the builds whose `goproxy` it is."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.testing.modzips import Crafted, craft_zip
+from p2pmods.testing.modzips import CraftedEntry, craft_zip
 from simulations.bench.upstream import go_mod
 from simulations.lab.machines import Project
 
@@ -88,7 +88,7 @@ def rezip(upstream: Path, directory: Path, modules: Iterable[ModuleVersion]) -> 
     for module in modules:
         file = directory / FileKey(module, FileKind.ZIP).url_path
         with zipfile.ZipFile(file) as old:
-            data = craft_zip(Crafted(entry.filename.encode(), old.read(entry)) for entry in old.infolist())
+            data = craft_zip(CraftedEntry(entry.filename.encode(), old.read(entry)) for entry in old.infolist())
         file.unlink()
         file.write_bytes(data)
     return directory

@@ -36,7 +36,7 @@ def needles(module: ModuleVersion, swarms: Iterable[Swarm], digests: Iterable[by
     }
     names = (str(module), f"{module}/go.mod", module.path, f"{module.path}@latest")
     for swarm in swarms:
-        keys = _hashes(swarm.key_of(name) for name in names)
+        keys = _hashes(swarm.directory_key(name) for name in names)
         found.setdefault(f"hashed in {swarm.name}", []).extend(keys)  # A swarm may have had several secrets.
     found["files' hashes"] = _hashes(digests)
     return found

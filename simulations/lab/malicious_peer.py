@@ -14,14 +14,14 @@ from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.membership.swim_driver import SwimDriver
 from p2pmods.protocol.directory.messages import (
+    ActiveDownload,
     Advert,
-    Advertised,
-    BeingFetched,
+    AdvertAck,
     Claim,
-    Found,
     Holder,
     Location,
     Lookup,
+    LookupReply,
     Providers,
     Release,
     Renew,
@@ -30,8 +30,16 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint
 from p2pmods.protocol.membership.machine import Membership
-from p2pmods.protocol.roles.messages import DialBack, DialledBack, Directors, WhoDirects
-from p2pmods.protocol.transfer.messages import NOT_HELD, YOURSELF, Follow, GetFile, GetPieces, GetSmall, SmallHead
+from p2pmods.protocol.roles.messages import DialBack, DialBackReply, Directors, WhoDirects
+from p2pmods.protocol.transfer.messages import (
+    FETCH_YOURSELF,
+    NOT_HELD,
+    Follow,
+    GetFile,
+    GetMetadata,
+    GetPieces,
+    MetadataHead,
+)
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, NotHeld
 
@@ -90,12 +98,12 @@ class Eve:
         await self.links.dial(there, expect=node_id, deadline=trio.current_time() + 5)
         self.members.machine.met(node_id, now=trio.current_time())
         self.members.machine.join((there,), now=trio.current_time())
-        self.members.settle()
+        self.members.wake()
 
     def publish(self, endpoints: tuple[Endpoint, ...], flags: int) -> bytes:
         """Sign a new node record for herself, gossip it and return it."""
         self.record = self.members.machine.set_own_record(endpoints, flags, now=trio.current_time()).raw
-        self.members.settle()
+        self.members.wake()
         return self.record
 
     async def ask(self, node: Named, message: object) -> PeerResponse:
@@ -115,7 +123,9 @@ class Eve:
         self.answers[Claim] = replying(Providers((self.holder(data, sha256),), (self.record,)))
 
     def says_that_she_fetches(self) -> None:
-        self.answers[Claim] = replying(Wait(BeingFetched(self.node_id, TOKEN, 0), limited=False, record=self.record))
+        self.answers[Claim] = replying(
+            Wait(ActiveDownload(self.node_id, TOKEN, 0), limited=False, record=self.record)
+        )
 
     def _recorded(self, asked: type, honest: Handler) -> Handler:
         async def handler(call: PeerRequest) -> None:
@@ -126,14 +136,14 @@ class Eve:
 
     def _honest(self) -> dict[type, Handler]:
         async def advertised(call: PeerRequest) -> None:
-            await call.reply(Advertised(call.message.session, call.message.sequence + 1))
+            await call.reply(AdvertAck(call.message.session, call.message.sequence + 1))
 
         async def found(call: PeerRequest) -> None:
-            await call.reply(Found(tuple([Location((), None) for _ in call.message.modules]), ()))
+            await call.reply(LookupReply(tuple([Location((), None) for _ in call.message.modules]), ()))
 
         async def dial_back(call: PeerRequest) -> None:
             host = next(link.host for link in self.links.statistics().peers if link.node_id == call.peer)
-            await call.reply(DialledBack(Endpoint(host.removeprefix("::ffff:"), call.message.port)))
+            await call.reply(DialBackReply(Endpoint(host.removeprefix("::ffff:"), call.message.port)))
 
         async def directors(call: PeerRequest) -> None:
             await call.reply(Directors((self.record,)))
@@ -145,7 +155,7 @@ class Eve:
             GetFile: refusing(NOT_HELD),
             Follow: refusing(NOT_HELD),
             GetPieces: refusing(NOT_HELD),
-            GetSmall: replying(SmallHead(YOURSELF)),
+            GetMetadata: replying(MetadataHead(FETCH_YOURSELF)),
             DialBack: dial_back,
             WhoDirects: directors,
             **dict.fromkeys((AskRecord, AskTile, AskHead), replying(NotHeld())),
@@ -196,7 +206,7 @@ async def being_eve(directory: Path, number: int, swarm: Swarm, here: Address) -
     key = Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32)
     directory.mkdir(parents=True)
     sockets = open_sockets(here, directory)
-    machine = Membership(key, swarm.datagram_key, Random(number), now=trio.current_time(), hearsay_only=False)
+    machine = Membership(key, swarm.datagram_key, Random(number), now=trio.current_time(), distrust_accusations=False)
 
     def addresses(peer: str) -> list[Endpoint]:
         found = machine.members().get(peer)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.config.values import Address
-from p2pmods.protocol.directory.messages import BeingFetched, Claim, Found, Location, Lookup, Wait
+from p2pmods.protocol.directory.messages import ActiveDownload, Claim, Location, Lookup, LookupReply, Wait
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.transfer.messages import (
@@ -23,11 +23,11 @@ from p2pmods.protocol.transfer.messages import (
     READY,
     FileHead,
     GetFile,
-    GetSmall,
-    SmallFiles,
-    SmallFilesBody,
-    SmallHead,
-    pack_small,
+    GetMetadata,
+    MetadataBody,
+    MetadataFiles,
+    MetadataHead,
+    pack_metadata,
 )
 from simulations.lab.malicious_peer import TOKEN, being_eve, refusing, replying, sending, silent
 
@@ -46,32 +46,32 @@ def give_wrong_bytes(eve: Eve) -> None:
     location = Location((holder,), None)
 
     async def found(call: PeerRequest) -> None:
-        await call.reply(Found(tuple([location for _ in call.message.modules]), (eve.record,)))
+        await call.reply(LookupReply(tuple([location for _ in call.message.modules]), (eve.record,)))
 
-    metadata = pack_small(SmallFilesBody(SmallFiles(b'{"Version":"v9.9.9"}', b"module example.org/evil\n"), None))
+    metadata = pack_metadata(MetadataBody(MetadataFiles(b'{"Version":"v9.9.9"}', b"module example.org/evil\n"), None))
     eve.says_that_she_holds(_POISON, sha256)
     eve.answers[Lookup] = found
     eve.answers[GetFile] = sending(FileHead(len(_POISON), sha256), _POISON, length=len(_POISON))
-    eve.answers[GetSmall] = sending(SmallHead(READY), metadata, length=len(metadata))
+    eve.answers[GetMetadata] = sending(MetadataHead(READY), metadata, length=len(metadata))
 
 
 def refuse(eve: Eve) -> None:
     """Make Eve refuse every request."""
-    for message_type in (Claim, Lookup, GetFile, GetSmall):
+    for message_type in (Claim, Lookup, GetFile, GetMetadata):
         eve.answers[message_type] = refusing(64)
 
 
 def stall(eve: Eve) -> None:
     """Make Eve claim to be fetching every module, and send response heads without bodies."""
-    wait = Wait(BeingFetched(eve.node_id, TOKEN, 0), limited=False, record=eve.record)
+    wait = Wait(ActiveDownload(eve.node_id, TOKEN, 0), limited=False, record=eve.record)
     eve.answers[Claim] = replying(wait)
     eve.answers[GetFile] = sending_no_end(FileHead(None, None))
-    eve.answers[GetSmall] = sending_no_end(SmallHead(FETCHING))
+    eve.answers[GetMetadata] = sending_no_end(MetadataHead(FETCHING))
 
 
 def say_nothing(eve: Eve) -> None:
     """Make Eve accept every request and never respond."""
-    for message_type in (Claim, Lookup, GetFile, GetSmall):
+    for message_type in (Claim, Lookup, GetFile, GetMetadata):
         eve.answers[message_type] = silent
 
 

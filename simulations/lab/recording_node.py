@@ -16,7 +16,7 @@ from typing import IO, TYPE_CHECKING
 from p2pmods.cli.main import main
 from p2pmods.gocmd import env
 from p2pmods.mesh.links import pool, sockets
-from p2pmods.mesh.links.sockets import contexts
+from p2pmods.mesh.links.sockets import tls_contexts
 from p2pmods.protocol.membership import core
 from p2pmods.protocol.wire.seal import seal, unseal
 from simulations.lab import sumdb
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.mesh.links.sockets import Contexts
+    from p2pmods.mesh.links.sockets import TlsContexts
     from p2pmods.protocol.identity.swarm import Swarm
 
 TAP_VARIABLE = "LAB_TAP"
@@ -42,8 +42,8 @@ def tap(directory: Path) -> None:
     def record(sealer: bytes | ssl.SSLContext, text: bytes) -> None:
         files[sealer].write(text + b"\n")
 
-    def tapped_contexts(swarm: Swarm, key: Ed25519PrivateKey, place: Path) -> Contexts:
-        created = contexts(swarm, key, place)
+    def tapped_contexts(swarm: Swarm, key: Ed25519PrivateKey, place: Path) -> TlsContexts:
+        created = tls_contexts(swarm, key, place)
         file = (directory / swarm.name).open("ab", buffering=0)
         files.update(dict.fromkeys((swarm.datagram_key, created.server, created.client), file))
         return created

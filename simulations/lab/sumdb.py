@@ -36,7 +36,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         with self.asked.open("a") as file:
             file.write(f"{self.path}\n")
-        status, body = _log.answer(self.path)
+        status, body = _log.respond(self.path)
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()

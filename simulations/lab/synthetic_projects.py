@@ -42,7 +42,7 @@ def write_project(name: str, directory: Path, world: World, needed: Iterable[Mod
     assert 0 < width < FULL  # Everything fits in one tile.
     tile = Tile(0, 0, width)
     for path in ("supported", "latest", f"tile/{tile.path}", *(f"lookup/{lookup_path(one)}" for one in modules)):
-        _write(database / path, world.log.answer(path)[1])
+        _write(database / path, world.log.respond(path)[1])
     return project
 
 

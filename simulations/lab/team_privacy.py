@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.joined_swarms import read_own_swarms
+from p2pmods.config.joined_swarms import read_joined_swarms
 from p2pmods.gomod.module import ModuleVersion, escape_path
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from simulations.bench.children import BenchFailed
@@ -228,7 +228,7 @@ def _members(machine: Machine) -> int:
 
 
 def _secret(machine: Machine) -> bytes:
-    return read_own_swarms(machine.data)[TEAM].secret
+    return read_joined_swarms(machine.data)[TEAM].secret
 
 
 def _digests(machines: Sequence[Machine], module: ModuleVersion) -> list[bytes]:

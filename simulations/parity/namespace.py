@@ -60,8 +60,8 @@ class _Database(FakeUpstream):
         self.port = 443
         self._log = world.log
 
-    def answer(self, asked: FakeRequest) -> FakeResponse:
-        return FakeResponse(*self._log.answer(asked.path))
+    def respond(self, request: FakeRequest) -> FakeResponse:
+        return FakeResponse(*self._log.respond(request.path))
 
 
 @asynccontextmanager

@@ -51,9 +51,9 @@ class ParityWorld:
         self.home = home
         self.project = home / "project"
         self.log = ForkableLog(DATABASE, "parity")
-        self.proxy = FakeUpstream(sumdb=self.log.answer)
-        self.secure = FakeUpstream(sumdb=self.log.answer, tls=server_context(authority, "127.0.0.1"))
-        self.spare = FakeUpstream(sumdb=self.log.answer)
+        self.proxy = FakeUpstream(sumdb=self.log.respond)
+        self.secure = FakeUpstream(sumdb=self.log.respond, tls=server_context(authority, "127.0.0.1"))
+        self.spare = FakeUpstream(sumdb=self.log.respond)
         self._socks_port = 0
         self._firewall_port = 0
         self.project.mkdir(parents=True)

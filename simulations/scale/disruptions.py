@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.protocol.directory.messages import MAX_DELTAS, AdvertThrough, Claim
+from p2pmods.protocol.directory.messages import MAX_DELTAS, Claim, LeafAdvert
 from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, SERVES_LEAVES, Endpoint, NodeRecord, sign_record
 from p2pmods.protocol.membership.messages import Gossip, News
@@ -28,8 +28,8 @@ class ForgetfulNode(MeshNode):
 
     def _handle_request(self, peer: str, message: object, call: int, now: float) -> None:
         super()._handle_request(peer, message, call, now)
-        if isinstance(message, Claim) and (lease := self.home.lease_of(self._room.key_of(message.module))):
-            lease.heard = now - 60
+        if isinstance(message, Claim) and (lease := self.home.find_lease(self._room.key_of(message.module))):
+            lease.renewed_at = now - 60
 
 
 def flood(crowd: Crowd, liar: str) -> None:
@@ -47,9 +47,9 @@ def flood(crowd: Crowd, liar: str) -> None:
         )
     for number in range(ADVERTS):
         added = tuple([crowd.zips.holding(network.rng.randbytes(16)) for _ in range(MAX_DELTAS)])
-        advert = AdvertThrough(b"flooding", number, not number, node.member.record, added, ())
+        advert = LeafAdvert(b"flooding", number, not number, node.member.record, added, ())
         network.at(network.now + number * EVERY, partial(_tell, crowd, liar, directors[0], advert))
 
 
-def _tell(crowd: Crowd, liar: str, director: str, advert: AdvertThrough) -> None:
+def _tell(crowd: Crowd, liar: str, director: str, advert: LeafAdvert) -> None:
     crowd.network.touch(liar, lambda _, now: crowd.node(liar).send(director, advert, now=now))

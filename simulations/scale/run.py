@@ -209,7 +209,7 @@ class Run:
             for name, role in roles.items() if len(group) > 1 else ():
                 if role.is_director and (unknown := directors - role.view.directors):
                     self.crowd.promises.fail(name, f"does not know the director {min(unknown)[:8]}")
-                if not role.is_director and directors.isdisjoint(role.held):
+                if not role.is_director and directors.isdisjoint(role.required_links):
                     self.crowd.promises.fail(name, "has no director")
 
     def _figures(self, took: float) -> Figures:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.mesh.links.table import LinkTable
-from p2pmods.protocol.wire.mux import PATIENCE
+from p2pmods.protocol.wire.mux import PONG_TIMEOUT
 from simulations.virtual.program import LinkAnswer, LinkRequest, Notice
 
 if TYPE_CHECKING:
@@ -32,8 +32,8 @@ class VirtualLink:
     """One end of a link. `busy` counts the requests in flight in both directions."""
 
     peer: str
-    is_dialler: bool
-    began: float
+    is_dialer: bool
+    created_at: float
     on_end: Callable[[VirtualLink], None]
     used: float = 0.0
     heard: float = 0.0
@@ -69,7 +69,7 @@ class Connections:
         self.table = LinkTable[VirtualLink](own, limits)
         self.changes: list[tuple[str, bool]] = []
         self.failed: list[int] = []
-        self.next_tick = network.clock(own) + limits.tick
+        self.next_tick = network.clock(own) + limits.idle_check_interval
         self._own = own
         self._network = network
         self._limits = limits
@@ -96,7 +96,7 @@ class Connections:
         if peer not in self._dials:
             call = next(self._numbers)
             self._dials[peer] = self._dialling[call] = _Dial(peer)
-            self._out.append(LinkRequest(peer, DIAL, call, self._limits.dial))
+            self._out.append(LinkRequest(peer, DIAL, call, self._limits.dial_timeout))
 
     def outbox(self) -> list[Action]:
         out, self._out = self._out, []
@@ -106,7 +106,7 @@ class Connections:
         """Handle an incoming request, and return whether it is meant for the program."""
         link = self.table.find(peer)
         if data == DIAL:
-            is_accepted = link is not None or self.table.has_room()
+            is_accepted = link is not None or self.table.has_capacity()
             self._out.append(LinkAnswer(call, DIAL if is_accepted else None))
             if is_accepted:
                 self._open(peer, now, is_dialler=False)
@@ -148,17 +148,17 @@ class Connections:
 
     def tick(self, now: float) -> None:
         """Close idle links and ping quiet ones. Only the dialer's ping is counted, because it serves both ends."""
-        self.next_tick = now + self._limits.tick
-        self.table.tidy(now=now)
+        self.next_tick = now + self._limits.idle_check_interval
+        self.table.close_idle(now=now)
         for link in self.table:
-            if link.heard + self.table.silence > now:
+            if link.heard + self.table.ping_interval > now:
                 continue
             if not self.reaches(link.peer):
-                if link.heard + self.table.silence + PATIENCE <= now:
+                if link.heard + self.table.ping_interval + PONG_TIMEOUT <= now:
                     self._close(link)
                 continue
-            link.heard += self.table.silence
-            for node in (self._own, link.peer) if link.is_dialler else ():
+            link.heard += self.table.ping_interval
+            for node in (self._own, link.peer) if link.is_dialer else ():
                 traffic = self._network.nodes[node].traffic
                 traffic.link_messages_out += 1
                 traffic.link_bytes_out += PING
@@ -174,7 +174,7 @@ class Connections:
         elif action.to in self._dials or self._can_dial(action.to):
             self.dial(action.to)
             self._dials[action.to].waiting.append(action)
-            if isinstance(action, LinkRequest) and action.deadline < self._limits.dial:
+            if isinstance(action, LinkRequest) and action.deadline < self._limits.dial_timeout:
                 self._network.at(self._network.now + action.deadline, lambda: self._give_up(action))
         elif isinstance(action, LinkRequest):
             self.failed.append(action.call)
@@ -189,7 +189,7 @@ class Connections:
 
     def _dialled(self, dial: _Dial, now: float, *, is_open: bool) -> None:
         del self._dials[dial.peer]
-        if is_open and (self.table.find(dial.peer) is not None or self.table.has_room()):
+        if is_open and (self.table.find(dial.peer) is not None or self.table.has_capacity()):
             self._open(dial.peer, now, is_dialler=True)
             self.send(dial.waiting, now)
         else:

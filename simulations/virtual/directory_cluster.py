@@ -9,8 +9,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.limits import DirectoryLimits
-from p2pmods.protocol.directory.messages import DATABASE, PROXY, UPLOADS, Ability
-from p2pmods.protocol.directory.slow_peer import PatienceLimits
+from p2pmods.protocol.directory.messages import HAS_SUMDB, PROXY, UPLOADS, Capabilities
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from simulations.virtual.bandwidth import Line
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from simulations.virtual.conditions import Conditions
     from simulations.virtual.directory_node import RoomDownload
 
-ABLE: Final = Ability(PROXY, DATABASE | UPLOADS, 10)
-UNABLE: Final = Ability(PROXY, UPLOADS, 10)  # A node with GOSUMDB=off.
+ABLE: Final = Capabilities(PROXY, HAS_SUMDB | UPLOADS, 10)
+UNABLE: Final = Capabilities(PROXY, UPLOADS, 10)  # A node with GOSUMDB=off.
 MODULE: Final = "example.com/m@v1.0.0"
 
 
@@ -49,11 +49,11 @@ class VirtualRoom:
         seed: int = 1,
         directors: int | None = None,
         conditions: Conditions = LAN,
-        patience: PatienceLimits | None = None,
+        patience: SlowPeerLimits | None = None,
         limits: DirectoryLimits | None = None,
     ) -> None:
         self.limits = limits or DirectoryLimits()
-        self.patience = patience or PatienceLimits()
+        self.patience = patience or SlowPeerLimits()
         self.network = Network(seed, conditions)
         self.members = [member(number) for number in range(nodes)]
         self.directors = frozenset(m.id for m in self.members[: min(nodes, 64) if directors is None else directors])

@@ -7,7 +7,7 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.mesh.links.adaptive_timeout import LATE, Pace
+from p2pmods.mesh.links.adaptive_timeout import LATE_RESPONSE_TIMEOUT, AdaptiveTimeout
 from p2pmods.protocol.wire.codec import decode, encode
 from simulations.virtual.program import LinkAnswer, LinkRequest, Notice
 
@@ -52,7 +52,7 @@ class RoomLinks:
         self._pulling: dict[int, str] = {}  # The peer of each pull in flight.
         self._out: list[Action] = []
         self._awaited: dict[int, _Awaited] = {}
-        self.pace = Pace()
+        self.pace = AdaptiveTimeout()
 
     def ask(self, ask: Ask, on_answer: OnAnswer, now: float) -> None:
         """Send a request, as `Links.ask` does. `on_answer` receives the response, or None."""
@@ -64,11 +64,11 @@ class RoomLinks:
 
         def answered(data: bytes | None, then: float) -> None:
             if data:
-                self.pace.answered(asked=now, now=then)
+                self.pace.record_response(sent_at=now, now=then)
             if self._awaited.pop(call, None) is not None:
                 on_answer(decode(data) if data else None, then)
 
-        call = self.request(ask.node, encode(ask.message), answered, ask.timeout + LATE)
+        call = self.request(ask.node, encode(ask.message), answered, ask.timeout + LATE_RESPONSE_TIMEOUT)
         self._awaited[call] = _Awaited(now, ask.timeout, on_answer, now + ask.timeout)
 
     def next_timer(self) -> float:
@@ -78,7 +78,7 @@ class RoomLinks:
         """Fail the requests that have timed out."""
         for call, pending in list(self._awaited.items()):
             if pending.until <= now:
-                pending.until = pending.asked + pending.seconds * self.pace.stretch(now=now)
+                pending.until = pending.asked + pending.seconds * self.pace.factor(now=now)
             if pending.until <= now and self._awaited.pop(call, None) is not None:
                 pending.on_answer(None, now)
 

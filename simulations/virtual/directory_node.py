@@ -15,16 +15,23 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from p2pmods.protocol.directory.actions import Ask, Refuse, Reply, Tell
 from p2pmods.protocol.directory.adverts import Advertiser
-from p2pmods.protocol.directory.bans import EXCLUDED_FOR, Strikes
-from p2pmods.protocol.directory.claimant import Claimant, ClaimState, FetchFrom, GoUpstream, Relay, Settle
+from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
+from p2pmods.protocol.directory.claimant import (
+    CancelTransfers,
+    Claimant,
+    ClaimState,
+    FetchFrom,
+    GoUpstream,
+    StreamFromFetcher,
+)
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart, WantedZip
-from p2pmods.protocol.directory.lease import ADVANCING
+from p2pmods.protocol.directory.lease import PROGRESS_TTL
 from p2pmods.protocol.directory.messages import (
-    LARGE,
+    PIECE_THRESHOLD,
+    ActiveDownload,
     Advert,
-    Advertised,
-    BeingFetched,
+    AdvertAck,
     Claim,
     Holding,
     Release,
@@ -34,8 +41,8 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous, View
-from p2pmods.protocol.directory.slow_peer import PatienceLimits, ReceiveRate
-from p2pmods.protocol.transfer.messages import PIECE
+from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
+from p2pmods.protocol.transfer.messages import PIECE_SIZE
 from p2pmods.protocol.wire.codec import decode
 from simulations.virtual.bandwidth import TICK, Line, UpstreamFetch, next_tick
 from simulations.virtual.directory_links import PULL, STALLED, RoomLinks
@@ -48,7 +55,7 @@ if TYPE_CHECKING:
 
     from p2pmods.protocol.directory.claimant import ClaimAction
     from p2pmods.protocol.directory.limits import DirectoryLimits
-    from p2pmods.protocol.directory.messages import Ability
+    from p2pmods.protocol.directory.messages import Capabilities
     from simulations.virtual.network import Network
     from simulations.virtual.program import Action, Address
 
@@ -72,7 +79,7 @@ class RoomMember:
     key: Ed25519PrivateKey
     id: str
     record: bytes
-    ability: Ability
+    ability: Capabilities
     lie: Lie | None = None
     answers: Callable[[], object] | None = None  # If set, produces its response to every claim as a home.
     download: Line = field(default_factory=Line)  # From the upstream.
@@ -84,7 +91,7 @@ class Room(Protocol):
 
     network: Network
     limits: DirectoryLimits
-    patience: PatienceLimits
+    patience: SlowPeerLimits
     cold: bool
     size: int
     first_byte: float
@@ -117,7 +124,7 @@ class RoomDownload:
     seen: int = 0  # The part of `carried` that counts: only whole pieces of a large zip.
     received: int = 0  # Bytes that all sources have sent.
     last: float = -math.inf  # When data last arrived.
-    source: BeingFetched | list[str] | None = None
+    source: ActiveDownload | list[str] | None = None
     pull_at: float = math.inf
     fetch: UpstreamFetch | None = None
     copies: int = 0  # Upstream downloads that were started.
@@ -141,15 +148,15 @@ class RoomNode:
             self.providers,
             rng,
             room.key_of,
-            receive_rate.is_line_slow,
-            Strikes(seconds=EXCLUDED_FOR),
+            receive_rate.is_uplink_slow,
+            BanList(duration=SHORT_BAN_DURATION),
             room.limits,
         )
         self.advertiser = Advertiser(rng.randbytes(8), member.record, self.rendezvous, room.limits)
-        self.strikes = Strikes(member.id)
-        self.cold_start = ColdStart(started=now, may_meet=room.cold, limits=room.limits)
+        self.strikes = BanList(member.id)
+        self.cold_start = ColdStart(started=now, expects_peers=room.cold, limits=room.limits)
         self.context = ClaimContext(
-            member.id, self.rendezvous, self.strikes, Strikes(member.id), receive_rate, self.cold_start, lambda _: 0.0
+            member.id, self.rendezvous, self.strikes, BanList(member.id), receive_rate, self.cold_start, lambda _: 0.0
         )
         self._room = room
         self._rng = rng
@@ -167,8 +174,8 @@ class RoomNode:
     def see(self, directors: Iterable[str], *, now: float) -> None:
         """Update the node's view of the directors, as the membership would."""
         for _ in frozenset(directors) - self.rendezvous.directors:
-            self.cold_start.newcomer(now=now)
-        self.rendezvous.see(View(frozenset(directors)))
+            self.cold_start.member_found(now=now)
+        self.rendezvous.set_view(View(frozenset(directors)))
         self.advertiser.directors_changed()
         self._advertise(now)
 
@@ -245,14 +252,14 @@ class RoomNode:
             return
         match message:
             case Claim() if self.member.lie is Lie.ALWAYS_WAIT:
-                growing = BeingFetched(self._room.random_id(), self._rng.randbytes(16), 0)
+                growing = ActiveDownload(self._room.random_id(), self._rng.randbytes(16), 0)
                 self._links.reply(call, Wait(growing, False, None), now)
             case Claim() if self.member.answers is not None:
                 self._links.reply(call, self.member.answers(), now)
             case Claim():
                 self._manage(self.home.claim(call, peer, message, now=now), now)
             case Advert():
-                self._links.reply(call, self.providers.intake.receive(peer, message, now=now), now)
+                self._links.reply(call, self.providers.receiver.receive(peer, message, now=now), now)
 
     def _handle_notice(self, peer: str, message: object, now: float) -> None:
         match message:
@@ -274,7 +281,7 @@ class RoomNode:
                 case Tell(node, message):
                     self._links.tell(node, message, now)
                 case Ask():
-                    self._ask(action, self._home_callback(action.ask), now)
+                    self._ask(action, self._home_callback(action.ask_id), now)
 
     def _home_callback(self, ask: int) -> Callable[[Any, float], None]:
         return lambda answer, now: self._manage(self.home.answered(ask, answer, now=now), now)
@@ -286,17 +293,17 @@ class RoomNode:
         for action in actions:
             match action:
                 case Ask():
-                    self._ask(action, self._claimant_callback(key, action.ask), now)
+                    self._ask(action, self._claimant_callback(key, action.ask_id), now)
                 case Tell(node, message):
                     self._tell(node, message, now)
-                case Relay(growing):
+                case StreamFromFetcher(growing):
                     self.end_upstream(download, now)
                     download.source, download.pull_at = growing, now
                     download.carried = download.seen = 0
                 case FetchFrom(holders):
                     download.source, download.pull_at = self._chosen([holder.node for holder in holders], now), now
                     download.carried = download.seen = 0
-                case Settle():
+                case CancelTransfers():
                     download.source, download.pull_at = None, math.inf
                 case GoUpstream():
                     self.end_upstream(download, now)
@@ -318,7 +325,7 @@ class RoomNode:
         source = download.source
         if source is None:
             return
-        peer = source.fetcher if isinstance(source, BeingFetched) else source[0]
+        peer = source.fetcher if isinstance(source, ActiveDownload) else source[0]
 
         timeout = STALLED if self._room.is_up(peer) else self._room.link_breaks_after
         self._links.pull(peer, key, partial(self._pulled, key, source, peer), timeout)
@@ -354,7 +361,7 @@ class RoomNode:
     def _carry(self, key: bytes, peer: str, offered: int) -> int:
         """Advance the transfer by one tick, and return how many of the `offered` bytes have arrived."""
         cluster, download = self._room, self.downloads[key]
-        is_in_pieces = offered >= LARGE
+        is_in_pieces = offered >= PIECE_THRESHOLD
         if offered > download.carried:
             transfer, now = (key, self.member.id), cluster.network.now
             # Receivers forward pieces, so they share one upload.
@@ -362,7 +369,7 @@ class RoomNode:
             rate = min(upload, *(channel.share(transfer, now) for channel in self._lines_from(peer)))
             download.carried = min(download.carried + TICK * rate, offered)
         size = int(download.carried)
-        return size - size % PIECE if is_in_pieces and size < cluster.size else size
+        return size - size % PIECE_SIZE if is_in_pieces and size < cluster.size else size
 
     def _give(self, key: bytes, now: float) -> bytes | None:
         """Return how many bytes of `key` this node can send, encoded, or None if it has no such download."""
@@ -389,7 +396,7 @@ class RoomNode:
         if time < cluster.refuses_until or self.member.lie is Lie.PROMISES:
             download.claimant.progress(size, shown, math.inf, now=now)
         elif size > fetch.reported:
-            download.claimant.progress(size, shown, ADVANCING * cluster.only_whole, now=now)
+            download.claimant.progress(size, shown, PROGRESS_TTL * cluster.only_whole, now=now)
         fetch.reported = size
 
     def _fetched(self, fetch: UpstreamFetch | None, now: float) -> int:
@@ -400,7 +407,7 @@ class RoomNode:
         download.ended, download.got, download.pull_at = now, self._room.size, math.inf
         holding = Holding(key, key * 2, self._room.size)
         self._pursue(key, download.claimant.finished(holding), now)
-        self.advertiser.hold(holding)
+        self.advertiser.advertise(holding)
 
     # Sending messages.
 
@@ -412,11 +419,11 @@ class RoomNode:
 
     def _advertise(self, now: float) -> None:
         for ask in self.advertiser.due(now=now):
-            self._ask(ask, self._advertiser_callback(ask.ask), now)
+            self._ask(ask, self._advertiser_callback(ask.ask_id), now)
 
     def _advertiser_callback(self, ask: int) -> Callable[[Any, float], None]:
         def on_answer(answer: Any, now: float) -> None:
-            if isinstance(answer, Advertised):
+            if isinstance(answer, AdvertAck):
                 self.advertiser.answered(ask, answer, now=now)
             else:
                 self.advertiser.unanswered(ask, now=now)

@@ -6,14 +6,14 @@ import math
 from typing import TYPE_CHECKING, Protocol
 
 from p2pmods.protocol.directory.claimant import UNDECIDED
-from p2pmods.protocol.directory.lease import UNTAKEN_LIFE
+from p2pmods.protocol.directory.lease import UNCONFIRMED_LEASE_TTL
 from p2pmods.protocol.membership.table import MAX_MEMBERS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sized
 
     from p2pmods.mesh.limits import MeshLimits
-    from p2pmods.protocol.directory.messages import Terms
+    from p2pmods.protocol.directory.messages import SignedLease
     from p2pmods.protocol.directory.providers import ProviderRecords
     from p2pmods.protocol.roles.machine import Roles
     from simulations.virtual.directory_node import RoomDownload, RoomMember
@@ -54,24 +54,26 @@ class Promises:
         self._zips = zips
         self._limits = limits
         # The last lease that each home granted, and when.
-        self._leases: dict[tuple[str, bytes], tuple[Terms, float]] = {}
+        self._leases: dict[tuple[str, bytes], tuple[SignedLease, float]] = {}
 
     def check(self, node: Checked, now: float) -> None:
         """Check that no table exceeds its limit and that no claim has outlived its deadline."""
         limits = self._limits
         self.most_links = max(self.most_links, len(node.links))
         for table, size, cap in (
-            ("links", len(node.links), limits.links.links),
+            ("links", len(node.links), limits.links.max_links),
             ("directors", len(node.roles.directors), MAX_MEMBERS + 1),
-            ("keys", len(node.providers.table), limits.directory.keys),
-            ("keys of leaves", len(node.leaves), limits.directory.keys_of_leaves),
-            ("records", len(node.providers.book), limits.directory.nodes),
+            ("keys", len(node.providers.table), limits.directory.max_keys),
+            ("keys of leaves", len(node.leaves), limits.directory.max_leaf_keys),
+            ("records", len(node.providers.book), limits.directory.max_nodes),
         ):
             if size > cap:
                 self.fail(node.member.id, f"has {size} {table}, more than {cap}")
         for download in node.downloads.values():
-            waited, slow_peer = now - max(download.began, download.last), limits.patience
-            is_overdue = now > download.claimant.deadline + 1 or waited > slow_peer.claim + slow_peer.believed
+            waited, slow_peer = now - max(download.began, download.last), limits.slow_peer
+            is_overdue = (
+                now > download.claimant.deadline + 1 or waited > slow_peer.claim_budget + slow_peer.limited_timeout
+            )
             if is_overdue and download.claimant.state in UNDECIDED:
                 self.fail(node.member.id, f"has waited {waited:.0f} s for a byte, and does not go upstream")
 
@@ -80,10 +82,10 @@ class Promises:
         if content != self._zips.content(key):
             self.fail(node, "serves a forged zip")
 
-    def granted(self, key: bytes, terms: Terms) -> None:
+    def granted(self, key: bytes, terms: SignedLease) -> None:
         """Check that a home grants no second lease while the first is recent, unreleased and uncontested."""
         last, at = self._leases.get((terms.home, key), (terms, -math.inf))
-        if last.token != terms.token and self._network.now < at + UNTAKEN_LIFE / 2:
+        if last.token != terms.token and self._network.now < at + UNCONFIRMED_LEASE_TTL / 2:
             self.fail(terms.home, f"has granted one lease to both {last.fetcher[:8]} and {terms.fetcher[:8]}")
         self._leases[terms.home, key] = terms, self._network.now
 

@@ -65,7 +65,7 @@ class Cluster:
         self._names.add(name, node_id(key), endpoint)
 
         def start(now: float, rng: Random) -> Program:
-            machine = Membership(key, self.datagram_key, rng, now=now, hearsay_only=self._hearsay_only)
+            machine = Membership(key, self.datagram_key, rng, now=now, distrust_accusations=self._hearsay_only)
             machine.set_own_record((endpoint,), DIRECTOR, now=now)
             machine.join(contacts or list(self._endpoints.values())[1:3], now=now)
             program = self._programs[name] = MemberProgram(machine, self._names)
@@ -94,7 +94,7 @@ class Cluster:
 
     def state(self, *, of: str, at: str) -> MemberState | None:
         """Return the state of the node `of` in the view of the node `at`."""
-        return self[at].state_of(self.id_of(of))
+        return self[at].member_state(self.id_of(of))
 
     def sees_all(self, name: str) -> bool:
         """Return whether the node sees exactly the running nodes as alive, and suspects none."""

@@ -13,7 +13,7 @@ from p2pmods.mesh.limits import MeshLimits
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import MAINS, SEED, WIRED, Endpoint
-from p2pmods.protocol.roles.discovery_effort import Looking
+from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
 from simulations.virtual.bandwidth import Line
 from simulations.virtual.directory_cluster import ABLE
 from simulations.virtual.invariants import Promises
@@ -34,7 +34,7 @@ ETHERNET: Final = 14
 ANNOUNCEMENT: Final = 300  # Bytes, also of a response or a goodbye. A new announcement is sent three times.
 QUERY: Final = 80  # Bytes. A query is sent four times.
 ANSWER_DELAY: Final = (0.02, 0.12)  # Seconds. See RFC 6762, section 6.
-_SILENT: Final = Looking(announces=False, listens=False)
+_SILENT: Final = DiscoveryEffort(announces=False, listens=False)
 
 
 class Crowd:
@@ -46,7 +46,7 @@ class Crowd:
         self.network = Network(seed)
         self.network.between = lambda one, other: self._place(one).conditions_to(self._place(other, one))
         self.mesh_limits = limits or MeshLimits()
-        self.limits, self.patience = self.mesh_limits.directory, self.mesh_limits.patience
+        self.limits, self.patience = self.mesh_limits.directory, self.mesh_limits.slow_peer
         self.is_public = is_public
         self.machines: dict[str, Machine] = {}
         self.at_endpoint: dict[tuple[str, int], str] = {}
@@ -153,7 +153,7 @@ class Crowd:
         self.multicast(self.machines[name], _SILENT, _SILENT)
         self.network.sleep(name, seconds)
 
-    def multicast(self, machine: Machine, before: Looking, looking: Looking) -> None:
+    def multicast(self, machine: Machine, before: DiscoveryEffort, looking: DiscoveryEffort) -> None:
         """Simulate a change in a node's multicast DNS activity.
 
         A new announcement reaches all listeners, and a new query reaches all announcers.

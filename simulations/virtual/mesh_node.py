@@ -8,23 +8,23 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config.values import Address
-from p2pmods.mesh.coordinator import Wiring
+from p2pmods.mesh.coordinator import Coordinator
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates
 from p2pmods.protocol.directory.actions import Ask
-from p2pmods.protocol.directory.home_query import LINK_UP
-from p2pmods.protocol.directory.leaves import LeafHoldings
+from p2pmods.protocol.directory.home_query import LINK_SETUP_TIMEOUT
+from p2pmods.protocol.directory.leaves import LeafIndex
 from p2pmods.protocol.directory.messages import (
-    AdvertThrough,
     Claim,
     Grant,
+    LeafAdvert,
     Release,
 )
 from p2pmods.protocol.membership.actions import AskByLink, MeetByLink, ProbeByLink, TellByLink
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, Ping, TableDigests
-from p2pmods.protocol.roles.discovery_effort import Looking
+from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
 from p2pmods.protocol.roles.machine import Roles
-from p2pmods.protocol.roles.messages import DialBack, DialledBack, ListDirectors
+from p2pmods.protocol.roles.messages import DialBack, DialBackReply, ListDirectors
 from p2pmods.protocol.wire.codec import decode
 from simulations.virtual.directory_links import PULL
 from simulations.virtual.program import SendDatagram
@@ -49,12 +49,14 @@ class MeshNode(ZipNode):
         super().__init__(world, machine, now, rng)
         limits = world.mesh_limits
         self.membership = Membership(
-            machine.key, DATAGRAM_KEY, rng, now=now, hearsay_only=world.is_public, seats=limits.seats
+            machine.key, DATAGRAM_KEY, rng, now=now, distrust_accusations=world.is_public, seats=limits.seats
         )
         book = self.providers.book
-        self.roles = Roles(machine.id, machine.endpoint.port, self.membership, rng, self.links.linked, book.hear)
-        self.leaves = LeafHoldings(self.advertiser, book, rng, limits.directory)
-        self._wiring = Wiring(
+        self.roles = Roles(
+            machine.id, machine.endpoint.port, self.membership, rng, self.links.linked, book.add_relayed
+        )
+        self.leaves = LeafIndex(self.advertiser, book, rng, limits.directory)
+        self._wiring = Coordinator(
             self.roles, self.links, self.context, self.home, self.providers, self.advertiser, self.leaves
         )
         self.candidates = Candidates(machine.id, is_member=self._wiring.needs_no_dial, entropy=rng)
@@ -63,14 +65,14 @@ class MeshNode(ZipNode):
         self._dial_backs: dict[str, int] = {}  # The call number of each peer's pending DialBack request.
         self._is_stirred = True  # Whether the role or the links may have changed.
         for key in machine.store:
-            self.advertiser.hold(world.zips.holding(key))
+            self.advertiser.advertise(world.zips.holding(key))
         self._move(now)
 
     def hint(self, node: str, *, now: float) -> None:
         """Handle a multicast DNS announcement of `node`."""
         endpoint = self._world.member(node).endpoint
         self.candidates.add(Address(endpoint.host, endpoint.port), AddressSource.MDNS, node, now=now)
-        self._wiring.hinted(node)
+        self._wiring.on_mdns_hint(node)
         self._dial_at, self._is_stirred = now, True
 
     def leave(self, *, now: float) -> None:
@@ -134,25 +136,25 @@ class MeshNode(ZipNode):
         """
         self._manage(self.home.wake(), now)
         self.membership.wake(now=now)
-        self.cold_start.moved(now=now, was_alone=False)
+        self.cold_start.network_changed(now=now, was_alone=False)
         for key, download in self.downloads.items():
-            actions = [*download.claimant.wake(now=now), *download.claimant.moved(now=now)]
+            actions = [*download.claimant.wake(now=now), *download.claimant.network_changed(now=now)]
             self._pursue(key, [action for action in actions if not isinstance(action, Ask)], now)
         for link in self.links:
             link.end("the network changed")
-        for bans in (self.strikes, self.context.givers):
-            bans.pardon_all(now=now)
+        for bans in (self.strikes, self.context.provider_bans):
+            bans.unban_all(now=now)
         self._move(now)
 
     # The equivalent of the product's drivers.
 
     def _move(self, now: float) -> None:
         machine = self.member
-        self._wiring.moved((machine.endpoint,), machine.flags, now=now)
-        self.candidates.move(frozenset(), lambda _host: True, now=now)
+        self._wiring.on_network_changed((machine.endpoint,), machine.flags, now=now)
+        self.candidates.on_network_changed(frozenset(), lambda _host: True, now=now)
         for peer in machine.peers:
             self.candidates.add(Address(peer.host, peer.port), AddressSource.CONFIGURED, None, now=now)
-        self.looking, self._is_stirred = Looking(announces=False, listens=False), True
+        self.looking, self._is_stirred = DiscoveryEffort(announces=False, listens=False), True
 
     def _settle(self, now: float) -> bool:
         """Pass each state machine's output to the others. Return whether there may be more to do."""
@@ -165,7 +167,7 @@ class MeshNode(ZipNode):
         for call in failed:
             self._links.arrived(call, None, now)
         if events := self.membership.events():
-            self._wiring.heard(events, now=now)
+            self._wiring.on_membership_events(events, now=now)
         for action in (actions := self.membership.actions()):
             self._act(action, now)
         if is_dirty := bool(self._is_stirred or changes or events):
@@ -173,14 +175,14 @@ class MeshNode(ZipNode):
         return bool(is_dirty or failed or actions or has_pieces)
 
     def _follow_role(self, now: float) -> None:
-        self._wiring.settle(now=now)
-        roles, looking, self._is_stirred = self.roles, self._wiring.looking, False
+        self._wiring.reconcile(now=now)
+        roles, looking, self._is_stirred = self.roles, self._wiring.discovery_effort, False
         self.member.record = roles.record.raw
         if looking != self.looking:
             self._world.multicast(self.member, self.looking, looking)
-            self.looking, self.candidates.looking, self._dial_at = looking, looking, now
+            self.looking, self.candidates.effort, self._dial_at = looking, looking, now
         for ask in roles.asks():
-            self._links.ask(ask, self._role_callback(ask.ask), now)
+            self._links.ask(ask, self._role_callback(ask.ask_id), now)
 
     def _role_callback(self, ask: int) -> Callable[[Any, float], None]:
         def on_answer(answer: Any, now: float) -> None:
@@ -223,19 +225,19 @@ class MeshNode(ZipNode):
             self.roles.met(peer, now=now, was_sought=True)
             self._dial_at = now
         if peer in self._dial_backs:
-            self._links.reply(self._dial_backs.pop(peer), DialledBack(self._world.member(peer).endpoint), now)
-        for bans in (self.strikes, self.context.givers):
-            bans.pardon(peer, now=now)
-        self._wiring.linked(peer, now=now)
+            self._links.reply(self._dial_backs.pop(peer), DialBackReply(self._world.member(peer).endpoint), now)
+        for bans in (self.strikes, self.context.provider_bans):
+            bans.unban(peer, now=now)
+        self._wiring.on_linked(peer, now=now)
 
     def _unlinked(self, peer: str, now: float) -> None:
         for attempt in self._attempts.pop(peer, ()):
             self.candidates.failed(attempt, now=now)
             self._dial_at = now
         if peer in self._dial_backs:
-            self._links.reply(self._dial_backs.pop(peer), DialledBack(None), now)
+            self._links.reply(self._dial_backs.pop(peer), DialBackReply(None), now)
         self.pieces.streams.unlinked(peer, now)
-        self._wiring.unlinked(peer, now=now)
+        self._wiring.on_unlinked(peer, now=now)
 
     def _handle_request(self, peer: str, message: object, call: int, now: float) -> None:
         match message:
@@ -247,7 +249,7 @@ class MeshNode(ZipNode):
             case DialBack():
                 self._dial_backs[peer] = call
                 self.connections.dial(peer)
-            case AdvertThrough():
+            case LeafAdvert():
                 answer = self.leaves.receive(peer, message, now=now) if self.roles.is_director else None
                 self._links.reply(call, answer, now)
             case _:
@@ -264,16 +266,16 @@ class MeshNode(ZipNode):
             super()._handle_notice(peer, message, now)
 
     def _tell(self, node: str, message: object, now: float) -> None:
-        self._is_stirred |= self._wiring.tells(message, now=now)
+        self._is_stirred |= self._wiring.on_notice(message, now=now)
         super()._tell(node, message, now)
 
     def _ask(self, ask: Ask, on_answer: Callable[[Any, float], None], now: float) -> None:
         """Send a request, through a director where necessary, like `mesh/directory/forwarding.py`."""
-        via = self.rendezvous.via(ask.node, ask.ask) if isinstance(ask.message, Claim) else ask.node
+        via = self.rendezvous.next_hop(ask.node, ask.ask_id) if isinstance(ask.message, Claim) else ask.node
 
         def answered(answer: Any, now: float) -> None:
             if isinstance(answer, Grant) and ask.message.claimant is None and self.member.lie is None:
                 self._world.promises.granted(self._room.key_of(ask.message.module), answer.terms)
             on_answer(answer, now)
 
-        super()._ask(Ask(ask.ask, via, ask.message, ask.timeout + LINK_UP), answered, now)
+        super()._ask(Ask(ask.ask_id, via, ask.message, ask.timeout + LINK_SETUP_TIMEOUT), answered, now)

@@ -12,24 +12,24 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from p2pmods.errors import MalformedData, PeerError
-from p2pmods.mesh.transfer.incoming_files import START_TIME
-from p2pmods.protocol.identity.key import public_bytes, public_of_id
+from p2pmods.mesh.transfer.incoming_files import START_TIMEOUT
+from p2pmods.protocol.identity.key import public_bytes, public_key_from_id
 from p2pmods.protocol.transfer.distribution import PieceDistribution
-from p2pmods.protocol.transfer.download import Gathering
+from p2pmods.protocol.transfer.download import PieceDownloadSession
 from p2pmods.protocol.transfer.messages import (
     BUSY,
     NOT_HELD,
-    PIECE,
+    PIECE_SIZE,
     STOPPED,
+    AnnouncementReader,
     Follow,
     GetPieces,
-    ListGrew,
-    NewsReader,
     ObjectName,
-    count_of,
-    pack_news,
+    PieceHashes,
+    pack_announcement,
+    piece_count,
 )
-from p2pmods.protocol.transfer.offer import TOGETHER, PieceOffer
+from p2pmods.protocol.transfer.offer import ANNOUNCE_DELAY, PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.transfer.upload_slots import UploadSlots
 from simulations.virtual.directory_node import Lie
@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from random import Random
 
     from p2pmods.protocol.identity.records import SignedRecord
-    from p2pmods.protocol.transfer.limits import GivingLimits, ReceivingLimits
-    from p2pmods.protocol.transfer.messages import PieceNews
+    from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
+    from p2pmods.protocol.transfer.messages import Announcement
     from p2pmods.protocol.transfer.piece_picker import PieceRequest
     from simulations.virtual.directory_links import RoomLinks
     from simulations.virtual.directory_node import RoomMember
@@ -91,7 +91,7 @@ class _Source:
 
     def changed(self, now: float) -> None:
         if self.followers:
-            self.due = min(self.due, now + TOGETHER)
+            self.due = min(self.due, now + ANNOUNCE_DELAY)
 
 
 class Pieces:
@@ -101,12 +101,12 @@ class Pieces:
     """
 
     def __init__(
-        self, host: Host, links: RoomLinks, size: int, giving: GivingLimits, receiving: ReceivingLimits
+        self, host: Host, links: RoomLinks, size: int, giving: UploadLimits, receiving: DownloadLimits
     ) -> None:
         self.host = host
         self.size = size
         self.receiving = receiving
-        self.streams = Streams(links, self._asked, receiving.request)
+        self.streams = Streams(links, self._asked, receiving.request_timeout)
         self.sources: dict[ObjectName, _Source] = {}
         self.transfers: dict[Transfer, None] = {}
         # Followers that learned of a lease before this node did, with their deadlines.
@@ -126,9 +126,9 @@ class Pieces:
             transfer.go_on(now)
         for source in [source for source in self.sources.values() if source.due <= now]:
             for node, stream in source.followers.items():
-                while news := source.offer.news(node, now=now):
-                    self.streams.send(stream, b"".join(map(pack_news, news)))
-            source.due = max(source.offer.next_timer(), now) + TOGETHER
+                while news := source.offer.announcements(node, now=now):
+                    self.streams.send(stream, b"".join(map(pack_announcement, news)))
+            source.due = max(source.offer.next_timer(), now) + ANNOUNCE_DELAY
         return bool(due)
 
     def next_timer(self) -> float:
@@ -153,10 +153,14 @@ class Pieces:
             self.streams.end(stream, STOPPED, now)
 
     def follow(
-        self, node: str, pieces: PieceList, on_news: Callable[[PieceNews, float], None], on_end: Callable[..., None]
+        self,
+        node: str,
+        pieces: PieceList,
+        on_news: Callable[[Announcement, float], None],
+        on_end: Callable[..., None],
     ) -> Asked:
         def on_data(data: bytes, now: float) -> None:
-            for news in NewsReader().feed(data):
+            for news in AnnouncementReader().feed(data):
                 on_news(news, now)
 
         request = Follow(pieces.name, len(pieces.hashes), self.host.member.record)
@@ -169,7 +173,7 @@ class Pieces:
             self._early.pop(stream, None)
             self._serve_follower(stream, source, now)
         elif isinstance(request, Follow) and request.name.token and now < self._early.get(stream, math.inf):
-            self._early.setdefault(stream, now + START_TIME)
+            self._early.setdefault(stream, now + START_TIMEOUT)
         elif source is None or not source.offer.has_shown(peer, request, now=now):
             self.streams.end(stream, NOT_HELD, now)
         elif not self._slots.may_enter(peer):
@@ -191,7 +195,7 @@ class Pieces:
             self.stop(source, now)
             return
         pieces = source.offer.pieces
-        for number in range(len(pieces.hashes), has // PIECE if has < self.size else count_of(has)):
+        for number in range(len(pieces.hashes), has // PIECE_SIZE if has < self.size else piece_count(has)):
             pieces.append(hashlib.sha256(self._piece(number)).digest())
         if has == self.size:
             pieces.finish(has)
@@ -200,13 +204,13 @@ class Pieces:
 
     def _serve_follower(self, stream: Answering, source: _Source, now: float) -> None:
         offer, peer = source.offer, stream.peer
-        if not offer.follow(peer, stream.message, self._giving.followers, now=now):
-            self.streams.send(stream, b"".join(map(pack_news, offer.others(peer))))
+        if not offer.follow(peer, stream.message, self._giving.max_followers, now=now):
+            self.streams.send(stream, b"".join(map(pack_announcement, offer.referrals(peer))))
             self.streams.end(stream, ENDED, now)
             return
 
-        def on_news(news: PieceNews, now: float) -> None:
-            offer.holds(peer, news, now=now)
+        def on_news(news: Announcement, now: float) -> None:
+            offer.follower_announced(peer, news, now=now)
             source.changed(now)
 
         def ended(now: float) -> None:
@@ -223,7 +227,7 @@ class Pieces:
 
     def _begin(self, turns: list[Answering], now: float) -> None:
         for stream in turns:
-            self._send(stream, stream.message.first, now + self._giving.sending, now)
+            self._send(stream, stream.message.first, now + self._giving.send_timeout, now)
 
     def _send(self, stream: Answering, piece: int, until: float, now: float) -> None:
         request: GetPieces = stream.message
@@ -235,12 +239,12 @@ class Pieces:
         def sent(now: float) -> None:
             if not stream.is_over:
                 self.streams.send(stream, self._piece(piece))
-                source.offer.sent(stream.peer, piece, PIECE, now=now)
+                source.offer.sent(stream.peer, piece, PIECE_SIZE, now=now)
                 if source.offer.distribution is not None:
                     source.changed(now)
                 self._send(stream, piece + 1, until, now)
 
-        self.host.carry(stream.peer, PIECE, sent)
+        self.host.carry(stream.peer, PIECE_SIZE, sent)
 
     def _piece(self, number: int) -> bytes:
         """Return the data of a piece. A node that got a forged list forwards genuine pieces, which only fail
@@ -270,9 +274,11 @@ class Transfer:
         self._pieces = pieces
         self._streams = pieces.streams
         self._on_end = on_end
-        self._list = PieceList(name, None if name.token is None else public_of_id(givers[0]))
+        self._list = PieceList(name, None if name.token is None else public_key_from_id(givers[0]))
         host = pieces.host
-        self._machine = Gathering(host.member.id, self._list, buffer, received, host.know, rng, pieces.receiving)
+        self._machine = PieceDownloadSession(
+            host.member.id, self._list, buffer, received, host.know, rng, pieces.receiving
+        )
         self._source = _Source(self._machine.offer, self._add)
         self._neighbours: dict[str, Asked] = {}
         self._requests: dict[int, Asked] = {}
@@ -283,7 +289,7 @@ class Transfer:
 
     def go_on(self, now: float) -> None:
         machine = self._machine
-        if machine.download.is_complete:
+        if machine.picker.is_complete:
             self._close(now)
             self._on_end(machine.responsible(), now)
             return
@@ -320,13 +326,13 @@ class Transfer:
         self._machine.left(node)
         self.due = now
 
-    def _heard(self, node: str, news: PieceNews, now: float) -> None:
-        self._machine.download.joined(node)
+    def _heard(self, node: str, news: Announcement, now: float) -> None:
+        self._machine.picker.joined(node)
         try:
-            self._machine.heard(node, news)
+            self._machine.receive_announcement(node, news)
         except PeerError:
             self._drop(node, now)
-        if isinstance(news, ListGrew):
+        if isinstance(news, PieceHashes):
             self._source.changed(now)
         self.due = now
 
@@ -347,9 +353,9 @@ class Transfer:
         def on_end(code: int, now: float) -> None:
             self.due = now
             del self._requests[id(request)]
-            self._machine.download.ended(request)
+            self._machine.picker.ended(request)
             if code == BUSY:
-                self._machine.download.busy(node, now=now)
+                self._machine.picker.busy(node, now=now)
             elif code != ENDED:
                 self._drop(node, now)
 

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from p2pmods.errors import HashMismatch
-from p2pmods.protocol.directory.claimant import ClaimAction, FetchFrom, GoUpstream, Relay, Settle
+from p2pmods.protocol.directory.claimant import CancelTransfers, ClaimAction, FetchFrom, GoUpstream, StreamFromFetcher
 from p2pmods.protocol.directory.messages import (
-    LARGE,
-    BeingFetched,
+    PIECE_THRESHOLD,
+    ActiveDownload,
 )
 from p2pmods.protocol.identity.records import open_record
-from p2pmods.protocol.transfer.messages import PIECE, ObjectName
+from p2pmods.protocol.transfer.messages import PIECE_SIZE, ObjectName
 from simulations.virtual.connections import Connections
 from simulations.virtual.directory_node import Lie, Room, RoomDownload, RoomMember, RoomNode
 from simulations.virtual.pieces import Buffer, Pieces, Transfer
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.protocol.identity.records import Endpoint, SignedRecord
-    from p2pmods.protocol.roles.discovery_effort import Looking
+    from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
     from simulations.virtual.bandwidth import Line, UpstreamFetch
     from simulations.virtual.invariants import Promises
     from simulations.virtual.topology import Place
@@ -53,7 +53,7 @@ class World(Room, Protocol):
     at_endpoint: dict[tuple[str, int], str]
 
     def member(self, name: str) -> Machine: ...
-    def multicast(self, machine: Machine, before: Looking, looking: Looking) -> None: ...
+    def multicast(self, machine: Machine, before: DiscoveryEffort, looking: DiscoveryEffort) -> None: ...
     def node(self, name: str) -> ZipNode: ...
 
 
@@ -68,12 +68,12 @@ class ZipNode(RoomNode):
         self._limits = limits = world.mesh_limits
         self.connections = Connections(machine.id, world.network, limits.links, self._knows_address)
         self.links = self.connections.table
-        self.pieces = Pieces(self, self._links, world.size, limits.giving, limits.receiving)
+        self.pieces = Pieces(self, self._links, world.size, limits.upload, limits.download)
         self._transfers: dict[bytes, Transfer] = {}
         self._buffers = defaultdict[bytes, Buffer](Buffer)
 
     def _knows_address(self, node: str) -> bool:
-        return self.providers.book.record_of(node) is not None
+        return self.providers.book.get(node) is not None
 
     # The Host interface, for piece transfers.
 
@@ -82,7 +82,7 @@ class ZipNode(RoomNode):
         if key in self.member.store:
             return self._room.size
         download = self.downloads.get(key)
-        lease = None if download is None or download.fetch is None else download.claimant.held_lease
+        lease = None if download is None or download.fetch is None else download.claimant.owned_lease
         if download is None or lease is None or lease.terms.token != name.token:
             return None
         return min(self._fetched(download.fetch, now), self._room.size - 1)
@@ -94,11 +94,11 @@ class ZipNode(RoomNode):
         network.at(sent_at, lambda: network.touch(member.id, lambda node, now: then(now) if node is self else None))
 
     def know(self, record: SignedRecord) -> None:
-        self.providers.book.hear(record)
+        self.providers.book.add_relayed(record)
 
     def strike(self, node: str, now: float) -> None:
-        for bans in (self.strikes, self.context.givers):
-            bans.strike(node, now=now, is_a_lie=True)
+        for bans in (self.strikes, self.context.provider_bans):
+            bans.ban(node, now=now, sent_bad_data=True)
 
     # Zip transfers.
 
@@ -107,9 +107,12 @@ class ZipNode(RoomNode):
 
     def _pursue(self, key: bytes, actions: Iterable[ClaimAction], now: float) -> None:
         for action in actions:
-            if isinstance(action, Relay | FetchFrom | Settle | GoUpstream) and key in self._transfers:
+            if (
+                isinstance(action, StreamFromFetcher | FetchFrom | CancelTransfers | GoUpstream)
+                and key in self._transfers
+            ):
                 self._transfers.pop(key).give_up(now)
-            if isinstance(action, FetchFrom | Relay):
+            if isinstance(action, FetchFrom | StreamFromFetcher):
                 for raw in filter(None, action.records if isinstance(action, FetchFrom) else [action.record]):
                     self.know(open_record(raw))
             super()._pursue(key, [action], now)
@@ -122,7 +125,7 @@ class ZipNode(RoomNode):
         super()._fetch_on(key, fetch, now)
         self.pieces.fetched(now)
 
-    def _gather(self, key: bytes, source: BeingFetched | list[str], now: float) -> None:
+    def _gather(self, key: bytes, source: ActiveDownload | list[str], now: float) -> None:
         download, buffer, module = self.downloads[key], self._buffers[key], self._world.zips.module(key)
         if isinstance(source, list):
             name, providers = ObjectName(module.path, module.version, key * 2, None), source
@@ -131,7 +134,7 @@ class ZipNode(RoomNode):
 
         def received(count: int) -> None:
             download.last = self._world.network.clock(self.member.id)
-            download.claimant.received(max(count, PIECE), now=download.last)
+            download.claimant.received(max(count, PIECE_SIZE), now=download.last)
 
         def on_end(responsible: str | None, now: float) -> None:
             if responsible is None:
@@ -145,7 +148,7 @@ class ZipNode(RoomNode):
     def _pull(self, key: bytes, download: RoomDownload, now: float) -> None:
         """Pull more data. Once bytes are flowing, no further message requests them, as on a real link."""
         source = download.source
-        if source is not None and self._room.size >= LARGE:
+        if source is not None and self._room.size >= PIECE_THRESHOLD:
             self._gather(key, source, now)
             return
         peer = "" if source is None else source[0] if isinstance(source, list) else source.fetcher
@@ -180,7 +183,7 @@ class ZipNode(RoomNode):
     def _give_to(self, peer: str, key: bytes, now: float) -> bytes | None:
         """Return the bytes available to `peer`. That is 0 at the upload limit, where a real node replies BUSY."""
         upload, store = self.member.upload, self.member.store
-        if upload.users(self._world.network.now) >= self._limits.giving.files and not upload.is_used_by(
+        if upload.users(self._world.network.now) >= self._limits.upload.max_files and not upload.is_used_by(
             (key, peer, 0)
         ):
             return bytes(8)
@@ -197,9 +200,13 @@ class ZipNode(RoomNode):
             super()._source_failed(key, now)
 
     def _chosen(self, holders: list[str], now: float) -> list[str]:
-        trusted = [node for node in holders if not self.context.givers.has(node, now=now)]
+        trusted = [node for node in holders if not self.context.provider_bans.is_banned(node, now=now)]
         trusted.sort(key=lambda node: self._world.member(node).place.site is not self.member.place.site)
-        return trusted if self._room.size >= LARGE else (trusted or holders)[: self._limits.receiving.holders]
+        return (
+            trusted
+            if self._room.size >= PIECE_THRESHOLD
+            else (trusted or holders)[: self._limits.download.max_providers]
+        )
 
     def _arrived(self, key: bytes, download: RoomDownload, now: float) -> None:
         source = download.source

@@ -11,7 +11,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.directory.messages import Holding
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
-from p2pmods.trust.files import CheckedFile, Statement, admit, check_zip
+from p2pmods.trust.files import CheckedFile, ExpectedHash, admit, check_zip
 
 _PROOF: Final = SumdbProof("sum.example", 1, 2)
 
@@ -43,14 +43,14 @@ class Zips:
         """Verify and return `content`, which came from `provider` or else the upstream. Raises HashMismatch."""
         source = Source(SourceKind.UPSTREAM if giver is None else SourceKind.PEER, giver or "", 0.0)
         expected = self._check(key, self.content(key)).h1
-        admit(self._check(key, content), source, [Statement(expected or "", _PROOF)])
+        admit(self._check(key, content), source, [ExpectedHash(expected or "", _PROOF)])
         return content
 
     def _check(self, key: bytes, content: bytes) -> CheckedFile:
         if content not in self._checked:
             file = FileKey(self.module(key), FileKind.ZIP)
             self._checked[content] = check_zip(
-                file, len(content), lambda at, size: content[at : at + size], from_stranger=True
+                file, len(content), lambda at, size: content[at : at + size], untrusted=True
             )
         return self._checked[content]
 

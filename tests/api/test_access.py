@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from p2pmods.api.app import MAX_STRANGERS_BODY
+from p2pmods.api.app import MAX_UNAUTHENTICATED_BODY
 from p2pmods.api.limits import ApiLimits
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.errors import StoreError
@@ -48,7 +48,7 @@ async def test_large_body_without_the_token_is_rejected(world: World) -> None:
     async with world.node() as node:
         for token, status in ((node.secret, 400), ("wrong", 413)):
             headers = {"Authorization": f"Bearer {token}"}
-            large = b"x" * (MAX_STRANGERS_BODY + 1)
+            large = b"x" * (MAX_UNAUTHENTICATED_BODY + 1)
             response = await node.http.post("/-/api/v1/verify", content=large, headers=headers)
             assert response.status_code == status
 
@@ -190,11 +190,11 @@ async def test_late_proofs_are_counted_when_the_session_ends(world: World) -> No
             for kind in FileKind:
                 assert (await node.get(f"/{session['token']}/{FileKey(module, kind).url_path}")).status_code == 200
         assert (await node.control("GET", f"sessions/{session['token']}"))["unproven"] == 4
-        world.upstream.behave()
+        world.upstream.clear_faults()
         assert (await node.control("DELETE", f"sessions/{session['token']}"))["unproven"] == 2
 
 
-@pytest.mark.limits(api=ApiLimits(late_proofs=0.01))
+@pytest.mark.limits(api=ApiLimits(late_proof_timeout=0.01))
 async def test_session_ends_although_the_checksum_database_hangs(world: World) -> None:
     world.publish()
     world.upstream.fault("/lookup/", faults.hang())
@@ -225,7 +225,7 @@ async def test_session_that_ends_before_the_commit_still_counts_the_proof(
         monkeypatch.setattr(store, "commit", slow)
         session = await node.control("POST", "sessions", {})
         assert (await node.get(f"/{session['token']}{MOD}")).status_code == 200
-        world.upstream.behave()
+        world.upstream.clear_faults()
         monkeypatch.setattr(commands, "wait_written", waited)
         report = await node.control("DELETE", f"sessions/{session['token']}")
         may_write.set()
@@ -243,9 +243,9 @@ async def test_session_ends_with_its_known_counts_when_the_store_fails(
     async with world.node() as node:
         session = await node.control("POST", "sessions", {})
         assert (await node.get(f"/{session['token']}{MOD}")).status_code == 200
-        world.upstream.behave()
+        world.upstream.clear_faults()
         await node.node.commands.wait_written()
-        monkeypatch.setattr(node.node.store, "held", fail)
+        monkeypatch.setattr(node.node.store, "indexed_copies", fail)
         assert (await node.control("DELETE", f"sessions/{session['token']}"))["unproven"] == 1
 
 
@@ -345,7 +345,7 @@ async def test_rm_of_an_uncached_version_does_not_block_it(world: World) -> None
         assert (await node.get(MOD)).status_code == 200
 
 
-@pytest.mark.limits(api=ApiLimits(written=0.01))
+@pytest.mark.limits(api=ApiLimits(write_behind_timeout=0.01))
 async def test_status_does_not_wait_forever_for_a_hanging_disk(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.publish()
     disk_is_back = threading.Event()

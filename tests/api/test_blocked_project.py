@@ -15,7 +15,10 @@ from tests.api.test_go_sessions import LIE, ask, commands, on_linux, project
 from tests.polling import wait_until
 from tests.world import WIDGET
 
-pytestmark = [on_linux, pytest.mark.limits(api=ApiLimits(hung_client=600, project_threads=2, look=0.01))]
+pytestmark = [
+    on_linux,
+    pytest.mark.limits(api=ApiLimits(identify_timeout=600, max_project_threads=2, session_poll_interval=0.01)),
+]
 
 
 @pytest.mark.parametrize(
@@ -31,7 +34,7 @@ async def test_a_blocked_project_takes_one_thread_and_delays_no_request(world, m
         return original(*arguments)
 
     monkeypatch.setattr(owner, name, read)
-    monkeypatch.setattr("p2pmods.api.module_proxy.DownloadApi.is_settled", lambda _self, _route: False)
+    monkeypatch.setattr("p2pmods.api.module_proxy.ModuleProxyApi.is_final", lambda _self, _route: False)
     documents, other = project(world, [world.publish()], "Documents"), project(world, [WIDGET], "other", go_sum=LIE)
     async with world.node() as node:
         try:

@@ -13,9 +13,9 @@ import pytest
 import trio
 
 from p2pmods.api.limits import ApiLimits
-from p2pmods.api.sessions import Tokens
+from p2pmods.api.sessions import SessionRegistry
 from p2pmods.gomod.module import ModuleVersion
-from p2pmods.upstream.proxy.client_env import CommandShell
+from p2pmods.upstream.proxy.client_env import ClientEnvironment
 from simulations.virtual.git_repos import GitHost
 from tests.polling import wait_until
 from tests.scripts import need_git
@@ -73,7 +73,7 @@ async def test_invalid_environment_gets_a_one_line_400(world: World, environ: An
         await open_session(node, None)  # Older versions of the command send no environment.
 
 
-@pytest.mark.limits(api=ApiLimits(look=0.02))
+@pytest.mark.limits(api=ApiLimits(session_poll_interval=0.02))
 async def test_the_environment_of_a_killed_command_is_forgotten(world: World) -> None:
     body = {"private": [LISTS], "environ": {"TOKEN": "k1lled"}}
     async with world.node() as node:
@@ -103,19 +103,21 @@ sys.stdin.read()
 def kept(token: str = "k1lled") -> int:
     """Return how many client environments with this TOKEN are in memory in this process."""
     gc.collect()
-    return sum(isinstance(item, CommandShell) and item.environ.get("TOKEN") == token for item in gc.get_objects())
+    return sum(
+        isinstance(item, ClientEnvironment) and item.environ.get("TOKEN") == token for item in gc.get_objects()
+    )
 
 
 def test_environment_of_a_command_without_a_lease_expires_after_an_idle_hour() -> None:
     now = 0.0
-    sessions = Tokens(setup=lambda: None, api=None, monotonic=lambda: now, limits=ApiLimits())
-    session = sessions.open(None, "", shell=CommandShell({"TOKEN": "t0ken"}, lambda _: True))
-    now = ApiLimits().abandoned - 1
+    sessions = SessionRegistry(setup=lambda: None, api=None, monotonic=lambda: now, limits=ApiLimits())
+    session = sessions.open(None, "", client_env=ClientEnvironment({"TOKEN": "t0ken"}, lambda _: True))
+    now = ApiLimits().session_idle_timeout - 1
     sessions.find(session.token)
-    now += ApiLimits().abandoned - 1
+    now += ApiLimits().session_idle_timeout - 1
     sessions.open(None, "")
-    assert session.shell is not None
+    assert session.client_env is not None
     now += 2
     sessions.open(None, "")
-    assert session.shell is None
+    assert session.client_env is None
     assert sessions.find(session.token), "what it started may go on"

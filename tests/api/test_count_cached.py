@@ -43,7 +43,7 @@ async def test_changed_or_mismatching_files_are_left_for_a_request(world: World)
         await node.node.commands.wait_written()
         line = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
         assert await take(node, await open_session(node, line), FILES) == [MOD]
-        [stored] = node.node.store.held(FileKey(WIDGET, FileKind.ZIP))
+        [stored] = node.node.store.indexed_copies(FileKey(WIDGET, FileKind.ZIP))
         stored.path.chmod(0o600)
         stored.path.write_bytes(b"rot")
         assert await take(node, await open_session(node), FILES) == [ZIP]

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.api.dashboard import FILES, PageKeys
+from p2pmods.api.dashboard import STATIC_FILES, DashboardKeys
 from p2pmods.api.limits import ApiLimits
 from p2pmods.control.reports import MAX_LISTED
-from p2pmods.control.running_node import ControlCommands
+from p2pmods.control.running_node import NodeCommands
 from p2pmods.fetch import projects
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits
@@ -54,7 +54,7 @@ async def test_root_page_explains_how_to_open_the_dashboard(world: World) -> Non
 
 async def test_no_site_can_frame_the_page_or_run_code_in_it(world: World) -> None:
     async with world.node() as node:
-        for path in FILES:
+        for path in STATIC_FILES:
             headers = (await node.get(path)).headers
             policy = headers["content-security-policy"]
             assert "default-src 'none'" in policy
@@ -67,7 +67,7 @@ async def test_no_site_can_frame_the_page_or_run_code_in_it(world: World) -> Non
 
 async def test_dns_rebinding_host_gets_no_dashboard(world: World) -> None:
     async with world.node() as node:
-        for path in FILES:
+        for path in STATIC_FILES:
             assert (await node.get(path, Host="evil.example")).status_code == 421
 
 
@@ -114,20 +114,20 @@ async def test_nobody_gets_a_key_without_a_link(world: World, body: bytes) -> No
 
 def test_link_works_once_and_expires() -> None:
     now = 0.0
-    keys = PageKeys(lambda: now, ApiLimits())
+    keys = DashboardKeys(lambda: now, ApiLimits())
     first, second = keys.new_link(), keys.new_link()
     key = keys.redeem(first)
     assert key is not None
     assert keys.is_valid(key)
     assert not keys.is_valid("")
-    now = ApiLimits().link + 1
+    now = ApiLimits().link_ttl + 1
     assert keys.redeem(second) is None
     assert keys.redeem(first) is None
     assert keys.is_valid(key), "an old link, found in a browser's history, does no harm"
 
 
 def test_reusing_a_link_revokes_its_key() -> None:
-    keys = PageKeys(lambda: 0.0, ApiLimits())
+    keys = DashboardKeys(lambda: 0.0, ApiLimits())
     link = keys.new_link()
     stolen = keys.redeem(link)
     assert stolen is not None
@@ -137,9 +137,9 @@ def test_reusing_a_link_revokes_its_key() -> None:
 
 
 def test_number_of_keys_is_bounded() -> None:
-    keys = PageKeys(lambda: 0.0, ApiLimits())
-    issued = [keys.redeem(keys.new_link()) or "" for _ in range(ApiLimits().page_keys + 1)]
-    assert [keys.is_valid(key) for key in issued] == [False] + [True] * ApiLimits().page_keys
+    keys = DashboardKeys(lambda: 0.0, ApiLimits())
+    issued = [keys.redeem(keys.new_link()) or "" for _ in range(ApiLimits().max_dashboard_keys + 1)]
+    assert [keys.is_valid(key) for key in issued] == [False] + [True] * ApiLimits().max_dashboard_keys
 
 
 @pytest.mark.parametrize(("just_now", "shown"), [(60, [f"{WIDGET}.zip"]), (0, [])])
@@ -147,7 +147,7 @@ async def test_live_view_separates_peer_and_upstream_traffic(
     world: World, only_asked: None, just_now: float, shown: list[str]
 ) -> None:
     world.publish()
-    world.limits = replace(world.limits, upstream=UpstreamLimits(just_now=just_now))
+    world.limits = replace(world.limits, upstream=UpstreamLimits(recent_file_duration=just_now))
     async with world.node() as node:
         await node.file(WIDGET, "zip")
         live = await node.control("GET", "live")
@@ -158,10 +158,10 @@ async def test_live_view_separates_peer_and_upstream_traffic(
 
 
 async def test_live_view_does_not_wait_for_pending_writes(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def wait_written(_self: ControlCommands, _within: float) -> None:
+    async def wait_written(_self: NodeCommands, _within: float) -> None:
         await trio.sleep_forever()
 
-    monkeypatch.setattr(ControlCommands, "wait_written", wait_written)
+    monkeypatch.setattr(NodeCommands, "wait_written", wait_written)
     async with world.node() as node:
         with trio.fail_after(10):
             await node.control("GET", "live")
@@ -184,7 +184,7 @@ async def test_cached_modules_are_found_by_substring(world: World) -> None:
         assert (await node.control("GET", "held?text=%25"))["count"] == 0
         rows = node.node.store._core.rows
         refused = ModuleVersion("example.org/refused", "v1.0.0")  # An unhashed file in Go's module cache.
-        (file,) = node.node.store.held(FileKey(WIDGET, FileKind.ZIP))
+        (file,) = node.node.store.indexed_copies(FileKey(WIDGET, FileKind.ZIP))
         rows.put(replace(file, key=FileKey(refused, FileKind.ZIP), sha256="", in_module_cache=True))
         assert (await node.control("GET", "held?text=refused"))["count"] == 0
 
@@ -244,7 +244,7 @@ async def test_project_has_nothing_missing_once_its_files_are_cached(world: Worl
         assert (await node.control("GET", "projects"))["projects"] == []
 
 
-@pytest.mark.limits(store=StoreLimits(project_files=3))
+@pytest.mark.limits(store=StoreLimits(max_files_per_project=3))
 async def test_a_project_of_too_many_files_is_not_remembered(world: World, tmp_path: Path) -> None:
     async with world.node() as node:
         await node.control("POST", "sessions", session(tmp_path, WIDGET, OTHER))
@@ -252,7 +252,7 @@ async def test_a_project_of_too_many_files_is_not_remembered(world: World, tmp_p
 
 
 async def test_only_the_newest_projects_are_remembered(world: World, tmp_path: Path) -> None:
-    names = [f"p{i}" for i in range(StoreLimits().projects + 1)]
+    names = [f"p{i}" for i in range(StoreLimits().max_projects + 1)]
     async with world.node() as node:
         for name in names:
             (tmp_path / name).mkdir()

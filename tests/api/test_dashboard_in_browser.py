@@ -211,7 +211,7 @@ async def test_ten_thousand_modules_and_three_hundred_machines_stay_quick(
         await node.file(WIDGET, "zip")
         await node.wait_proven()
         store = node.node.store
-        stored = store.held(FileKey(WIDGET, FileKind.ZIP))[0]
+        stored = store.indexed_copies(FileKey(WIDGET, FileKind.ZIP))[0]
         await do(hold_many, store, stored, 10_000)
         await open_page(page, node)
         await do(page.wait_text, "10,001 versions", "#found")

@@ -70,7 +70,7 @@ def answer_in_crowds(world, ending, count):
 @pytest.fixture
 def always_identify_clients(monkeypatch):
     """Serve no file before its client has been identified, however busy this machine is."""
-    monkeypatch.setattr("p2pmods.api.module_proxy.DownloadApi.is_settled", lambda _self, _route: False)
+    monkeypatch.setattr("p2pmods.api.module_proxy.ModuleProxyApi.is_final", lambda _self, _route: False)
 
 
 @pytest.mark.parametrize("has_sock_diag", [True, False], ids=["as on Linux", "as elsewhere"])
@@ -180,7 +180,7 @@ async def test_go_sum_is_used_even_if_the_environment_is_unreadable(world, monke
         assert "pin" in [evidence["kind"] for evidence in (await node.why(WIDGET))["files"][-1]["evidence"]]
 
 
-@pytest.mark.limits(api=ApiLimits(hung_client=600))
+@pytest.mark.limits(api=ApiLimits(identify_timeout=600))
 async def test_verified_files_do_not_wait_for_a_hanging_project_directory(world, monkeypatch):
     released, reading = threading.Event(), go_sessions.read_sums
     monkeypatch.setattr(go_sessions, "read_sums", lambda paths: released.wait(60) and reading(paths))
@@ -191,7 +191,7 @@ async def test_verified_files_do_not_wait_for_a_hanging_project_directory(world,
         await node.wait_proven()
         with trio.fail_after(30):
             await go(node, directory, "mod download")
-    world.limits = replace(world.limits, api=ApiLimits(hung_client=0.1))
+    world.limits = replace(world.limits, api=ApiLimits(identify_timeout=0.1))
     async with world.node() as node:
         with trio.fail_after(30):
             await go(node, project(world, [world.publish(MODULES[0])], "not held"), "mod download")
@@ -257,7 +257,7 @@ async def test_reused_port_is_attributed_to_the_new_command(world):
 
 @on_linux
 @pytest.mark.usefixtures("always_identify_clients")
-@pytest.mark.limits(api=ApiLimits(hung_client=600))
+@pytest.mark.limits(api=ApiLimits(identify_timeout=600))
 async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
     async def expect(directory, status):
         assert await ask(node, directory) == status
@@ -267,7 +267,7 @@ async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
         async with trio.open_nursery() as nursery:
             for case in [(matching, 200), (mismatching, 403)] * 100:
                 nursery.start_soon(expect, *case)
-        assert len(await commands(node)) == ApiLimits().listed
+        assert len(await commands(node)) == ApiLimits().max_recent_commands
 
 
 @on_linux

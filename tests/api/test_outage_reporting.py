@@ -11,14 +11,14 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.errors import UpstreamFailed
 from p2pmods.upstream.limits import UpstreamLimits
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
     from tests.world import Client, World
 
-pytestmark = [pytest.mark.usefixtures("only_asked"), pytest.mark.limits(upstream=UpstreamLimits(attempts=1))]
+pytestmark = [pytest.mark.usefixtures("only_asked"), pytest.mark.limits(upstream=UpstreamLimits(max_attempts=1))]
 
 TOKEN = "team-token"
 PATHS = [f"/{TOKEN}/{WIDGET.path}/{name}" for name in ("@v/v1.0.0.mod", "@v/v1.0.0.zip", "@v/list", "@latest")]
@@ -54,7 +54,7 @@ async def test_a_missing_module_is_a_404_and_no_error(world: World) -> None:
 async def test_a_proxy_without_head_requests_causes_no_error(world: World) -> None:
     world.publish()
     world.upstream.fault(".zip", faults.only_if(lambda request: request.method != "HEAD", faults.status(501)))
-    client = ProxyClient(OfflineState(), environ={})
+    client = ProxyClient(HostReachability(), environ={})
     with pytest.raises(UpstreamFailed, match="501"):
         await client.probe_zip(world.upstream.url, FileKey(WIDGET, FileKind.ZIP).url_path, b"HEAD", None)
     client.close()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.config.publish_token import make_publish_token
+from p2pmods.config.publish_token import ensure_publish_token
 from p2pmods.errors import StoreError
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKind, ModuleVersion
@@ -36,7 +36,7 @@ def zip_of(module: ModuleVersion = LIB, text: str = "package lib\n", mod: str | 
 async def put(
     node: Client, data: bytes, *, token: str | None = None, query: str = "", path: str = ""
 ) -> httpx.Response:
-    password = make_publish_token(node.node.config.data) if token is None else token
+    password = ensure_publish_token(node.node.config.data) if token is None else token
     return await node.http.put(f"{path}{ROUTE}{query}", content=data, auth=("ann", password))
 
 
@@ -181,7 +181,7 @@ async def test_upload_requires_the_publish_token_which_grants_nothing_else(world
             response = await node.http.put(ROUTE, content=b"x", headers={"Authorization": header})
             assert response.status_code == 401
         assert (await put(node, zip_of(), token=node.secret)).status_code == 201
-        token = make_publish_token(node.node.config.data)
+        token = ensure_publish_token(node.node.config.data)
         for method, path in (("GET", "/-/api/v1/status"), ("GET", f"/{token}/{LIB.path}/@v/list")):
             response = await node.http.request(method, path, headers={"Authorization": f"Bearer {token}"})
             assert response.status_code in (401, 404)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.api.responses import failure_answer
-from p2pmods.api.session_stats import Tally
+from p2pmods.api.responses import failure_response
+from p2pmods.api.session_stats import SessionStats
 from p2pmods.errors import NotFound, Refused, SourceError, Unavailable
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, verdict_of
-from p2pmods.upstream.errors import ProxiesLackIt, Unreachable
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, failure_verdict
+from p2pmods.upstream.errors import NotOnAnyProxy, Unreachable
 
 
 @pytest.mark.parametrize(
@@ -18,23 +18,23 @@ from p2pmods.upstream.errors import ProxiesLackIt, Unreachable
         (Refused, 403, 403),
         (Unavailable, 404, 503),
         (Unreachable, 404, 503),
-        (ProxiesLackIt, 404, 404),  # As without a node: one query must not fail all of `go list -m -u all`.
+        (NotOnAnyProxy, 404, 404),  # As without a node: one query must not fail all of `go list -m -u all`.
     ],
 )
 def test_503_is_used_only_for_temporary_failures_when_no_proxy_follows(
     last: type[SourceError], followed: int, alone: int
 ) -> None:
     tried = [Unavailable("peers", "none is there"), last("upstream", "why")]
-    failure = FetchFailed("example.org/widget@latest", verdict_of(tried), tried)
-    assert failure_answer(failure, alone=False).status == followed
-    assert failure_answer(failure, alone=True).status == alone
+    failure = FetchFailed("example.org/widget@latest", failure_verdict(tried), tried)
+    assert failure_response(failure, strict=False).status == followed
+    assert failure_response(failure, strict=True).status == alone
 
 
 def test_repeated_reason_is_shown_once() -> None:
     reason = "hash is h1:A, but go.sum says h1:B"
     failure = FetchFailed("a.example/b@v1.0.0.zip", FailureVerdict.REFUSED, [Refused("go.sum", reason)], reason)
     assert failure.text() == f"p2pmods: a.example/b@v1.0.0.zip: refused\n{reason}\n"
-    session = Tally()
+    session = SessionStats()
     session.record_failure(failure)
     assert session.report()["missing"][0]["tried"] == []
     tried = [Refused("store", "no"), *failure.tried]

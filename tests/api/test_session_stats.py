@@ -7,16 +7,16 @@ from dataclasses import replace
 import pytest
 
 from p2pmods.api import session_stats
-from p2pmods.api.session_stats import Tally
+from p2pmods.api.session_stats import SessionStats
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, Served
+from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.trust.evidence import SourceKind
 
 SUB = ModuleVersion("go.example/x/text/sub", "v1.0.0")
 
 
-def served(module: ModuleVersion, kind: FileKind) -> Served:
-    return Served(FileKey(module, kind), SourceKind.STORE, 1, "00", None, True, True, b"x", None)
+def served(module: ModuleVersion, kind: FileKind) -> FetchResult:
+    return FetchResult(FileKey(module, kind), SourceKind.STORE, 1, "00", None, True, True, b"x", None)
 
 
 def session(
@@ -25,8 +25,8 @@ def session(
     listings: tuple[str, ...] = (),
     files: tuple[FileKind, ...] = (),
     verdict: FailureVerdict = FailureVerdict.NOT_FOUND,
-) -> Tally:
-    tally = Tally()
+) -> SessionStats:
+    tally = SessionStats()
     for name in missing:
         tally.record_failure(FetchFailed(name, verdict, []))
     for kind in files:
@@ -36,7 +36,7 @@ def session(
     return tally
 
 
-def missing(one: Tally) -> list[str]:
+def missing(one: SessionStats) -> list[str]:
     return [item["name"] for item in one.report()["missing"]]
 
 
@@ -102,8 +102,8 @@ def test_the_lists_that_a_session_remembers_are_bounded() -> None:
 
 @pytest.mark.parametrize("verdict", [FailureVerdict.NOT_FOUND, FailureVerdict.UNAVAILABLE])
 def test_prefixes_of_a_target_that_go_already_has_are_not_missing(verdict: FailureVerdict) -> None:
-    run = Tally()
-    command = Tally(above=run)
+    run = SessionStats()
+    command = SessionStats(parent=run)
     command.record_failure(FetchFailed("go.example/x@v1.0.0.info", verdict, []))
     assert missing(run) == ["go.example/x@v1.0.0.info"]
     command.record_targets(["go.example/x/text/...@v1.0.0"])
@@ -112,15 +112,15 @@ def test_prefixes_of_a_target_that_go_already_has_are_not_missing(verdict: Failu
 
 def test_only_requested_zips_count_as_downloads() -> None:
     bare, prefetched, probed = (ModuleVersion(f"go.example/{name}", "v1.0.0") for name in "abc")
-    tally = Tally()
+    tally = SessionStats()
     for kind in FileKind:
-        tally.record(replace(served(SUB, kind), source=SourceKind.PEER, giver=f"sender of {kind}"), pinned=False)
+        tally.record(replace(served(SUB, kind), source=SourceKind.PEER, provider=f"sender of {kind}"), pinned=False)
     tally.record(served(bare, FileKind.MOD), pinned=False)
     tally.record(served(probed, FileKind.INFO), pinned=False)
-    tally.record_ahead(served(prefetched, FileKind.ZIP))
+    tally.record_prefetch(served(prefetched, FileKind.ZIP))
     report = tally.report()
     assert report["modules"] == 3
     assert report["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1, "private": 0, "unproven": 0}
     assert report["go_mods"] == {"count": 1, "sources": {"store": 1}, "peers": 0, "private": 0, "unproven": 0}
-    assert tally.brief()["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1}
+    assert tally.summary()["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1}
     assert tally.progress()["zip_count"] == 1

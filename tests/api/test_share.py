@@ -122,7 +122,7 @@ async def test_only_one_share_is_open(world: World) -> None:
             assert (await node.status())["share"] is not None
 
 
-@pytest.mark.limits(api=ApiLimits(share_silence=0.5))
+@pytest.mark.limits(api=ApiLimits(share_keepalive_timeout=0.5))
 async def test_share_closes_when_its_command_stops_responding(world: World) -> None:
     async with world.node() as node, shared(node) as guest:
 
@@ -164,7 +164,7 @@ async def test_toolchain_is_shared_with_only_its_zip(world: World) -> None:
             assert "GOTOOLCHAIN=go1.99.1+auto" in (await guest.get(str(guest.base_url).rstrip("/"))).text
 
 
-@pytest.mark.limits(api=ApiLimits(share_tiles=2))
+@pytest.mark.limits(api=ApiLimits(max_share_tiles=2))
 async def test_tiles_for_a_go_command_that_knows_another_head_are_fetched_up_to_a_limit(world: World) -> None:
     world.log.grow(2000)
     world.publish()
@@ -175,7 +175,7 @@ async def test_tiles_for_a_go_command_that_knows_another_head_are_fetched_up_to_
             assert got == [200, 200, 404, 404]
 
 
-@pytest.mark.limits(api=ApiLimits(share_tiles=0))
+@pytest.mark.limits(api=ApiLimits(max_share_tiles=0))
 async def test_go_commands_that_verified_elsewhere_need_no_uplink(world: World) -> None:
     world.publish()
     world.log.grow(299)
@@ -185,12 +185,12 @@ async def test_go_commands_that_verified_elsewhere_need_no_uplink(world: World) 
     world.log.change("lookup/", lambda answer: (answer[0], answer[1].replace(newest, old)))
     async with world.node() as node:
         await hold(node, WIDGET)
-        world.log.behave()
+        world.log.clear_faults()
         async with shared(node) as guest:
 
             async def remote(path: str) -> bytes:
                 if is_online:
-                    return world.log.answer(path)[1]
+                    return world.log.respond(path)[1]
                 response = await guest.get(f"sumdb/{world.log.name}/{path}")
                 if response.status_code != 200:
                     raise BuildFails(path)

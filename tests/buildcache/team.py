@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from p2pmods.buildcache.gocache import GoCache
-from p2pmods.buildcache.index import FILE_NAME, CompiledIndex
-from p2pmods.config.build_cache import switch_on
-from p2pmods.gocmd.env import find_go_itself
+from p2pmods.buildcache.index import FILE_NAME, BuildCacheIndex
+from p2pmods.config.build_cache import enable
+from p2pmods.gocmd.env import find_real_go
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import ModuleVersion
 from tests.polling import wait_until
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from collections.abc import Collection
     from pathlib import Path
 
-    from p2pmods.protocol.buildcache import Compiled
+    from p2pmods.protocol.buildcache import CompiledPackage
 
-GO = find_go_itself(os.environ)
+GO = find_real_go(os.environ)
 LOW, HIGH = (ModuleVersion(f"example.org/{name}", "v1.0.0") for name in ("low", "high"))
 SHARED = {"unicode/utf8", LOW.path, HIGH.path}  # None of these imports the runtime, which takes long to compile.
 SOURCES = {
@@ -77,8 +77,8 @@ class Machine:
         return GoCache(self.home / "cache")
 
     @property
-    def index(self) -> CompiledIndex:
-        return CompiledIndex(self.client.node.config.data)
+    def index(self) -> BuildCacheIndex:
+        return BuildCacheIndex(self.client.node.config.data)
 
     async def go(self, *arguments: str, **env: str) -> str:
         result = await trio.run_process(
@@ -153,8 +153,8 @@ class Machine:
     async def alarms(self) -> list[Any]:
         return (await self.client.control("GET", "alarms"))["alarms"]
 
-    def compiled(self, package: str) -> Compiled:
-        return self.index.named(package)[0].compiled
+    def compiled(self, package: str) -> CompiledPackage:
+        return self.index.find_by_name(package)[0].compiled
 
     def holds(self, text: bytes) -> bool:
         return any(text in path.read_bytes() for path in self.cache.directory.glob("*/*-d") if path.is_file())
@@ -210,7 +210,7 @@ class Office:
         env |= {"GOENV": "off", "GOTOOLCHAIN": "local", "GOFLAGS": "-trimpath -modcacherw", "GOSUMDB": "off"}
         env |= {"GOPROXY": client.node.url, "GOCACHE": str(home / "cache"), "GOPATH": str(home / "go")}
         if is_on:
-            switch_on(client.node.config.data, trimpath=False)
+            enable(client.node.config.data, trimpath=False)
         self.machines.append(Machine(client, home, env, self.activity))
         await wait_met(*(machine.client for machine in self.machines))
         return self.machines[-1]

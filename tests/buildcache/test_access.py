@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from p2pmods.errors import PeerRefused
-from p2pmods.protocol.buildcache import GetCompiled, WhatCompiled, source_tag, split_words, tag_of
+from p2pmods.protocol.buildcache import GetCompiled, ListCompiled, make_tag, source_tag, unpack_attestations
 from p2pmods.store.index.side_tables import WithdrawnState
 from tests.buildcache.team import HIGH, LOW, SHARED, Office
 from tests.world import open_room, zip_h1
@@ -26,8 +26,8 @@ async def request(machine, server, message):
 async def obtainable(machine, server, *tags):
     """Return the packages that `server` lists for a request with these extra tags. It must serve no others."""
     packages = [server.compiled(name) for name in SHARED]
-    modules = b"".join([*(tag_of(compiled.module) for compiled in packages), *tags])
-    attestations = split_words(await request(machine, server, WhatCompiled(packages[0].variant, modules)))
+    modules = b"".join([*(make_tag(compiled.module) for compiled in packages), *tags])
+    attestations = unpack_attestations(await request(machine, server, ListCompiled(packages[0].variant, modules)))
     served = {
         compiled.package
         for compiled in packages

@@ -13,8 +13,8 @@ import psutil
 import pytest
 
 from p2pmods.api.build_processes import BuildScanner, caches_in_use
-from p2pmods.api.client_process import editor_of, find_heir, is_alive
-from p2pmods.system.files import remote_kind
+from p2pmods.api.client_process import find_process_using_token, is_alive, parent_editor
+from p2pmods.system.files import network_file_system_type
 from tests.polling import wait_until_sync
 
 pytestmark = pytest.mark.posix("fork and exec")
@@ -74,8 +74,8 @@ def test_errors_of_an_exiting_process_do_not_escape(tmp_path, monkeypatch, metho
         assert len(BuildScanner({}).scan(is_full=True)) <= 1
         assert caches_in_use(set()) == set()
         assert build.is_compiling() is (method not in ("exe", "status"))
-        assert editor_of(build.process) is None
-        assert find_heir("a token") is None
+        assert parent_editor(build.process) is None
+        assert find_process_using_token("a token") is None
 
 
 def test_is_alive_takes_no_snapshot_of_all_processes_on_windows(monkeypatch):
@@ -92,4 +92,4 @@ def test_a_cache_on_a_network_disk_is_detected_on_macos(tmp_path, monkeypatch, d
     mounts = {"/": "apfs", "/Volumes/team": "smbfs", "/System/Volumes/Data/Users/ann": "nfs"}
     partitions = [SimpleNamespace(mountpoint=point, fstype=fstype) for point, fstype in mounts.items()]
     monkeypatch.setattr(psutil, "disk_partitions", lambda **_: partitions)
-    assert remote_kind(Path(directory), mounts=tmp_path / "no mount table") == kind
+    assert network_file_system_type(Path(directory), mounts=tmp_path / "no mount table") == kind

@@ -18,12 +18,12 @@ import trio
 
 from p2pmods.api.build_processes import caches_in_use
 from p2pmods.api.go_work_dirs import PollingWatcher, open_watcher
-from p2pmods.buildcache.builds import compiles, describe
+from p2pmods.buildcache.builds import compiles, describe_build
 from p2pmods.buildcache.gocache import SUBDIRECTORIES, GoCache
-from p2pmods.buildcache.limits import CompiledLimits
+from p2pmods.buildcache.limits import BuildCacheLimits
 from p2pmods.errors import UserError
 from p2pmods.gocmd.arguments import GoCommand
-from p2pmods.protocol.buildcache import STANDARD, Compiled
+from p2pmods.protocol.buildcache import STDLIB, CompiledPackage
 from tests.buildcache.team import GO, HIGH, SHARED, until
 
 
@@ -63,7 +63,7 @@ async def test_a_new_work_directory_is_reported_once(tmp_path, open_it):
 
 @pytest.mark.go
 @pytest.mark.posix("exec")
-@pytest.mark.limits(compiled=CompiledLimits(look_off=0.05, scan_interval=0.05))
+@pytest.mark.limits(build_cache=BuildCacheLimits(disabled_poll_interval=0.05, scan_interval=0.05))
 async def test_shell_that_execs_go_is_detected(office):
     ann = await office.machine("ann")
     release = ann.hold_downloads()
@@ -86,12 +86,12 @@ async def test_eviction_leaves_the_archives_until_the_running_build_has_ended(of
 
     async def evict_under_the_build():
         if await bob.is_following():
-            result = await trio.to_thread.run_sync(bob.index.tidy, 0, caches_in_use)
+            result = await trio.to_thread.run_sync(bob.index.evict, 0, caches_in_use)
             return result.busy == {bob.cache} and bob.holds(b"honest high")
         return False
 
     async def is_deleted():
-        await trio.to_thread.run_sync(bob.index.tidy, 0, caches_in_use)
+        await trio.to_thread.run_sync(bob.index.evict, 0, caches_in_use)
         return not archive.exists()
 
     output = bob.compiled(HIGH.path).output.hex()
@@ -106,16 +106,16 @@ async def test_listing_a_build_neither_writes_to_its_cache_nor_recreates_it(tmp_
     env = {"GOENV": "off", "GOCACHE": str(tmp_path / "cache"), "GOPATH": str(tmp_path / "go"), "GOTOOLCHAIN": "local"}
     arguments = ["build", "unicode/utf8"]
     await trio.run_process([GO, *arguments], cwd=tmp_path, env=env)
-    build = await describe(GO, GoCommand(tmp_path, arguments, env), tmp_path, CompiledLimits())
+    build = await describe_build(GO, GoCommand(tmp_path, arguments, env), tmp_path, BuildCacheLimits())
     for path in build.cache.directory.glob("*/*-d"):
         if not path.read_bytes().startswith(b"!<arch>"):
             path.unlink()  # `go` would write its index again.
     before = set(build.cache.directory.rglob("*"))
-    assert [package.name for package in (await build.listing()).packages] == ["unicode/utf8"]
+    assert [package.name for package in (await build.list_packages()).packages] == ["unicode/utf8"]
     assert set(build.cache.directory.rglob("*")) == before
     shutil.rmtree(build.cache.directory)
     with pytest.raises(UserError):
-        await build.listing()
+        await build.list_packages()
     assert not build.cache.directory.exists()
 
 
@@ -127,7 +127,7 @@ def download(tmp_path):
     action, template = bytes(32), b'!<arch>\n__.PKGDEF\ngo object\x20\nbuild id "%s"\n'
     halves = action, hashlib.sha256(template % bytes(41)).digest()
     archive = template % b"/".join(base64.urlsafe_b64encode(half[:15]) for half in halves)
-    compiled = Compiled(bytes(16), STANDARD, "errors", action, hashlib.sha256(archive).digest(), len(archive))
+    compiled = CompiledPackage(bytes(16), STDLIB, "errors", action, hashlib.sha256(archive).digest(), len(archive))
     return GoCache(tmp_path), compiled, archive
 
 

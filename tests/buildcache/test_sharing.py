@@ -16,13 +16,13 @@ import trio
 from p2pmods.api.build_processes import caches_in_use
 from p2pmods.buildcache import gocache
 from p2pmods.buildcache.builds import Build
-from p2pmods.buildcache.client import Member
-from p2pmods.buildcache.limits import CompiledLimits
+from p2pmods.buildcache.client import BuildCacheClient
+from p2pmods.buildcache.limits import BuildCacheLimits
 from p2pmods.buildcache.source_checks import SourceChecker, Verdict
-from p2pmods.config.build_cache import switch_off
+from p2pmods.config.build_cache import disable
 from p2pmods.errors import MalformedData, PeerRefused
 from p2pmods.mesh.links.sockets import SecureSocket
-from p2pmods.protocol.buildcache import GetCompiled, split_words
+from p2pmods.protocol.buildcache import GetCompiled, unpack_attestations
 from p2pmods.protocol.wire.frames import FrameDecoder, FrameKind
 from tests.buildcache.team import GO, HIGH, LOW, SHARED, SOURCES, until
 
@@ -59,7 +59,7 @@ async def test_nothing_is_shared_unless_enabled(office, ann):
     with pytest.raises(AssertionError, match="build-cache on"):
         await bob.bring()
     cid = await office.machine("cid")
-    switch_off(ann.client.node.config.data)
+    disable(ann.client.node.config.data)
     assert (await cid.bring())["taken"] == 0
 
 
@@ -78,7 +78,7 @@ async def test_downloaded_packages_are_neither_signed_nor_forwarded(office, ann)
     bob = await office.machine("bob")
     await bob.bring()
     await bob.compile_for_all()
-    switch_off(ann.client.node.config.data)
+    disable(ann.client.node.config.data)
     cid = await office.machine("cid")
     assert (await cid.bring())["taken"] == 0
 
@@ -116,18 +116,18 @@ async def test_packages_common_to_two_variants_are_offered_for_both(office):
 
 @pytest.mark.parametrize("what", ["go clean", "off"])
 async def test_cleaning_or_disabling_during_a_download_leaves_nothing_behind(office, ann, monkeypatch, what):
-    bob, package, lock = await office.machine("bob"), Member.package, trio.Lock()
+    bob, package, lock = await office.machine("bob"), BuildCacheClient.download, trio.Lock()
 
     async def download_after_cleanup(member, compiled):
         async with lock:
             if what == "off":
-                switch_off(bob.client.node.config.data)
-                bob.index.tidy(0, caches_in_use)
+                disable(bob.client.node.config.data)
+                bob.index.evict(0, caches_in_use)
             elif (bob.cache.directory / "00").exists():
                 await bob.go("clean", "-cache")
         return await package(member, compiled)
 
-    monkeypatch.setattr(Member, "package", download_after_cleanup)
+    monkeypatch.setattr(BuildCacheClient, "download", download_after_cleanup)
     await bob.bring()
     assert await bob.build() == SHARED
 
@@ -181,7 +181,7 @@ async def test_only_the_standard_library_and_unmodified_modules_are_sent(office,
     attested, archives = set(), []
     for body in bodies.values():
         with suppress(MalformedData):
-            attested |= {attestation.compiled.package for attestation in split_words(body)}
+            attested |= {attestation.compiled.package for attestation in unpack_attestations(body)}
         with suppress(zlib.error):
             archives.append(zlib.decompress(body, -zlib.MAX_WBITS))
     assert attested == {"unicode/utf8", LOW.path}
@@ -241,8 +241,8 @@ def test_cgo_packages_and_executables_are_excluded_but_cgo_importers_are_not(tmp
     )
     monkeypatch.setattr(gocache.GoCache, "find", lambda *_: gocache.Entry(bytes(32), bytes(32), 1, written=1))
     monkeypatch.setattr(gocache.GoCache, "read", lambda *_: b"!")
-    build = Build(tmp_path, tmp_path, (), (), {}, CompiledLimits(), tmp_path, variant=bytes(16))
-    checker, listing = SourceChecker(build, build.cache), build._read(text, dict.fromkeys(packages, ""))
+    build = Build(tmp_path, tmp_path, (), (), {}, BuildCacheLimits(), tmp_path, variant=bytes(16))
+    checker, listing = SourceChecker(build, build.cache), build._parse_listing(text, dict.fromkeys(packages, ""))
     verdicts = {package.name: checker.check(package) for package in listing.packages}
     assert verdicts == {"net": Verdict.MACHINE_SPECIFIC, "net/http": Verdict.PORTABLE}
 
@@ -269,19 +269,19 @@ async def test_oldest_downloads_are_evicted_beyond_the_size_limit(office, ann):
     bob = await office.machine("bob")
     await bob.bring()
     # Make these the newest downloads.
-    bob.index.note_taken(bob.cache, [bob.index.named(module.path)[0].words for module in (LOW, HIGH)])
-    assert bob.index.tidy(bob.compiled(LOW.path).size + bob.compiled(HIGH.path).size, caches_in_use).evicted == 1
+    bob.index.record_downloaded(bob.cache, [bob.index.find_by_name(module.path)[0].words for module in (LOW, HIGH)])
+    assert bob.index.evict(bob.compiled(LOW.path).size + bob.compiled(HIGH.path).size, caches_in_use).evicted == 1
     assert await bob.build() == {"unicode/utf8"}
-    assert bob.index.tidy(0, caches_in_use).evicted == 2
+    assert bob.index.evict(0, caches_in_use).evicted == 2
     assert await bob.build() == {LOW.path, HIGH.path}
 
 
-@pytest.mark.limits(compiled=CompiledLimits(taken=1))
+@pytest.mark.limits(build_cache=BuildCacheLimits(max_downloaded_bytes=1))
 async def test_one_build_downloads_no_more_than_the_size_limit(office, ann):
     assert (await (await office.machine("bob")).bring())["taken"] == 0
 
 
-@pytest.mark.limits(compiled=CompiledLimits(free=1 << 60))
+@pytest.mark.limits(build_cache=BuildCacheLimits(min_free_bytes=1 << 60))
 async def test_nothing_is_downloaded_to_a_full_disk(office, ann):
     bob = await office.machine("bob")
     assert (await bob.bring())["taken"] == 0
@@ -297,7 +297,7 @@ async def test_nothing_is_written_to_an_unsupported_cache(office, ann, trouble, 
         for path in ann.cache.directory.glob("*/*-a"):
             path.write_bytes(b"v2" + path.read_bytes()[2:])
     if trouble == "network":
-        monkeypatch.setattr(gocache, "remote_kind", lambda _directory: "nfs4")
+        monkeypatch.setattr(gocache, "network_file_system_type", lambda _directory: "nfs4")
     request = {"go": str(GO), "directory": str(bob.project), "environ": bob.env | env}
     if trouble == "layout":
         assert (await bob.client.control("POST", "compiled", request))["taken"] == 0

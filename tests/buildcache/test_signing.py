@@ -13,14 +13,14 @@ from pathlib import Path
 import pytest
 
 from p2pmods.buildcache.builds import Build, Package
-from p2pmods.buildcache.eligibility import find_tools, is_stock_toolchain, why_not_ordinary, why_not_shared
+from p2pmods.buildcache.eligibility import find_tools, is_stock_toolchain, unshareable_reason, untrusted_reason
 from p2pmods.buildcache.gocache import Entry, GoCache
-from p2pmods.buildcache.limits import CompiledLimits
+from p2pmods.buildcache.limits import BuildCacheLimits
 from p2pmods.buildcache.provenance import MAX_PERIODS, BuildHistory, Period
 from p2pmods.buildcache.source_checks import SourceChecker, Verdict
-from p2pmods.config.build_cache import switch_on
+from p2pmods.config.build_cache import enable
 from p2pmods.gocmd.arguments import GoCommand
-from p2pmods.protocol.buildcache import Compiled
+from p2pmods.protocol.buildcache import CompiledPackage
 from tests.buildcache.team import GO, HIGH, LOW, SHARED, until
 
 
@@ -38,7 +38,7 @@ async def test_code_injected_by_toolexec_is_not_signed_and_neither_are_its_impor
     wrapper.write_text(f'#!/bin/sh\ncase "$*" in *"-p {LOW.path} "*) exec "$@" "{injected}";; esac\nexec "$@"\n')
     wrapper.chmod(0o755)
     await ann.go("build", "-toolexec", f"'{wrapper}'", LOW.path)
-    switch_on(ann.client.node.config.data, trimpath=False)
+    enable(ann.client.node.config.data, trimpath=False)
     assert await ann.build() == {HIGH.path}
     await ann.bring()
     assert ann.holds(b"injected secret")
@@ -46,12 +46,12 @@ async def test_code_injected_by_toolexec_is_not_signed_and_neither_are_its_impor
 
 
 @pytest.mark.go
-@pytest.mark.limits(compiled=CompiledLimits(look_off=0.05))
+@pytest.mark.limits(build_cache=BuildCacheLimits(disabled_poll_interval=0.05))
 async def test_packages_compiled_before_sharing_was_enabled_are_offered_after_the_next_build(office):
     ann = await office.machine("ann", is_on=False)
     await ann.build()
     await ann.go("clean", "-modcache")
-    switch_on(ann.client.node.config.data, trimpath=False)
+    enable(ann.client.node.config.data, trimpath=False)
     assert await ann.build_seen(ann.is_following) == set()
     await until(partial(ann.has_all, SHARED))
 
@@ -89,7 +89,7 @@ def command(line, **environment):
 )
 def test_which_commands_are_trusted_and_which_share(line, environment, is_ordinary, is_shared):
     parsed = command(line, **environment)
-    assert (why_not_ordinary(parsed) is None, why_not_shared(parsed) is None) == (is_ordinary, is_shared)
+    assert (untrusted_reason(parsed) is None, unshareable_reason(parsed) is None) == (is_ordinary, is_shared)
 
 
 @pytest.mark.go
@@ -118,7 +118,7 @@ def test_an_entry_is_trusted_only_if_ordinary_commands_alone_could_have_written_
     history.add(Period(None, is_ordinary=False, start=30, end=35))
     history.add(Period("another cache", is_ordinary=False, start=40, end=45))
     assert [time for time in (5, 15, 22, 32, 42, 55) if was_seen(history, tmp_path, time)] == [15, 42]
-    assert not was_seen(history, tmp_path, 15, is_other_users=True)
+    assert not was_seen(history, tmp_path, 15, is_owned_by_other_user=True)
 
 
 def test_forgetting_a_period_does_not_make_its_entries_trusted(tmp_path):
@@ -131,7 +131,7 @@ def test_forgetting_a_period_does_not_make_its_entries_trusted(tmp_path):
 
 def build_in(directory, *flags):
     places = {"cache": GoCache(directory), "goroot": directory / "goroot", "module_cache": directory / "mod"}
-    return Build(directory, directory, flags, (), {}, CompiledLimits(), directory, variant=bytes(16), **places)
+    return Build(directory, directory, flags, (), {}, BuildCacheLimits(), directory, variant=bytes(16), **places)
 
 
 @pytest.mark.parametrize(
@@ -158,7 +158,7 @@ def test_an_archive_that_may_contain_a_local_path_is_machine_specific(
     (tmp_path / output[:1].hex()).mkdir()
     (tmp_path / output[:1].hex() / f"{output.hex()}-d").write_bytes(archive)
     package = Package(
-        Compiled(bytes(16), str(LOW), LOW.path, bytes(32), output, len(archive)),
+        CompiledPackage(bytes(16), str(LOW), LOW.path, bytes(32), output, len(archive)),
         Entry(bytes(32), output, len(archive), written=1),
         imports=(),
         sources=frozenset(),

@@ -10,9 +10,9 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.buildcache.limits import CompiledLimits
-from p2pmods.buildcache.server import Giving
-from p2pmods.protocol.buildcache import WordsDiffer, join_words, split_words, word_of
+from p2pmods.buildcache.limits import BuildCacheLimits
+from p2pmods.buildcache.server import BuildCacheServer
+from p2pmods.protocol.buildcache import AttestationConflict, pack_attestations, sign_attestations, unpack_attestations
 from p2pmods.protocol.wire.codec import decode
 from tests.buildcache.team import HIGH, LOW, SHARED, until
 
@@ -41,7 +41,7 @@ async def test_first_machine_to_compile_a_forged_package_raises_the_alarm_everyw
         assert {result["by"] for result in alarm["facts"]["results"]} == {eve.id, cid.id}
         evidence = machine.client.node.config.data / "evidence" / alarm["evidence"]
         assert sorted(b"forged high" in path.read_bytes() for path in evidence.glob("*.a")) == [False, True]
-        assert decode((evidence / "words").read_bytes()).is_true()
+        assert decode((evidence / "words").read_bytes()).is_valid()
     assert not bob.holds(b"forged high")
     assert (await bob.bring())["taken"] == 0
     assert await bob.build() == SHARED
@@ -86,7 +86,7 @@ async def test_only_configured_signers_are_trusted(office, eve):
     assert (await bob.bring())["taken"] == 0
 
 
-@pytest.mark.limits(compiled=CompiledLimits(quiet=0.5))
+@pytest.mark.limits(build_cache=BuildCacheLimits(spot_check_delay=0.5))
 async def test_spot_check_detects_a_forgery_after_its_signer_has_left(office, eve):
     bob = await office.machine("bob")
     await bob.bring()
@@ -107,18 +107,21 @@ async def test_forged_archive_with_the_genuine_build_id_is_rejected(office, ann)
 
 def restate(monkeypatch, machine, change):
     """Make `machine` attest to `change(low, high)`, and serve whatever archives it has for those hashes."""
-    original, rows = Giving._words, [machine.compiled(package) for package in (LOW.path, HIGH.path)]
+    original, rows = (
+        BuildCacheServer._read_attestations,
+        [machine.compiled(package) for package in (LOW.path, HIGH.path)],
+    )
 
     def patched_attestations(self, mesh, call):
         assert original(self, mesh, call)
-        return join_words(word_of(machine.client.node.key.private, change(*rows)))
+        return pack_attestations(sign_attestations(machine.client.node.key.private, change(*rows)))
 
     def package(_self, _mesh, call):
         content = machine.cache.read(next(row for row in rows if row.output == call.message.output))
         return zlib.compress(content, wbits=-15)
 
-    monkeypatch.setattr(Giving, "_words", patched_attestations)
-    monkeypatch.setattr(Giving, "_package", package)
+    monkeypatch.setattr(BuildCacheServer, "_read_attestations", patched_attestations)
+    monkeypatch.setattr(BuildCacheServer, "_read_package", package)
 
 
 async def take_from_patched(office, name="bob"):
@@ -149,7 +152,7 @@ async def test_attestations_that_do_not_match_are_ignored(office, ann, monkeypat
 @pytest.mark.parametrize("body", [b"\xff" * 100, zlib.compress(bytes(1 << 20), wbits=-15), bytes(20 << 20)], ids=len)
 @pytest.mark.parametrize("answer", ["_words", "_package"])
 async def test_malformed_and_oversize_bodies_are_rejected(office, ann, monkeypatch, answer, body):
-    monkeypatch.setattr(Giving, answer, lambda *_: body)
+    monkeypatch.setattr(BuildCacheServer, answer, lambda *_: body)
     bob, taken = await take_from_patched(office)
     assert taken == 0
     assert await bob.build() == SHARED
@@ -157,35 +160,37 @@ async def test_malformed_and_oversize_bodies_are_rejected(office, ann, monkeypat
 
 @pytest.mark.parametrize("wrong", ["signature", "signer"])
 async def test_attestation_without_the_providers_valid_signature_is_ignored(office, ann, monkeypatch, wrong):
-    original = Giving._words
+    original = BuildCacheServer._read_attestations
 
     def unsigned(*asked):
-        attestations = split_words(original(*asked))
+        attestations = unpack_attestations(original(*asked))
         if wrong == "signer":
-            return join_words(
-                word_of(Ed25519PrivateKey.generate(), [attestation.compiled for attestation in attestations])
+            return pack_attestations(
+                sign_attestations(
+                    Ed25519PrivateKey.generate(), [attestation.compiled for attestation in attestations]
+                )
             )
-        return join_words(attrs.evolve(attestation, signature=bytes(64)) for attestation in attestations)
+        return pack_attestations(attrs.evolve(attestation, signature=bytes(64)) for attestation in attestations)
 
-    monkeypatch.setattr(Giving, "_words", unsigned)
+    monkeypatch.setattr(BuildCacheServer, "_read_attestations", unsigned)
     assert (await take_from_patched(office))[1] == 0
 
 
-@pytest.mark.limits(compiled=CompiledLimits(notices=(0.001, 2), evidence=0.1))
+@pytest.mark.limits(build_cache=BuildCacheLimits(report_rate_limit_per_peer=(0.001, 2), evidence_timeout=0.1))
 async def test_conflict_reports_are_rate_limited_and_invalid_ones_are_ignored(office, ann):
     bob = await office.machine("bob")
     honest = ann.compiled(HIGH.path)
     other = attrs.evolve(honest, output=hashlib.sha256(b"other").digest())
 
     def attest(compiled):
-        return word_of(Ed25519PrivateKey.generate(), [compiled])[0]
+        return sign_attestations(Ed25519PrivateKey.generate(), [compiled])[0]
 
     invalid = [
-        WordsDiffer(attest(honest), attest(honest)),
-        WordsDiffer(attest(honest), attest(attrs.evolve(other, action=bytes(32)))),
-        WordsDiffer(attest(honest), attrs.evolve(attest(other), node=ann.id)),
+        AttestationConflict(attest(honest), attest(honest)),
+        AttestationConflict(attest(honest), attest(attrs.evolve(other, action=bytes(32)))),
+        AttestationConflict(attest(honest), attrs.evolve(attest(other), node=ann.id)),
     ]
-    for report in [*invalid, *(WordsDiffer(attest(honest), attest(other)) for _ in range(10))]:
+    for report in [*invalid, *(AttestationConflict(attest(honest), attest(other)) for _ in range(10))]:
         await ann.client.node.mesh.links.notify(bob.id, report)
         if report is invalid[-1]:
             await bob.bring()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.cli.main import COMPLETE
+from p2pmods.cli.main import COMPLETION_VARIABLE
 from tests.cli.runner import p2pmods_here
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 def offered(line: str) -> list[str]:
     """Return the completions for the last word of `line`, each with its kind."""
     words = line.split(" ")
-    env = {COMPLETE: "bash_complete", "COMP_WORDS": line, "COMP_CWORD": str(len(words) - 1)}
+    env = {COMPLETION_VARIABLE: "bash_complete", "COMP_WORDS": line, "COMP_CWORD": str(len(words) - 1)}
     done = p2pmods_here(env=env)
     assert (done.status, done.err) == (0, "")
     return done.out.split()
@@ -52,7 +52,7 @@ def test_completion_imports_none_of_the_heavy_packages() -> None:
         "import sys; from p2pmods.cli.main import run; run([]);"
         "print([m for m in ('trio', 'httpx', 'cryptography', 'attrs', 'p2pmods.config') if m in sys.modules])"
     )
-    env = {**os.environ, COMPLETE: "bash_complete", "COMP_WORDS": "p2pmods pe", "COMP_CWORD": "1"}
+    env = {**os.environ, COMPLETION_VARIABLE: "bash_complete", "COMP_WORDS": "p2pmods pe", "COMP_CWORD": "1"}
     done = subprocess.run([sys.executable, "-c", code], env=env, capture_output=True, text=True, check=True)
     assert done.stdout.splitlines() == ["plain,peers", "[]"]
 
@@ -63,7 +63,7 @@ def test_bash_source_script_enables_completion(tmp_path: Path) -> None:
     command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m p2pmods "$@"\n')
     command.chmod(0o755)
     script = (
-        f'eval "$({COMPLETE}=bash_source p2pmods)"; complete -p p2pmods;'
+        f'eval "$({COMPLETION_VARIABLE}=bash_source p2pmods)"; complete -p p2pmods;'
         "COMP_WORDS=(p2pmods al); COMP_CWORD=1; _p2pmods_completion p2pmods; echo ${COMPREPLY[@]}"
     )
     env = {**os.environ, "PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}"}
@@ -73,7 +73,7 @@ def test_bash_source_script_enables_completion(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("instruction", ["tcsh_source", "bash", "\x1b[m"])
 def test_unsupported_shell_error_lists_the_supported_ones(instruction: str) -> None:
-    done = p2pmods_here(env={COMPLETE: instruction})
+    done = p2pmods_here(env={COMPLETION_VARIABLE: instruction})
     assert done.status == 2
     assert "bash_source, zsh_source, fish_source, powershell_source" in done.err
     assert "\x1b" not in done.err

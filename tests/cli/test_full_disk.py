@@ -37,7 +37,7 @@ def test_a_node_that_cannot_write_node_json_is_found(data: Path) -> None:
     assert found.token == "token"
     remove_node_file(data)
     assert read_node_file(data) is None
-    assert not fs.elsewhere(data).exists()
+    assert not fs.fallback_directory(data).exists()
 
 
 def test_node_json_returns_to_the_data_directory_once_it_is_writable(data: Path) -> None:
@@ -51,9 +51,9 @@ def test_node_json_returns_to_the_data_directory_once_it_is_writable(data: Path)
 
 def test_node_json_in_a_world_writable_directory_is_ignored(data: Path) -> None:
     write_node_file(data, FACTS)
-    fs.elsewhere(data).chmod(0o777)
+    fs.fallback_directory(data).chmod(0o777)
     assert read_node_file(data) is None
-    fs.elsewhere(data).chmod(0o700)
+    fs.fallback_directory(data).chmod(0o700)
     remove_node_file(data)
 
 

@@ -22,10 +22,10 @@ from hypothesis import strategies as st
 from p2pmods.cli.client.control_api import NODE_FILE, RunningNode, find_node, read_node_file
 from p2pmods.cli.client.limits import CommandLimits
 from p2pmods.cli.client.node_lease import _wait_ready, node_command
-from p2pmods.cli.client.port_holder import process_on
+from p2pmods.cli.client.port_holder import describe_process_on
 from p2pmods.cli.commands.run import _project
-from p2pmods.cli.commands.status import human as status_human
-from p2pmods.cli.go.required_files import needs_of
+from p2pmods.cli.commands.status import format_status as status_human
+from p2pmods.cli.go.required_files import find_required_files
 from p2pmods.cli.modules.get_plan import Query, plan_targets
 from p2pmods.cli.run_child import NoSuchProgram, NotExecutable, execute, find_program
 from p2pmods.control.reports import status_report
@@ -91,7 +91,7 @@ def test_go_work_selects_the_toolchain_in_a_workspace(
     (tmp_path / "a" / "go.mod").write_text(f"module example.com/a\n{mod}")
     files = find_go_files(tmp_path, {})
     assert files is not None
-    assert needs_of(files, {"PATH": "", "GOTOOLCHAIN": "auto"}).toolchain == needed
+    assert find_required_files(files, {"PATH": "", "GOTOOLCHAIN": "auto"}).toolchain == needed
     assert [key.module.path for key in plan_targets([str(tmp_path)]).files] == ["golang.org/toolchain"] * bool(needed)
 
 
@@ -102,12 +102,12 @@ def test_workspace_modules_are_not_downloaded(tmp_path: Path) -> None:
         (tmp_path / name / "go.mod").write_text(f"module example.com/{name}\n{more}")
     files = find_go_files(tmp_path, {})
     assert files is not None
-    assert needs_of(files, {"PATH": ""}).all == ()
+    assert find_required_files(files, {"PATH": ""}).all == ()
     assert plan_targets([str(tmp_path)]).modules == []
     alone = find_go_files(tmp_path / "a", {"GOWORK": "off"})
     assert alone is not None
     with pytest.raises(UserError, match=r"no go\.sum"):
-        needs_of(alone, {"PATH": ""})
+        find_required_files(alone, {"PATH": ""})
 
 
 def test_module_replaced_by_go_work_is_not_requested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -399,13 +399,13 @@ def test_unresponsive_node_is_an_error_that_names_its_process(tmp_path: Path) ->
     with socket.create_server(("127.0.0.1", 0)) as server:
         write_node(tmp_path, f"http://127.0.0.1:{server.getsockname()[1]}", os.getpid())
         with closing(Store.open(tmp_path)), pytest.raises(UserError, match=f"process {os.getpid()}"):
-            find_node(tmp_path, CommandLimits(health=0.05))
+            find_node(tmp_path, CommandLimits(health_timeout=0.05))
 
 
 def test_unresponsive_port_of_another_program_is_not_waited_for(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         write_node(tmp_path, f"http://127.0.0.1:{server.getsockname()[1]}", os.getpid())
-        assert find_node(tmp_path, CommandLimits(health=600)) is None
+        assert find_node(tmp_path, CommandLimits(health_timeout=600)) is None
 
 
 class Anything(http.server.BaseHTTPRequestHandler):
@@ -437,10 +437,10 @@ def test_node_json_is_ignored_if_another_server_responds_on_its_port(tmp_path: P
 def test_process_listening_on_a_port_is_identified(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
-        assert (process_on("localhost", port) or "").startswith(f"process {os.getpid()} (")
-        assert (process_on("0.0.0.0", port) or "").startswith(f"process {os.getpid()} (")
-        assert process_on("127.0.0.2", port) is None, "it listens at another address"
-    assert process_on("127.0.0.1", port) is None
+        assert (describe_process_on("localhost", port) or "").startswith(f"process {os.getpid()} (")
+        assert (describe_process_on("0.0.0.0", port) or "").startswith(f"process {os.getpid()} (")
+        assert describe_process_on("127.0.0.2", port) is None, "it listens at another address"
+    assert describe_process_on("127.0.0.1", port) is None
 
 
 def test_find_program_and_execute_report_statuses_like_a_shell(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from p2pmods.cli.client import node_lease
 from p2pmods.cli.client.limits import CommandLimits
 from p2pmods.cli.client.node_lease import _environment, node_command
 from p2pmods.cli.service.managers import node_arguments
-from p2pmods.system.onefile import STARTED, free_children, hold_unpacked
+from p2pmods.system.onefile import STALE_UNPACKED_AGE, lock_unpacked_directory, reset_child_environment
 from tests.cli.runner import p2pmods_here
 
 if TYPE_CHECKING:
@@ -48,13 +48,13 @@ def unpacking(command: str) -> subprocess.Popen[bytes]:
 def test_node_that_does_not_become_ready_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_lease, "read_node_file", lambda _: pytest.fail("it lives"))
     with unpacking("echo ready http://127.0.0.1:1") as process:
-        assert node_lease._wait_ready(tmp_path, process, CommandLimits(start=0.1)) is None
+        assert node_lease._wait_ready(tmp_path, process, CommandLimits(start_timeout=0.1)) is None
 
 
 @on_posix
 def test_node_that_does_not_exit_is_killed(tmp_path: Path) -> None:
     with unpacking("echo it lives >&2") as process:
-        node_lease._stop(tmp_path, process, CommandLimits(stop=0.1))
+        node_lease._stop(tmp_path, process, CommandLimits(stop_timeout=0.1))
         assert process.stderr is not None
         assert process.stderr.read() == b""
 
@@ -68,10 +68,10 @@ def test_child_processes_do_not_get_the_bundled_libraries(
     monkeypatch.setenv("PYINSTALLER_RESET_ENVIRONMENT", "")
     if before is not None:
         monkeypatch.setenv("LD_LIBRARY_PATH_ORIG", before)
-    free_children()
+    reset_child_environment()
     assert os.environ["LD_LIBRARY_PATH"] == "/tmp/_MEI1"
     monkeypatch.setattr(sys, "frozen", True, raising=False)
-    free_children()
+    reset_child_environment()
     assert os.environ.get("LD_LIBRARY_PATH") == before
     assert os.environ["PYINSTALLER_RESET_ENVIRONMENT"] == "1"
 
@@ -86,7 +86,7 @@ def unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str],
     def make(name: str, package: str = "p2pmods") -> Path:
         directory = tmp_path / f"_MEI{name}"
         (directory / package).mkdir(parents=True)
-        long_ago = time.time() - 2 * STARTED
+        long_ago = time.time() - 2 * STALE_UNPACKED_AGE
         os.utime(directory, (long_ago, long_ago))
         return directory
 
@@ -99,7 +99,7 @@ def test_directories_of_killed_processes_are_removed(unpacked: Callable[..., Pat
     unpacked("killed")
     kept = {tmp_path / "_MEIown", unpacked("other", "another_program"), unpacked("new")}
     os.utime(tmp_path / "_MEInew")
-    hold_unpacked()
+    lock_unpacked_directory()
     assert set(tmp_path.glob("_MEI*")) == kept
 
 
@@ -107,10 +107,10 @@ def test_directories_of_killed_processes_are_removed(unpacked: Callable[..., Pat
 def test_directory_of_a_running_process_is_kept(
     unpacked: Callable[..., Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    hold_unpacked()
+    lock_unpacked_directory()
     in_use = unpacked("another_process")
     monkeypatch.setattr(sys, "_MEIPASS", str(in_use))
-    hold_unpacked()
+    lock_unpacked_directory()
     assert in_use.with_name("_MEIown").exists()
 
 
@@ -120,7 +120,7 @@ def test_directory_of_a_running_process_is_locked_against_systemd_tmpfiles(
 ) -> None:
     import fcntl
 
-    hold_unpacked()
+    lock_unpacked_directory()
     with pytest.raises(BlockingIOError):
         fcntl.flock(os.open(tmp_path / "_MEIown", os.O_RDONLY), fcntl.LOCK_SH | fcntl.LOCK_NB)
 
@@ -129,7 +129,7 @@ def test_directory_of_a_running_process_is_locked_against_systemd_tmpfiles(
 def test_directory_of_another_user_is_kept(unpacked: Callable[..., Path], monkeypatch: pytest.MonkeyPatch) -> None:
     theirs = unpacked("theirs")
     monkeypatch.setattr(os, "geteuid", lambda: theirs.stat().st_uid + 1)
-    hold_unpacked()
+    lock_unpacked_directory()
     assert theirs.exists()
 
 

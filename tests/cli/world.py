@@ -37,7 +37,7 @@ class World:
 
     def __init__(self, home: Path) -> None:
         self.log = ForkableLog("sum.test.example")
-        self.upstream = FakeUpstream(sumdb=self.log.answer)
+        self.upstream = FakeUpstream(sumdb=self.log.respond)
         self.home = home
         self.data = home / "data"
         self.sums: dict[ModuleVersion, str] = {}

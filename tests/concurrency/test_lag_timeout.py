@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 import trio
 
-from p2pmods.concurrency.lag_timeout import MOST, ROUND, waiting
+from p2pmods.concurrency.lag_timeout import MAX_EXTENSION_FACTOR, TIME_SLICE, lag_tolerant_timeout
 from p2pmods.concurrency.race import Attempt, race
-from p2pmods.concurrency.request_context import in_haste
-from p2pmods.upstream.net.connect_watchdog import Contact, NoAnswer
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.concurrency.request_context import fail_fast
+from p2pmods.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
+from p2pmods.upstream.net.reachability import HostReachability
 
 
 async def held_up(clock, rounds):
@@ -20,24 +20,24 @@ async def held_up(clock, rounds):
     return "answered"
 
 
-@pytest.mark.parametrize(("rounds", "lasts"), [(0, 2), (3, 5 - 3 * ROUND)])
+@pytest.mark.parametrize(("rounds", "lasts"), [(0, 2), (3, 5 - 3 * TIME_SLICE)])
 async def test_timeout_is_extended_by_the_lag(autojump_clock, rounds, lasts):
-    with waiting(2):
+    with lag_tolerant_timeout(2):
         await held_up(autojump_clock, rounds)
         await trio.sleep_forever()
     assert trio.current_time() == pytest.approx(lasts)
 
 
 async def test_timeout_expires_eventually_under_constant_lag(autojump_clock):
-    with waiting(2) as scope:
+    with lag_tolerant_timeout(2) as scope:
         await held_up(autojump_clock, 1000)
     assert scope.cancelled_caught
-    assert trio.current_time() <= 2 * MOST + 1
+    assert trio.current_time() <= 2 * MAX_EXTENSION_FACTOR + 1
 
 
 async def test_timeouts_may_end_in_any_order_and_leave_no_state(autojump_clock):
     async def wait(seconds):
-        with waiting(seconds):
+        with lag_tolerant_timeout(seconds):
             await trio.sleep_forever()
 
     async with trio.open_nursery() as nursery:
@@ -56,10 +56,14 @@ async def test_lag_does_not_start_the_next_attempt_of_a_race(autojump_clock):
 
 
 async def test_lag_does_not_mark_the_network_as_down(autojump_clock):
-    reachability = OfflineState()
-    with in_haste():
-        await Contact(reachability, "host:443", silence=1.5, patience=10).make(lambda: held_up(autojump_clock, 5))
-        assert not reachability.offline
-        with pytest.raises(NoAnswer):
-            await Contact(reachability, "host:443", silence=1.5, patience=10).make(trio.sleep_forever)
-    assert reachability.offline
+    reachability = HostReachability()
+    with fail_fast():
+        await ConnectWatchdog(reachability, "host:443", unresponsive_timeout=1.5, connect_timeout=10).watch(
+            lambda: held_up(autojump_clock, 5)
+        )
+        assert not reachability.is_offline
+        with pytest.raises(ConnectTimeout):
+            await ConnectWatchdog(reachability, "host:443", unresponsive_timeout=1.5, connect_timeout=10).watch(
+                trio.sleep_forever
+            )
+    assert reachability.is_offline

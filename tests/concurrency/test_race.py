@@ -54,13 +54,13 @@ def after(seconds, outcome, *more, **named):
         ([after(1, OSError, 5), after(1, "b")], "b", 2),
         ([after(9, OSError, 2), after(1, NoOffer), after(1, "c")], "c", 10),
         ([after(9, TimeoutError, 2), after(1, OSError)], TimeoutError, 9),
-        ([after(3, OSError, 2, final=OSError), after(9, "b")], OSError, 3),
+        ([after(3, OSError, 2, final_errors=OSError), after(9, "b")], OSError, 3),
         ([after(1, ValueError), after(1, "b")], ValueError, 1),
     ],
 )
 async def test_race_outcome_and_duration(autojump_clock, attempts, outcome, seconds):
     try:
-        found = await race(attempts, losing=OSError)
+        found = await race(attempts, recoverable=OSError)
     except (OSError, ValueError, NoOffer) as error:
         found = type(error)
     assert (found, trio.current_time()) == (outcome, seconds)
@@ -68,6 +68,6 @@ async def test_race_outcome_and_duration(autojump_clock, attempts, outcome, seco
 
 async def test_background_attempt_continues_after_losing(autojump_clock):
     async with open_tasks() as tasks:
-        assert await race([after(9, "a", 2, lasting=tasks), after(1, "b")]) == "b"
+        assert await race([after(9, "a", 2, background=tasks), after(1, "b")]) == "b"
         assert trio.current_time() == 3
     assert trio.current_time() == 9

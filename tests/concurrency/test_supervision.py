@@ -9,11 +9,11 @@ import pytest
 import trio
 
 from p2pmods.concurrency.singleflight import Singleflight
-from p2pmods.concurrency.supervision import AGAIN_AFTER, Tasks, border, call_soon, open_tasks, supervised
+from p2pmods.concurrency.supervision import RESTART_DELAY, Tasks, call_soon, error_boundary, open_tasks, supervised
 from p2pmods.errors import StoreError
 from p2pmods.fetch.peers import client
 from p2pmods.gomod.info import parse_info
-from p2pmods.ingest.prover import Proofs
+from p2pmods.ingest.prover import Prover
 from p2pmods.mesh.directory.replicate import Replication
 from p2pmods.mesh.directory.zip_claim import OpenClaims
 from p2pmods.mesh.discovery.discovery import Discovery
@@ -50,7 +50,7 @@ async def test_failed_background_task_is_restarted_with_backoff(
 
     async with trio.open_nursery() as nursery:
         await nursery.start(supervised, "work", work)
-    assert [round(at - start_times[0]) for at in start_times] == [0, AGAIN_AFTER, 3 * AGAIN_AFTER]
+    assert [round(at - start_times[0]) for at in start_times] == [0, RESTART_DELAY, 3 * RESTART_DELAY]
     assert "internal error in work: a fault of ours" in faults[0]
 
 
@@ -92,9 +92,9 @@ async def test_error_grouped_with_a_cancellation_is_caught_and_the_cancellation_
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), SystemExit(3)])
 def test_keyboard_interrupt_and_system_exit_propagate(error: BaseException) -> None:
-    with pytest.raises(type(error)), border("work"):
+    with pytest.raises(type(error)), error_boundary("work"):
         raise error
-    with pytest.raises(BaseExceptionGroup) as caught, border("work", lambda _fault: None):
+    with pytest.raises(BaseExceptionGroup) as caught, error_boundary("work", lambda _fault: None):
         raise BaseExceptionGroup("", [ValueError("a fault of ours"), error])
     assert caught.value.exceptions == (error,)
 
@@ -113,7 +113,7 @@ async def test_failing_callback_from_a_thread_is_contained(faults: list[str]) ->
 
 def test_internal_error_is_logged_once_with_its_innermost_p2pmods_line(faults: list[str]) -> None:
     for _ in range(3):
-        with border("reading"):
+        with error_boundary("reading"):
             parse_info(None)  # type: ignore[arg-type]
     assert len(faults) == 1
     assert re.search(r"^internal error in reading: .* \(gomod/info\.py:\d+\)$", faults[0])
@@ -185,7 +185,7 @@ FAULTY: Final = (
     (Membership, "receive_datagram"),
     (Membership, "receive_request"),
     (Roles, "heard"),
-    (Proofs, "_round"),
+    (Prover, "_round"),
     (Replication, "seeds"),
     (RoleDriver, "run"),
     (Store, "look_at_disk"),
@@ -208,11 +208,11 @@ def _failing(work: Callable[..., object], times: int) -> tuple[Callable[..., obj
     return fail, remaining
 
 
-@pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(again_after=0.0)))
+@pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(restart_delay=0.0)))
 async def test_internal_error_in_the_mesh_stops_neither_the_node_nor_the_mesh(
     world: World, monkeypatch: pytest.MonkeyPatch, faults: list[str]
 ) -> None:
-    monkeypatch.setattr("p2pmods.concurrency.supervision.AGAIN_AFTER", 0.0)
+    monkeypatch.setattr("p2pmods.concurrency.supervision.RESTART_DELAY", 0.0)
     world.publish()
     async with open_room(world) as room:
         ann = await room.start("ann")

@@ -15,17 +15,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pmods.config.joined_swarms import (
+    INVALID_INVITE_MESSAGE,
     MAX_SWARMS,
-    NOT_WHOLE,
-    OwnSwarm,
-    _check,
-    format_invitation,
-    parse_invitation,
-    read_own_swarms,
-    with_own_swarm,
-    write_own_swarms,
+    PrivateSwarm,
+    _checksum,
+    format_invite,
+    parse_invite,
+    read_joined_swarms,
+    with_joined_swarm,
+    write_joined_swarms,
 )
-from p2pmods.config.swarm_patterns import MAX_PATTERNS
+from p2pmods.config.swarm_patterns import MAX_PATTERNS_LENGTH
 from p2pmods.config.values import Address, SwarmSetting
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 PEERS = (Address("192.168.1.5", 3072), Address("2001:db8::5", 40000))
-OFFICE = OwnSwarm("office", bytes(range(32)), PEERS)
-LINE = format_invitation(OFFICE)
+OFFICE = PrivateSwarm("office", bytes(range(32)), PEERS)
+LINE = format_invite(OFFICE)
 PUBLIC = SwarmSetting("public", None)
 names = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,20}[a-z0-9])?", fullmatch=True).filter(lambda name: name != "public")
 patterns = st.lists(st.from_regex(r"(\*\.)?[a-z]{1,9}\.example(/[A-Za-z0-9*?]{1,9})?", fullmatch=True), max_size=3)
@@ -46,15 +46,15 @@ addresses = st.builds(Address, st.ip_addresses().map(str), st.integers(1, 65535)
 @settings(deadline=None)  # Generating the first pattern in a process is slow.
 @given(names, st.binary(min_size=32, max_size=32), st.lists(addresses, max_size=4), patterns)
 def test_invite_round_trips(name: str, secret: bytes, peers: list[Address], patterns: list[str]) -> None:
-    swarm = OwnSwarm(name, secret, tuple(peers), Patterns(",".join(patterns)))
-    assert parse_invitation(format_invitation(swarm)) == swarm
+    swarm = PrivateSwarm(name, secret, tuple(peers), Patterns(",".join(patterns)))
+    assert parse_invite(format_invite(swarm)) == swarm
 
 
 def test_longest_invite_survives_line_wrapping_in_a_chat() -> None:
-    text = ("git.corp.example/team," * MAX_PATTERNS)[: MAX_PATTERNS - 1] + "x"
-    swarm = OwnSwarm("o" * 63, bytes(32), (Address("2001:db8::5", 40000),) * 4, Patterns(text))
-    invite = f"p2pmods swarm join {format_invitation(swarm)}"
-    assert parse_invitation("\n> ".join(invite[at : at + 72] for at in range(0, len(invite), 72))) == swarm
+    text = ("git.corp.example/team," * MAX_PATTERNS_LENGTH)[: MAX_PATTERNS_LENGTH - 1] + "x"
+    swarm = PrivateSwarm("o" * 63, bytes(32), (Address("2001:db8::5", 40000),) * 4, Patterns(text))
+    invite = f"p2pmods swarm join {format_invite(swarm)}"
+    assert parse_invite("\n> ".join(invite[at : at + 72] for at in range(0, len(invite), 72))) == swarm
 
 
 def test_invite_without_patterns_uses_format_1() -> None:
@@ -64,15 +64,15 @@ def test_invite_without_patterns_uses_format_1() -> None:
 
 @pytest.mark.parametrize("pattern", ["*", "*.com", "github.com", "github.com/*", "github.com/a*/x", "golang.org/x"])
 def test_invite_that_matches_public_modules_is_rejected(pattern: str) -> None:
-    invite = format_invitation(replace(OFFICE, patterns=Patterns(f"git.corp.example,{pattern}")))
+    invite = format_invite(replace(OFFICE, patterns=Patterns(f"git.corp.example,{pattern}")))
     with pytest.raises(UserError, match=re.escape(f"'{pattern}' matches public modules")):
-        parse_invitation(invite)
+        parse_invite(invite)
 
 
 def test_team_saved_by_an_earlier_release_has_no_patterns(tmp_path: Path) -> None:
     table = {key: value for key, value in OFFICE.to_json().items() if key != "patterns"}
     (tmp_path / "swarms.json").write_text(json.dumps({"swarms": [table]}))
-    assert not read_own_swarms(tmp_path)["office"].patterns
+    assert not read_joined_swarms(tmp_path)["office"].patterns
 
 
 def test_invite_is_one_lowercase_alphanumeric_word() -> None:
@@ -102,28 +102,28 @@ def test_invite_is_one_lowercase_alphanumeric_word() -> None:
     ],
 )
 def test_invite_is_parsed_as_people_paste_it(pasted: str) -> None:
-    assert parse_invitation(pasted) == OFFICE
+    assert parse_invite(pasted) == OFFICE
 
 
 def test_a_swarm_named_join_can_be_joined() -> None:
-    swarm = OwnSwarm("join", bytes(32))
-    assert parse_invitation(f"p2pmods swarm join {format_invitation(swarm)}") == swarm
+    swarm = PrivateSwarm("join", bytes(32))
+    assert parse_invite(f"p2pmods swarm join {format_invite(swarm)}") == swarm
 
 
 def test_swarm_setting_value_is_accepted_as_an_invite() -> None:
-    assert parse_invitation(f"office:{OFFICE.secret.hex()}") == OwnSwarm("office", OFFICE.secret)
+    assert parse_invite(f"office:{OFFICE.secret.hex()}") == PrivateSwarm("office", OFFICE.secret)
 
 
 @given(st.integers(0, len(LINE) - 1))
 def test_truncated_invite_is_rejected(length: int) -> None:
     with pytest.raises(UserError, match="invalid invite"):
-        parse_invitation(LINE[:length])
+        parse_invite(LINE[:length])
 
 
 @given(st.integers(0, len(LINE) - 1), st.sampled_from("abcxyz27:0189 é\x00"))
 def test_changed_character_never_yields_another_team(at: int, letter: str) -> None:
     try:
-        found = parse_invitation(LINE[:at] + letter + LINE[at + 1 :])
+        found = parse_invite(LINE[:at] + letter + LINE[at + 1 :])
     except UserError:
         return
     assert found == OFFICE
@@ -132,13 +132,13 @@ def test_changed_character_never_yields_another_team(at: int, letter: str) -> No
 @given(st.text(max_size=200))
 def test_arbitrary_text_is_rejected_with_one_error(text: str) -> None:
     with pytest.raises(UserError) as refusal:
-        parse_invitation(text)
+        parse_invite(text)
     assert is_one_error(str(refusal.value))
 
 
 def invitation_of(body: bytes) -> str:
     """Return an invite with a valid checksum, as an attacker or a later release could make."""
-    return f"office:{base64.b32encode(_check('office', body) + body).decode().rstrip('=')}"
+    return f"office:{base64.b32encode(_checksum('office', body) + body).decode().rstrip('=')}"
 
 
 @pytest.mark.parametrize(
@@ -167,24 +167,24 @@ def invitation_of(body: bytes) -> str:
 )
 def test_crafted_invite_is_rejected(body: bytes) -> None:
     with pytest.raises(UserError) as refusal:
-        parse_invitation(invitation_of(body))
-    assert str(refusal.value) == NOT_WHOLE
+        parse_invite(invitation_of(body))
+    assert str(refusal.value) == INVALID_INVITE_MESSAGE
 
 
 def test_invite_from_a_newer_release_is_reported_as_such() -> None:
     with pytest.raises(UserError, match="newer version"):
-        parse_invitation(invitation_of(b"\x03" + bytes(40)))
+        parse_invite(invitation_of(b"\x03" + bytes(40)))
 
 
 def test_oversized_invite_is_rejected() -> None:
     with pytest.raises(UserError):
-        parse_invitation("a" * 10_000_000)
+        parse_invite("a" * 10_000_000)
 
 
 def test_swarms_file_round_trips_and_is_private(tmp_path: Path) -> None:
-    assert read_own_swarms(tmp_path) == {}
-    write_own_swarms(tmp_path, [OFFICE])
-    assert read_own_swarms(tmp_path) == {"office": OFFICE}
+    assert read_joined_swarms(tmp_path) == {}
+    write_joined_swarms(tmp_path, [OFFICE])
+    assert read_joined_swarms(tmp_path) == {"office": OFFICE}
     if os.name != "nt":
         assert stat.S_IMODE((tmp_path / "swarms.json").stat().st_mode) == 0o600
 
@@ -206,27 +206,27 @@ def test_swarms_file_round_trips_and_is_private(tmp_path: Path) -> None:
 def test_corrupt_swarms_file_is_reported_and_left_unchanged(tmp_path: Path, text: str) -> None:
     (tmp_path / "swarms.json").write_text(text)
     with pytest.raises(UserError, match=r"swarms\.json is damaged\nhint: delete it"):
-        read_own_swarms(tmp_path)
+        read_joined_swarms(tmp_path)
     assert (tmp_path / "swarms.json").read_text() == text
 
 
 def test_joining_a_different_team_with_the_same_name_is_rejected() -> None:
     with pytest.raises(UserError, match=r"different team.*\nhint: .*swarm leave office"):
-        with_own_swarm({"office": OFFICE}, OwnSwarm("office", bytes(32)), PUBLIC)
+        with_joined_swarm({"office": OFFICE}, PrivateSwarm("office", bytes(32)), PUBLIC)
     with pytest.raises(UserError, match="office: the `swarm` setting has a different team"):
-        with_own_swarm({}, OFFICE, SwarmSetting("office", bytes(32)))
+        with_joined_swarm({}, OFFICE, SwarmSetting("office", bytes(32)))
     with pytest.raises(UserError, match="already in team office"):
-        with_own_swarm({}, OFFICE, OFFICE.setting)
+        with_joined_swarm({}, OFFICE, OFFICE.setting)
 
 
 def test_rejoining_updates_addresses_but_keeps_them_if_the_invite_has_none() -> None:
-    moved = OwnSwarm("office", OFFICE.secret, (Address("10.0.0.1", 3072),))
-    assert with_own_swarm({"office": OFFICE}, moved, PUBLIC) == {"office": moved}
-    assert with_own_swarm({"office": OFFICE}, OwnSwarm("office", OFFICE.secret), PUBLIC) == {"office": OFFICE}
+    moved = PrivateSwarm("office", OFFICE.secret, (Address("10.0.0.1", 3072),))
+    assert with_joined_swarm({"office": OFFICE}, moved, PUBLIC) == {"office": moved}
+    assert with_joined_swarm({"office": OFFICE}, PrivateSwarm("office", OFFICE.secret), PUBLIC) == {"office": OFFICE}
 
 
 def test_the_number_of_swarms_is_bounded() -> None:
-    full = {f"s{i}": OwnSwarm(f"s{i}", bytes(32)) for i in range(MAX_SWARMS)}
+    full = {f"s{i}": PrivateSwarm(f"s{i}", bytes(32)) for i in range(MAX_SWARMS)}
     with pytest.raises(UserError, match="leave one first"):
-        with_own_swarm(full, OFFICE, PUBLIC)
-    assert with_own_swarm(full, full["s3"], PUBLIC) == full
+        with_joined_swarm(full, OFFICE, PUBLIC)
+    assert with_joined_swarm(full, full["s3"], PUBLIC) == full

@@ -14,7 +14,7 @@ from p2pmods.config import Address, Config, load_config
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.settings import BY_KEY, SETTINGS
 from p2pmods.config.setup_record import SetupRecord, read_setup_record, write_setup_record
-from p2pmods.config.sources import Given, parse_given
+from p2pmods.config.sources import RawValue, parse_raw_value
 from p2pmods.config.values import DiskLimit, UploadLimit
 from p2pmods.errors import UsageError, UserError
 from p2pmods.gocmd.settings import GoSettings
@@ -48,7 +48,7 @@ def config_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     home.mkdir()
     monkeypatch.setattr("p2pmods.config.sources.user_config_file", lambda: home / "config.toml")
     monkeypatch.setattr("p2pmods.config.sources.default_data", lambda: tmp_path / "data")
-    monkeypatch.setattr("p2pmods.gocmd.settings.home_of_user", lambda: None)
+    monkeypatch.setattr("p2pmods.gocmd.settings.passwd_home", lambda: None)
     return home
 
 
@@ -491,7 +491,7 @@ def test_first_element_of_gopath_is_used() -> None:
 def test_any_value_either_parses_or_is_a_usage_error(key: str, raw: Any) -> None:
     setting = next(item for item in SETTINGS if item.key == key)
     try:
-        parse_given(setting, Given(raw, "a test"))
+        parse_raw_value(setting, RawValue(raw, "a test"))
     except UsageError as error:
         message = str(error)
         assert is_one_error(message)
@@ -502,14 +502,14 @@ def test_any_value_either_parses_or_is_a_usage_error(key: str, raw: Any) -> None
 )
 def test_disk_limit_in_bytes_is_independent_of_disk_size(text: str, size: int) -> None:
     limit = load(environ={"P2PMODS_DISK_LIMIT": text}).disk_limit
-    assert {limit.of(total) for total in (None, 1, 10**15)} == {size}
+    assert {limit.in_bytes(total) for total in (None, 1, 10**15)} == {size}
 
 
 @pytest.mark.parametrize(("text", "part"), [("10%", 100), ("2.5 %", 25), ("1%", 10), ("100%", 1000)])
 def test_disk_limit_may_be_a_share_of_the_disk(text: str, part: int) -> None:
     limit = load(flags={"disk_limit": text}).disk_limit
-    assert limit.of(1000) == part
-    assert limit.of(None) is None, "no limit if the disk size is unknown"
+    assert limit.in_bytes(1000) == part
+    assert limit.in_bytes(None) is None, "no limit if the disk size is unknown"
 
 
 @pytest.mark.parametrize(
@@ -535,23 +535,27 @@ def test_disk_limit_may_be_a_share_of_the_disk(text: str, part: int) -> None:
 )
 def test_invalid_disk_limit_is_rejected(raw: object) -> None:
     with pytest.raises(UsageError, match="20GB"):
-        parse_given(BY_KEY["disk_limit"], Given(raw, "a test"))
+        parse_raw_value(BY_KEY["disk_limit"], RawValue(raw, "a test"))
 
 
 def test_disk_limit_applies_unless_turned_off() -> None:
     for flags in ({}, {"disk_limit": "auto"}, {"disk_limit": "AUTO"}):
         limit = load(flags=flags).disk_limit
-        assert (limit.of(10**15), limit.of(10**9), limit.of(None)) == (10 * 10**9, 10**8, 10 * 10**9)
+        assert (limit.in_bytes(10**15), limit.in_bytes(10**9), limit.in_bytes(None)) == (
+            10 * 10**9,
+            10**8,
+            10 * 10**9,
+        )
     for off in ("off", False):
         config = load(flags={"disk_limit": off})
-        assert config.disk_limit.of(10**9) is None
+        assert config.disk_limit.in_bytes(10**9) is None
         assert load(flags={"disk_limit": config.texts["disk_limit"]}).disk_limit == config.disk_limit
 
 
 def test_seed_has_a_larger_default_disk_limit() -> None:
     limit = load(flags={"seed": True}).disk_limit
-    assert (limit.of(10**15), limit.of(10**9)) == (100 * 10**9, 5 * 10**8)
-    assert load(flags={"seed": True, "disk_limit": "2GB"}).disk_limit.of(10**15) == 2 * 10**9
+    assert (limit.in_bytes(10**15), limit.in_bytes(10**9)) == (100 * 10**9, 5 * 10**8)
+    assert load(flags={"seed": True, "disk_limit": "2GB"}).disk_limit.in_bytes(10**15) == 2 * 10**9
 
 
 @pytest.mark.parametrize(("size", "share"), [(0, None), (-1, None), (None, 0.0), (None, 1.1), (10**9, -0.1)])
@@ -666,4 +670,4 @@ def test_a_cooldown_is_in_days(raw: object, days: int) -> None:
 )
 def test_invalid_cooldown_is_rejected(raw: object) -> None:
     with pytest.raises(UsageError, match=r"cooldown .*\nhint: .* 7d"):
-        parse_given(BY_KEY["cooldown"], Given(raw, "a test"))
+        parse_raw_value(BY_KEY["cooldown"], RawValue(raw, "a test"))

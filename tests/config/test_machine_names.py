@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.config.load import load_config
-from p2pmods.config.machine_names import FILE_NAME, is_machine_name, name_of_host, read_names, with_names
+from p2pmods.config.machine_names import FILE_NAME, is_machine_name, name_from_hostname, read_names, with_names
 from p2pmods.errors import UsageError
 
 if TYPE_CHECKING:
@@ -44,12 +44,12 @@ def named(raw: Any, data: Path) -> tuple[str | None, str]:
     ],
 )
 def test_host_name_is_sanitized(host: str, name: str) -> None:
-    assert name_of_host(host) == name
+    assert name_from_hostname(host) == name
 
 
 @given(st.text())
 def test_any_host_name_yields_a_valid_or_empty_name(host: str) -> None:
-    name = name_of_host(host)
+    name = name_from_hostname(host)
     assert not name or is_machine_name(name)
 
 

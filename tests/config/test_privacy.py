@@ -9,9 +9,9 @@ import json
 import pytest
 
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import OwnSwarm
+from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_private
-from p2pmods.config.privacy import MAX_REMEMBERED, Privacy
+from p2pmods.config.privacy import MAX_REMEMBERED_LISTS, Privacy
 from p2pmods.config.private_lists import PrivateLists
 from p2pmods.config.shared_paths import SharedPaths
 from p2pmods.errors import UsageError
@@ -57,7 +57,7 @@ def test_gonoproxy_allows_a_private_path_to_reach_the_proxy(environ, tmp_path):
 
 def test_team_path_may_use_a_corporate_proxy_if_go_settings_allow(environ, tmp_path):
     privacy = privacy_of(environ)
-    privacy.shared = SharedPaths(swarms=(OwnSwarm("office", bytes(32), patterns=Patterns("git.corp.example")),))
+    privacy.shared = SharedPaths(swarms=(PrivateSwarm("office", bytes(32), patterns=Patterns("git.corp.example")),))
     assert told(privacy) == set()
     (tmp_path / "env").write_text("GOPRIVATE=*.corp.example\nGONOPROXY=none\n")
     assert told(privacy) == {"proxy"}
@@ -65,10 +65,12 @@ def test_team_path_may_use_a_corporate_proxy_if_go_settings_allow(environ, tmp_p
 
 def test_team_path_stays_private_after_leaving_the_team(environ):
     privacy = privacy_of(environ)
-    privacy.share(SharedPaths(swarms=(OwnSwarm("office", bytes(32), patterns=Patterns("git.corp.example")),)))
-    privacy.share(SharedPaths())
+    privacy.set_shared(
+        SharedPaths(swarms=(PrivateSwarm("office", bytes(32), patterns=Patterns("git.corp.example")),))
+    )
+    privacy.set_shared(SharedPaths())
     assert told(privacy) == told(privacy_of(environ)) == set()
-    privacy.note_asked(PATH)
+    privacy.record_request(PATH)
     assert told(privacy) == EVERYBODY, "requested while no list matches it"
 
 
@@ -89,7 +91,7 @@ def test_path_private_in_a_shell_stays_private_after_the_command_exits(environ):
     privacy = privacy_of(environ, private="other.example")
     privacy.sessions = lambda: [CORP]
     privacy.remember([CORP])
-    privacy.note_asked(PATH)  # The path is still private to a running command, whoever requests it.
+    privacy.record_request(PATH)  # The path is still private to a running command, whoever requests it.
     assert told(privacy) == set()
     privacy.sessions = tuple
     assert told(privacy) == set()
@@ -99,11 +101,11 @@ def test_path_private_in_a_shell_stays_private_after_the_command_exits(environ):
 def test_request_makes_a_path_public_once_no_running_command_hides_it(environ):
     privacy = privacy_of(environ)
     privacy.remember([PrivateLists(*[Patterns("*")] * 3)])
-    privacy.note_asked("example.com/open")
+    privacy.record_request("example.com/open")
     assert told(privacy, "example.com/open") == EVERYBODY
     assert told(privacy) == set()
     privacy.remember([CORP])
-    privacy.note_asked(PATH)
+    privacy.record_request(PATH)
     privacy.remember([CORP])
     assert told(privacy) == set(), "a later command makes it private again"
 
@@ -124,7 +126,7 @@ def test_everything_is_private_if_the_saved_lists_are_corrupt(environ, tmp_path,
 
 def test_too_many_saved_lists_make_everything_private(environ, tmp_path):
     privacy = privacy_of(environ)
-    privacy.remember([PrivateLists(Patterns(f"h{i}.example")) for i in range(MAX_REMEMBERED + 1)])
+    privacy.remember([PrivateLists(Patterns(f"h{i}.example")) for i in range(MAX_REMEMBERED_LISTS + 1)])
     assert told(privacy) == set()
     assert len(json.loads((tmp_path / "private.json").read_text())) == 1
 

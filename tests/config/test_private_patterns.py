@@ -6,7 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.config.private_patterns import parse_gos, parse_typed, problem_of_gos, understand
+from p2pmods.config.private_patterns import (
+    go_pattern_problem,
+    normalize_patterns,
+    parse_go_patterns,
+    parse_user_patterns,
+)
 from p2pmods.gomod.patterns import can_match
 
 SECRET = "git.corp.example/team/secret"
@@ -55,21 +60,21 @@ SECRET = "git.corp.example/team/secret"
     ],
 )
 def test_pasted_pattern_matches_the_intended_path(text):
-    patterns = parse_typed(text)
+    patterns = parse_user_patterns(text)
     assert patterns.matches(SECRET)
     assert "pa55word" not in str(patterns)
-    assert parse_typed(str(patterns)) == patterns
+    assert parse_user_patterns(str(patterns)) == patterns
 
 
 def test_a_clone_url_protects_no_more_than_its_repository():
-    patterns = parse_typed("git@github.com:corp/secret.git")
+    patterns = parse_user_patterns("git@github.com:corp/secret.git")
     assert patterns.matches("github.com/corp/secret/v2")
     assert patterns.matches("github.com/corp/secret.git/sub")
     assert not patterns.matches("github.com/corp/other")
 
 
 def test_internationalized_host_matches_its_punycode_form():
-    assert parse_typed("*.b\u00fccher.example").matches("git.xn--bcher-kva.example/x")
+    assert parse_user_patterns("*.b\u00fccher.example").matches("git.xn--bcher-kva.example/x")
 
 
 @pytest.mark.parametrize(
@@ -87,30 +92,30 @@ def test_internationalized_host_matches_its_punycode_form():
 )
 def test_unmatchable_pattern_is_rejected_with_a_suggestion(text, spelling):
     with pytest.raises(ValueError, match="matches no module path") as caught:
-        parse_typed(text)
+        parse_user_patterns(text)
     assert str(caught.value).removesuffix("?)").endswith(spelling)
 
 
 @pytest.mark.parametrize("text", ["", " ", ",", "none", "off"])
 def test_empty_values_make_nothing_private(text):
-    assert not parse_typed(text)
+    assert not parse_user_patterns(text)
 
 
 def test_go_patterns_are_never_rejected_and_match_the_intended_path():
-    patterns = parse_gos("a.example, git.corp.example,corp,[")
+    patterns = parse_go_patterns("a.example, git.corp.example,corp,[")
     assert str(patterns) == "a.example, git.corp.example,corp,["
     assert patterns.matches(SECRET)
 
 
 def test_unmatchable_go_pattern_is_reported_with_a_suggestion():
-    problem = problem_of_gos("GOPRIVATE", "a.example, git.corp.example")
+    problem = go_pattern_problem("GOPRIVATE", "a.example, git.corp.example")
     assert "' git.corp.example'" in problem
     assert "hint: set GOPRIVATE=a.example,git.corp.example" in problem
-    assert problem_of_gos("GONOPROXY", "none") is None
-    assert problem_of_gos("GOPRIVATE", "*.corp.example,github.com/corp/*,") is None
+    assert go_pattern_problem("GONOPROXY", "none") is None
+    assert go_pattern_problem("GOPRIVATE", "*.corp.example,github.com/corp/*,") is None
 
 
 @given(st.text("ab.*?[]^-\\/@:,; '\"\u00fc%#\n", max_size=20))
 def test_arbitrary_text_never_raises_or_yields_only_unmatchable_patterns(text):
-    parsed = understand(text)
+    parsed = normalize_patterns(text)
     assert bool(parsed.patterns) <= any(map(can_match, parsed.patterns))

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import OwnSwarm
+from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.shared_paths import SharedPaths
-from p2pmods.config.swarm_patterns import MAX_PATTERNS, parse_shared, shared_by_go
+from p2pmods.config.swarm_patterns import MAX_PATTERNS_LENGTH, parse_team_patterns, team_patterns_from_goprivate
 from p2pmods.gomod.patterns import Patterns
 
 
-def swarm(name: str, patterns: str) -> OwnSwarm:
-    return OwnSwarm(name, name.encode().ljust(32), (), Patterns(patterns))
+def swarm(name: str, patterns: str) -> PrivateSwarm:
+    return PrivateSwarm(name, name.encode().ljust(32), (), Patterns(patterns))
 
 
 TEAM, OTHER = swarm("team", "git.corp.example"), swarm("other", "*.corp.example,lib.example")
@@ -42,23 +42,25 @@ def test_explicit_private_setting_excludes_paths_from_sharing() -> None:
 
 def test_goprivate_does_not_exclude_paths_from_sharing() -> None:
     environ = {"GOPRIVATE": "git.corp.example", "GOENV": "off", "PATH": ""}
-    assert SharedPaths.of(load_config({}, environ, lambda: environ), [TEAM]).owner("git.corp.example/a")
+    assert SharedPaths.from_config(load_config({}, environ, lambda: environ), [TEAM]).owner("git.corp.example/a")
     explicit = load_config({"private": "git.corp.example"}, environ, lambda: environ)
-    assert SharedPaths.of(explicit, [TEAM]).owner("git.corp.example/a") is None
+    assert SharedPaths.from_config(explicit, [TEAM]).owner("git.corp.example/a") is None
 
 
 def test_team_takes_only_the_goprivate_patterns_that_are_not_public() -> None:
-    patterns, notes = shared_by_go("*,git.corp.example, github.com/corp,github.com,none,b\u00fcro.example")
+    patterns, notes = team_patterns_from_goprivate(
+        "*,git.corp.example, github.com/corp,github.com,none,b\u00fcro.example"
+    )
     assert str(patterns) == "git.corp.example,github.com/corp,xn--bro-hoa.example"
     assert [note.partition(": ")[2].split()[0] for note in notes] == ["'*'", "'github.com'"]
-    patterns, notes = shared_by_go(",".join(f"h{i}.example" for i in range(MAX_PATTERNS)))
+    patterns, notes = team_patterns_from_goprivate(",".join(f"h{i}.example" for i in range(MAX_PATTERNS_LENGTH)))
     assert (str(patterns), len(notes)) == ("", 1)
 
 
 @pytest.mark.parametrize("text", ["corp", "*", "gitlab.com", "a.example,*.org", "x" * 10_000 + ".example", "a b"])
 def test_invalid_team_patterns_are_rejected_with_one_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"(like|such as|as in) \S+|too long") as refusal:
-        parse_shared(text)
+        parse_team_patterns(text)
     assert "\n" not in str(refusal.value).replace("\nhint: ", "", 1)
 
 
@@ -66,4 +68,4 @@ def test_invalid_team_patterns_are_rejected_with_one_error(text: str) -> None:
     ("text", "found"), [("", ""), ("none", ""), ("https://git.corp.example/a", "git.corp.example/a")]
 )
 def test_team_patterns_are_normalized_like_settings(text: str, found: str) -> None:
-    assert str(parse_shared(text)) == found
+    assert str(parse_team_patterns(text)) == found

@@ -67,8 +67,8 @@ async def test_clearing_a_poisoned_version_serves_it_again(world: World) -> None
     async with world.node() as node:
         assert (await node.get(ZIP)).status_code == 200
         await node.wait_proven()
-        proof = await node.node.proofs.start(WIDGET).wait()
-        await node.node.proofs.attach_proof(WIDGET, replace(proof, zip_h1=zip_h1(WIDGET, EVIL)))
+        proof = await node.node.prover.start(WIDGET).wait()
+        await node.node.prover.attach_proof(WIDGET, replace(proof, zip_h1=zip_h1(WIDGET, EVIL)))
         assert (await node.get(ZIP)).status_code == 403
         contradiction, poisoned = sorted(await alarms(node), key=lambda alarm: str(alarm["id"]))
         assert poisoned["id"] == f"poisoned:{WIDGET}"
@@ -88,7 +88,7 @@ async def test_sumdb_alarm_cannot_be_cleared_while_the_database_is_frozen(world:
         fork.grow(600)
         newer = world.publish(ModuleVersion(WIDGET.path, "v1.1.0"), recorded=False)
         fork.add(newer, zip_h1(newer, world.zips[newer]), None)
-        world.upstream._sumdb = fork.answer
+        world.upstream._sumdb = fork.respond
         await node.file(newer, "zip")
         [alarm] = await wait_until(lambda: alarms(node))
         assert (alarm["facts"]["ours"]["tree"], alarm["facts"]["theirs"]["tree"]) == (1, 601)

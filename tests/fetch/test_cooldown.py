@@ -15,12 +15,12 @@ import pytest
 import trio
 
 from p2pmods.errors import NotFound
-from p2pmods.fetch.cooldown import EARLIER, Cooldown
+from p2pmods.fetch.cooldown import MAX_EARLIER_MINORS, Cooldown
 from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod.info import Info, format_info
 from p2pmods.gomod.module import FileKind, ModuleVersion
 from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
-from p2pmods.sumdb_client.interface import NoChecksums
+from p2pmods.sumdb_client.interface import NoSumdb
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.trust.evidence import Source, SourceKind
 from tests.world import WIDGET, Client, World
@@ -121,8 +121,8 @@ def dated(days: float) -> faults.Fault:
 
     async def answer(exchange: faults.Exchange) -> None:
         date = format_datetime(datetime.now(UTC) + timedelta(days=days), usegmt=True)
-        headers = {**exchange.answer.headers, "Date": date}
-        await faults.send(replace(exchange, answer=replace(exchange.answer, headers=headers)))
+        headers = {**exchange.response.headers, "Date": date}
+        await faults.send(replace(exchange, response=replace(exchange.response, headers=headers)))
 
     return answer
 
@@ -146,7 +146,7 @@ async def test_a_clock_that_is_behind_dates_no_head_back(world: World) -> None:
 
 
 @pytest.mark.parametrize("trouble", [faults.status(500), faults.hang()])
-@pytest.mark.limits(search=SearchLimits(age=0.5))
+@pytest.mark.limits(search=SearchLimits(age_timeout=0.5))
 async def test_a_database_in_trouble_opens_nothing(world: World, trouble: faults.Fault) -> None:
     publish(world, "v1.0.0", "v1.1.0")
     have_seen_log(world, days=8)
@@ -305,7 +305,7 @@ async def test_a_record_is_looked_up_once(world: World) -> None:
         async with world.node(cooldown="7d") as node:
             assert len((await listed(node)).split()) == 60
             assert await listed(node)
-    assert world.asked("/lookup/") == EARLIER + 3
+    assert world.asked("/lookup/") == MAX_EARLIER_MINORS + 3
 
 
 async def test_why_says_until_when_a_version_is_held_back_and_what_tells_its_age(world: World) -> None:
@@ -344,7 +344,7 @@ def cooldown_of(days: int, published: Published) -> Cooldown:
 
     return Cooldown(
         days,
-        NoChecksums(),
+        NoSumdb(),
         cast("Fetcher", NoFiles()),
         cast("Upstream", published),
         is_private=lambda _: False,

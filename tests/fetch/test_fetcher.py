@@ -275,5 +275,5 @@ async def test_the_node_does_not_ask_upstream_what_a_login_page_says(world: Worl
         for kind in FileKind:
             assert (await node.file(WIDGET, kind)).status_code == 404
         assert (await node.get("/example.org/acme/widget/@v/list")).status_code == 404
-        world.upstream.behave()
+        world.upstream.clear_faults()
     assert not list((tmp_path / "node" / "modules").rglob("*.zip"))

@@ -21,7 +21,7 @@ from p2pmods.sumdb_client.sources import LogSources
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.trust.files import VerifiedFile, admit, check_mod
 from p2pmods.upstream.errors import UpstreamUnavailable
-from p2pmods.upstream.proxy.url import parse_origin, redirected
+from p2pmods.upstream.proxy.url import parse_request_url, resolve_redirect
 from tests.world import WIDGET, World
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ async def test_the_same_file_may_arrive_twice_and_a_commit_may_fail_in_any_way(
         monkeypatch.setattr(store, "commit", broken)
         async with trio.open_nursery() as nursery:
             write_behind = WriteBehind(
-                store, nursery, BurstDetector(), lambda _: done.append("committed"), limits=CommitLimits(files=2)
+                store, nursery, BurstDetector(), lambda _: done.append("committed"), limits=CommitLimits(max_files=2)
             )
             for _ in range(4):  # more than there are places
                 await write_behind.put(verified_mod(text), text)
@@ -146,9 +146,9 @@ async def test_a_contradiction_that_is_known_before_the_commit_takes_the_file_ou
     world.publish(recorded=False)
     world.log.add(WIDGET, "h1:" + "A" * 43 + "=", "h1:" + "A" * 43 + "=")
     async with world.node() as node:
-        proofs = node.node.proofs
-        monkeypatch.setattr(proofs._burst, "is_on", lambda **_: True)  # so the answer waits for no proof …
-        monkeypatch.setattr(proofs._burst, "wait", lambda **_: 1.0)  # … and the queue does not look
+        proofs = node.node.prover
+        monkeypatch.setattr(proofs._burst, "is_active", lambda **_: True)  # so the answer waits for no proof …
+        monkeypatch.setattr(proofs._burst, "background_delay", lambda **_: 1.0)  # … and the queue does not look
         written = threading.Event()
         commit = node.node.store.commit
 
@@ -179,14 +179,14 @@ async def test_a_session_pins_only_the_bytes_it_was_given(world: World, tmp_path
         cached.write_bytes(b"module example.org/acme/widget // other\n")
         store = node.node.store
         await node.status()
-        held = store.held(MOD)[0]
+        held = store.indexed_copies(MOD)[0]
         store._core.rows.put(
             replace(held, path=cached, sha256=other.sha256, h1=other.h1, in_module_cache=True, evidence=())
         )
         body = {"go_sum": f"{WIDGET.path} {WIDGET.version}/go.mod {mod_h1}\n", "origin": "/home/u/go.sum"}
         session = await node.control("POST", "sessions", body)
         assert (await node.http.get(f"{session['url']}/{MOD.url_path}")).status_code == 200
-        kinds = {held.in_module_cache: [item.kind for item in held.evidence] for held in store.held(MOD)}
+        kinds = {held.in_module_cache: [item.kind for item in held.evidence] for held in store.indexed_copies(MOD)}
     assert kinds == {False: ["upstream", "pin"], True: []}
 
 
@@ -213,9 +213,9 @@ def test_a_proof_put_off_before_the_clock_was_set_back_is_due(tmp_path: Path) ->
 
 @pytest.mark.parametrize("location", ["http://[::1/x", f"http://{'a' * 70}.example.org/", "http://a..b/x"])
 def test_a_redirect_to_no_host_is_a_failure_of_the_upstream(location: str) -> None:
-    origin = parse_origin("http://127.0.0.1:1", "example.org/acme/widget/@v/list", {})
+    origin = parse_request_url("http://127.0.0.1:1", "example.org/acme/widget/@v/list", {})
     with pytest.raises(UpstreamUnavailable):
-        redirected(origin, location, origin)
+        resolve_redirect(origin, location, origin)
 
 
 async def test_offline_a_version_of_which_only_the_go_mod_is_held_is_no_reason_to_downgrade(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from p2pmods.fetch.local_files import HeldVersions
+from p2pmods.fetch.local_files import LocalFiles
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.store import Store
@@ -24,14 +24,14 @@ async def test_one_file_and_the_whole_module_tell_the_same(world, tmp_path):
     place.write_bytes(world.zips[other])
     store = Store.open(data)
     try:
-        holdings = HeldVersions(store, cache)
+        holdings = LocalFiles(store, cache)
         assert holdings.kinds(WIDGET.path) == {
             "v1.0.0": {FileKind.MOD, FileKind.ZIP},
             "v1.1.0": {FileKind.INFO, FileKind.ZIP},
         }
         for module in (WIDGET, other):
-            assert holdings.kinds_of(module) == holdings.kinds(WIDGET.path)[module.version]
+            assert holdings.version_kinds(module) == holdings.kinds(WIDGET.path)[module.version]
         store.remove(WIDGET)
-        assert holdings.kinds_of(WIDGET) == set()
+        assert holdings.version_kinds(WIDGET) == set()
     finally:
         store.close()

@@ -12,7 +12,7 @@ import httpx
 import pytest
 import trio
 
-from p2pmods.cli.commands.alarms import human
+from p2pmods.cli.commands.alarms import format_alarm
 from p2pmods.fetch.limits import PolicyLimits
 from p2pmods.fetch.policy_check import PolicyCheck
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -32,8 +32,8 @@ NOTICE: Final = "SECURITY ERROR\nThe module proxy considers this module to be ma
 MALWARE: Final = faults.status(403, NOTICE)
 
 # A busy test machine must not make an answer late. Tests of the deadline set their own limits.
-pytestmark = pytest.mark.limits(policy=PolicyLimits(wait=15))
-impatient = pytest.mark.limits(policy=PolicyLimits(wait=0.05))
+pytestmark = pytest.mark.limits(policy=PolicyLimits(verdict_wait=15))
+impatient = pytest.mark.limits(policy=PolicyLimits(verdict_wait=0.05))
 
 
 @pytest.fixture
@@ -98,7 +98,7 @@ async def test_malware_does_not_come_from_a_peer_and_that_peer_withdraws_it_too(
         assert [alarm.id for alarm in alarms_of(node)] == [f"malware:{WIDGET}"]
         assert [(await node.file(WIDGET, kind)).status_code for kind in KINDS] == [403] * 3
         assert not list(node.node.store.modules.rglob("*.zip"))  # GOPROXY=file:// reads this directory
-    await until(lambda: ZIP not in ann.node.mesh.offers.offered())
+    await until(lambda: ZIP not in ann.node.mesh.store_advertiser.offered())
     carl = await lan.start("carl", ann, upstream="off")
     await wait_met(ann, carl)
     session = await open_session(world, carl, WIDGET)
@@ -129,7 +129,7 @@ async def test_a_blocked_zip_does_not_come_from_a_peer_until_the_block_is_lifted
         assert "it has a known vulnerability" in answer.text
     await until(lambda: alarms_of(ann))
     assert (await ann.get(f"/cached-only/{OF_WIDGET}mod")).status_code == 200  # a module graph may still need it
-    world.upstream.behave()
+    world.upstream.clear_faults()
     assert (await ann.file(WIDGET, "zip")).headers["P2pmods-Source"] == "store"  # the block deleted nothing
     assert (await bob.file(WIDGET, "zip")).content == world.zips[WIDGET]
     assert alarms_of(ann) == alarms_of(bob) == []
@@ -164,10 +164,10 @@ async def test_malware_stays_withdrawn_until_the_upstream_serves_it_again(world)
         index.unlink()
     async with world.node() as node:
         for fault in (faults.status(404), faults.status(500), faults.login_page()):
-            world.upstream.behave()
+            world.upstream.clear_faults()
             world.upstream.fault(OF_WIDGET, fault)
             assert "as malware" in (await node.file(WIDGET, "zip")).text
-        world.upstream.behave()
+        world.upstream.clear_faults()
         node.node.upstream.network_changed()  # ends the outage that the login page began
         assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
 
@@ -210,7 +210,7 @@ async def test_the_notice_of_a_mirror_behind_a_redirecting_proxy_counts(world, l
 
 
 @pytest.mark.go
-@pytest.mark.limits(policy=PolicyLimits(wait=15), store=StoreLimits(projects=1))
+@pytest.mark.limits(policy=PolicyLimits(verdict_wait=15), store=StoreLimits(max_projects=1))
 async def test_go_stops_at_malware_and_the_alarm_names_every_project_that_uses_it(world):
     modules = [world.publish(module) for module in (WIDGET, OTHERS[0])]
     older, unaffected, newer = (project(world, [modules[n % 2]], f"project{n}") for n in range(3))
@@ -230,7 +230,7 @@ async def test_go_stops_at_malware_and_the_alarm_names_every_project_that_uses_i
         await until(lambda: alarms_of(node))
         [alarm] = (await node.control("GET", "alarms"))["alarms"]
         assert alarm["facts"]["projects"] == [str(older), str(newer)]
-        assert str(newer) in "\n".join(human(alarm, world.directory))
+        assert str(newer) in "\n".join(format_alarm(alarm, world.directory))
 
 
 # Failures that are no refusals
@@ -281,7 +281,7 @@ async def test_a_failed_probe_is_not_remembered_as_a_verdict(world, lan, fault):
     _, bob = await two_nodes(lan)
     world.upstream.fault(OF_WIDGET, fault)
     assert (await bob.file(WIDGET, "zip")).status_code == 200
-    world.upstream.behave()
+    world.upstream.clear_faults()
     bob.node.upstream.network_changed()  # ends the outage that the login page began
     world.upstream.fault(OF_WIDGET, MALWARE)
     assert (await bob.file(WIDGET, "zip")).status_code == 403
@@ -308,7 +308,7 @@ async def test_a_refusal_that_comes_too_late_still_raises_the_alarm(world, lan):
     assert (await bob.file(WIDGET, "zip")).status_code == 403
 
 
-@pytest.mark.limits(policy=PolicyLimits(wait=1, short_wait=0))
+@pytest.mark.limits(policy=PolicyLimits(verdict_wait=1, short_wait=0))
 async def test_slow_answers_about_other_zips_do_not_switch_the_check_off(world):
     modules = [world.publish(module) for module in (WIDGET, *OTHERS)]
     async with world.node() as node:
@@ -322,7 +322,7 @@ async def test_slow_answers_about_other_zips_do_not_switch_the_check_off(world):
         assert (await node.file(WIDGET, "zip")).status_code == 403
 
 
-@pytest.mark.limits(policy=PolicyLimits(wait=0.05, short_wait=60))
+@pytest.mark.limits(policy=PolicyLimits(verdict_wait=0.05, short_wait=60))
 async def test_an_upstream_that_answers_no_probe_gets_the_short_wait(world):
     modules = [world.publish(module) for module in OTHERS[:4]]
     async with world.node() as node:
@@ -344,7 +344,7 @@ async def test_a_verdict_lasts_a_day_and_survives_a_restart(world):
         await download(node)
     async with world.node() as node:
         assert (await node.file(WIDGET, "zip")).status_code == 200
-        assert world.upstream.questions == []
+        assert world.upstream.probes == []
         let_a_day_pass(node)
         world.upstream.fault(OF_WIDGET, MALWARE)
         assert (await node.file(WIDGET, "zip")).status_code == 403
@@ -379,9 +379,9 @@ async def test_expired_verdicts_are_refreshed_before_go_asks(world):
         await download(node, *modules)
         let_a_day_pass(node)
         session = await open_session(world, node, *modules)
-        assert world.upstream.questions == []
+        assert world.upstream.probes == []
         assert (await node.get(f"/{session}/{modules[0].path}/@v/v1.0.0.zip")).status_code == 200
-        await until(lambda: len(set(world.upstream.questions)) == len(modules))
+        await until(lambda: len(set(world.upstream.probes)) == len(modules))
 
 
 async def test_only_zips_are_probed_and_each_once(world, lan):
@@ -406,7 +406,7 @@ async def test_no_probe_is_sent(world, why):
     async with world.node(**settings) as node:
         let_a_day_pass(node)
         assert (await node.file(WIDGET, "zip")).status_code == 200
-    assert world.upstream.questions == []
+    assert world.upstream.probes == []
 
 
 async def test_a_zip_that_was_published_here_is_not_probed(world):
@@ -414,13 +414,13 @@ async def test_a_zip_that_was_published_here_is_not_probed(world):
     async with world.node() as node:
         assert (await put(node, world.zips[WIDGET], query="?public=yes")).status_code == 201
         assert (await node.file(WIDGET, "zip")).status_code == 200
-    assert world.upstream.questions == []
+    assert world.upstream.probes == []
 
 
 @pytest.mark.parametrize("claims_ranges", [False, True])
 async def test_a_proxy_that_ignores_range_is_probed_with_head(world, claims_ranges):
     async def ignore_range(exchange):
-        whole = exchange.whole()
+        whole = exchange.full_response()
         await faults.send(replace(exchange, answer=whole if claims_ranges else replace(whole, headers={})))
 
     modules = [world.publish(module, noise(200_000)) for module in OTHERS[:3]]
@@ -438,8 +438,8 @@ async def test_a_proxy_that_ignores_range_is_probed_with_head(world, claims_rang
 @pytest.mark.parametrize("head", [faults.status(405), faults.status(404), faults.status(403), faults.send])
 async def test_a_refusal_is_seen_whatever_a_proxy_answers_to_head(world, head):
     async def by_method(exchange):
-        is_refused = WIDGET.path in exchange.asked.path
-        await (head if exchange.asked.method == "HEAD" else MALWARE if is_refused else faults.send)(exchange)
+        is_refused = WIDGET.path in exchange.request.path
+        await (head if exchange.request.method == "HEAD" else MALWARE if is_refused else faults.send)(exchange)
 
     modules = [world.publish(module) for module in (OTHERS[0], WIDGET)]
     async with world.node() as node:
@@ -457,13 +457,13 @@ async def test_a_false_report_withdraws_nothing(world, lan):
     links = bob.node.mesh.links
     for path, version in [("../../etc", "\0"), (OTHERS[0].path, "v1.0.0"), (WIDGET.path, WIDGET.version)]:
         await links.notify(ann.node_id, WithdrawalReport(path, version))
-    await until(lambda: world.upstream.questions)
+    await until(lambda: world.upstream.probes)
     assert (await ann.file(WIDGET, "zip")).status_code == 200
-    assert set(world.upstream.questions) == {f"/{ZIP.url_path}"}  # nothing about a zip that Ann does not have
+    assert set(world.upstream.probes) == {f"/{ZIP.url_path}"}  # nothing about a zip that Ann does not have
     assert alarms_of(ann) == []
 
 
-@pytest.mark.limits(policy=PolicyLimits(reports_of_peer=(1e-9, 2)))
+@pytest.mark.limits(policy=PolicyLimits(report_rate_per_peer=(1e-9, 2)))
 async def test_a_flood_of_reports_causes_few_probes(world, lan, monkeypatch):
     ann, bob = await two_nodes(lan)
     rechecks, received = [], []

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from p2pmods.fetch.prefetch import MAX_AHEAD, PER_REQUEST, Plan, files_of
+from p2pmods.fetch.prefetch import BUDGET_PER_REQUEST, MAX_IN_FLIGHT, PrefetchPlan, project_files
 from p2pmods.gomod.h1 import parse_go_sum
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh import upload_policy
@@ -96,9 +96,9 @@ async def test_a_command_that_needs_little_wastes_little(world: World) -> None:
     async with world.node() as node:
         command = await Command.begin(node, sums(world, modules), modules)
         assert await command.get(modules[0], "zip") == 200
-        await command.ahead(PER_REQUEST[FileKind.ZIP])
+        await command.ahead(BUDGET_PER_REQUEST[FileKind.ZIP])
         report = await command.end()
-        assert report["ahead"]["vain_files"] == PER_REQUEST[FileKind.ZIP]
+        assert report["ahead"]["vain_files"] == BUDGET_PER_REQUEST[FileKind.ZIP]
 
 
 async def test_an_upstream_that_bears_few_requests_fails_no_build(world: World) -> None:
@@ -108,7 +108,7 @@ async def test_an_upstream_that_bears_few_requests_fails_no_build(world: World) 
         assert await command.get(modules[0], "mod") == 200
         world.upstream.fault(".mod", faults.status(429), times=100)
         await command.ahead(1)
-        world.upstream.behave()
+        world.upstream.clear_faults()
         assert {await command.get(module, "mod") for module in modules} == {200}
 
 
@@ -119,19 +119,19 @@ async def test_nothing_more_comes_for_a_command_that_was_stopped(world: World) -
         released = trio.Event()
 
         async def hold(exchange: Exchange) -> None:
-            if modules[0].path not in exchange.asked.path:
+            if modules[0].path not in exchange.request.path:
                 await released.wait()
             await faults.send(exchange)
 
         world.upstream.fault(".info", hold)
         assert await command.get(modules[0], "info") == 200
         with trio.fail_after(20):
-            while world.asked(".info") < 1 + MAX_AHEAD:  # noqa: ASYNC110 - the fake upstream has no event for it
+            while world.asked(".info") < 1 + MAX_IN_FLIGHT:  # noqa: ASYNC110 - the fake upstream has no event for it
                 await trio.sleep(0.01)
         await command.end()
         released.set()
         await node.wait_proven()
-        assert world.asked(".info") == 1 + MAX_AHEAD < PER_REQUEST[FileKind.INFO]
+        assert world.asked(".info") == 1 + MAX_IN_FLIGHT < BUDGET_PER_REQUEST[FileKind.INFO]
 
 
 async def test_the_go_sum_of_another_project_brings_no_zip(world: World) -> None:
@@ -147,7 +147,7 @@ async def test_the_go_sum_of_another_project_brings_no_zip(world: World) -> None
 
 async def test_a_file_that_fails_ahead_is_asked_for_again_when_go_waits(world: World) -> None:
     asked, ahead = [world.publish(module) for module in MODULES[:2]]
-    world.upstream.fault(f"{ahead.path}/@v/v1.0.0.mod", faults.status(503), times=UpstreamLimits().attempts)
+    world.upstream.fault(f"{ahead.path}/@v/v1.0.0.mod", faults.status(503), times=UpstreamLimits().max_attempts)
     async with world.node() as node:
         command = await Command.begin(node, sums(world, [asked, ahead]), [])
         assert await command.get(asked, "mod") == 200
@@ -218,10 +218,10 @@ def test_an_old_line_of_go_sum_brings_no_zip() -> None:
     old, new = ModuleVersion("example.org/a", "v1.0.0"), ModuleVersion("example.org/a", "v1.1.0")
     h1 = f"h1:{'A' * 43}="
     text = "".join(f"{m.path} {m.version} {h1}\n{m.path} {m.version}/go.mod {h1}\n" for m in (old, new))
-    plan = Plan()
-    plan.expect(files_of(parse_go_sum(text.encode()), [new]))
+    plan = PrefetchPlan()
+    plan.expect(project_files(parse_go_sum(text.encode()), [new]))
     for kind in FileKind:
-        plan.note_asked(FileKey(ModuleVersion("example.org/other", "v1.0.0"), kind))
+        plan.record_request(FileKey(ModuleVersion("example.org/other", "v1.0.0"), kind))
     found = iter(plan.next, None)
     assert [str(key) for key in found] == [
         f"{new}.mod",

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.fetch.prefetch import PER_REQUEST
+from p2pmods.fetch.prefetch import BUDGET_PER_REQUEST
 from p2pmods.gomod.module import FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults as faults
 from tests.world import WIDGET, Client, World
@@ -94,11 +94,11 @@ async def test_a_go_mod_that_requires_everything_costs_little(world: World) -> N
     async with world.node() as node:
         await get(node, huge, "mod")
         await get(node, wide, "mod")
-        await wait_asked(world, [f"/e.org/{PER_REQUEST[FileKind.MOD] - 1}/"])
+        await wait_asked(world, [f"/e.org/{BUDGET_PER_REQUEST[FileKind.MOD] - 1}/"])
         assert (await node.file(ModuleVersion("e.org/7", "v1.0.0"), "mod")).status_code == 404
         await node.wait_proven()
     assert (
         len([path for path in world.upstream.requests if path.startswith("/e.org/")])
-        <= 3 * PER_REQUEST[FileKind.MOD] + 1
+        <= 3 * BUDGET_PER_REQUEST[FileKind.MOD] + 1
     )
     assert world.asked(f"{huge.path}/") == world.asked(f"{wide.path}/") == 1

@@ -38,7 +38,7 @@ async def test_what_was_had_since_is_no_failure_any_more(world: World) -> None:
             assert (await node.get(f"/{path}")).status_code in (404, 503)
         assert len(await failed(node)) == len(ASKED)
         await node.get(FileKey(GONE, FileKind.MOD))
-        world.upstream.behave()
+        world.upstream.clear_faults()
         world.upstream.files[f"/{WIDGET.path}/@v/main.info"] = world.upstream.files[f"/{WIDGET.path}/@latest"]
         for path in ASKED:
             answer = await node.get(f"/{path}")

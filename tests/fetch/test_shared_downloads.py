@@ -19,13 +19,13 @@ from tests.world import WIDGET
 async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, monkeypatch, go_sum_first, has_mesh):
     world.publish()
     release, bodies, searches = trio.Event(), [], []
-    search = Fetcher._search_outside
+    search = Fetcher._search_remote
 
     async def counted(fetcher, key, h1):
         searches.append(h1)
         return await search(fetcher, key, h1)
 
-    monkeypatch.setattr(Fetcher, "_search_outside", counted)
+    monkeypatch.setattr(Fetcher, "_search_remote", counted)
 
     async def held_back(exchange):
         await release.wait()

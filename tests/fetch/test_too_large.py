@@ -11,8 +11,8 @@ import pytest
 from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.zipcheck import MAX_UNPACKED
 from p2pmods.gomod.ziplimits import ZIP_LIMITS
-from p2pmods.testing.modzips import Crafted, Ending, craft_zip
-from p2pmods.upstream.limits import Want
+from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip
+from p2pmods.upstream.limits import ResourceKind
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -37,17 +37,19 @@ async def ask(world: World, size: int, limit: int) -> None:
 async def test_a_zip_of_one_byte_too_many(world: World, monkeypatch: pytest.MonkeyPatch, missing: int) -> None:
     world.publish()
     size = len(world.zips[WIDGET])
-    monkeypatch.setattr(Want, "cap", property(lambda want: size - missing if want is Want.ZIP else want.value[1]))
+    monkeypatch.setattr(
+        ResourceKind, "max_size", property(lambda want: size - missing if want is ResourceKind.ZIP else want.value[1])
+    )
     await ask(world, size, size - missing)
 
 
-def offer(world: World, *entries: Crafted, ending: Ending | None = None) -> None:
+def offer(world: World, *entries: CraftedEntry, ending: ArchiveDefects | None = None) -> None:
     """A zip that the upstream has, and the checksum database does not."""
     world.zips[WIDGET] = craft_zip(entries, ending)
     world.upstream.add(WIDGET, world.zips[WIDGET], mod=GO_MOD)
 
 
-def zeros(name: str, size: int) -> Crafted:
+def zeros(name: str, size: int) -> CraftedEntry:
     """A file of that many zeros, which are never all in memory."""
     block, (whole, rest) = bytes(1 << 20), divmod(size, 1 << 20)
     stream = zlib.compressobj(wbits=-zlib.MAX_WBITS)
@@ -57,7 +59,9 @@ def zeros(name: str, size: int) -> Crafted:
     for _ in range(whole):
         crc = zlib.crc32(block, crc)
     descriptor = pack("<4sIII", b"PK\x07\x08", crc, len(raw), size)
-    return Crafted(f"{WIDGET}/{name}".encode(), raw=raw, descriptor=descriptor, central={"crc": crc, "size": size})
+    return CraftedEntry(
+        f"{WIDGET}/{name}".encode(), raw=raw, descriptor=descriptor, central={"crc": crc, "size": size}
+    )
 
 
 @pytest.mark.parametrize("more", [0, 1])
@@ -68,10 +72,10 @@ async def test_contents_of_one_byte_too_many(world: World, more: int) -> None:
 
 @pytest.mark.parametrize("more", [0, 1])
 async def test_a_go_mod_of_one_byte_too_many(world: World, more: int) -> None:
-    offer(world, Crafted(f"{WIDGET}/go.mod".encode(), GO_MOD.ljust(MAX_GO_MOD + more)))
+    offer(world, CraftedEntry(f"{WIDGET}/go.mod".encode(), GO_MOD.ljust(MAX_GO_MOD + more)))
     await ask(world, MAX_GO_MOD + more, MAX_GO_MOD)
 
 
 async def test_a_zip_of_one_file_more_than_we_read(world: World) -> None:
-    offer(world, zeros("a", 1), ending=Ending(count=ZIP_LIMITS.entries + 1))
-    await ask(world, ZIP_LIMITS.entries + 1, ZIP_LIMITS.entries)
+    offer(world, zeros("a", 1), ending=ArchiveDefects(count=ZIP_LIMITS.max_entries + 1))
+    await ask(world, ZIP_LIMITS.max_entries + 1, ZIP_LIMITS.max_entries)

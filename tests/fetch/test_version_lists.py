@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from p2pmods.fetch import version_lists
-from p2pmods.gomod.listing import Listed, parse_list
+from p2pmods.gomod.listing import ListedVersion, parse_list
 from p2pmods.gomod.module import FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
@@ -43,10 +43,10 @@ async def test_a_list_drops_what_go_would_refuse(world: World) -> None:
 
 async def test_while_a_long_list_is_read_others_are_answered(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.publish()
-    world.upstream.files[LIST] = "".join(f"v1.0.{i}\n" for i in range(version_lists.SHORT)).encode()
+    world.upstream.files[LIST] = "".join(f"v1.0.{i}\n" for i in range(version_lists.MAX_INLINE_PARSE_SIZE)).encode()
     begun, others_were_answered = threading.Event(), threading.Event()
 
-    def parse_patiently(data: bytes, path: str) -> list[Listed]:
+    def parse_patiently(data: bytes, path: str) -> list[ListedVersion]:
         begun.set()
         assert others_were_answered.wait(5)
         return parse_list(data, path)
@@ -105,7 +105,7 @@ async def test_while_the_upstream_is_only_in_trouble_its_last_answer_stands_in(w
     world.publish()
     async with world.node() as node:
         await node.get(LIST)
-        known = node.node.store.recall(WIDGET.path, "list")
+        known = node.node.store.load_response(WIDGET.path, "list")
         assert known is not None
         world.upstream.fault("/@v/list", faults.status(500))
         age(node, "list")
@@ -114,10 +114,10 @@ async def test_while_the_upstream_is_only_in_trouble_its_last_answer_stands_in(w
 
 def age(node: Client, query: str) -> None:
     """Make the remembered answer two minutes older."""
-    known = node.node.store.recall(WIDGET.path, query)
+    known = node.node.store.load_response(WIDGET.path, query)
     assert known is not None
     old = type(known.source)(known.source.kind, known.source.id, known.source.at - 120)
-    node.node.store.remember(WIDGET.path, query, type(known)(known.body, old))
+    node.node.store.save_response(WIDGET.path, query, type(known)(known.body, old))
 
 
 async def test_a_deleted_repository_still_lists_what_is_held(world: World) -> None:
@@ -157,7 +157,7 @@ async def test_a_branch_offline_is_what_it_last_was_if_that_is_held(world: World
         age(node, "main")
         refused = await node.get(branch)
         assert refused.status_code == 404
-        world.upstream.behave()
+        world.upstream.clear_faults()
         await hold(node, WIDGET)
         world.upstream.fault("", faults.status(404))
         assert (await node.get(branch)).json() == {"Version": "v1.0.0"}

@@ -92,7 +92,7 @@ def test_go_mod_that_changes_while_being_read_is_rejected(module, monkeypatch):
         os.truncate(path, 10)
         return path.open("rb")
 
-    monkeypatch.setattr("p2pmods.gocmd.project.reading", shorten)
+    monkeypatch.setattr("p2pmods.gocmd.project.open_for_reading", shorten)
     with pytest.raises(UserError, match="changed while"):
         files.read()
 

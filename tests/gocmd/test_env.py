@@ -9,7 +9,7 @@ import pytest
 
 from p2pmods.config.load import GO_KEYS, load_config
 from p2pmods.errors import UserError
-from p2pmods.gocmd.env import find_go, find_go_itself, go_env_reader, read_go_env
+from p2pmods.gocmd.env import find_go, find_real_go, go_env_reader, read_go_env
 from p2pmods.system.programs import EXE
 from tests.scripts import script
 
@@ -102,9 +102,9 @@ def test_real_go_behind_a_shim_is_found(
     real_go.touch()
     print_goroot = f"print(json.dumps(dict(GOROOT={str(tmp_path / 'goroot')!r})))"
     script(tmp_path / "bin" / "go", SHIM + print_goroot)
-    assert find_go_itself(environ) == real_go
+    assert find_real_go(environ) == real_go
     monkeypatch.chdir(tmp_path / "elsewhere")
-    assert find_go_itself(environ) == find_go(environ)
+    assert find_real_go(environ) == find_go(environ)
 
 
 @pytest.mark.posix("removes the current directory")

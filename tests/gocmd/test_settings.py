@@ -10,7 +10,7 @@ import pytest
 
 from p2pmods.gocmd import settings as gosettings
 from p2pmods.gocmd.env import find_go, read_go_env
-from p2pmods.gocmd.settings import SETTLING, GoSettings, env_file, parse_env_file
+from p2pmods.gocmd.settings import CHANGE_GRACE_DURATION, GoSettings, env_file, parse_env_file
 
 NAMES = ("GOPRIVATE", "GONOSUMDB", "GOSUMDB", "GOPROXY")
 
@@ -44,7 +44,7 @@ def values(settings):
     ],
 )
 def test_the_env_file_is_where_go_keeps_it(monkeypatch, platform, environ, file):
-    monkeypatch.setattr(gosettings, "home_of_user", lambda: "/of/user")
+    monkeypatch.setattr(gosettings, "passwd_home", lambda: "/of/user")
     assert env_file(environ, platform) == (None if file is None else Path(file))
 
 
@@ -87,7 +87,7 @@ def test_change_is_seen_by_the_next_query(tmp_path):
     file = tmp_path / "env"
     settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := Clock()))
     assert values(settings) == [""]
-    clock.now += SETTLING + 1
+    clock.now += CHANGE_GRACE_DURATION + 1
     assert values(settings) == [""]
     file.write_text("GOPRIVATE=a.example\n")
     assert values(settings)[0] == "a.example"
@@ -98,13 +98,13 @@ def test_old_values_still_apply_while_go_rewrites_its_file(tmp_path):
     file = tmp_path / "env"
     file.write_text("GOPRIVATE=a.example\n")
     settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := Clock()))
-    clock.now += SETTLING + 1
+    clock.now += CHANGE_GRACE_DURATION + 1
     assert values(settings) == ["a.example"]
     file.write_text("")
     assert values(settings) == ["", "a.example"]
     file.write_text("GOPRIVATE=b.example\n")
     assert values(settings) == ["b.example", "", "a.example"]
-    clock.now += SETTLING + 1
+    clock.now += CHANGE_GRACE_DURATION + 1
     assert values(settings) == ["b.example"]
 
 
@@ -112,9 +112,9 @@ def test_a_second_change_with_the_same_time_and_size_is_seen(tmp_path):
     file = tmp_path / "env"
     file.write_text("GOPRIVATE=a.example\n")
     settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=Clock())
-    settings._seen = settings._look()
+    settings._fingerprints = settings._stat_files()
     file.write_text("GOPRIVATE=b.example\n")
-    settings._seen = settings._look()  # Pretend that the file's status did not change.
+    settings._fingerprints = settings._stat_files()  # Pretend that the file's status did not change.
     assert values(settings)[0] == "b.example"
 
 
@@ -158,5 +158,5 @@ def test_settings_agree_with_the_go_command(tmp_path):
 
 def test_rapid_queries_do_not_recheck_the_files(tmp_path, monkeypatch):
     settings = GoSettings({"GOENV": str(tmp_path / "env"), "PATH": ""}, monotonic=lambda: 100.0)
-    monkeypatch.setattr(settings, "_look", None)
+    monkeypatch.setattr(settings, "_stat_files", None)
     assert values(settings) == [""]

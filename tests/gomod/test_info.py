@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData
-from p2pmods.gomod.info import MAX_INFO, Info, format_info, parse_info, parse_time, synthesise_info, version_and_time
+from p2pmods.gomod.info import MAX_INFO, Info, format_info, parse_info, parse_time, synthesize_info, version_and_time
 from p2pmods.gomod.module import ModuleVersion
 from tests.gomod.vectors import rows
 
@@ -110,12 +110,12 @@ def test_invalid_info_raises_malformed_data(data: bytes) -> None:
 
 
 def test_synthesized_info_has_the_version_and_a_pseudo_versions_time() -> None:
-    assert synthesise_info(ModuleVersion("a.b/c", "v1.0.0")) == Info("v1.0.0")
-    assert synthesise_info(ModuleVersion("a.b/c", PSEUDO)) == Info(PSEUDO, AT)
+    assert synthesize_info(ModuleVersion("a.b/c", "v1.0.0")) == Info("v1.0.0")
+    assert synthesize_info(ModuleVersion("a.b/c", PSEUDO)) == Info(PSEUDO, AT)
     undated = "v0.0.0-20191309021931-daa7c04131f5"
-    assert synthesise_info(ModuleVersion("a.b/c", undated)) == Info(undated)
+    assert synthesize_info(ModuleVersion("a.b/c", undated)) == Info(undated)
     early = "v0.0.0-00010101000000-000000000000"
-    assert synthesise_info(ModuleVersion("a.b/c", early)) == Info(early, "0001-01-01T00:00:00Z")
+    assert synthesize_info(ModuleVersion("a.b/c", early)) == Info(early, "0001-01-01T00:00:00Z")
 
 
 def test_version_and_time_drops_the_origin() -> None:

@@ -11,7 +11,7 @@ from p2pmods.cli.client.sessions import ProxySession
 from p2pmods.cli.commands.get import GetRun
 from p2pmods.cli.modules.get_plan import Query
 from p2pmods.errors import MalformedData
-from p2pmods.gomod.latest_version import chosen_of_list, is_of_list, latest_of_list
+from p2pmods.gomod.latest_version import is_list_query, resolve_latest, resolve_query
 
 if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
@@ -27,7 +27,7 @@ async def taken(versions: str, mods: dict[str, str]) -> str:
         assert module.path == PATH
         return mods.get(module.version, f"module {PATH}\n\ngo 1.21\n").encode()
 
-    return await latest_of_list(PATH, versions.replace(" ", "\n").encode(), read_mod)
+    return await resolve_latest(PATH, versions.replace(" ", "\n").encode(), read_mod)
 
 
 @pytest.mark.parametrize(
@@ -72,12 +72,12 @@ async def test_range_or_prefix_resolves_to_the_version_that_go_picks(query: str,
     async def read_mod(module: ModuleVersion) -> bytes:
         return f"module {PATH}\n\ngo 1.21\n\nretract v1.2.5\n".encode()
 
-    assert is_of_list(query)
+    assert is_list_query(query)
     if chosen is not None:
-        assert await chosen_of_list(PATH, listed, read_mod, query) == chosen
+        assert await resolve_query(PATH, listed, read_mod, query) == chosen
     else:
         with pytest.raises(MalformedData, match="no version matches"):
-            await chosen_of_list(PATH, listed, read_mod, query)
+            await resolve_query(PATH, listed, read_mod, query)
 
 
 @pytest.mark.parametrize("query", ["<", ">=main", "<=v1.2", ">v1", "<>v1.0.0", "< v1.0.0"])
@@ -86,7 +86,7 @@ async def test_invalid_or_ambiguous_range_is_rejected(query: str) -> None:
         raise AssertionError(module)
 
     with pytest.raises(MalformedData, match="range"):
-        await chosen_of_list(PATH, b"v1.0.0", read_mod, query)
+        await resolve_query(PATH, b"v1.0.0", read_mod, query)
 
 
 async def test_only_the_deciding_go_mod_is_read() -> None:
@@ -96,7 +96,7 @@ async def test_only_the_deciding_go_mod_is_read() -> None:
         read.append(module.version)
         return NONE.encode()
 
-    assert await latest_of_list(PATH, b"v1.0.0\nv1.1.0-rc.1\n", read_mod) == "v1.0.0"
+    assert await resolve_latest(PATH, b"v1.0.0\nv1.1.0-rc.1\n", read_mod) == "v1.0.0"
     assert read == ["v1.0.0"]
 
 

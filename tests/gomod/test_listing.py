@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from p2pmods.errors import InvalidPath, MalformedData
 from p2pmods.gomod.info import MAX_VERSION
-from p2pmods.gomod.listing import MAX_LINES, MAX_LIST, Listed, format_list, latest, parse_list
+from p2pmods.gomod.listing import MAX_LINES, MAX_LIST, ListedVersion, format_list, latest, parse_list
 
 OLDER = "v0.0.0-20180101000000-daa7c04131f5"
 NEWER = "v0.0.0-20190101000000-0aa7c04131f5"
@@ -25,9 +25,9 @@ def test_versions_are_sorted_and_deduplicated() -> None:
 def test_only_valid_times_are_kept() -> None:
     data = b"v1.0.0 2019-01-01T00:00:00Z\nv1.1.0 yesterday\nv1.2.0 2019-01-01T00:00:00Z more\r\n"
     assert parse_list(data, "a.b/c") == [
-        Listed("v1.0.0", "2019-01-01T00:00:00Z"),
-        Listed("v1.1.0", None),
-        Listed("v1.2.0", "2019-01-01T00:00:00Z"),
+        ListedVersion("v1.0.0", "2019-01-01T00:00:00Z"),
+        ListedVersion("v1.1.0", None),
+        ListedVersion("v1.2.0", "2019-01-01T00:00:00Z"),
     ]
 
 

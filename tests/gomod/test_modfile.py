@@ -58,7 +58,7 @@ def test_go_mod_is_parsed_or_rejected_as_go_does_for_a_dependency() -> None:
             assert parsed.module_path == (path or ""), text
             assert parsed.go == go, text
             listed = [f"{m.path} {m.version}" for m in parsed.requires] + [
-                " ".join(other) for other in parsed.nameless
+                " ".join(other) for other in parsed.unfetchable
             ]
             assert sorted(listed) == sorted(requires), text
 
@@ -86,7 +86,7 @@ def test_all_supported_directives_are_parsed() -> None:
             ModuleVersion("example.com/Indirect/v2", "v2.0.0-rc.1"),
             ModuleVersion("gopkg.in/yaml.v3", "v3.0.1"),
         ),
-        nameless=(("ourtool", "v0.0.0"),),
+        unfetchable=(("ourtool", "v0.0.0"),),
         replaces=(
             Replace("ourtool", None, "./tools", None),
             Replace("example.com/direct", "v1.2.3", "example.com/fork", "v1.2.4"),

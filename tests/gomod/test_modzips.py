@@ -6,7 +6,7 @@ from pathlib import Path
 
 from p2pmods.gomod.zipcheck import check_module_zip
 from p2pmods.gomod.zipdirectory import parse_entries, read_directory
-from p2pmods.testing.modzips import Crafted, craft_zip, make_module_zip
+from p2pmods.testing.modzips import CraftedEntry, craft_zip, make_module_zip
 from tests.gomod.zipcorpus import MODULE
 
 CREATED = (Path(__file__).parent / "gozip" / "created.zip").read_bytes()
@@ -36,8 +36,8 @@ def deflated_by_go() -> dict[bytes, bytes]:
 
 def test_created_zip_equals_gos_apart_from_the_deflate_streams() -> None:
     raw = deflated_by_go()
-    entries = [Crafted(f"{MODULE}/{name}".encode(), content) for name, content in FILES.items()]
-    same = [Crafted(entry.name, entry.content, raw=raw[entry.name]) for entry in entries]
+    entries = [CraftedEntry(f"{MODULE}/{name}".encode(), content) for name, content in FILES.items()]
+    same = [CraftedEntry(entry.name, entry.content, raw=raw[entry.name]) for entry in entries]
     assert craft_zip(same) == CREATED
     assert craft_zip(entries) == make_module_zip(MODULE, FILES)
 

@@ -118,4 +118,4 @@ def test_a_split_path_can_be_put_together_again(text: str) -> None:
     ],
 )
 def test_module_path_prefixes_are_valid_module_paths(package: str, above: list[str]) -> None:
-    assert list(paths.paths_above(package)) == above
+    assert list(paths.module_path_prefixes(package)) == above

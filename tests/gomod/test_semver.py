@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.gomod import semver
-from p2pmods.gomod.listing import in_order
+from p2pmods.gomod.listing import sort_versions
 from tests.gomod.vectors import rows
 
 near_versions = st.from_regex(
@@ -29,7 +29,7 @@ def test_every_part_of_a_version_is_read_as_go_reads_it() -> None:
 
 def test_any_two_versions_compare_as_in_go() -> None:
     [go_order], *comparisons = rows("order")
-    assert in_order(reversed(go_order)) == go_order
+    assert sort_versions(reversed(go_order)) == go_order
     for version, signs in comparisons:
         actual = "".join("-0+"[semver.compare(version, other) + 1] for other in go_order)
         assert actual == signs, version

@@ -21,7 +21,7 @@ from p2pmods.gomod.inflate import EXACT, FAST, Inflater
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.zipcheck import ZipSummary, check_module_zip
 from p2pmods.gomod.ziplimits import ZipLimits
-from p2pmods.testing.modzips import Crafted, craft_zip, deflate, make_module_zip
+from p2pmods.testing.modzips import CraftedEntry, craft_zip, deflate, make_module_zip
 from tests.gomod.zipcorpus import MODULE, corpus
 from tests.gomod.zipcorpus.contents import contents
 
@@ -65,7 +65,7 @@ def test_module_is_taken_from_the_first_name_by_default() -> None:
         b"\xff@v1.0.0/a",
     ):
         with pytest.raises(ZipRefused, match="does not start with module@version/"):
-            check(craft_zip([Crafted(name)]), None)
+            check(craft_zip([CraftedEntry(name)]), None)
 
 
 def test_zip_of_another_module_is_rejected() -> None:
@@ -78,7 +78,7 @@ def test_zip_of_another_module_is_rejected() -> None:
 def test_chunk_sizes_do_not_affect_the_result(inflater: Inflater, step: int, piece: int) -> None:
     data = make_module_zip(MODULE, {name: content[:20_000] for name, content in FILES.items()})
     whole = check(data)
-    assert check(data, inflater=inflater, window=1 << 17, step=step, piece=piece) == whole
+    assert check(data, inflater=inflater, window=1 << 17, input_chunk=step, output_chunk=piece) == whole
 
 
 @pytest.mark.parametrize("inflater", [EXACT, FAST], ids=["exact", "fast"])
@@ -88,7 +88,7 @@ def test_corrupt_content_is_detected_when_inflating_in_chunks(name: str, step: i
     if name == "deflate-incomplete-codes" and inflater is FAST:
         pytest.skip("what FAST is known not to see")
     with pytest.raises(ZipRefused, match=corpus()[name].reason):
-        check(corpus()[name].data, inflater=inflater, step=step, piece=9)
+        check(corpus()[name].data, inflater=inflater, input_chunk=step, output_chunk=9)
 
 
 @pytest.mark.parametrize(
@@ -129,7 +129,7 @@ def test_every_byte_before_the_directory_is_read_once_and_in_order() -> None:
         reads.append((offset, length))
         return ZIP[offset : offset + length]
 
-    check_module_zip(MODULE, len(ZIP), pread, limits=ZipLimits(directory_read=100))
+    check_module_zip(MODULE, len(ZIP), pread, limits=ZipLimits(directory_chunk=100))
     directory = ZIP.index(b"PK\x01\x02")
     before = [read for read in reads if read[0] < directory]
     assert before == sorted(before)
@@ -140,12 +140,12 @@ def test_every_byte_before_the_directory_is_read_once_and_in_order() -> None:
 
 def test_memory_does_not_grow_with_the_zip() -> None:
     size = 400 << 20
-    content = Crafted(b"example.com/m@v1.0.0/a", method=0, streamed=False)
+    content = CraftedEntry(b"example.com/m@v1.0.0/a", method=0, streamed=False)
     crc = 0
     for _ in range(size >> 20):
         crc = zlib.crc32(bytes(1 << 20), crc)
     fields: dict[str, int | bytes] = {"crc": crc, "packed": size, "size": size}
-    framed = craft_zip([Crafted(content.name, method=0, streamed=False, local=fields, central=fields)])
+    framed = craft_zip([CraftedEntry(content.name, method=0, streamed=False, local=fields, central=fields)])
     start = framed.index(b"PK\x01\x02")
     head, directory = framed[:start], framed[start:-6] + (start + size).to_bytes(4, "little") + bytes(2)
 
@@ -182,7 +182,7 @@ def test_descriptor_without_its_flag_is_rejected() -> None:
     zeroed: dict[str, int | bytes] = {"crc": 0, "packed": 0, "size": 0}
     descriptor = pack("<4s3I", b"PK\x07\x08", zlib.crc32(content), len(deflate(content)), len(content))
     name = f"{MODULE}/a.go".encode()
-    entry = Crafted(name, content, streamed=False, local=zeroed, descriptor=descriptor)
+    entry = CraftedEntry(name, content, streamed=False, local=zeroed, descriptor=descriptor)
     with pytest.raises(ZipRefused, match="CRC or size in the local header"):
         check(craft_zip([entry]))
 
@@ -237,14 +237,14 @@ OTHER_FOOTER = pack("<II", zlib.crc32(b"package n\n"), 10)
 def test_data_after_a_deflate_stream_is_rejected_even_if_it_is_a_gzip_footer(
     behind: bytes, inflater: Inflater
 ) -> None:
-    entry = Crafted(f"{MODULE}/a.go".encode(), b"package m\n")
+    entry = CraftedEntry(f"{MODULE}/a.go".encode(), b"package m\n")
     assert check(craft_zip([entry]), inflater=inflater).files == 1
     with pytest.raises(ZipRefused, match="deflate data length"):
         check(craft_zip([replace(entry, raw=deflate(entry.content) + behind)]), inflater=inflater)
 
 
 def test_embedded_footer_cannot_substitute_for_the_crc() -> None:
-    entry = Crafted(f"{MODULE}/a.go".encode(), b"package m\n", raw=deflate(b"package n\n") + OTHER_FOOTER)
+    entry = CraftedEntry(f"{MODULE}/a.go".encode(), b"package m\n", raw=deflate(b"package n\n") + OTHER_FOOTER)
     with pytest.raises(ZipRefused, match="deflate data length"):
         check(craft_zip([entry]), inflater=FAST)
 
@@ -268,10 +268,10 @@ def test_whole_stream_fast_path_returns_exact_content_or_nothing() -> None:
 
 def test_entry_count_and_directory_size_are_limited() -> None:
     with pytest.raises(ZipTooLarge, match="5 entries exceed the p2pmods limit of 4"):
-        check(ZIP, entries=4)
-    assert check(ZIP, entries=5).files == 5
+        check(ZIP, max_entries=4)
+    assert check(ZIP, max_entries=5).files == 5
     with pytest.raises(ZipTooLarge, match="central directory of"):
-        check(ZIP, directory=100)
+        check(ZIP, max_directory_size=100)
 
 
 def test_zip_size_limit_is_exactly_gos() -> None:

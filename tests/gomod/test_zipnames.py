@@ -74,7 +74,7 @@ def test_fast_path_accepts_nothing_that_check_file_path_rejects(name: str) -> No
 
 def test_very_deep_names_hit_the_memory_limit() -> None:
     with pytest.raises(ZipRefused, match="names exceed the memory limit"):
-        NameChecker(ZipLimits(names=1 << 20)).add(b"a/" * 30_000 + b"a")
+        NameChecker(ZipLimits(max_name_memory=1 << 20)).add(b"a/" * 30_000 + b"a")
 
 
 def test_deep_names_do_not_overflow_the_stack() -> None:

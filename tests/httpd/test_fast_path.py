@@ -7,13 +7,13 @@ import trio.testing
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from p2pmods.httpd.fast_path import Fast, FastPath
+from p2pmods.httpd.fast_path import FastHandler, FastPath
 from p2pmods.httpd.guard import allowed_hosts, is_host_allowed
-from p2pmods.httpd.message import Request, Response, ready_made, text
+from p2pmods.httpd.message import Request, Response, prerender, text
 from p2pmods.httpd.parser import RequestParser, ServerLimits
 from tests.httpd.world import HOST, serving
 
-KNOWN = {b"/a": ready_made(text(200, "A")), b"/b": ready_made(text(200, "B"))}
+KNOWN = {b"/a": prerender(text(200, "A")), b"/b": prerender(text(200, "B"))}
 
 
 def known(target, _ends):
@@ -55,7 +55,7 @@ REQUESTS = st.one_of(
 def test_responses_are_identical_with_and_without_the_fast_path(writes: list[bytes]) -> None:
     async def responses(fast: bool) -> bytes:
         hooks = {"fast": known} if fast else {}
-        limits = ServerLimits(linger_timeout=5, target_bytes=100)
+        limits = ServerLimits(linger_timeout=5, max_target_size=100)
         async with (
             serving(handler, limits, body_limit=lambda _m, _p, _h: 100, **hooks) as world,
             world.client() as client,
@@ -72,7 +72,7 @@ def test_responses_are_identical_with_and_without_the_fast_path(writes: list[byt
     trio.run(both)
 
 
-def learned(data: bytes, fast: Fast = known) -> FastPath:
+def learned(data: bytes, fast: FastHandler = known) -> FastPath:
     fast_path = FastPath(fast, 1000, "")
     fast_path.learn(data, {"host": "localhost"})
     return fast_path
@@ -82,7 +82,7 @@ GET = b"GET /%s HTTP/1.1\r\n" + HOST + b"\r\n"
 
 
 def test_pipelined_responses_are_batched_and_the_rest_is_returned() -> None:
-    responses, request, rest = learned(GET % b"a").take(GET % b"a" + GET % b"b" + GET % b"c" + GET % b"a")
+    responses, request, rest = learned(GET % b"a").consume(GET % b"a" + GET % b"b" + GET % b"c" + GET % b"a")
     assert responses == [KNOWN[b"/a"], KNOWN[b"/b"]]
     assert request is not None
     assert (request.path, request.headers) == ("/c", {"host": "localhost"})
@@ -92,24 +92,24 @@ def test_pipelined_responses_are_batched_and_the_rest_is_returned() -> None:
 @pytest.mark.parametrize("fields", [b"Host: localhos\r\n\r\n", b"Host: evil\r\n\r\n", b"Host: localhost\r\n", b""])
 def test_other_headers_are_left_to_the_parser(fields: bytes) -> None:
     data = b"GET /a HTTP/1.1\r\n" + fields
-    assert learned(GET % b"a").take(data) == ([], None, data)
+    assert learned(GET % b"a").consume(data) == ([], None, data)
 
 
 @given(st.one_of(st.binary(max_size=30), st.text(st.characters(max_codepoint=127), max_size=10).map(str.encode)))
 def test_target_is_parsed_like_the_parser_or_left_to_it(end: bytes) -> None:
     data = GET % end
-    _, request, rest = learned(GET % b"c", lambda *_: None).take(data)
+    _, request, rest = learned(GET % b"c", lambda *_: None).consume(data)
     assert rest == (b"" if request else data)
     if request:
         parser = RequestParser(ServerLimits(), lambda _m, _p, _h: 0)
         parser.feed(data)
-        (parsed,) = parser.take()
+        (parsed,) = parser.take_requests()
         assert request == parsed
 
 
 def test_pipelined_responses_are_bounded() -> None:
     large = bytes(200 << 10)
-    responses, request, rest = learned(GET % b"a", lambda *_: large).take(GET % b"a" * 10)
+    responses, request, rest = learned(GET % b"a", lambda *_: large).consume(GET % b"a" * 10)
     assert (len(responses), request, rest) == (2, None, GET % b"a" * 8)
 
 
@@ -133,7 +133,7 @@ async def test_disallowed_host_gets_no_prerendered_response() -> None:
             assert (await client.answer()).status == 403
             assert (await client.get("/a")).status == 200
             assert (await client.get("/nothing", method="POST")).status == 404
-        assert world.server.statistics().ready_made == 3
+        assert world.server.statistics().prerendered == 3
 
 
 async def test_range_and_conditional_requests_bypass_the_fast_path() -> None:

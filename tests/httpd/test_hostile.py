@@ -7,11 +7,11 @@ import trio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from p2pmods.httpd.message import Headers, Request, Response, ready_made, text
+from p2pmods.httpd.message import Headers, Request, Response, prerender, text
 from p2pmods.httpd.parser import ServerLimits
 from tests.httpd.world import HOST, hello, serving
 
-SMALL = ServerLimits(head_bytes=2048, target_bytes=1024, headers=20, linger_timeout=5.0)
+SMALL = ServerLimits(max_head_size=2048, max_target_size=1024, max_headers=20, linger_timeout=5.0)
 GET = b"GET / HTTP/1.1\r\n"
 POST = b"POST / HTTP/1.1\r\n" + HOST
 
@@ -176,7 +176,7 @@ PIECES = st.sampled_from(
 )
 def test_arbitrary_bytes_never_crash_the_server(streams: list[bytes]) -> None:
     async def attack() -> None:
-        known = {b"/known": ready_made(text(200, "known"))}
+        known = {b"/known": prerender(text(200, "known"))}
         async with serving(hello, SMALL, body_limit=small_bodies, fast=lambda target, _: known.get(target)) as world:
             for data in streams:
                 async with world.client() as client:

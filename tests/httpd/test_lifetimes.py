@@ -16,8 +16,8 @@ import trio.testing
 from structlog.testing import capture_logs
 
 from p2pmods.httpd import server as server_module
-from p2pmods.httpd.listening import CannotListen, listen, url_of
-from p2pmods.httpd.message import FileBody, Request, Response, ready_made, text
+from p2pmods.httpd.listening import CannotListen, listen, listener_url
+from p2pmods.httpd.message import FileBody, Request, Response, prerender, text
 from p2pmods.httpd.parser import ServerLimits
 from p2pmods.httpd.server import Server
 from tests.httpd.world import HOST, Client, hello, serving
@@ -103,7 +103,7 @@ async def test_a_client_that_does_not_read_is_dropped(
             yield bytes(1_000_000)
 
     def fast(*asked: object) -> bytes | None:
-        return ready_made(Response(200, [], bytes(12_000_000))) if kind == "ready" and b"/" in asked else None
+        return prerender(Response(200, [], bytes(12_000_000))) if kind == "ready" and b"/" in asked else None
 
     async with serving(large, ServerLimits(stall_timeout=SHORT, linger_timeout=SHORT), fast=fast) as world:
         async with world.client() as client:
@@ -192,7 +192,7 @@ async def test_failing_stream_closes_only_its_connection() -> None:
 
 async def test_full_server_evicts_the_longest_idle_connection() -> None:
     async with (
-        serving(hello, ServerLimits(connections=2)) as world,
+        serving(hello, ServerLimits(max_connections=2)) as world,
         world.client() as first,
         world.client() as second,
     ):
@@ -200,7 +200,7 @@ async def test_full_server_evicts_the_longest_idle_connection() -> None:
             assert (await client.get("/")).status == 200
         await trio.testing.wait_all_tasks_blocked()
         assert await world.is_alive()
-        assert world.server.statistics().turned_away == 0
+        assert world.server.statistics().rejected == 0
         assert await first.rest() == b""
         assert (await second.get("/")).status == 200
 
@@ -213,18 +213,18 @@ async def test_server_full_of_busy_connections_rejects_new_ones() -> None:
         await release.wait()
         return await hello(request)
 
-    async with serving(slow, ServerLimits(connections=1)) as world, world.client() as busy:
+    async with serving(slow, ServerLimits(max_connections=1)) as world, world.client() as busy:
         await busy.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
         await requested.wait()
         async with world.client() as client:
             assert (await client.answer()).status == 503
         release.set()
         assert (await busy.answer()).status == 200
-        assert world.server.statistics().turned_away == 1
+        assert world.server.statistics().rejected == 1
 
 
 async def test_one_address_cannot_take_all_connections() -> None:
-    async with serving(hello, ServerLimits(connections_of_one=1)) as world, world.client() as first:
+    async with serving(hello, ServerLimits(max_connections_per_client=1)) as world, world.client() as first:
         assert (await first.get("/")).status == 200
         async with world.client() as second:
             assert (await second.answer()).status == 503
@@ -232,7 +232,7 @@ async def test_one_address_cannot_take_all_connections() -> None:
 
 
 async def test_connection_with_an_unread_request_is_not_idle() -> None:
-    async with serving(hello, ServerLimits(connections=1)) as world, world.client() as first:
+    async with serving(hello, ServerLimits(max_connections=1)) as world, world.client() as first:
         await trio.testing.wait_all_tasks_blocked()
         (connection,) = world.server._connections
         assert connection.is_idle
@@ -243,7 +243,7 @@ async def test_connection_with_an_unread_request_is_not_idle() -> None:
 
 
 async def test_connection_evicted_before_its_first_request_gets_503() -> None:
-    async with serving(hello, ServerLimits(connections=1)) as world, world.client() as first:
+    async with serving(hello, ServerLimits(max_connections=1)) as world, world.client() as first:
         await trio.testing.wait_all_tasks_blocked()
         assert await world.is_alive()
         await first.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
@@ -252,7 +252,7 @@ async def test_connection_evicted_before_its_first_request_gets_503() -> None:
 
 async def test_every_client_in_a_burst_gets_a_response() -> None:
     statuses: list[int] = []
-    async with serving(hello, ServerLimits(connections=4)) as world:
+    async with serving(hello, ServerLimits(max_connections=4)) as world:
 
         async def request() -> None:
             async with world.client() as client:
@@ -283,7 +283,7 @@ async def test_accept_is_retried_after_running_out_of_descriptors() -> None:
     (plain,) = await listen("127.0.0.1", 0)
     listener = Exhausted(fileno=plain.detach())
     listener.setblocking(False)
-    server = Server(hello, limits=ServerLimits(accept_pause=0.001))
+    server = Server(hello, limits=ServerLimits(accept_retry_delay=0.001))
     with trio.fail_after(10), capture_logs() as events:
         async with trio.open_nursery() as nursery:
             await nursery.start(partial(server.run, [listener]))
@@ -340,7 +340,7 @@ async def test_shutdown_waits_no_longer_than_its_timeout() -> None:
         await trio.sleep_forever()
         raise AssertionError
 
-    async with serving(endless, ServerLimits(grace=SHORT)) as world, world.client() as client:
+    async with serving(endless, ServerLimits(shutdown_timeout=SHORT)) as world, world.client() as client:
         await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
         await requested.wait()
         world.stop()
@@ -364,7 +364,7 @@ async def test_error_during_shutdown_does_not_swallow_the_cancellation() -> None
             requested.set()
         raise AssertionError
 
-    async with serving(handler, ServerLimits(grace=SHORT)) as world, world.client() as client:
+    async with serving(handler, ServerLimits(shutdown_timeout=SHORT)) as world, world.client() as client:
         await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
         await requested.wait()
         world.stop()
@@ -418,7 +418,7 @@ async def test_ipv6_loopback_serves() -> None:
         (listener,) = await listen("::1", 0)
     except CannotListen:
         pytest.skip("no IPv6 here")
-    assert url_of(listener) == f"http://[::1]:{listener.getsockname()[1]}"
+    assert listener_url(listener) == f"http://[::1]:{listener.getsockname()[1]}"
     with trio.fail_after(10):
         async with trio.open_nursery() as nursery:
             await nursery.start(partial(Server(hello).run, [listener]))
@@ -439,7 +439,7 @@ async def test_disconnect_cancels_a_long_running_handler() -> None:
         finally:
             cancelled.set()
 
-    async with serving(handler, ServerLimits(hangup_after=0.0, linger_timeout=0.04)) as world:
+    async with serving(handler, ServerLimits(disconnect_check_delay=0.0, linger_timeout=0.04)) as world:
         async with world.client() as client:
             await client.stream.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
             await started.wait()

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio.testing
 
-from p2pmods.httpd.message import FileBody, Request, Response, ready_made, text
+from p2pmods.httpd.message import FileBody, Request, Response, prerender, text
 from tests.httpd.world import HOST, hello, serving
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ async def test_prerendered_responses_bypass_the_handler() -> None:
     async def refuse(request: Request) -> Response:
         return text(404, "no " + request.path)
 
-    known = {b"/a": ready_made(text(200, "A")), b"/b": ready_made(text(200, "B"))}
+    known = {b"/a": prerender(text(200, "A")), b"/b": prerender(text(200, "B"))}
     async with serving(refuse, fast=lambda target, _: known.get(target)) as world, world.client() as client:
         for _ in range(3):
             assert (await client.get("/a")).body == b"A\n"
@@ -151,7 +151,7 @@ async def test_prerendered_responses_bypass_the_handler() -> None:
             assert (await client.get("/c")).body == b"no /c\n"
         await client.send(b"".join(b"GET /%s HTTP/1.1\r\n%s\r\n" % (n, HOST) for n in (b"a", b"b", b"c", b"a")))
         assert [(await client.answer()).body for _ in range(4)] == [b"A\n", b"B\n", b"no /c\n", b"A\n"]
-        assert world.server.statistics().ready_made == 9
+        assert world.server.statistics().prerendered == 9
         assert world.server.statistics().handled == 4
 
 
@@ -173,7 +173,7 @@ async def test_client_that_reads_late_gets_the_whole_body(
             return Response(200, [], pieces())
         return Response(200, [], content if kind == "bytes" else FileBody.open(tmp_path / "file"))
 
-    fast = (lambda *_: ready_made(Response(200, [], content))) if kind == "ready" else None
+    fast = (lambda *_: prerender(Response(200, [], content))) if kind == "ready" else None
     async with serving(large, fast=fast) as world, world.client() as client:
         for _ in range(2):
             await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
@@ -205,8 +205,8 @@ async def test_head_request_does_not_start_the_body_iterator() -> None:
 
 def test_only_in_memory_bodies_can_be_prerendered() -> None:
     with pytest.raises(TypeError):
-        ready_made(Response(200, [], FileBody(-1, 0)))
-    assert ready_made(Response(304, [("ETag", '"x"')])) == b'HTTP/1.1 304 Not Modified\r\nETag: "x"\r\n\r\n'
+        prerender(Response(200, [], FileBody(-1, 0)))
+    assert prerender(Response(304, [("ETag", '"x"')])) == b'HTTP/1.1 304 Not Modified\r\nETag: "x"\r\n\r\n'
 
 
 async def test_prerendered_response_equals_the_normal_response() -> None:
@@ -218,4 +218,4 @@ async def test_prerendered_response_equals_the_normal_response() -> None:
     async with serving(plain) as world, world.client() as client:
         await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
         await client.stream.send_eof()
-        assert await client.rest() == ready_made(response)
+        assert await client.rest() == prerender(response)

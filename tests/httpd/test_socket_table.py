@@ -9,14 +9,16 @@ from contextlib import ExitStack
 
 import pytest
 
-from p2pmods.httpd.socket_table import End, Ends, client_socket
+from p2pmods.httpd.socket_table import SocketAddress, SocketEndpoints, client_socket
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="sock_diag")
 
 
 def accept(server):
     accepted, address = server.accept()
-    return accepted, Ends(End.of(*address[:2]), End.of(*accepted.getsockname()[:2]))
+    return accepted, SocketEndpoints(
+        SocketAddress.parse(*address[:2]), SocketAddress.parse(*accepted.getsockname()[:2])
+    )
 
 
 def test_sockets_with_the_same_port_on_different_addresses_are_distinguished() -> None:
@@ -29,7 +31,10 @@ def test_sockets_with_the_same_port_on_different_addresses_are_distinguished() -
             stack.enter_context(accepted)
             inodes[endpoints] = os.fstat(client.fileno()).st_ino
         assert {endpoints: client_socket(endpoints)[1] for endpoints in inodes} == inodes
-        assert client_socket(Ends(End.of("127.0.9.200", port), endpoints.server)) == (None, None)
+        assert client_socket(SocketEndpoints(SocketAddress.parse("127.0.9.200", port), endpoints.server)) == (
+            None,
+            None,
+        )
 
 
 @pytest.mark.parametrize(("family", "host"), [("AF_INET", "127.0.0.1"), ("AF_INET6", "::ffff:127.0.0.1")])
@@ -39,4 +44,6 @@ def test_local_connection_reports_its_user_and_inode(family: str, host: str) -> 
         accepted, endpoints = accept(server)
         with accepted:
             assert client_socket(endpoints) == (os.getuid(), os.fstat(client.fileno()).st_ino)
-            assert client_socket(Ends(endpoints.client, End.of("127.0.0.2", endpoints.server.port))) == (None, None)
+            assert client_socket(
+                SocketEndpoints(endpoints.client, SocketAddress.parse("127.0.0.2", endpoints.server.port))
+            ) == (None, None)

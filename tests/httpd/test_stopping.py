@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from trio.testing import MockClock
 
 GET = b"GET /slow HTTP/1.1\r\n" + HOST + b"\r\n"
-LIMITS = ServerLimits(grace_stall=3)
+LIMITS = ServerLimits(shutdown_stall_timeout=3)
 
 
 class Endless:
@@ -82,7 +82,7 @@ async def test_a_stalled_request_is_dropped_and_logged(mock_clock: MockClock) ->
 @pytest.mark.parametrize("cause", ["abort", "hang-up"])
 async def test_abort_or_disconnect_ends_the_shutdown_wait(cause: str) -> None:
     handler = Endless()
-    limits = ServerLimits(grace_stall=300, hangup_after=300, linger_timeout=0.1)
+    limits = ServerLimits(shutdown_stall_timeout=300, disconnect_check_delay=300, linger_timeout=0.1)
     async with serving(handler, limits) as world, world.client() as client:
         await client.send(GET)
         await handler.started.wait()
@@ -97,7 +97,7 @@ async def test_abort_or_disconnect_ends_the_shutdown_wait(cause: str) -> None:
 
 async def test_full_server_serves_only_urgent_requests() -> None:
     handler = Endless()
-    limits = ServerLimits(connections=1, grace=0)
+    limits = ServerLimits(max_connections=1, shutdown_timeout=0)
     async with serving(handler, limits, is_urgent=lambda head: b"/urgent" in head) as world, world.client() as busy:
         await busy.send(GET)
         await handler.started.wait()

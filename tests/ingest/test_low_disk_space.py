@@ -98,7 +98,7 @@ async def test_files_are_served_but_not_cached_until_there_is_space_again(world:
             disk.low.clear()
             await node.get(ZIP)
             assert (await node.status())["trouble"] is None
-            assert node.node.store.held(ZIP)
+            assert node.node.store.indexed_copies(ZIP)
     messages = [event["event"] for event in events]
     assert messages.count("served a file but did not cache it") == 1
     assert messages.count("caching new files again") == 1
@@ -111,7 +111,7 @@ async def test_get_uses_the_reserve_to_prepare_an_offline_build(world: World, di
     async with world.node() as node:
         result = await trio.to_thread.run_sync(p2pmods_here, "get", "--data", data, str(WIDGET))
         assert result.status == 0, result.err
-        await wait_until(lambda: node.node.store.held(ZIP))
+        await wait_until(lambda: node.node.store.indexed_copies(ZIP))
         assert "new files are not cached" in (await node.status())["trouble"]
 
 
@@ -122,7 +122,7 @@ async def test_get_fails_when_the_disk_is_not_writable(world: World, monkeypatch
     world.publish()
     async with world.node() as node:
         monkeypatch.setattr(fs, "create", full)
-        monkeypatch.setattr(fs, "write_whole", full)
+        monkeypatch.setattr(fs, "write_atomic", full)
         result = await trio.to_thread.run_sync(p2pmods_here, "get", "--data", node.node.config.data, str(WIDGET))
         monkeypatch.undo()
     assert result.status == 1
@@ -134,7 +134,7 @@ async def test_tampered_zip_is_still_rejected(world: World, disk: Disk) -> None:
     world.upstream.files[f"/{ZIP.url_path}"] = make_module_zip(WIDGET, {"widget.go": noise(WHOLE)})
     disk.low.add(world.directory / "node")
     async with world.node() as node:
-        await node.node.checksums.prove(WIDGET)
+        await node.node.sumdb.prove(WIDGET)
         assert (await node.get(ZIP)).status_code == 403
 
 
@@ -143,7 +143,7 @@ async def test_prefetching_stops_when_space_becomes_low(world: World, disk: Disk
     world.publish()
     async with world.node() as node:
         await node.file(other, "zip")
-        await wait_until(lambda: node.node.store.held(FileKey(other, FileKind.INFO)))  # It was prefetched.
+        await wait_until(lambda: node.node.store.indexed_copies(FileKey(other, FileKind.INFO)))  # It was prefetched.
         disk.low.add(node.node.config.data)
         await node.get(ZIP)
         await node.status()
@@ -199,11 +199,11 @@ async def test_peer_can_stream_an_uncached_download_and_the_file_is_closed_after
     started, resume = trio.Event(), trio.Event()
 
     async def wait_for_reader(exchange: Exchange) -> None:
-        await exchange.head(exchange.answer)
-        await exchange.stream.send_all(exchange.answer.body[:-1])
+        await exchange.send_head(exchange.response)
+        await exchange.stream.send_all(exchange.response.body[:-1])
         started.set()
         await resume.wait()
-        await exchange.stream.send_all(exchange.answer.body[-1:])
+        await exchange.stream.send_all(exchange.response.body[-1:])
 
     world.upstream.fault("v1.0.0.zip", wait_for_reader, times=1)
     async with open_room(world) as cluster:

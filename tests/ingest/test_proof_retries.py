@@ -13,7 +13,7 @@ from p2pmods.errors import NotFound, Refused, SumdbError, Unavailable
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.burst_detector import BurstDetector
 from p2pmods.ingest.limits import ProofLimits
-from p2pmods.ingest.prover import Proofs
+from p2pmods.ingest.prover import Prover
 from p2pmods.store.store import Store
 from tests.store.samples import put
 
@@ -55,7 +55,7 @@ async def test_failed_lookups_back_off(
     database: Any = SimpleNamespace(name="test.sum", prove=prove, statistics=lambda: SimpleNamespace(state="ok"))
     unused: Any = None
     async with trio.open_nursery() as nursery:
-        queue = Proofs(
+        queue = Prover(
             store,
             database,
             unused,

@@ -64,7 +64,7 @@ async def test_missing_proof_does_not_fail_the_build_and_is_fetched_after_a_rest
         assert (await node.file(WIDGET, "mod")).status_code == 200
         assert (await node.status())["held"]["unproven"] == 1
         assert await sources(node) == {"mod": ["upstream"]}
-    world.upstream.behave()
+    world.upstream.clear_faults()
     async with world.node() as node:
         await forget_postponement(node)
         await node.wait_proven()
@@ -73,7 +73,7 @@ async def test_missing_proof_does_not_fail_the_build_and_is_fetched_after_a_rest
 async def forget_postponement(node: Client) -> None:
     """Make the prover retry now, as if the backoff after a failed lookup had ended."""
     await trio.to_thread.run_sync(lambda: node.node.store.postpone_proofs({WIDGET: -1}))
-    node.node.proofs.wake()
+    node.node.prover.wake()
 
 
 async def test_prove_request_skips_the_queue_backoff(world: World) -> None:
@@ -86,7 +86,7 @@ async def test_prove_request_skips_the_queue_backoff(world: World) -> None:
                 assert (await node.file(module, kind)).status_code == 200
         names = [str(WIDGET), str(newer), "private.example/x@v1.0.0", "example.org/not/held@v1.0.0"]
         assert await node.control("POST", "prove", {"modules": names}) == {"unproven": 4}
-        world.upstream.behave()
+        world.upstream.clear_faults()
         assert await node.control("POST", "prove", {"modules": names[1:]}) == {"unproven": 0}
         assert (await node.status())["held"]["unproven"] == 2
         assert await node.control("POST", "prove", {"modules": names}) == {"unproven": 0}
@@ -131,7 +131,7 @@ async def test_late_mismatch_removes_the_file_and_names_the_clients_that_got_it(
     world.upstream.fault("/sumdb/", faults.status(500))
     async with world.node() as node:
         assert (await node.file(WIDGET, "zip")).content == EVIL  # The `go` command checks the hash itself.
-        world.upstream.behave()
+        world.upstream.clear_faults()
         await forget_postponement(node)
         alarms = await wait_for_alarms(node)
         assert "127.0.0.1" in alarms[0]["text"]
@@ -168,7 +168,7 @@ async def test_queue_looks_up_its_own_records_first_and_asks_homes_for_the_rest(
     )
     unused: Any = None
     async with trio.open_nursery() as nursery:
-        queue = prover.Proofs(
+        queue = prover.Prover(
             store,
             database,
             unused,
@@ -176,26 +176,26 @@ async def test_queue_looks_up_its_own_records_first_and_asks_homes_for_the_rest(
             BurstDetector(),
             is_public=lambda _: True,
             nursery=nursery,
-            limits=ProofLimits(under_way=1),
+            limits=ProofLimits(max_in_flight=1),
         )
         queue.record_home = {modules[0]: "ann", modules[1]: "ann"}.get
-        await queue._round()
+        await queue._run_round()
     assert {module for _, module in lookups[:2]} == set(modules[2:])
     assert [node for node, _ in lookups] == ["upstream"] * 2 + ["ann", "upstream"] * 2
     store.close()
 
 
 def test_unproven_deliveries_keep_the_first_clients_and_the_latest_files() -> None:
-    deliveries = raising.Receivers(lambda: 1.0)
-    versions = (ModuleVersion(WIDGET.path, f"v1.0.{number}") for number in range(raising.MAX_REMEMBERED + 2))
+    deliveries = raising.UnprovenDeliveries(lambda: 1.0)
+    versions = (ModuleVersion(WIDGET.path, f"v1.0.{number}") for number in range(raising.MAX_TRACKED_FILES + 2))
     files = [FileKey(module, FileKind.ZIP) for module in versions]
-    clients = list(map(str, range(raising.MAX_RECEIVERS + 2)))
+    clients = list(map(str, range(raising.MAX_DELIVERIES_PER_FILE + 2)))
     for file in files:
-        deliveries.note(file, clients[0])
+        deliveries.record(file, clients[0])
     for client in clients[1:]:
-        deliveries.note(files[-1], client)
-    assert [len(deliveries.of(file)) for file in files[:4]] == [0, 0, 1, 1]
-    assert [client for _, client in deliveries.of(files[-1])] == clients[:-2]
+        deliveries.record(files[-1], client)
+    assert [len(deliveries.get(file)) for file in files[:4]] == [0, 0, 1, 1]
+    assert [client for _, client in deliveries.get(files[-1])] == clients[:-2]
 
 
 async def test_forged_mod_is_rejected(world: World) -> None:
@@ -318,7 +318,7 @@ async def test_a_forked_database_is_frozen_and_raises_the_alarm(world: World, tm
         newer = ModuleVersion(WIDGET.path, "v1.1.0")
         world.publish(newer, recorded=False)
         fork.add(newer, zip_h1(newer, world.zips[newer]), hash_go_mod(b"module example.org/acme/widget\n"))
-        world.upstream._sumdb = fork.answer
+        world.upstream._sumdb = fork.respond
         await node.file(newer, "mod")
         await wait_for_alarms(node)
         assert (await node.status())["sumdb"]["state"] == "frozen"

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.errors import StoreError
-from p2pmods.ingest.spool import IN_MEMORY, Spool
+from p2pmods.ingest.spool import MAX_IN_MEMORY, Spool
 from p2pmods.store.files.temp import TempFile
 
 if TYPE_CHECKING:
@@ -16,26 +16,26 @@ if TYPE_CHECKING:
 
 def test_content_up_to_the_limit_stays_in_memory(tmp_path: Path) -> None:
     spool = Spool(lambda: TempFile(tmp_path))
-    spool.write(b"a" * (IN_MEMORY - 1))
+    spool.write(b"a" * (MAX_IN_MEMORY - 1))
     spool.write(b"b")
-    assert spool.content() == b"a" * (IN_MEMORY - 1) + b"b"
-    assert spool.size == IN_MEMORY
+    assert spool.content() == b"a" * (MAX_IN_MEMORY - 1) + b"b"
+    assert spool.size == MAX_IN_MEMORY
     assert not list(tmp_path.iterdir())
 
 
 def test_content_over_the_limit_spills_to_a_file(tmp_path: Path) -> None:
     spool = Spool(lambda: TempFile(tmp_path))
-    for data in (b"a" * IN_MEMORY, b"b", b"c"):
+    for data in (b"a" * MAX_IN_MEMORY, b"b", b"c"):
         spool.write(data)
     content = spool.content()
     assert isinstance(content, TempFile)
-    assert content.path.read_bytes() == b"a" * IN_MEMORY + b"bc"
-    assert spool.size == content.size == IN_MEMORY + 2
+    assert content.path.read_bytes() == b"a" * MAX_IN_MEMORY + b"bc"
+    assert spool.size == content.size == MAX_IN_MEMORY + 2
     spool.discard()
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.parametrize("size", [10, IN_MEMORY + 10])
+@pytest.mark.parametrize("size", [10, MAX_IN_MEMORY + 10])
 def test_restart_discards_the_content(tmp_path: Path, size: int) -> None:
     spool = Spool(lambda: TempFile(tmp_path))
     spool.write(b"x" * size)
@@ -54,5 +54,5 @@ def test_write_raises_when_the_disk_is_full() -> None:
     spool = Spool(full)
     spool.write(b"a")
     with pytest.raises(StoreError):
-        spool.write(b"a" * IN_MEMORY)
+        spool.write(b"a" * MAX_IN_MEMORY)
     spool.discard()

@@ -11,7 +11,7 @@ import trio.testing
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.burst_detector import MANY, QUIET, BurstDetector
+from p2pmods.ingest.burst_detector import BURST_FETCHES, IDLE_TIMEOUT, BurstDetector
 from p2pmods.ingest.limits import CommitLimits
 from p2pmods.ingest.write_behind import WriteBehind
 from p2pmods.store.store import Store
@@ -48,8 +48,8 @@ class Stormy:
         self.committed: list[str] = []
         self.some = trio.Event()
         burst = BurstDetector()
-        for _ in range(MANY):
-            burst.note(now=trio.current_time())
+        for _ in range(BURST_FETCHES):
+            burst.record_fetch(now=trio.current_time())
         self.write_behind = WriteBehind(store, nursery, burst, self._on_committed, limits=commits or CommitLimits())
 
     def _on_committed(self, verified: VerifiedFile) -> None:
@@ -116,13 +116,13 @@ async def test_commits_wait_until_the_burst_ends(stormy: Stormy, mock_clock: Moc
     await trio.testing.wait_all_tasks_blocked()
     assert stormy.committed == []
     assert stormy.write_behind.get(verified(0).key) is not None
-    mock_clock.jump(QUIET)
+    mock_clock.jump(IDLE_TIMEOUT)
     await stormy.some.wait()
     await stormy.write_behind.wait_empty()
     assert sorted(stormy.committed) == ["v1.0.0", "v1.0.1", "v1.0.2"]
 
 
-@pytest.mark.limits(commits=CommitLimits(files=4))
+@pytest.mark.limits(commits=CommitLimits(max_files=4))
 async def test_commits_start_during_a_burst_when_the_queue_is_half_full(stormy: Stormy) -> None:
     for number in range(2):
         await stormy.write_behind.put(verified(number), GO_MOD)
@@ -167,7 +167,7 @@ async def test_full_queue_applies_backpressure(
         world.publish(module)
         data, temp = world.zips[module], store.temp()
         temp.write(data)
-        checked = check_zip(FileKey(module, FileKind.ZIP), temp.size, temp.pread, from_stranger=False)
+        checked = check_zip(FileKey(module, FileKind.ZIP), temp.size, temp.pread, untrusted=False)
         await burst_queue.write_behind.put(admit(checked, SOURCE, []), temp)
 
     for number in range(4):

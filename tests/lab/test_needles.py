@@ -48,7 +48,7 @@ def test_base64_is_found_at_any_alignment(before: int, encode: Callable[[bytes],
 @pytest.mark.parametrize("name", [str(MODULE), f"{MODULE}/go.mod", MODULE.path, f"{MODULE.path}@latest"])
 def test_directory_keys_are_found_and_attributed_to_their_swarm(swarm: Swarm, name: str, tmp_path: Path) -> None:
     file = tmp_path / "packets"
-    file.write_bytes(b"\0" * 5 + swarm.key_of(name) + b"\0" * 5)
+    file.write_bytes(b"\0" * 5 + swarm.directory_key(name) + b"\0" * 5)
     found = count(file, needles(MODULE, (SWARM, PUBLIC)))
     assert {form for form, times in found.items() if times} == {f"hashed in {swarm.name}"}
 
@@ -64,7 +64,7 @@ def test_the_hash_of_a_file_is_found(encode: Callable[[bytes], bytes | str], tmp
 
 def test_the_keys_under_an_earlier_secret_count_too(tmp_path: Path) -> None:
     file, later = tmp_path / "packets", Swarm(SWARM.name, bytes(32))
-    file.write_bytes(SWARM.key_of(MODULE.path) + later.key_of(MODULE.path))
+    file.write_bytes(SWARM.directory_key(MODULE.path) + later.directory_key(MODULE.path))
     assert count(file, needles(MODULE, (SWARM, later)))[f"hashed in {SWARM.name}"] == 2
 
 

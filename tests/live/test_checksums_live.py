@@ -112,4 +112,4 @@ async def test_the_proofs_of_a_cold_prometheus_build_take_seconds(tmp_path: Path
             duration, cpu = time.monotonic() - started_at, time.process_time() - cpu_at_start
             print(f"{len(modules)} proofs, {source.requests} requests, {duration:.1f} s, processor {cpu:.1f} s")
             assert duration < 60
-            assert all(node.held_proof(module) for module in modules)
+            assert all(node.cached_proof(module) for module in modules)

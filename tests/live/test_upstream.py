@@ -12,7 +12,7 @@ from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.upstream.goproxy_list import Upstream
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
 from tests.upstream.world import delivered
@@ -31,9 +31,9 @@ async def upstream() -> AsyncIterator[Upstream]:
     if go is None:
         pytest.skip("no go command")
     goproxy = (await trio.run_process([go, "env", "GOPROXY"], capture_stdout=True)).stdout.decode().strip()
-    reachability = OfflineState()
+    reachability = HostReachability()
     client = ProxyClient(reachability)
-    yield Upstream(parse_goproxy(goproxy), no_proxy=Patterns(), client=client, vcs=None, offline=reachability)
+    yield Upstream(parse_goproxy(goproxy), no_proxy=Patterns(), client=client, vcs=None, reachability=reachability)
     client.close()
 
 

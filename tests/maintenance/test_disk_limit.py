@@ -16,8 +16,8 @@ from p2pmods.control import store_commands
 from p2pmods.errors import StoreChanged, StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.maintenance import disk_limit as disk_limiter
-from p2pmods.maintenance.disk_limit import DiskLimiter, is_cut_off, limit_on
-from p2pmods.maintenance.limits import UpkeepLimits
+from p2pmods.maintenance.disk_limit import DiskLimiter, is_offline, limit_in_bytes
+from p2pmods.maintenance.limits import MaintenanceLimits
 from p2pmods.node import storage
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
@@ -31,11 +31,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
-    from p2pmods.store.types import HeldZip
+    from p2pmods.store.types import StoredZip
     from tests.world import Client, World
 
 MODULES = [ModuleVersion("example.org/acme/widget", f"v1.{number}.0") for number in range(5)]
-IN_USE = StoreLimits().in_use
+IN_USE = StoreLimits().in_use_duration
 
 
 def zip_of(module: ModuleVersion) -> FileKey:
@@ -45,7 +45,7 @@ def zip_of(module: ModuleVersion) -> FileKey:
 class Scene:
     """A store with one zip for each of MODULES, last requested in that order. None is in use."""
 
-    def __init__(self, store: Store, upkeep: UpkeepLimits | None = None) -> None:
+    def __init__(self, store: Store, upkeep: MaintenanceLimits | None = None) -> None:
         self.now = 1_700_000_000.0
         self.store = store
         self.limit: int | None = None
@@ -56,11 +56,11 @@ class Scene:
         self.disk_limiter = DiskLimiter(
             store,
             lambda: self.limit,
-            is_cut_off=lambda: self.is_cut_off,
+            is_offline=lambda: self.is_cut_off,
             locate=self.locate,
-            wait_calm=self.wait_calm,
+            wait_idle=self.wait_calm,
             clock=lambda: self.now,
-            limits=upkeep or UpkeepLimits(),
+            limits=upkeep or MaintenanceLimits(),
         )
 
     async def locate(self, keys: Iterable[FileKey]) -> set[FileKey]:
@@ -85,11 +85,11 @@ class Scene:
     @property
     def zips(self) -> list[int]:
         """The indexes of the zips that are still stored."""
-        return [number for number, module in enumerate(MODULES) if self.store.held(zip_of(module))]
+        return [number for number, module in enumerate(MODULES) if self.store.indexed_copies(zip_of(module))]
 
     def let_go(self, zips: int) -> None:
         """Set the limit so that exactly this many zips must be evicted."""
-        size = self.store.held(zip_of(MODULES[0]))[0].size
+        size = self.store.indexed_copies(zip_of(MODULES[0]))[0].size
         self.limit = int((self.held - (zips - 0.2) * size) / 0.6)
         assert self.held > 0.8 * self.limit, "too few to pass high water"
 
@@ -149,7 +149,7 @@ async def test_zips_that_no_peer_has_are_evicted_last_while_offline(scene: Scene
     assert scene.zips == [1, 2]
 
 
-@pytest.mark.limits(upkeep=UpkeepLimits(located=2))
+@pytest.mark.limits(maintenance=MaintenanceLimits(locate_batch_size=2))
 async def test_directory_is_queried_in_batches_until_enough_is_found(scene: Scene) -> None:
     scene.is_cut_off = True
     scene.elsewhere = {zip_of(module) for module in MODULES}
@@ -163,11 +163,11 @@ async def test_directory_is_not_queried_when_the_module_cache_has_enough(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     page, _ = scene.store.zips_page(None)
-    cached = [replace(entry, is_cached=entry.key.module in MODULES[2:4]) for entry in page]
+    cached = [replace(entry, in_module_cache=entry.key.module in MODULES[2:4]) for entry in page]
     monkeypatch.setattr(scene.store, "zips_page", lambda _after: (cached, None))
     evicted: list[FileKey] = []
 
-    def evict(found: HeldZip, _reason: str) -> int:
+    def evict(found: StoredZip, _reason: str) -> int:
         evicted.append(found.key)
         return found.size
 
@@ -178,7 +178,7 @@ async def test_directory_is_not_queried_when_the_module_cache_has_enough(
     assert (scene.asked, evicted) == ([], [zip_of(module) for module in MODULES[2:4]])
 
 
-@pytest.mark.limits(upkeep=UpkeepLimits(locating=0.0))
+@pytest.mark.limits(maintenance=MaintenanceLimits(locate_timeout=0.0))
 async def test_eviction_proceeds_when_the_directory_times_out(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def never_respond(_keys: object) -> None:
@@ -208,7 +208,7 @@ async def test_zips_in_use_are_kept_and_the_limiter_reports_being_stuck(
     assert scene.zips == []
 
 
-@pytest.mark.limits(upkeep=UpkeepLimits(evicted=1))
+@pytest.mark.limits(maintenance=MaintenanceLimits(evict_batch_size=1))
 async def test_zip_requested_during_eviction_is_kept(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """A build requests a zip after it was chosen for eviction but before it is removed."""
 
@@ -217,16 +217,16 @@ async def test_zip_requested_during_eviction_is_kept(scene: Scene, monkeypatch: 
         if scene.zips == [1, 2, 3, 4]:
             scene.store.get_nowait(zip_of(MODULES[1]))
 
-    monkeypatch.setattr(scene.disk_limiter, "_wait_calm", build)
+    monkeypatch.setattr(scene.disk_limiter, "_wait_idle", build)
     scene.let_go(3)
     await scene.disk_limiter.check()
     assert scene.zips == [1, 3, 4]
 
 
-@pytest.mark.limits(upkeep=UpkeepLimits(evicted=1))
+@pytest.mark.limits(maintenance=MaintenanceLimits(evict_batch_size=1))
 async def test_eviction_waits_for_a_burst_to_end(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     is_over = trio.Event()
-    monkeypatch.setattr(scene.disk_limiter, "_wait_calm", is_over.wait)
+    monkeypatch.setattr(scene.disk_limiter, "_wait_idle", is_over.wait)
     scene.is_cut_off = True
     scene.let_go(2)
     async with trio.open_nursery() as nursery:
@@ -266,7 +266,7 @@ async def test_failing_index_is_retried_with_backoff(
         raise StoreError("the disk is full")
 
     monkeypatch.setattr(scene.disk_limiter, "check", check)
-    with trio.move_on_after(UpkeepLimits().first_look + 10 * UpkeepLimits().look):
+    with trio.move_on_after(MaintenanceLimits().first_check_delay + 10 * MaintenanceLimits().check_interval):
         await scene.disk_limiter.run()
     assert calls == 4  # After 0, 1, 3 and 7 intervals.
 
@@ -289,20 +289,20 @@ def test_upstream_counts_as_offline_without_a_response_in_the_last_hour(
 ) -> None:
     """`last` is the number of seconds since the upstream's last success."""
     success = None if last is None else 10_000.0 - last
-    assert is_cut_off(UpstreamStatistics(state, is_captive, (), success, ()), now=10_000.0) is expected
+    assert is_offline(UpstreamStatistics(state, is_captive, (), success, ()), now=10_000.0) is expected
 
 
 def test_copies_are_refused_when_they_do_not_fit_or_nothing_can_be_evicted(scene: Scene) -> None:
     scene.limit = scene.held + 100
-    assert scene.disk_limiter.why_full() is None
-    assert scene.disk_limiter.why_full(99) is None
-    assert "disk_limit" in (scene.disk_limiter.why_full(100) or "")
+    assert scene.disk_limiter.full_reason() is None
+    assert scene.disk_limiter.full_reason(99) is None
+    assert "disk_limit" in (scene.disk_limiter.full_reason(100) or "")
     scene.disk_limiter.is_stuck = True
-    assert scene.disk_limiter.why_full() is not None
+    assert scene.disk_limiter.full_reason() is not None
     scene.limit = scene.held * 2
-    assert scene.disk_limiter.why_full() is None, "the store is below high water again"
+    assert scene.disk_limiter.full_reason() is None, "the store is below high water again"
     scene.limit = None
-    assert scene.disk_limiter.why_full(10**18) is None
+    assert scene.disk_limiter.full_reason(10**18) is None
 
 
 def test_zip_evicted_after_being_listed_is_not_reported_as_damaged(scene: Scene) -> None:
@@ -310,11 +310,11 @@ def test_zip_evicted_after_being_listed_is_not_reported_as_damaged(scene: Scene)
     scene.store.flush()
     gone = scene.store.zips_page(None)[0][0]
     assert scene.store.evict(gone, "") > 0
-    scene.store.held(zip_of(MODULES[1]))[0].path.unlink()
+    scene.store.indexed_copies(zip_of(MODULES[1]))[0].path.unlink()
     assert [set(scene.store.find_damaged(page)) for page in listed] == [{zip_of(MODULES[1])}]
 
 
-@pytest.mark.limits(store=StoreLimits(verified_bytes=500))
+@pytest.mark.limits(store=StoreLimits(verify_batch_bytes=500))
 def test_verify_reads_a_bounded_part_at_a_time(scene: Scene) -> None:
     files = [file for page in scene.store.pages() for file in page]
     parts = list(store_commands.verify_files(scene.store, None))
@@ -331,14 +331,14 @@ def test_percentage_limit_applies_to_the_stores_disk(tmp_path: Path, monkeypatch
         return SimpleNamespace(total=5000)
 
     monkeypatch.setattr(shutil, "disk_usage", usage)
-    assert limit_on(DiskLimit(None, 0.1), tmp_path) == 500
-    assert limit_on(DiskLimit(400, 0.1), tmp_path) == 400
+    assert limit_in_bytes(DiskLimit(None, 0.1), tmp_path) == 500
+    assert limit_in_bytes(DiskLimit(400, 0.1), tmp_path) == 400
     assert paths == [tmp_path, tmp_path]
 
 
 def test_percentage_limit_is_ignored_when_the_disk_size_is_unknown(tmp_path: Path) -> None:
-    assert limit_on(DiskLimit(10**9, 0.1), tmp_path / "gone") is None
-    assert limit_on(DiskLimit(10**9, None), tmp_path / "gone") == 10**9
+    assert limit_in_bytes(DiskLimit(10**9, 0.1), tmp_path / "gone") is None
+    assert limit_in_bytes(DiskLimit(10**9, None), tmp_path / "gone") == 10**9
 
 
 # Tests with a complete node.
@@ -354,7 +354,9 @@ async def fetch_all(client: Client) -> int:
     return used_bytes
 
 
-@pytest.mark.limits(upkeep=UpkeepLimits(first_look=0.0, look=0.05, look_stuck=0.05))
+@pytest.mark.limits(
+    maintenance=MaintenanceLimits(first_check_delay=0.0, check_interval=0.05, stuck_check_interval=0.05)
+)
 async def test_node_over_its_limit_evicts_zips_and_fetches_them_again(world: World) -> None:
     for number, module in enumerate(MODULES):
         world.publish(module, noise(200_000 + 2 * number))
@@ -365,7 +367,7 @@ async def test_node_over_its_limit_evicts_zips_and_fetches_them_again(world: Wor
     async with world.node(disk_limit=limit) as client:
         status = (await client.status())["held"]
         assert (status["bytes"], status["limit"], status["over"]) == (used_bytes, used_bytes, True)
-    usual, world.limits = world.limits, replace(world.limits, store=StoreLimits(in_use=0.0))
+    usual, world.limits = world.limits, replace(world.limits, store=StoreLimits(in_use_duration=0.0))
     async with world.node(disk_limit=limit) as client:
 
         async def has_shrunk() -> bool:
@@ -387,7 +389,9 @@ async def test_node_over_its_limit_evicts_zips_and_fetches_them_again(world: Wor
         assert world.asked(".zip") == zip_requests + 3
 
 
-@pytest.mark.limits(upkeep=UpkeepLimits(first_look=0.0, look=0.05, look_stuck=0.05))
+@pytest.mark.limits(
+    maintenance=MaintenanceLimits(first_check_delay=0.0, check_interval=0.05, stuck_check_interval=0.05)
+)
 async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_private_path(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -396,7 +400,7 @@ async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_priva
         for module in (MODULES[0], MODULES[1], ModuleVersion("private.example/plan", "v1.0.0"))
     )
     limits: list[int] = []
-    monkeypatch.setattr(storage, "limit_on", lambda _limit, _data: limits[0] if limits else None)
+    monkeypatch.setattr(storage, "limit_in_bytes", lambda _limit, _data: limits[0] if limits else None)
     async with open_room(world) as cluster:
         bob = await cluster.start("bob")
         ann = await cluster.start("ann", bob, private="private.example", no_proxy="")
@@ -409,11 +413,11 @@ async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_priva
             assert (await bob.get(FileKey(shared, kind))).status_code == 200
         await wait_offered(ann, shared)
         await cluster.stop(ann)
-        world.limits = replace(world.limits, store=StoreLimits(in_use=0.0))
+        world.limits = replace(world.limits, store=StoreLimits(in_use_duration=0.0))
         ann = await cluster.start("ann", bob, private="private.example", no_proxy="", offline=True)
         await wait_met(ann, bob)
         await wait_offered(ann, shared)
-        peers = ann.node.mesh.peers  # type: ignore[union-attr]
+        peers = ann.node.mesh.lookups  # type: ignore[union-attr]
         queried: list[FileKey] = []
         locate_all = peers.locate_all
 
@@ -428,7 +432,7 @@ async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_priva
             return not (await ann.status())["held"]["over"]
 
         await wait_until(is_within_limit)
-        remaining = [module for module in (private, alone, shared) if ann.node.store.held(zip_of(module))]
+        remaining = [module for module in (private, alone, shared) if ann.node.store.indexed_copies(zip_of(module))]
         assert remaining == [private, alone]
         assert zip_of(alone) in queried
         assert not any(key.module.path == private.path for key in queried)
@@ -463,9 +467,9 @@ async def test_zip_evicted_just_before_it_is_served_is_fetched_again(
 async def test_peer_only_zips_do_not_displace_zips_that_builds_use(scene: Scene) -> None:
     last = zip_of(MODULES[4])
     # Over the limit only if that zip counts.
-    scene.limit = int((scene.held - scene.store.held(last)[0].size / 2) / 0.8)
+    scene.limit = int((scene.held - scene.store.indexed_copies(last)[0].size / 2) / 0.8)
     scene.store.flush()
-    scene.disk_limiter.note_for_peers(last)
+    scene.disk_limiter.mark_peer_only(last)
     await scene.disk_limiter.check()
     assert scene.zips == [0, 1, 2, 3, 4]
     scene.now += 1
@@ -480,7 +484,7 @@ async def test_peer_only_zips_are_evicted_on_shutdown_unless_a_build_requested_t
         nursery.start_soon(scene.disk_limiter.run)
         scene.store.flush()
         for number in (1, 3):
-            scene.disk_limiter.note_for_peers(zip_of(MODULES[number]))
+            scene.disk_limiter.mark_peer_only(zip_of(MODULES[number]))
         scene.now += 1
         scene.store.get_nowait(zip_of(MODULES[3]))
         await trio.testing.wait_all_tasks_blocked()

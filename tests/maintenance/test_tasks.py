@@ -10,7 +10,7 @@ import trio
 
 from p2pmods.gomod.module import FileKey, ModuleVersion
 from p2pmods.maintenance import tasks
-from p2pmods.maintenance.limits import UpkeepLimits
+from p2pmods.maintenance.limits import MaintenanceLimits
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.store import Store
 from tests.polling import wait_until
@@ -41,7 +41,9 @@ async def test_scrub_runs_repeatedly(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(store, "scrub", scrub_and_report)
     idle: Any = SimpleNamespace(run=trio.sleep_forever)
     async with trio.open_nursery() as nursery:
-        await nursery.start(tasks.Upkeep(store, None, idle, idle, UpkeepLimits(first_scrub=0, rescrub=0)).run)
+        await nursery.start(
+            tasks.Maintenance(store, None, idle, idle, MaintenanceLimits(first_scrub_delay=0, scrub_interval=0)).run
+        )
         with trio.fail_after(20):
             assert [await rounds.receive() for _ in range(2)] == [1, 0]
         nursery.cancel_scope.cancel()
@@ -60,12 +62,12 @@ async def test_disabled_module_cache_is_removed_from_the_index(tmp_path: Path) -
     store.watch(lambda keys: token.run_sync_soon(sender.send_nowait, tuple(keys)))
     idle: Any = SimpleNamespace(run=trio.sleep_forever)
     async with trio.open_nursery() as nursery:
-        await nursery.start(tasks.Upkeep(store, None, idle, idle, UpkeepLimits()).run)
+        await nursery.start(tasks.Maintenance(store, None, idle, idle, MaintenanceLimits()).run)
         with trio.fail_after(20):
             assert await changes.receive() == (key("zip", LATER),)
         nursery.cancel_scope.cancel()
-    assert store.held(key("zip", LATER)) == []
-    assert store.held(key("zip"))
+    assert store.indexed_copies(key("zip", LATER)) == []
+    assert store.indexed_copies(key("zip"))
     store.close()
 
 
@@ -75,7 +77,7 @@ async def test_module_cache_scan_pauses_nine_tenths_of_the_time(
 ) -> None:
     monkeypatch.setattr(tasks, "time", SimpleNamespace(monotonic=lambda: 50.0))
     worked = iter([1.0, 3.0, 3.0])  # Two seconds of work.
-    throttle = tasks._resting(lambda: next(worked), UpkeepLimits().share, after=after)
+    throttle = tasks._make_throttle(lambda: next(worked), MaintenanceLimits().scan_duty_cycle, after=after)
     await trio.to_thread.run_sync(throttle)
     started_at = trio.current_time()
     await trio.to_thread.run_sync(throttle)
@@ -90,7 +92,11 @@ async def test_shutdown_does_not_wait_for_the_module_cache_scan(tmp_path: Path) 
     idle: Any = SimpleNamespace(run=trio.sleep_forever)
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
-            await nursery.start(tasks.Upkeep(store, cache, idle, idle, UpkeepLimits(unrested=0, share=1e-12)).run)
-            await wait_until(lambda: store.held(key("zip", LATER)))
+            await nursery.start(
+                tasks.Maintenance(
+                    store, cache, idle, idle, MaintenanceLimits(unthrottled_duration=0, scan_duty_cycle=1e-12)
+                ).run
+            )
+            await wait_until(lambda: store.indexed_copies(key("zip", LATER)))
             nursery.cancel_scope.cancel()
     store.close()

@@ -8,9 +8,9 @@ from typing import Any
 import trio
 
 from p2pmods.mesh.sharing_policy import SharingPolicy
-from p2pmods.mesh.transfer.streaming_gate import Gate
+from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 from p2pmods.trust.evidence import SumdbProof
-from p2pmods.trust.files import Statement
+from p2pmods.trust.files import ExpectedHash
 from p2pmods.upstream.sink import BytesSink
 
 
@@ -32,12 +32,12 @@ class FakeCall:
         self.answer = code
 
 
-def open_gate(path: str = "example.org/acme/widget") -> Gate:
+def open_gate(path: str = "example.org/acme/widget") -> StreamingGate:
     """Return an open gate, as for a zip that the checksum database lists and that comes from a public source."""
     policy = SharingPolicy("sum.example.org", lambda _path: False, is_public=True)
-    gate = Gate(path, policy, lambda _server: True)
+    gate = StreamingGate(path, policy, lambda _server: True)
     gate.comes_from_peer()
-    gate.state(Statement("h1:x", SumdbProof("sum.example.org", 0, 1)))
+    gate.set_expected_hash(ExpectedHash("h1:x", SumdbProof("sum.example.org", 0, 1)))
     return gate
 
 

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.protocol.directory.slow_peer import PatienceLimits
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.roles.messages import WhoDirects
-from p2pmods.protocol.transfer.limits import ReceivingLimits
+from p2pmods.protocol.transfer.limits import DownloadLimits
 from tests.mesh.hostile_peer import Eve, open_eve, versions_at
 from tests.polling import wait_until
 from tests.world import Client, World, open_room
@@ -26,8 +26,10 @@ if TYPE_CHECKING:
 
 HASTY = pytest.mark.limits(  # a tenth of the usual timeouts
     mesh=MeshLimits(
-        patience=PatienceLimits(grace=0.3, renewal=0.2, excuse=0.5, still=1.5),
-        receiving=ReceivingLimits(busy_pause=0.01, last_pieces=0.1, size=1 << 20, small=0.5),
+        slow_peer=SlowPeerLimits(budget=0.3, first_extension=0.2, extension=0.5, max_stall=1.5),
+        download=DownloadLimits(
+            busy_retry_delay=0.01, last_pieces_timeout=0.1, max_size=1 << 20, metadata_timeout=0.5
+        ),
     )
 )
 
@@ -64,7 +66,7 @@ class Scene:
     async def ask_for_directors_again(self) -> None:
         """Make Ann request the list of directors from Eve again, as she does on a new network."""
         count_before = self.eve.count(WhoDirects)
-        self.mesh._moved(0, lambda _here: True)
+        self.mesh._rejoin(0, lambda _here: True)
         await wait_until(lambda: self.eve.count(WhoDirects) != count_before)
 
     async def check_kept(self) -> None:

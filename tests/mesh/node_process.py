@@ -54,7 +54,7 @@ async def say_whom_it_knows(client: Client) -> None:
     assert client.node.mesh is not None
     known: frozenset[str] = frozenset()
     while True:
-        current = client.node.mesh.peers.known
+        current = client.node.mesh.lookups.other_directors
         if current != known:
             known = current
             say("knows", *sorted(known))

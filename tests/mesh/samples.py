@@ -11,7 +11,7 @@ from structlog.testing import LogCapture
 
 from p2pmods.config.values import Address
 from p2pmods.mesh.discovery.interfaces import Interface
-from p2pmods.protocol.identity.key import id_of_public
+from p2pmods.protocol.identity.key import id_from_public_key
 
 if TYPE_CHECKING:
     from collections.abc import MutableMapping
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 def node(name: str) -> str:
     """Return a deterministic node ID for `name`."""
-    return id_of_public(name.encode().ljust(32, b"."))
+    return id_from_public_key(name.encode().ljust(32, b"."))
 
 
 ANN, BOB, EVE = node("ann"), node("bob"), node("eve")
@@ -39,7 +39,7 @@ def at(text: str) -> Address:
 def interface(name: str, kind: InterfaceKind, *addresses: str, is_used: bool | None = None) -> Interface:
     """Return an interface with addresses such as 10.0.0.1/24. By default, it is used if its kind is a LAN."""
     parsed = tuple(ipaddress.ip_interface(address) for address in addresses)
-    return Interface(name, 1, kind, parsed, kind.is_ordinary if is_used is None else is_used)
+    return Interface(name, 1, kind, parsed, kind.is_lan if is_used is None else is_used)
 
 
 def captured_log(monkeypatch: pytest.MonkeyPatch, module: ModuleType) -> list[MutableMapping[str, Any]]:

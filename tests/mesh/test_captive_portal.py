@@ -10,7 +10,7 @@ import trio
 
 from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod.module import ModuleVersion
-from p2pmods.mesh.membership.bans import Penalties
+from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.protocol.directory.claimant import Claimant
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
@@ -52,7 +52,7 @@ async def test_metadata_comes_from_a_home_with_a_working_upstream(
 
 
 @pytest.mark.parametrize(("fault", "is_unreachable"), [(faults.login_page(), True), (faults.status(403), False)])
-@pytest.mark.limits(search=SearchLimits(another=0.0))
+@pytest.mark.limits(search=SearchLimits(peer_download_wait=0.0))
 async def test_fetcher_reports_whether_its_upstream_was_unreachable(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch, fault: faults.Fault, *, is_unreachable: bool
 ) -> None:
@@ -60,7 +60,7 @@ async def test_fetcher_reports_whether_its_upstream_was_unreachable(
 
     def record_failure(self: Claimant, *, out_of_reach: bool = False) -> list[ClaimAction]:
         reported.append(out_of_reach)
-        return failed(self, out_of_reach=out_of_reach)
+        return failed(self, unreachable=out_of_reach)
 
     monkeypatch.setattr(Claimant, "failed", record_failure)
     ann = await room.start("ann")
@@ -72,12 +72,12 @@ async def test_fetcher_reports_whether_its_upstream_was_unreachable(
     assert reported == [is_unreachable]
 
 
-@pytest.mark.limits(upstream=UpstreamLimits(probe_every=0.05))
+@pytest.mark.limits(upstream=UpstreamLimits(probe_interval=0.05))
 async def test_bans_are_lifted_when_the_upstream_returns(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     unbanned = trio.Event()
-    monkeypatch.setattr(Penalties, "pardon_all", lambda _: unbanned.set())
+    monkeypatch.setattr(PeerBans, "unban_all", lambda _: unbanned.set())
     unreachable = FakeUpstream()
     async with unreachable.running():
         url = unreachable.url
@@ -91,7 +91,7 @@ async def test_bans_are_lifted_when_the_upstream_returns(
         assert (await ann.status())["upstream"]["state"] == "online"
 
 
-@pytest.mark.limits(search=SearchLimits(another=1.0))
+@pytest.mark.limits(search=SearchLimits(peer_download_wait=1.0))
 async def test_without_any_upstream_later_requests_fail_at_once(world: World, room: Room) -> None:
     ann = await room.start("ann")
     module, other = world.publish(), world.publish(ModuleVersion("example.org/acme/other", "v1.0.0"))

@@ -48,7 +48,7 @@ async def test_new_key_is_saved_and_reported(world: World, room: Room) -> None:
     bob = await start_from_image(world, room, "bob")
     assert bob.node.mesh is not None
     data = bob.node.config.data
-    bob.node.mesh.cloned.set()
+    bob.node.mesh.key_cloned.set()
     await wait_until(lambda: json.loads((data / "node.json").read_text())["node_id"] != CLONED)
     assert json.loads((data / "node.json").read_text())["node_id"] == bob.node.node_id
     assert node_id(parse_key((data / "identity.key").read_bytes())) == bob.node.node_id
@@ -66,12 +66,12 @@ async def test_new_key_is_used_even_if_it_cannot_be_saved(
     monkeypatch.setattr(swarm_runner, "replace", full)
     bob = await start_from_image(world, room, "bob")
     assert bob.node.mesh is not None
-    bob.node.mesh.cloned.set()
+    bob.node.mesh.key_cloned.set()
     await wait_until(lambda: bob.node.node_id != CLONED)
     assert node_id(parse_key((bob.node.config.data / "identity.key").read_bytes())) == CLONED
 
 
-@pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(again_after=0.1)))
+@pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(restart_delay=0.1)))
 async def test_busy_port_is_retried_while_the_api_works(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -87,7 +87,7 @@ async def test_busy_port_is_retried_while_the_api_works(
         return Mesh(*arguments)  # type: ignore[arg-type]
 
     monkeypatch.setattr(swarm_runner, "Mesh", fail_twice)
-    before.cloned.set()
+    before.key_cloned.set()
     await wait_until(lambda: bob.node.mesh is not before)
     assert len(tries) == 3
     assert (await bob.status())["node_id"] == bob.node.node_id != CLONED

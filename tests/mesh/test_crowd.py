@@ -11,11 +11,11 @@ from p2pmods.errors import PeerRefused
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.links.limits import LinkLimits
-from p2pmods.protocol.directory.messages import AdvertThrough, AskHome, Entrust, Lookup
+from p2pmods.protocol.directory.messages import ForwardToHome, LeafAdvert, Lookup, Replicate
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.membership.seats import Seats
-from p2pmods.protocol.roles.machine import CROWD_REFRESH
-from p2pmods.protocol.transfer.messages import GetSmall
+from p2pmods.protocol.roles.machine import CROWD_POLL_INTERVAL
+from p2pmods.protocol.transfer.messages import GetMetadata
 from p2pmods.protocol.wire.codec import encode
 from tests.mesh.test_two_nodes import download
 from tests.polling import wait_until
@@ -23,7 +23,10 @@ from tests.world import WIDGET
 
 DIRECTORS = 5
 pytestmark = pytest.mark.limits(
-    mesh=MeshLimits(seats=Seats(crowd=DIRECTORS, enough=DIRECTORS), links=LinkLimits(idle_of_leaf=0.0, tick=1000))
+    mesh=MeshLimits(
+        seats=Seats(crowd_threshold=DIRECTORS, target=DIRECTORS),
+        links=LinkLimits(leaf_idle_timeout=0.0, idle_check_interval=1000),
+    )
 )
 
 
@@ -45,11 +48,11 @@ async def leaf(room, name, directors, **settings):
     links, best = client.node.mesh.links, homes(client.node_id.encode(), [item.node_id for item in directors])
 
     def is_settled():
-        links.tidy()
-        return view(client).through == best and links.linked() == set(best)
+        links.close_idle()
+        return view(client).via_directors == best and links.linked() == set(best)
 
     # Otherwise a new link would be closed before its first request.
-    await wait_until(lambda: view(client).through == best)
+    await wait_until(lambda: view(client).via_directors == best)
     await wait_until(is_settled)
     return client
 
@@ -59,13 +62,13 @@ def at_far_home(client, kind):
     mesh = client.node.mesh
     for number in range(1000):
         module = ModuleVersion(WIDGET.path, f"v1.{number}.0")
-        key = mesh.swarm.object_key(module) if kind is FileKind.ZIP else mesh.peers._mod_key(module)
-        if mesh._rendezvous.homes(key)[0] not in view(client).through:
+        key = mesh.swarm.object_key(module) if kind is FileKind.ZIP else mesh.lookups._mod_key(module)
+        if mesh._rendezvous.homes(key)[0] not in view(client).via_directors:
             yield module
 
 
 async def holders(client, module):
-    return [item.node for item in await client.node.mesh.peers.locate(FileKey(module, FileKind.ZIP))]
+    return [item.node for item in await client.node.mesh.lookups.locate(FileKey(module, FileKind.ZIP))]
 
 
 async def wait_held(client, module, nodes):
@@ -98,11 +101,11 @@ async def test_leaf_downloads_a_zip_that_another_leaf_cached_before_joining(worl
 async def test_leaf_with_a_lease_learns_the_current_homes_immediately(world, room, directors):
     world.publish()
     leo = await leaf(room, "leo", directors)
-    gone, *staying = sorted(directors, key=lambda item: item.node_id in view(leo).through)
+    gone, *staying = sorted(directors, key=lambda item: item.node_id in view(leo).via_directors)
     await room.stop(gone)
     await wait_until(lambda: all(gone.node_id not in view(item).directors for item in staying))
     await download(leo)
-    with trio.fail_after(CROWD_REFRESH / 10):  # sooner than its next periodic refresh
+    with trio.fail_after(CROWD_POLL_INTERVAL / 10):  # sooner than its next periodic refresh
         await wait_until(lambda: gone.node_id not in view(leo).directors)
 
 
@@ -123,7 +126,7 @@ async def test_leaf_stays_advertised_when_its_directors_leave(world, room, direc
         await download(alone)
         await alone.wait_proven()
     leo = await leaf(room, "leo", directors, offline=True)
-    gone = view(leo).through[:2]
+    gone = view(leo).via_directors[:2]
     for director in directors:
         if director.node_id in gone:
             await room.stop(director)
@@ -135,33 +138,33 @@ async def test_leaf_stays_advertised_when_its_directors_leave(world, room, direc
 async def test_metadata_comes_from_its_home_without_a_direct_link(world, room, directors, monkeypatch):
     leo = await leaf(room, "leo", directors)
     module = world.publish(next(at_far_home(leo, FileKind.MOD)))
-    monkeypatch.setattr(leo.node.mesh.links, "is_linked", view(leo).through.__contains__)
+    monkeypatch.setattr(leo.node.mesh.links, "is_linked", view(leo).via_directors.__contains__)
     request_spy = Mock(wraps=leo.node.mesh.links.request)
     monkeypatch.setattr(leo.node.mesh.links, "request", request_spy)
-    home, metadata = await leo.node.mesh.peers.small(FileKey(module, FileKind.MOD), 20)
+    home, metadata = await leo.node.mesh.lookups.metadata(FileKey(module, FileKind.MOD), 20)
     assert metadata.files.mod == f"module {module.path}\n".encode()
     sent = [call.args[1] for call in request_spy.call_args_list]
-    assert [item.home for item in sent if isinstance(item, AskHome)] == [home]
-    assert not any(isinstance(item, GetSmall) for item in sent)
+    assert [item.home for item in sent if isinstance(item, ForwardToHome)] == [home]
+    assert not any(isinstance(item, GetMetadata) for item in sent)
 
 
 async def test_director_forwards_only_directory_requests(room, directors):
     leo = await leaf(room, "leo", directors)
-    via, home = view(leo).through[:2]
-    for request in (b"", b"\xc1", encode(Entrust(())), encode(AskHome("a" * 52, b""))):
+    via, home = view(leo).via_directors[:2]
+    for request in (b"", b"\xc1", encode(Replicate(())), encode(ForwardToHome("a" * 52, b""))):
         with pytest.raises(PeerRefused, match="not a directory request"):
-            await leo.node.mesh.links.request(via, AskHome(home, request), deadline=trio.current_time() + 20)
+            await leo.node.mesh.links.request(via, ForwardToHome(home, request), deadline=trio.current_time() + 20)
 
 
 async def test_leaf_neither_acts_as_a_home_nor_forwards_for_others(room, directors):
     leo, mia = await leaf(room, "leo", directors), await leaf(room, "mia", directors)
-    links, via, lookup = leo.node.mesh.links, view(leo).through[0], encode(Lookup((str(WIDGET),)))
+    links, via, lookup = leo.node.mesh.links, view(leo).via_directors[0], encode(Lookup((str(WIDGET),)))
     deadline = trio.current_time() + 20
-    await links.dial(mia.node.mesh.presence.best, deadline=deadline)
-    advert = AdvertThrough(bytes(8), 0, True, leo.node.mesh.own_record.record.raw, (), ())
+    await links.dial(mia.node.mesh.local_addresses.best, deadline=deadline)
+    advert = LeafAdvert(bytes(8), 0, True, leo.node.mesh.records.record.raw, (), ())
     for node, message in (
-        (via, AskHome(mia.node_id, lookup)),
-        (mia.node_id, AskHome(via, lookup)),
+        (via, ForwardToHome(mia.node_id, lookup)),
+        (mia.node_id, ForwardToHome(via, lookup)),
         (mia.node_id, advert),
     ):
         with pytest.raises(PeerRefused, match="director"):

@@ -24,7 +24,7 @@ async def test_download_from_a_peer_does_not_wait_for_a_dead_uplink(world: World
     world.log.grow(300)
     latest = world.directory / "go" / "pkg" / "sumdb" / world.log.name / "latest"
     latest.parent.mkdir(parents=True)
-    latest.write_bytes(world.log.answer(f"/sumdb/{world.log.name}/latest")[1])
+    latest.write_bytes(world.log.respond(f"/sumdb/{world.log.name}/latest")[1])
     with swallowing() as dead:
         bob = await room.start("bob", ann, upstream=url_of(dead), gopath=str(world.directory / "go"))
         await wait_met(ann, bob)

@@ -14,7 +14,7 @@ from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.identity.records import Endpoint
-from p2pmods.protocol.transfer.messages import pack_news
+from p2pmods.protocol.transfer.messages import pack_announcement
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.seal import MAX_PLAIN, seal
 from tests.fuzz_messages import OddMessages
@@ -57,7 +57,7 @@ def odd_words(world: World, eve: Eve, *nodes: Client) -> OddMessages:
     """Return a generator of fuzzed messages from Eve that refer to these nodes and their files."""
     endpoints = [Endpoint("127.0.0.1", int(node.peer.rpartition(":")[2])) for node in nodes]
     meshes = [node.node.mesh for node in nodes if node.node.mesh is not None]
-    records = [eve.record, *(mesh.own_record.record.raw for mesh in meshes)]
+    records = [eve.record, *(mesh.records.record.raw for mesh in meshes)]
     keys = [key_of_file(SWARM, FileKey(WIDGET, kind)) for kind in (FileKind.MOD, FileKind.ZIP)]
     data = world.zips[WIDGET]
     hashes = [digest(data), h1_digest(zip_h1(WIDGET, data)) or b""]
@@ -102,7 +102,7 @@ async def test_fuzzed_requests_do_not_crash_a_node(world: World, tmp_path: Path)
         async with open_eve(tmp_path / "eve", ann) as eve:
             source = odd_words(world, eve, ann, bob)
             await send(eve, ann, source, COUNT)
-            assert eve.links.statistics().dialled < COUNT / 20  # The links stay open.
+            assert eve.links.statistics().dialed < COUNT / 20  # The links stay open.
         assert ann.node.mesh is not None
         await wait_met(ann, bob)
         await wait_offered(bob)
@@ -124,7 +124,7 @@ async def test_fuzzed_responses_do_not_crash_a_node(world: World, tmp_path: Path
                 with suppress(ValueError):
                     for _ in range(random.randrange(4)):
                         news: Any = source.next(random.choice(NEWS))
-                        await call.send(random.choice((pack_news(news), encode(news), random.randbytes(99))))
+                        await call.send(random.choice((pack_announcement(news), encode(news), random.randbytes(99))))
                     await call.end()  # Eve's links enforce the length that she announced.
 
             return answer

@@ -25,7 +25,7 @@ LEAVES = ("leo", "mia")
 def _leaves_refuse_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     """Close all incoming connections to LEAVES, as a firewall would."""
     refusing: set[int] = set()
-    welcome = Links._welcome
+    welcome = Links._on_accepted
 
     def open_some(listen: Any, data: Any, ports: Any) -> Any:
         sockets = open_sockets(listen, data, ports)
@@ -40,13 +40,15 @@ def _leaves_refuse_connections(monkeypatch: pytest.MonkeyPatch) -> None:
             welcome(links, sock, host)
 
     monkeypatch.setattr("p2pmods.mesh.mesh.open_sockets", open_some)
-    monkeypatch.setattr(Links, "_welcome", refuse)
+    monkeypatch.setattr(Links, "_on_accepted", refuse)
 
 
 async def wait_linked(leaf: Client, director: Client) -> None:
     """Wait until the leaf knows the director and has a link to it."""
     assert leaf.node.mesh is not None
-    await wait_until(lambda: director.node.node_id in leaf.node.mesh.peers.known & leaf.node.mesh.links.linked())
+    await wait_until(
+        lambda: director.node.node_id in leaf.node.mesh.lookups.other_directors & leaf.node.mesh.links.linked()
+    )
 
 
 async def start_leaves(room: Room) -> tuple[Client, Client, Client]:
@@ -61,7 +63,7 @@ async def start_leaves(room: Room) -> tuple[Client, Client, Client]:
 
 def is_director(client: Client) -> bool:
     assert client.node.mesh is not None
-    return client.node.mesh.own_record.is_director
+    return client.node.mesh.records.is_director
 
 
 async def test_leaf_stays_a_leaf_and_makes_a_director(room: Room) -> None:

@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, on_mains, read_interfaces
-from p2pmods.mesh.upload_policy import battery
+from p2pmods.mesh.upload_policy import battery_charge
 
 
 @pytest.mark.posix("ioctl")
@@ -54,5 +54,5 @@ def test_the_battery_counts_only_while_it_discharges(
     with monkeypatch.context() as patch:
         patch.setattr(psutil, "sensors_battery", sensors_battery)
         patch.setattr(sys, "platform", "darwin")
-        found = on_mains(), battery()
+        found = on_mains(), battery_charge()
     assert found == (mains, charge)

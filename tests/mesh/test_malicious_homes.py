@@ -13,29 +13,29 @@ from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.burst_detector import BurstDetector
-from p2pmods.ingest.prover import Proofs
+from p2pmods.ingest.prover import Prover
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.protocol.directory.lease import grant_terms
+from p2pmods.protocol.directory.lease import sign_lease
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
-    DATABASE,
     FAILED,
+    HAS_SUMDB,
     PROXY,
     UPLOADS,
-    Ability,
+    ActiveDownload,
     Advert,
-    Advertised,
-    Alone,
-    BeingFetched,
+    AdvertAck,
+    Capabilities,
     Claim,
-    Found,
+    FetchYourself,
     Grant,
+    GrantIntent,
+    GrantIntentReply,
     Holder,
     Holding,
-    Intend,
-    Intended,
     Location,
     Lookup,
+    LookupReply,
     Providers,
     Release,
     Renew,
@@ -44,21 +44,21 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
-from p2pmods.protocol.roles.messages import DialBack, DialledBack, Directors, WhoDirects
-from p2pmods.protocol.transfer.limits import ReceivingLimits
+from p2pmods.protocol.roles.messages import DialBack, DialBackReply, Directors, WhoDirects
+from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import (
+    FETCH_YOURSELF,
     FETCHING,
-    MAX_SMALL_BODY,
+    MAX_METADATA_BODY,
     NOT_HELD,
     READY,
-    YOURSELF,
     FileHead,
     GetFile,
-    GetSmall,
-    SmallFiles,
-    SmallFilesBody,
-    SmallHead,
-    pack_small,
+    GetMetadata,
+    MetadataBody,
+    MetadataFiles,
+    MetadataHead,
+    pack_metadata,
 )
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, NotHeld, RecordBundle
 from p2pmods.testing import upstream_faults as faults
@@ -79,8 +79,8 @@ EVIL_MOD = b"module example.org/evil\n"
 # Metadata
 
 
-def small(files: SmallFiles, record: RecordBundle | None = None) -> Handler:
-    return sending(SmallHead(READY), pack_small(SmallFilesBody(files, record)))
+def small(files: MetadataFiles, record: RecordBundle | None = None) -> Handler:
+    return sending(MetadataHead(READY), pack_metadata(MetadataBody(files, record)))
 
 
 async def check_small(scene: Scene, module: ModuleVersion) -> None:
@@ -111,22 +111,22 @@ def info_of(version: str, time: str = "2024-01-02T03:04:05Z") -> bytes:
 async def test_mod_contradicted_by_its_record_gets_the_home_banned(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
     record = await record_of(scene, module)
-    scene.eve.answers[GetSmall] = small(SmallFiles(None, EVIL_MOD), record)
+    scene.eve.answers[GetMetadata] = small(MetadataFiles(None, EVIL_MOD), record)
     await check_small(scene, module)
-    assert scene.eve.count(GetSmall) == 1
+    assert scene.eve.count(GetMetadata) == 1
     await check_small(scene, other)
-    assert scene.eve.count(GetSmall) == 1  # Eve is banned, so she is not asked again.
+    assert scene.eve.count(GetMetadata) == 1  # Eve is banned, so she is not asked again.
 
 
 async def test_mod_with_the_record_of_another_module_gets_the_home_banned(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
     record = await record_of(scene, other)
     genuine_mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
-    scene.eve.answers[GetSmall] = small(SmallFiles(None, genuine_mod), record)
+    scene.eve.answers[GetMetadata] = small(MetadataFiles(None, genuine_mod), record)
     await check_small(scene, module)
-    assert scene.eve.count(GetSmall) == 1
+    assert scene.eve.count(GetMetadata) == 1
     await check_small(scene, other)
-    assert scene.eve.count(GetSmall) == 1
+    assert scene.eve.count(GetMetadata) == 1
 
 
 async def test_mod_with_a_forged_record_gets_the_home_banned(scene: Scene) -> None:
@@ -135,25 +135,25 @@ async def test_mod_with_a_forged_record_gets_the_home_banned(scene: Scene) -> No
     evil = zip_h1(module, scene.world.zips[module])
     text = f"{module.path} {module.version} {evil}\n{module.path} {module.version}/go.mod {hash_go_mod(EVIL_MOD)}\n"
     forged = RecordBundle(genuine.id, text.encode(), genuine.note, genuine.tiles)
-    scene.eve.answers[GetSmall] = small(SmallFiles(info_of(module.version), EVIL_MOD), forged)
+    scene.eve.answers[GetMetadata] = small(MetadataFiles(info_of(module.version), EVIL_MOD), forged)
     await check_small(scene, module)
     await check_small(scene, other)
-    assert scene.eve.count(GetSmall) == 1
+    assert scene.eve.count(GetMetadata) == 1
 
 
 async def test_wrong_mod_without_a_record_gets_the_home_banned(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
-    scene.eve.answers[GetSmall] = small(SmallFiles(None, EVIL_MOD))
+    scene.eve.answers[GetMetadata] = small(MetadataFiles(None, EVIL_MOD))
     await check_small(scene, module)
     await check_small(scene, other)
-    assert scene.eve.count(GetSmall) == 1
+    assert scene.eve.count(GetMetadata) == 1
 
 
 async def test_mod_without_record_waits_for_the_database(scene: Scene) -> None:
     """The wait lasts as long as the database takes, because a peer's file is useless without a proof."""
     module = scene.next_version()
     genuine_mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
-    scene.eve.answers[GetSmall] = small(SmallFiles(None, genuine_mod))
+    scene.eve.answers[GetMetadata] = small(MetadataFiles(None, genuine_mod))
 
     async def late(exchange: faults.Exchange) -> None:
         await trio.sleep(1)
@@ -168,7 +168,7 @@ async def test_mod_without_record_waits_for_the_database(scene: Scene) -> None:
 async def test_wrong_mod_is_not_served_while_the_database_is_unreachable(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault("/sumdb/", faults.status(503))
-    scene.eve.answers[GetSmall] = small(SmallFiles(None, EVIL_MOD))
+    scene.eve.answers[GetMetadata] = small(MetadataFiles(None, EVIL_MOD))
     response = await scene.ann.file(module, "mod")
     assert response.headers["P2pmods-Source"] == "upstream"
     assert response.content != EVIL_MOD
@@ -187,7 +187,7 @@ async def test_wrong_mod_is_not_served_while_the_database_is_unreachable(scene: 
 )
 async def test_invalid_info_is_rejected(scene: Scene, info: bytes) -> None:
     module = scene.next_version()
-    scene.eve.answers[GetSmall] = small(SmallFiles(info, None))
+    scene.eve.answers[GetMetadata] = small(MetadataFiles(info, None))
     response = await scene.ann.file(module, "info")
     assert response.headers["P2pmods-Source"] == "upstream"
     assert response.json()["Version"] == module.version
@@ -196,7 +196,7 @@ async def test_invalid_info_is_rejected(scene: Scene, info: bytes) -> None:
 async def test_info_whose_time_contradicts_the_pseudo_version_is_rejected(scene: Scene) -> None:
     versions = (f"v0.0.0-20240102030405-{number:012x}" for number in range(1000))
     module = scene.world.publish(versions_at(scene.eve.node_id, scene.ann.node.node_id, versions)())
-    scene.eve.answers[GetSmall] = small(SmallFiles(info_of(module.version, "2030-01-02T03:04:05Z"), None))
+    scene.eve.answers[GetMetadata] = small(MetadataFiles(info_of(module.version, "2030-01-02T03:04:05Z"), None))
     response = await scene.ann.file(module, "info")
     assert response.headers["P2pmods-Source"] == "upstream"
     assert response.json()["Time"] == "2024-01-02T03:04:05Z"
@@ -205,7 +205,7 @@ async def test_info_whose_time_contradicts_the_pseudo_version_is_rejected(scene:
 async def test_only_version_and_time_of_a_peers_info_are_kept(scene: Scene) -> None:
     module = scene.next_version()
     info = b'{"Version":"' + module.version.encode() + b'","Time":"2024-01-02T03:04:05Z","Origin":{"URL":"evil"}}'
-    scene.eve.answers[GetSmall] = small(SmallFiles(info, None))
+    scene.eve.answers[GetMetadata] = small(MetadataFiles(info, None))
     response = await scene.ann.file(module, "info")
     assert response.headers["P2pmods-Source"] == "peer"
     assert response.json() == {"Version": module.version, "Time": "2024-01-02T03:04:05Z"}
@@ -213,23 +213,23 @@ async def test_only_version_and_time_of_a_peers_info_are_kept(scene: Scene) -> N
 
 async def babble(call: PeerRequest) -> None:
     """Send an endless body."""
-    await call.reply_stream(SmallHead(READY))
+    await call.reply_stream(MetadataHead(READY))
     while True:
         await call.send(bytes(1 << 16))
 
 
 async def promise(call: PeerRequest) -> None:
     """Respond with FETCHING, and never finish."""
-    await call.reply_stream(SmallHead(FETCHING))
+    await call.reply_stream(MetadataHead(FETCHING))
     await trio.sleep_forever()
 
 
 BAD_SMALL: dict[str, Handler] = {
     "no end": babble,
-    "just too long": sending(SmallHead(READY), bytes(MAX_SMALL_BODY + 1)),
-    "no body": replying(SmallHead(READY)),
-    "cut": sending(SmallHead(READY), b"\0\0\1\0abc"),
-    "nonsense": sending(SmallHead(READY), bytes(100)),
+    "just too long": sending(MetadataHead(READY), bytes(MAX_METADATA_BODY + 1)),
+    "no body": replying(MetadataHead(READY)),
+    "cut": sending(MetadataHead(READY), b"\0\0\1\0abc"),
+    "nonsense": sending(MetadataHead(READY), bytes(100)),
     "a promise": promise,
     "a head of another kind": replying(FileHead(1, None)),
 }
@@ -239,15 +239,15 @@ BAD_SMALL: dict[str, Handler] = {
 @pytest.mark.parametrize("way", list(BAD_SMALL))
 async def test_home_that_sends_malformed_metadata_is_banned(scene: Scene, way: str) -> None:
     module, other = scene.next_version(), scene.next_version()
-    scene.eve.answers[GetSmall] = BAD_SMALL[way]
+    scene.eve.answers[GetMetadata] = BAD_SMALL[way]
     await check_small(scene, module)
-    assert scene.eve.count(GetSmall) == 1
+    assert scene.eve.count(GetMetadata) == 1
     await check_small(scene, other)
-    assert scene.eve.count(GetSmall) == 1
+    assert scene.eve.count(GetMetadata) == 1
 
 
 NO_HELP: dict[str, Handler] = {
-    "yourself": replying(SmallHead(YOURSELF)),
+    "yourself": replying(MetadataHead(FETCH_YOURSELF)),
     "silence": silent,
     "a refusal": refusing(NOT_HELD),
 }
@@ -256,10 +256,10 @@ NO_HELP: dict[str, Handler] = {
 @pytest.mark.usefixtures("only_asked")
 @pytest.mark.parametrize("way", list(NO_HELP))
 async def test_useless_home_is_not_banned(scene: Scene, way: str) -> None:
-    scene.eve.answers[GetSmall] = NO_HELP[way]
+    scene.eve.answers[GetMetadata] = NO_HELP[way]
     for number in range(1, 4):
         await check_small(scene, scene.next_version())
-        assert scene.eve.count(GetSmall) == 2 * number
+        assert scene.eve.count(GetMetadata) == 2 * number
 
 
 @pytest.mark.parametrize(("upstream_takes", "source"), [(0.0, "upstream"), (0.5, "peer")])
@@ -269,21 +269,21 @@ async def test_slow_home_is_waited_for_as_long_as_upstream(scene: Scene, upstrea
         await faults.send(exchange)
 
     scene.world.upstream.fault(".mod", late)
-    scene.eve.answers[GetSmall] = replying(SmallHead(YOURSELF))
+    scene.eve.answers[GetMetadata] = replying(MetadataHead(FETCH_YOURSELF))
     for _ in range(3):
         assert (await scene.ann.file(scene.next_version(), "mod")).headers["P2pmods-Source"] == "upstream"
     module = scene.next_version()
     genuine_mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
 
     async def hesitate(call: PeerRequest) -> None:
-        await trio.sleep(3 * SearchLimits().home)
-        await small(SmallFiles(None, genuine_mod))(call)
+        await trio.sleep(3 * SearchLimits().min_home_timeout)
+        await small(MetadataFiles(None, genuine_mod))(call)
 
-    scene.eve.answers[GetSmall] = hesitate
+    scene.eve.answers[GetMetadata] = hesitate
     assert (await scene.ann.file(module, "mod")).headers["P2pmods-Source"] == source
 
 
-@pytest.mark.limits(mesh=MeshLimits(receiving=ReceivingLimits(small=1.5)))
+@pytest.mark.limits(mesh=MeshLimits(download=DownloadLimits(metadata_timeout=1.5)))
 async def test_a_home_gets_more_time_while_other_requests_are_slow_too(scene: Scene) -> None:
     """On a busy uplink every request is slow. Giving up on the home would send its files over the uplink twice."""
     keys = [FileKey(scene.next_version(), FileKind.MOD) for _ in range(2)]
@@ -292,12 +292,12 @@ async def test_a_home_gets_more_time_while_other_requests_are_slow_too(scene: Sc
 
     async def queue(call: PeerRequest) -> None:
         await trio.sleep(delays[call.message.version])
-        await small(SmallFiles(None, b"module m\n"))(call)
+        await small(MetadataFiles(None, b"module m\n"))(call)
 
     async def request(key: FileKey) -> None:
-        found.append(await scene.ann.node.mesh.peers.small(key, 20) is not None)
+        found.append(await scene.ann.node.mesh.lookups.metadata(key, 20) is not None)
 
-    scene.eve.answers[GetSmall] = queue
+    scene.eve.answers[GetMetadata] = queue
     async with trio.open_nursery() as nursery:
         for key in keys:
             nursery.start_soon(request, key)
@@ -310,10 +310,10 @@ async def test_a_slow_home_is_waited_for_when_no_client_waits(scene: Scene) -> N
              for module in (asked, ahead)}  # fmt: skip
 
     async def hesitate(call: PeerRequest) -> None:
-        await trio.sleep(2 * SearchLimits().home_at_most)
-        await small(SmallFiles(None, files[call.message.version]))(call)
+        await trio.sleep(2 * SearchLimits().max_home_timeout)
+        await small(MetadataFiles(None, files[call.message.version]))(call)
 
-    scene.eve.answers[GetSmall] = hesitate
+    scene.eve.answers[GetMetadata] = hesitate
     sums = go_sum(scene.world, asked) + go_sum(scene.world, ahead)
     command = await Command.begin(scene.ann, sums, [])
     assert await command.get(asked, "mod") == 200
@@ -323,19 +323,19 @@ async def test_a_slow_home_is_waited_for_when_no_client_waits(scene: Scene) -> N
 
 
 async def test_extra_metadata_from_homes_is_bounded(scene: Scene) -> None:
-    scene.mesh.peers._extra.most = 1
+    scene.mesh.lookups._cached_responses.max_size = 1
     modules = [scene.next_version(), scene.next_version()]
 
     async def info_only(call: PeerRequest) -> None:
-        await small(SmallFiles(info_of(call.message.version), None))(call)
+        await small(MetadataFiles(info_of(call.message.version), None))(call)
 
-    scene.eve.answers[GetSmall] = info_only
+    scene.eve.answers[GetMetadata] = info_only
     for module in modules:
         assert (await scene.ann.file(module, "mod")).headers["P2pmods-Source"] == "upstream"
-    assert scene.eve.count(GetSmall) == 2
+    assert scene.eve.count(GetMetadata) == 2
     for module, asked in zip(reversed(modules), (2, 3), strict=True):
         assert (await scene.ann.file(module, "info")).headers["P2pmods-Source"] == "peer"
-        assert scene.eve.count(GetSmall) == asked
+        assert scene.eve.count(GetMetadata) == asked
 
 
 # Zips: providers and leases
@@ -353,13 +353,13 @@ def claim_answers(eve: Eve, ann: Client) -> dict[str, object]:
         "invented holders": Providers(invented, (b"", b"\xc1", bytes(600))),
         "nobody": Providers((), ()),
         "ann herself": Providers((Holder(ann.node.node_id, digest(data), 3, 0),), ()),
-        "wait for ann herself": Wait(BeingFetched(ann.node.node_id, TOKEN, 0), limited=False, record=None),
-        "wait for one invented": Wait(BeingFetched(unknown_node, TOKEN, 0), limited=False, record=b"\xc1"),
-        "a grant to eve": Grant(grant_terms(eve.key, key, eve.node_id, TOKEN)),
-        "a grant for another key": Grant(grant_terms(eve.key, key, ann.node.node_id, TOKEN)),
+        "wait for ann herself": Wait(ActiveDownload(ann.node.node_id, TOKEN, 0), limited=False, record=None),
+        "wait for one invented": Wait(ActiveDownload(unknown_node, TOKEN, 0), limited=False, record=b"\xc1"),
+        "a grant to eve": Grant(sign_lease(eve.key, key, eve.node_id, TOKEN)),
+        "a grant for another key": Grant(sign_lease(eve.key, key, ann.node.node_id, TOKEN)),
         "a message of another kind": NotHeld(),
-        "alone": Alone(0),
-        "alone, later": Alone(2000),
+        "alone": FetchYourself(0),
+        "alone, later": FetchYourself(2000),
     }
 
 
@@ -418,7 +418,7 @@ async def test_home_that_answers_adverts_is_unbanned(scene: Scene) -> None:
     del scene.eve.answers[Advert]
     await wait_heard(scene.eve, Advert)
     await wait_until(
-        lambda: scene.eve.node_id not in scene.mesh.blame.homes.struck(now=trio.current_time()), timeout=10
+        lambda: scene.eve.node_id not in scene.mesh.bans.homes.avoided(now=trio.current_time()), timeout=10
     )
     await scene.check_served_from_upstream(scene.next_version())
     assert scene.eve.count(Claim) == 2
@@ -437,7 +437,7 @@ async def test_home_grants_a_lease_and_then_sends_stop(scene: Scene) -> None:
     started = trio.Event()
 
     async def grant(call: PeerRequest) -> None:
-        await call.reply(Grant(grant_terms(scene.eve.key, key, scene.ann.node.node_id, TOKEN)))
+        await call.reply(Grant(sign_lease(scene.eve.key, key, scene.ann.node.node_id, TOKEN)))
 
     async def slowly(exchange: faults.Exchange) -> None:
         started.set()
@@ -449,7 +449,7 @@ async def test_home_grants_a_lease_and_then_sends_stop(scene: Scene) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.check_served_from_upstream, module)
         await started.wait()
-        growing = BeingFetched(scene.eve.node_id, bytes(16), 1000)
+        growing = ActiveDownload(scene.eve.node_id, bytes(16), 1000)
         await scene.eve.tell(scene.ann, Stop(key, TOKEN, growing, scene.eve.record))
     assert scene.eve.count(GetFile) >= 1
 
@@ -467,10 +467,10 @@ async def test_foreign_lease_notices_are_ignored(scene: Scene, kind: str) -> Non
         await faults.trickle(50, 0.05)(exchange)
 
     def notices(token: bytes) -> list[object]:
-        terms = grant_terms(eve.key, key, eve.node_id, token)
-        forged = grant_terms(STRANGER, key, eve.node_id, token)
+        terms = sign_lease(eve.key, key, eve.node_id, token)
+        forged = sign_lease(STRANGER, key, eve.node_id, token)
         found: dict[str, list[object]] = {
-            "stop": [Stop(key, token, BeingFetched(eve.node_id, token, 1 << 20), eve.record)],
+            "stop": [Stop(key, token, ActiveDownload(eve.node_id, token, 1 << 20), eve.record)],
             "release": [Release(key, token, FAILED), Release(key, token, 0, Holding(key, bytes(32), 3))],
             "renew": [
                 Renew(key, forged, 1 << 20, False, eve.record),
@@ -496,9 +496,9 @@ async def test_foreign_lease_notices_are_ignored(scene: Scene, kind: str) -> Non
 async def test_home_of_an_older_version_may_grant_at_once(scene: Scene) -> None:
     """An older home asks the other homes first, and waits for their responses."""
     key = SWARM.object_key(scene.next_version())
-    terms = grant_terms(scene.eve.key, key, scene.eve.node_id, TOKEN)
-    response = await scene.eve.ask(scene.ann, Intend(key, terms, scene.eve.record))
-    assert response.message == Intended(None, (), ())
+    terms = sign_lease(scene.eve.key, key, scene.eve.node_id, TOKEN)
+    response = await scene.eve.ask(scene.ann, GrantIntent(key, terms, scene.eve.record))
+    assert response.message == GrantIntentReply(None, (), ())
 
 
 @pytest.mark.parametrize("way", ["too few", "of another kind", "holders that do not exist"])
@@ -506,29 +506,29 @@ async def test_bad_lookup_response_during_an_outage_yields_not_found(scene: Scen
     module = scene.next_version()
     holder = Holder(node_id(STRANGER), bytes(32), 3, 0)
     answers: dict[str, object] = {
-        "too few": Found((), (b"\xc1",)),
-        "of another kind": SmallHead(READY),
-        "holders that do not exist": Found((Location((holder,), None),), (b"\xc1",)),
+        "too few": LookupReply((), (b"\xc1",)),
+        "of another kind": MetadataHead(READY),
+        "holders that do not exist": LookupReply((Location((holder,), None),), (b"\xc1",)),
     }
     scene.eve.answers[Lookup] = replying(answers[way])
     scene.world.upstream.fault("", faults.status(503))
     response = await scene.ann.file(module, "mod")
     assert response.status_code == 404, response.text  # As without peers, `go` moves on to the next proxy.
     assert "internal error" not in response.text
-    scene.world.upstream.behave()
+    scene.world.upstream.clear_faults()
     assert (await scene.ann.file(module, "mod")).status_code == 200
 
 
-@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(first_retry=0.02)))
+@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(first_retry_delay=0.02)))
 async def test_advert_is_repeated_after_a_malformed_response(scene: Scene) -> None:
-    answers = iter([replying(NotHeld()), replying(Advertised(bytes(8), 10**9)), replying(Advertised(bytes(8), None))])
+    answers = iter([replying(NotHeld()), replying(AdvertAck(bytes(8), 10**9)), replying(AdvertAck(bytes(8), None))])
     heard = trio.Event()
 
     async def respond_badly(call: PeerRequest) -> None:
         response = next(answers, None)
         if response is None:
             heard.set()
-            await call.reply(Advertised(call.message.session, call.message.sequence + 1))
+            await call.reply(AdvertAck(call.message.session, call.message.sequence + 1))
         else:
             await response(call)
 
@@ -539,7 +539,7 @@ async def test_advert_is_repeated_after_a_malformed_response(scene: Scene) -> No
 
 
 @pytest.mark.parametrize("proven", [True, False])
-@pytest.mark.limits(search=SearchLimits(lease_proof=0.3))
+@pytest.mark.limits(search=SearchLimits(lease_proof_timeout=0.3))
 async def test_fetched_zip_is_advertised_only_when_verified(scene: Scene, *, proven: bool) -> None:
     module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
     if not proven:
@@ -555,15 +555,15 @@ async def test_fetched_zip_is_advertised_only_when_verified(scene: Scene, *, pro
 async def test_lease_is_held_until_a_delayed_proof(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     waits, over = trio.Event(), trio.Event()
 
-    async def wait_idle(_proofs: Proofs) -> None:
+    async def wait_idle(_proofs: Prover) -> None:
         waits.set()
         await over.wait()
 
-    monkeypatch.setattr(BurstDetector, "is_on", lambda _burst, *, now: True)
+    monkeypatch.setattr(BurstDetector, "is_active", lambda _burst, *, now: True)
     monkeypatch.setattr(
-        BurstDetector, "wait", lambda _burst, *, now: 60.0
+        BurstDetector, "background_delay", lambda _burst, *, now: 60.0
     )  # Keep any commit from waking the proof queue.
-    monkeypatch.setattr(Proofs, "wait_calm", wait_idle)
+    monkeypatch.setattr(Prover, "wait_idle", wait_idle)
     module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
     assert (await scene.ann.file(module, "zip")).status_code == 200
     with trio.fail_after(20):
@@ -582,14 +582,15 @@ async def test_lease_is_held_until_a_delayed_proof(scene: Scene, monkeypatch: py
 
 async def test_adverts_per_node_are_limited(scene: Scene) -> None:
     keys = [
-        SWARM.key_of(f"example.org/flood@v1.0.{number}") for number in range(DirectoryLimits().keys_of_peer + 2000)
+        SWARM.directory_key(f"example.org/flood@v1.0.{number}")
+        for number in range(DirectoryLimits().max_keys_per_peer + 2000)
     ]
     for number, start in enumerate(range(0, len(keys), 256)):
         added = tuple([Holding(key, bytes(32), 1) for key in keys[start : start + 256]])
         advert = Advert(b"\1" * 8, number, number == 0, scene.eve.record, added, ())
         response = (await scene.eve.ask(scene.ann, advert)).message
-        assert response == Advertised(b"\1" * 8, number + 1)
-    assert len(scene.mesh.directory.server._home._providers.table) <= DirectoryLimits().keys_of_peer + 8
+        assert response == AdvertAck(b"\1" * 8, number + 1)
+    assert len(scene.mesh.directory.server._home._providers.table) <= DirectoryLimits().max_keys_per_peer + 8
     await scene.check_served_from_upstream(scene.next_version())
 
 
@@ -613,9 +614,9 @@ async def test_flood_of_record_requests_is_answered(scene: Scene) -> None:
     await scene.check_served_from_upstream(scene.next_version())
 
 
-@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(leases=20)))
+@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(max_leases=20)))
 async def test_claims_for_many_modules_are_limited(scene: Scene) -> None:
-    ability = Ability(PROXY, DATABASE | UPLOADS, 0)
+    ability = Capabilities(PROXY, HAS_SUMDB | UPLOADS, 0)
     next_version = versions_at(scene.ann.node.node_id, scene.eve.node_id)
     kinds: list[type] = []
 
@@ -627,8 +628,8 @@ async def test_claims_for_many_modules_are_limited(scene: Scene) -> None:
         for _ in range(60):
             nursery.start_soon(claim, next_version())
     assert kinds.count(Grant) == 20
-    assert kinds.count(Alone) == 40
-    assert len(scene.mesh.directory.server._home._cases) == 20
+    assert kinds.count(FetchYourself) == 40
+    assert len(scene.mesh.directory.server._home._key_states) == 20
     assert not scene.mesh.directory.server._pending
 
 
@@ -647,9 +648,9 @@ async def test_dial_back_uses_only_the_requesters_address(scene: Scene) -> None:
         nursery.start_soon(accept_and_close, listener[0])
         response = await scene.eve.ask(scene.ann, DialBack(port))
         nursery.cancel_scope.cancel()
-    assert response.message == DialledBack(None)  # The listener on that port is not Eve.
+    assert response.message == DialBackReply(None)  # The listener on that port is not Eve.
     mine = await scene.eve.ask(scene.ann, DialBack(scene.eve.links.port))
-    assert isinstance(mine.message, DialledBack)
+    assert isinstance(mine.message, DialBackReply)
     assert str(mine.message.endpoint) == f"127.0.0.1:{scene.eve.links.port}"
 
 
@@ -668,5 +669,5 @@ async def test_malformed_tree_head_raises_no_alarm(scene: Scene) -> None:
 
 async def test_unexpected_message_does_not_break_the_link(scene: Scene) -> None:
     with pytest.raises(PeerError):
-        await scene.eve.ask(scene.ann, Advertised(bytes(8), None))  # This message is not a request.
+        await scene.eve.ask(scene.ann, AdvertAck(bytes(8), None))  # This message is not a request.
     await scene.check_served_from_upstream(scene.next_version())

@@ -8,19 +8,19 @@ from typing import Any
 import pytest
 import trio
 
-from p2pmods.config.joined_swarms import OwnSwarm
+from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.errors import PeerRefused
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.mesh.directory.neighbor_queries import MORE_VOUCHERS
-from p2pmods.protocol.transfer.messages import GetManifest, Vouched
+from p2pmods.mesh.directory.neighbor_queries import EXTRA_MANIFESTS_TIMEOUT
+from p2pmods.protocol.transfer.messages import GetManifest, ManifestReply
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
 from tests.world import Client, Room, World, zip_h1
 
 LIB = ModuleVersion("corp.example/lib", "v1.2.0")
-TEAM = OwnSwarm("team", b"\x0e" * 32, patterns=Patterns("corp.example"))
+TEAM = PrivateSwarm("team", b"\x0e" * 32, patterns=Patterns("corp.example"))
 
 
 async def start(room: Room, name: str, *others: Client, **settings: Any) -> Client:
@@ -130,13 +130,13 @@ async def test_untrusted_signer_cannot_shut_out_a_trusted_one(
     world.publish(LIB, b"package lib // changed\n", recorded=False)
     assert await take(eve) == {200}
     if is_slower:
-        vouch = ann.node.swarms.meshes()[1].context.peer_files.vouch
+        vouch = ann.node.swarms.meshes()[1].context.peer_files.signed_manifest
 
-        async def late(module: ModuleVersion) -> Vouched | None:
-            await trio.sleep(2 * MORE_VOUCHERS)
+        async def late(module: ModuleVersion) -> ManifestReply | None:
+            await trio.sleep(2 * EXTRA_MANIFESTS_TIMEOUT)
             return await vouch(module)
 
-        monkeypatch.setattr(ann.node.swarms.meshes()[1].context.peer_files, "vouch", late)
+        monkeypatch.setattr(ann.node.swarms.meshes()[1].context.peer_files, "signed_manifest", late)
     named = {"offline": True, "signers": [ann.node_id]}
     bob = await start(room, "bob", ann, eve, **named)
     assert await take(bob) == {200}
@@ -156,7 +156,7 @@ async def test_invented_versions_do_not_displace_real_ones_from_the_list(
     assert await take(ann) == {200}
     made_up = [f"v1.9.{number}" for number in range(200)]
     [mesh] = eve.node.swarms.meshes()[1:]
-    monkeypatch.setattr(mesh.version_lists, "_deliverable", lambda _path: made_up)
+    monkeypatch.setattr(mesh.version_lists, "_shareable_versions", lambda _path: made_up)
     bob = await start(room, "bob", ann, eve, offline=True)
     assert (await bob.get(f"/{LIB.path}/@v/list")).text == f"{LIB.version}\n"
 
@@ -186,7 +186,7 @@ async def test_member_of_another_team_cannot_learn_which_versions_exist(world: W
     world.publish(LIB, recorded=False)
     ann = await start(room, "ann")
     assert await take(ann) == {200}
-    other = OwnSwarm("other", b"\x0d" * 32, patterns=Patterns("corp.example"))
+    other = PrivateSwarm("other", b"\x0d" * 32, patterns=Patterns("corp.example"))
     eve = await room.start("eve", offline=True)
     await join(ann, swarm=other)
     await join(eve, ann, swarm=other)

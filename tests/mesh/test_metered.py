@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from p2pmods.mesh import upload_policy
-from p2pmods.mesh.upload_policy import COMMAND, UploadPolicy, is_metered, why_not_give
+from p2pmods.mesh.upload_policy import BUSCTL_COMMAND, UploadPolicy, is_metered, suspend_reason
 from p2pmods.protocol.directory.messages import METERED, UPLOADS
 from tests.mesh.test_upload_policy import AUTO, OFF, SOME
 
@@ -71,16 +71,16 @@ async def test_silent_command_times_out(tmp_path: Path) -> None:
 
 
 def test_command_only_reads_one_property() -> None:
-    assert COMMAND[0] == "busctl"
-    assert "--auto-start=no" in COMMAND
-    assert COMMAND[-1] == "Metered"
+    assert BUSCTL_COMMAND[0] == "busctl"
+    assert "--auto-start=no" in BUSCTL_COMMAND
+    assert BUSCTL_COMMAND[-1] == "Metered"
 
 
 def test_metered_connection_stops_uploads_by_default() -> None:
-    assert why_not_give(AUTO, None, metered=True) == "the connection is metered"
-    assert why_not_give(AUTO, 100, metered=False) is None
+    assert suspend_reason(AUTO, None, metered=True) == "the connection is metered"
+    assert suspend_reason(AUTO, 100, metered=False) is None
     for limit in (OFF, SOME):
-        assert why_not_give(limit, None, metered=True) is None
+        assert suspend_reason(limit, None, metered=True) is None
 
 
 async def test_metered_node_does_not_fetch_for_others(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -91,21 +91,21 @@ async def test_metered_node_does_not_fetch_for_others(scene: Scene, monkeypatch:
         return metered[0]
 
     monkeypatch.setattr(upload_policy, "is_metered", fake_is_metered)
-    monkeypatch.setattr(upload_policy, "battery", lambda: None)
-    policy, ability = scene.mesh.policy, scene.mesh.context.ability
-    await UploadPolicy(AUTO, None, policy, lambda: None).look()
+    monkeypatch.setattr(upload_policy, "battery_charge", lambda: None)
+    policy, ability = scene.mesh.policy, scene.mesh.context.capabilities
+    await UploadPolicy(AUTO, None, policy, lambda: None).check()
     assert (await scene.ann.status())["mesh"]["reluctance"] == "the connection is metered"
     assert ability().flags & (METERED | UPLOADS) == METERED
     assert not ability().is_capable
-    await UploadPolicy(OFF, None, policy, lambda: None).look()
-    assert policy.reluctance is None
+    await UploadPolicy(OFF, None, policy, lambda: None).check()
+    assert policy.suspend_reason is None
     assert not ability().is_capable  # The user allows uploads, but homes still do not grant it leases.
-    await UploadPolicy(AUTO, False, policy, lambda: None).look()
+    await UploadPolicy(AUTO, False, policy, lambda: None).check()
     assert ability().is_capable
     metered[0] = None
-    await UploadPolicy(AUTO, True, policy, lambda: None).look()
+    await UploadPolicy(AUTO, True, policy, lambda: None).check()
     assert not ability().flags & UPLOADS
-    await UploadPolicy(AUTO, None, policy, lambda: None).look()
+    await UploadPolicy(AUTO, None, policy, lambda: None).check()
     assert ability().is_capable
 
 
@@ -118,6 +118,6 @@ async def test_metered_state_is_checked_after_a_sleep(scene: Scene, monkeypatch:
         return None
 
     monkeypatch.setattr(upload_policy, "is_metered", fake_is_metered)
-    scene.mesh._woke()
+    scene.mesh._on_resume()
     with trio.fail_after(10):
         await checked.wait()

@@ -67,7 +67,7 @@ async def test_version_blocked_by_the_corporate_proxy_is_not_fetched_from_teamma
     let_a_day_pass(bob)  # Until then, Bob's own download counts as the upstream's approval.
     world.upstream.fault(f"{LIB.path}/@v/", faults.status(403))
     assert (await get(LIB, "zip")).status_code == 403
-    world.upstream.behave()
+    world.upstream.clear_faults()
     assert (await get(LIB, "zip")).status_code == 200
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.membership.actions import Changed
 from tests.mesh.samples import interface
@@ -27,9 +27,9 @@ async def have(scene: Scene, monkeypatch: pytest.MonkeyPatch, *interfaces: Inter
     """Give Ann's machine these interfaces, and report the change to her."""
     port = scene.mesh.links.port
     monkeypatch.setattr(
-        "p2pmods.mesh.mesh.current_presence", lambda _listen, _port: (presence(interfaces, "", port), 0)
+        "p2pmods.mesh.mesh.read_local_addresses", lambda _listen, _port: (select_addresses(interfaces, "", port), 0)
     )
-    scene.mesh._changed()
+    scene.mesh._on_interfaces_changed()
     await trio.testing.wait_all_tasks_blocked(0.01)
 
 
@@ -39,37 +39,37 @@ def is_linked(scene: Scene) -> bool:
 
 async def test_starting_container_closes_no_links(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     await have(scene, monkeypatch, LO)
-    await scene.eve.links.dial(scene.mesh.presence.best, deadline=trio.current_time() + 5)
-    record, settled = scene.mesh.own_record.record, scene.mesh._cold_start.settled_at()
+    await scene.eve.links.dial(scene.mesh.local_addresses.best, deadline=trio.current_time() + 5)
+    record, settled = scene.mesh.records.record, scene.mesh._cold_start.warmed_up_at()
     await have(scene, monkeypatch, LO, DOCKER, VETH)
     assert is_linked(scene)
-    assert scene.mesh.own_record.record is record
-    assert scene.mesh._cold_start.settled_at() == settled
+    assert scene.mesh.records.record is record
+    assert scene.mesh._cold_start.warmed_up_at() == settled
 
 
 async def test_only_links_of_changed_interfaces_close(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     await have(scene, monkeypatch, LO)
-    home = scene.mesh.presence.best
+    home = scene.mesh.local_addresses.best
     await scene.eve.links.dial(home, deadline=trio.current_time() + 5)
-    record = scene.mesh.own_record.record
+    record = scene.mesh.records.record
     await have(scene, monkeypatch, LO, WIFI)
     assert is_linked(scene)
-    assert scene.mesh.own_record.record.record.endpoints != record.record.endpoints
+    assert scene.mesh.records.record.record.endpoints != record.record.endpoints
     await have(scene, monkeypatch, interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8", "127.0.0.9/8"))
     assert not is_linked(scene)
 
 
 async def test_sleep_closes_all_links(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     await have(scene, monkeypatch, LO)
-    await scene.eve.links.dial(scene.mesh.presence.best, deadline=trio.current_time() + 5)
-    scene.mesh._woke()
+    await scene.eve.links.dial(scene.mesh.local_addresses.best, deadline=trio.current_time() + 5)
+    scene.mesh._on_resume()
     await trio.testing.wait_all_tasks_blocked(0.01)
     assert not is_linked(scene)
 
 
 async def test_refuted_suspicion_lifts_bans(scene: Scene) -> None:
     mesh, eve = scene.mesh, scene.eve
-    mesh.blame.givers.strike(eve.node_id, now=trio.current_time(), is_silence=True)
-    assert mesh.blame.is_struck(eve.node_id)
-    mesh._heard([Changed(eve.node_id, open_record(eve.record))])
-    assert not mesh.blame.is_struck(eve.node_id)
+    mesh.bans.providers.ban(eve.node_id, now=trio.current_time(), timed_out=True)
+    assert mesh.bans.is_banned(eve.node_id)
+    mesh._on_membership_events([Changed(eve.node_id, open_record(eve.record))])
+    assert not mesh.bans.is_banned(eve.node_id)

@@ -25,8 +25,8 @@ def test_counts_by_peer_and_in_total() -> None:
     given.add("ann", 10)
     given.add("ann", 5, files=1)
     given.add("bob", 7, files=2)
-    assert given.of("ann") == FileTraffic(1, 15)
-    assert given.of("eve") == FileTraffic()
+    assert given.for_peer("ann") == FileTraffic(1, 15)
+    assert given.for_peer("eve") == FileTraffic()
     assert given.total == FileTraffic(3, 22)
 
 
@@ -36,20 +36,20 @@ def test_idle_peers_are_dropped_but_not_from_the_total() -> None:
         given.add(f"n{number}", 1)
     given.add("n0", 1)
     given.add("one more", 1)
-    assert given.of("n0") == FileTraffic(0, 2)
-    assert given.of("n1") == FileTraffic()
+    assert given.for_peer("n0") == FileTraffic(0, 2)
+    assert given.for_peer("n1") == FileTraffic()
     assert given.total.bytes == byte_counts.MAX_PEERS + 2
 
 
 def test_last_provider_is_remembered() -> None:
     seen = LastSeen(lambda: 1000.0)
-    seen.note(ZIP, [holder(ANN), holder(BOB)])
-    seen.note(ZIP, [])
+    seen.record(ZIP, [holder(ANN), holder(BOB)])
+    seen.record(ZIP, [])
     assert seen.last(ZIP) == Sighting(ANN, 1000.0)
 
 
 def test_last_providers_are_limited() -> None:
     seen = LastSeen(lambda: 1000.0)
-    for number in range(lookup_client.MAX_FILES + 1):
-        seen.note(FileKey(ModuleVersion("example.com/a", f"v1.0.{number}"), FileKind.ZIP), [holder(ANN)])
+    for number in range(lookup_client.MAX_SIGHTINGS + 1):
+        seen.record(FileKey(ModuleVersion("example.com/a", f"v1.0.{number}"), FileKind.ZIP), [holder(ANN)])
     assert seen.last(ZIP) is None

@@ -11,19 +11,19 @@ import pytest
 import trio
 
 from p2pmods.cli.client.sessions import open_session
-from p2pmods.config.joined_swarms import OwnSwarm
+from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_private
 from p2pmods.config.values import Address
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.gomod.h1 import h1_digest, hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.ingest.prover import Proofs
+from p2pmods.ingest.prover import Prover
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.transfer.messages import ZIP, GetByHash
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.trust.evidence import SumdbProof
-from p2pmods.trust.files import Statement
+from p2pmods.trust.files import ExpectedHash
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.world import WIDGET, Client, Room, World, wait_met, wait_offered, zip_h1
@@ -35,10 +35,10 @@ if TYPE_CHECKING:
     from p2pmods.config.private_lists import PrivateLists
     from p2pmods.mesh.transfer.receiver import ByteSink
 
-OFFICE = OwnSwarm("office", b"\x0f" * 32)
+OFFICE = PrivateSwarm("office", b"\x0f" * 32)
 
 
-async def join(client: Client, *others: Client, swarm: OwnSwarm = OFFICE) -> Any:
+async def join(client: Client, *others: Client, swarm: PrivateSwarm = OFFICE) -> Any:
     """As `p2pmods swarm join` with an invitation that names the others' addresses."""
     peers = [await address(other, swarm.name) for other in others]
     return await client.control("POST", "swarms", {**swarm.to_json(), "peers": peers})
@@ -90,7 +90,7 @@ async def test_two_that_join_while_they_run_give_each_other_what_go_sum_names(wo
 
 async def test_the_page_shows_a_colleague_of_two_swarms_once(world: World, room: Room) -> None:
     ann, bob = await start_strangers(world, room)
-    for swarm in (OFFICE, OwnSwarm("other", b"\xee" * 32)):
+    for swarm in (OFFICE, PrivateSwarm("other", b"\xee" * 32)):
         await join(ann, swarm=swarm)
         await join(bob, ann, swarm=swarm)
         await wait_members(bob, name=swarm.name)
@@ -106,7 +106,7 @@ async def test_the_swarm_of_the_settings_still_hears_of_new_files(world: World, 
     bob = await room.start("bob", ann)
     await wait_met(ann, bob)
     await join(ann)
-    await join(ann, swarm=OwnSwarm("other", b"\xee" * 32))
+    await join(ann, swarm=PrivateSwarm("other", b"\xee" * 32))
     await ann.control("DELETE", "swarms/other")
     world.publish()
     await download(ann)
@@ -180,10 +180,10 @@ async def test_colleagues_are_asked_before_the_public_swarm(
     assert (await unknown(WIDGET, "zip")).status_code == 503
     assert asked == [], "without a proof"
 
-    async def proven(*_arguments: object, **_named: object) -> list[Statement]:
-        return [Statement(other, SumdbProof("sum.example.org", 0, 1))]
+    async def proven(*_arguments: object, **_named: object) -> list[ExpectedHash]:
+        return [ExpectedHash(other, SumdbProof("sum.example.org", 0, 1))]
 
-    monkeypatch.setattr(Proofs, "statements", proven)
+    monkeypatch.setattr(Prover, "expected_hashes", proven)
     assert (await unknown(WIDGET, "zip")).status_code == 503
     assert asked == ["public"], "only then"
 
@@ -243,7 +243,7 @@ async def test_a_stranger_gets_nothing_of_what_members_get(world: World, room: R
     eve = await room.start("eve", ann, swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
     await wait_met(ann, eve)
     assert await get_zip(eve, world) == 503
-    await join(eve, ann, swarm=OwnSwarm("office", b"\xee" * 32))
+    await join(eve, ann, swarm=PrivateSwarm("office", b"\xee" * 32))
     assert (await members(ann), await members(eve)) == (0, 0), "the name alone opens nothing"
 
 
@@ -272,7 +272,7 @@ async def test_who_lacks_the_patterns_gets_the_answer_for_what_is_not_held(world
     ann, bob = await start_strangers(world, room)
     eve = await room.start("eve", ann, swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
     await wait_met(ann, eve)
-    other = OwnSwarm("other", b"\xee" * 32)
+    other = PrivateSwarm("other", b"\xee" * 32)
     for swarm in (other, TEAM):
         await join(ann, swarm=swarm)
     await join(eve, ann, swarm=other)
@@ -406,7 +406,7 @@ async def test_pause_counts_in_all_swarms_also_in_those_joined_later(world: Worl
     assert await get_zip(bob, world) == 503
     await ann.control("POST", "pause", {"paused": False})
     [mesh] = ann.node.swarms.meshes()[1:]
-    assert mesh.policy.gives
+    assert mesh.policy.is_uploading
 
 
 @pytest.mark.parametrize(
@@ -510,7 +510,7 @@ async def test_a_cloned_machine_gets_one_new_key_for_all_its_swarms(world: World
 
     for mesh in (ann.node.mesh, *own()):
         assert mesh is not None
-        mesh.cloned.set()
+        mesh.key_cloned.set()
     with trio.fail_after(20):
         while {mesh.node_id for mesh in own()} != {ann.node_id} or ann.node_id == was:  # noqa: ASYNC110
             await trio.sleep(0.02)
@@ -520,4 +520,4 @@ async def test_a_cloned_machine_gets_one_new_key_for_all_its_swarms(world: World
 
 def test_an_invitations_addresses_are_kept() -> None:
     swarm = replace(OFFICE, peers=(Address("127.0.0.1", 3072),))
-    assert OwnSwarm.from_json(swarm.to_json()) == swarm
+    assert PrivateSwarm.from_json(swarm.to_json()) == swarm

@@ -10,21 +10,21 @@ import trio
 from p2pmods.errors import PeerError, Refused, Unavailable
 from p2pmods.fetch.peers import metadata_cache
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.limits import ForPeersLimits
-from p2pmods.maintenance.limits import UpkeepLimits
+from p2pmods.ingest.limits import PeerFetchLimits
+from p2pmods.maintenance.limits import MaintenanceLimits
 from p2pmods.mesh.transfer.relay import RelayJob
 from p2pmods.protocol.transfer.messages import (
     INFO,
     MOD,
     FileHead,
     GetFile,
-    GetSmall,
-    SmallFiles,
-    SmallFilesBody,
-    unpack_small,
+    GetMetadata,
+    MetadataBody,
+    MetadataFiles,
+    unpack_metadata,
 )
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
-from p2pmods.sumdb_client.peer_heads import PeerHead
+from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
@@ -47,13 +47,13 @@ def own_version(scene: Scene) -> Callable[..., ModuleVersion]:
     return lambda **settings: scene.world.publish(versions(), **settings)
 
 
-def question(module: ModuleVersion, kind: int = MOD) -> GetSmall:
-    return GetSmall(module.path, module.version, kind, held_only=False, tree=0, levels=8)
+def question(module: ModuleVersion, kind: int = MOD) -> GetMetadata:
+    return GetMetadata(module.path, module.version, kind, cached_only=False, tree=0, levels=8)
 
 
-async def small(scene: Scene, module: ModuleVersion, kind: int = MOD) -> SmallFiles:
+async def small(scene: Scene, module: ModuleVersion, kind: int = MOD) -> MetadataFiles:
     """The small files that Eve gets."""
-    return unpack_small((await body(scene.eve, scene.ann, question(module, kind)))[1]).files
+    return unpack_metadata((await body(scene.eve, scene.ann, question(module, kind)))[1]).files
 
 
 def on_disk(scene: Scene) -> dict[Path, int]:
@@ -143,12 +143,12 @@ async def test_stored_files_are_not_fetched_again_for_peers(
     scene.world.upstream.fault("/sumdb/", faults.status(500))
     assert (await scene.ann.file(module, "mod")).status_code == 200
     await scene.ann.status()
-    scene.world.upstream.behave()
+    scene.world.upstream.clear_faults()
     assert (await small(scene, module)).mod == mod_of(module)
     assert scene.world.asked(f"{module.version}.mod") == 1
 
 
-@pytest.mark.limits(for_peers=ForPeersLimits(memory=4 * metadata_cache.OVERHEAD))
+@pytest.mark.limits(for_peers=PeerFetchLimits(max_cache_bytes=4 * metadata_cache.ENTRY_OVERHEAD))
 async def test_memory_for_others_is_limited(scene: Scene, own_version: Callable[..., ModuleVersion]) -> None:
     modules = [own_version() for _ in range(8)]
     for module in modules:
@@ -160,7 +160,7 @@ async def test_memory_for_others_is_limited(scene: Scene, own_version: Callable[
     assert len(scene.world.upstream.requests) == asked + 1
 
 
-@pytest.mark.limits(for_peers=ForPeersLimits(under_way=1))
+@pytest.mark.limits(for_peers=PeerFetchLimits(max_in_flight=1))
 async def test_simultaneous_requests_by_strangers_are_limited(
     scene: Scene, own_version: Callable[..., ModuleVersion]
 ) -> None:
@@ -190,15 +190,15 @@ async def test_lying_provider_does_not_hide_a_file(
 ) -> None:
     """A provider that lied to Ann, who is the file's home."""
     module = own_version()
-    bad = SmallFilesBody(SmallFiles(None, b"module evil.example/other\n"), None)
+    bad = MetadataBody(MetadataFiles(None, b"module evil.example/other\n"), None)
 
-    async def from_holder(_key: FileKey) -> tuple[str, SmallFilesBody]:
+    async def from_holder(_key: FileKey) -> tuple[str, MetadataBody]:
         await trio.lowlevel.checkpoint()
         return scene.eve.node_id, bad
 
-    monkeypatch.setattr(scene.mesh.peers, "small_of_own_key", from_holder)
+    monkeypatch.setattr(scene.mesh.lookups, "metadata_as_home", from_holder)
     assert (await small(scene, module)).mod == mod_of(module)
-    assert scene.mesh.blame.is_struck(scene.eve.node_id)
+    assert scene.mesh.bans.is_banned(scene.eve.node_id)
 
 
 async def test_lying_upstream_raises_an_alarm(scene: Scene, own_version: Callable[..., ModuleVersion]) -> None:
@@ -239,7 +239,7 @@ async def bring(scene: Scene, module: ModuleVersion) -> None:
     """Make Ann relay a zip of Eve's."""
     data = scene.world.zips[module]
     scene.eve.answers[GetFile] = sending(FileHead(len(data), digest(data)), data, length=len(data))
-    brought: Any = scene.mesh.relay.bring
+    brought: Any = scene.mesh.relay.download
     await brought(FileKey(module, FileKind.ZIP), scene.eve.holder(data, digest(data)), RelayJob(bytes(16)))
 
 
@@ -249,7 +249,7 @@ async def kept_zips(scene: Scene) -> set[bytes]:
     return {path.read_bytes() for path in (scene.ann.node.config.data / "modules").rglob("*.zip")}
 
 
-@pytest.mark.limits(upkeep=UpkeepLimits(for_peers=1))
+@pytest.mark.limits(maintenance=MaintenanceLimits(max_peer_only_bytes=1))
 async def test_relayed_zips_have_their_own_quota(scene: Scene) -> None:
     wanted, *others = [scene.next_version() for _ in range(4)]
     await bring(scene, wanted)
@@ -263,7 +263,7 @@ async def test_relayed_zips_have_their_own_quota(scene: Scene) -> None:
     assert [path.name for path in records] == [f"widget@{wanted.version}"]
 
 
-@pytest.mark.limits(for_peers=ForPeersLimits(relayed=(0.001, 1)))
+@pytest.mark.limits(for_peers=PeerFetchLimits(relay_rate_limit=(0.001, 1)))
 async def test_relayed_zips_are_limited(scene: Scene) -> None:
     await bring(scene, scene.next_version())
     with pytest.raises(PeerError, match="limit for relayed downloads"):
@@ -284,7 +284,7 @@ async def test_local_upstreams_are_not_used_for_strangers(world: World) -> None:
     async with world.node() as node:
         with pytest.raises(Refused, match="internal hosts"):
             await node.node.upstream.fetch_file(key, BytesSink(), accept, anonymous=True)
-        assert await node.node.checksums.note_peer_head(world.log.head(), "eve") == PeerHead.LATER
+        assert await node.node.sumdb.check_peer_head(world.log.head(), "eve") == PeerHeadResult.LATER
         assert world.upstream.requests == []
         assert (await node.get(key)).status_code == 200
 
@@ -299,4 +299,4 @@ async def test_local_upstreams_are_used_for_a_private_swarm(world: World) -> Non
 
         key = FileKey(module, FileKind.MOD)
         assert await node.node.upstream.fetch_file(key, sink, accept, anonymous=True) == mod_of(module)
-        assert await node.node.checksums.note_peer_head(world.log.head(), "eve") == PeerHead.KNOWN
+        assert await node.node.sumdb.check_peer_head(world.log.head(), "eve") == PeerHeadResult.KNOWN

@@ -15,8 +15,8 @@ from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError
 from p2pmods.mesh.links.limits import LinkLimits
-from p2pmods.mesh.links.sockets import ALPN, contexts, reason_of
-from p2pmods.protocol.identity.certificate import mint
+from p2pmods.mesh.links.sockets import ALPN, describe_connection_error, tls_contexts
+from p2pmods.protocol.identity.certificate import issue_certificate
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.frames import PREFACE
 from tests.mesh.world import KEYS, OTHER_SWARM, SWARM, Echo, Want, ask, listening, place_of, read_all, soon, world
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def client_context(directory: Path, *, alpn: str = ALPN) -> ssl.SSLContext:
-    context = contexts(SWARM, KEYS[7], directory).client
+    context = tls_contexts(SWARM, KEYS[7], directory).client
     context.set_alpn_protocols([alpn])
     return context
 
@@ -62,7 +62,7 @@ async def test_refusal_shows_at_the_first_read(tmp_path: Path) -> None:
     """In TLS 1.3 the client's handshake ends before the server has checked its certificate."""
     async with world(tmp_path) as w:
         ann = await w.start()
-        stranger = contexts(OTHER_SWARM, KEYS[7], tmp_path).client
+        stranger = tls_contexts(OTHER_SWARM, KEYS[7], tmp_path).client
         stranger.check_hostname = False
         stranger.verify_mode = ssl.CERT_NONE
         stream = await tls_to(ann, stranger)
@@ -137,7 +137,7 @@ async def test_http_inside_tls_is_refused_with_a_reason(tmp_path: Path) -> None:
 @pytest.mark.parametrize("stage", ["tcp", "tls"])
 async def test_silent_connection_times_out(tmp_path: Path, stage: str) -> None:
     async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(handshake=0.05))
+        ann = await w.start(limits=LinkLimits(handshake_timeout=0.05))
         if stage == "tcp":
             assert await ends(await trio.open_tcp_stream("127.0.0.1", ann.port))
         else:
@@ -150,7 +150,7 @@ async def test_silent_connection_times_out(tmp_path: Path, stage: str) -> None:
 
 async def test_dial_to_a_silent_host_times_out(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(handshake=0.05))
+        ann = await w.start(limits=LinkLimits(handshake_timeout=0.05))
         with listening() as silent:
             place = Endpoint("127.0.0.1", silent.getsockname()[1])
             with pytest.raises(PeerError, match="timed out"):
@@ -161,7 +161,7 @@ async def test_dial_to_a_silent_host_times_out(tmp_path: Path) -> None:
 
 async def test_flood_from_one_address_leaves_room(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
-        ann, bob = await w.start(limits=LinkLimits(half_open=20, half_open_per_address=16)), await w.start()
+        ann, bob = await w.start(limits=LinkLimits(max_half_open=20, max_half_open_per_address=16)), await w.start()
         flood = [socket.socket() for _ in range(1200)]
         try:
             for sock in flood:
@@ -178,7 +178,7 @@ async def test_flood_from_one_address_leaves_room(tmp_path: Path) -> None:
 
 async def test_silent_connections_make_room_for_new_ones(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
-        ann, bob = await w.start(limits=LinkLimits(half_open=20)), await w.start()
+        ann, bob = await w.start(limits=LinkLimits(max_half_open=20)), await w.start()
         flood = [socket.socket() for _ in range(200)]
         try:
             for number, sock in enumerate(flood):
@@ -204,7 +204,7 @@ async def test_existing_link_survives_ten_thousand_connections(tmp_path: Path) -
             for _ in range(100):
                 assert await ask(bob, ann) == Echo("hello")
         assert ann.statistics().accepted >= 10_000
-        assert ann.statistics().turned_away > 9_000
+        assert ann.statistics().rejected > 9_000
         assert await ask(bob, ann) == Echo("hello")
 
 
@@ -226,18 +226,18 @@ async def flood_with(count: int, links: Links) -> None:
 
 async def test_links_per_address_are_limited(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(links_per_address=2))
+        ann = await w.start(limits=LinkLimits(max_links_per_address=2))
         bob, carl, dora = [await w.start() for _ in range(3)]
         await ask(bob, ann)
         await ask(carl, ann)
         with pytest.raises(PeerError, match="connection closed"):
             await ask(dora, ann)
-        assert ann.statistics().turned_away == 1
+        assert ann.statistics().rejected == 1
 
 
 async def test_full_node_replaces_its_idlest_link(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(links=2))
+        ann = await w.start(limits=LinkLimits(max_links=2))
         bob, carl, dora = [await w.start() for _ in range(3)]
         await ask(bob, ann)
         await ask(carl, ann)
@@ -249,7 +249,7 @@ async def test_full_node_replaces_its_idlest_link(tmp_path: Path) -> None:
 async def test_accepting_resumes_when_descriptors_are_free(tmp_path: Path) -> None:
     resource = pytest.importorskip("resource")
     async with world(tmp_path) as w:
-        ann, bob = await w.start(limits=LinkLimits(accept_pause=0.001)), await w.start()
+        ann, bob = await w.start(limits=LinkLimits(accept_retry_delay=0.001)), await w.start()
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         client = socket.socket()
         used = [os.dup(0) for _ in range(20)]
@@ -279,14 +279,14 @@ def test_key_file_is_temporary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
 
     monkeypatch.setattr(ssl.SSLContext, "load_cert_chain", watch)
     left_over = tmp_path / ".link-abc.pem"
-    left_over.write_bytes(mint(SWARM, KEYS[0]).key_pem)
-    contexts(SWARM, KEYS[0], tmp_path)
+    left_over.write_bytes(issue_certificate(SWARM, KEYS[0]).key_pem)
+    tls_contexts(SWARM, KEYS[0], tmp_path)
     assert seen == [(0o600, True)] * 2
     assert list(tmp_path.iterdir()) == []
 
 
 def test_only_the_swarms_ca_is_trusted(tmp_path: Path) -> None:
-    both = contexts(SWARM, KEYS[0], tmp_path)
+    both = tls_contexts(SWARM, KEYS[0], tmp_path)
     for context in (both.server, both.client):
         assert len(context.get_ca_certs()) == 1
         assert context.verify_mode is ssl.CERT_REQUIRED
@@ -303,4 +303,4 @@ def test_only_the_swarms_ca_is_trusted(tmp_path: Path) -> None:
     ],
 )
 def test_connection_errors_are_readable(error: OSError, reason: str) -> None:
-    assert reason_of(error) == reason
+    assert describe_connection_error(error) == reason

@@ -14,8 +14,8 @@ from p2pmods.errors import PeerRefused
 from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.identity.key import format_key, parse_key
-from p2pmods.protocol.transfer.messages import ZIP, GetByHash, GetFile, GetManifest, ManifestsDiffer, Vouched
-from p2pmods.sharing.conflict_reports import HEARD_OF_EACH
+from p2pmods.protocol.transfer.messages import ZIP, GetByHash, GetFile, GetManifest, ManifestConflict, ManifestReply
+from p2pmods.sharing.conflict_reports import ACCEPT_RATE_PER_PEER
 from p2pmods.store import pinned
 from p2pmods.trust.manifest import Manifest, sign_manifest
 from tests.mesh.test_manifests import LIB, TEAM, start, take
@@ -155,7 +155,7 @@ def signed(module: ModuleVersion, seed: int) -> bytes:
 async def tell(eve: Client, ann: Client, modules: Iterable[ModuleVersion]) -> None:
     """Eve tells Ann that each of these is signed with two contents."""
     [mesh] = eve.node.swarms.meshes()[1:]
-    notices = [ManifestsDiffer(one.path, one.version, signed(one, 1), signed(one, 2)) for one in modules]
+    notices = [ManifestConflict(one.path, one.version, signed(one, 1), signed(one, 2)) for one in modules]
     while True:
         link = mesh.links.table.find(ann.node_id)
         for notice in notices:
@@ -197,13 +197,13 @@ async def test_made_up_versions_raise_no_alarm_and_keep_no_true_one_out(world: W
 
 async def test_one_member_raises_a_few_alarms_about_what_is_here(world: World, room: Room) -> None:
     ann = await start(room, "ann")
-    modules = [ModuleVersion(LIB.path, f"v1.0.{number}") for number in range(int(HEARD_OF_EACH[1]) + 10)]
+    modules = [ModuleVersion(LIB.path, f"v1.0.{number}") for number in range(int(ACCEPT_RATE_PER_PEER[1]) + 10)]
     for module in modules:
         world.publish(module, recorded=False)
         assert (await ann.file(module, "mod")).status_code == 200
     eve, dan = await start(room, "eve", ann, offline=True), await start(room, "dan", ann, offline=True)
     await tell(eve, ann, modules)
-    assert len(await wait_alarms(ann, int(HEARD_OF_EACH[1]))) == HEARD_OF_EACH[1]
+    assert len(await wait_alarms(ann, int(ACCEPT_RATE_PER_PEER[1]))) == ACCEPT_RATE_PER_PEER[1]
     await tell(dan, ann, modules)
     assert set(await wait_alarms(ann, len(modules))) == {f"signed:{module}" for module in modules}
 
@@ -239,11 +239,11 @@ async def test_versions_that_members_made_up_for_a_list_raise_no_alarm(
     for seed, client in enumerate((eve, dan), 1):
         [mesh] = client.node.swarms.meshes()[1:]
 
-        async def vouch(module: ModuleVersion, seed: int = seed) -> Vouched:
-            return Vouched(signed(module, seed), b"{}")
+        async def vouch(module: ModuleVersion, seed: int = seed) -> ManifestReply:
+            return ManifestReply(signed(module, seed), b"{}")
 
-        monkeypatch.setattr(mesh.version_lists, "_deliverable", lambda _path: made_up)
-        monkeypatch.setattr(mesh.context.peer_files, "vouch", vouch)
+        monkeypatch.setattr(mesh.version_lists, "_shareable_versions", lambda _path: made_up)
+        monkeypatch.setattr(mesh.context.peer_files, "signed_manifest", vouch)
     await ann.get(f"/{LIB.path}/@v/list")
     assert (await ann.status())["alarms"] == []
     assert not list((ann.node.config.data / "modules").rglob("*.manifest"))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.config.joined_swarms import OwnSwarm, new_secret, read_own_swarms
+from p2pmods.config.joined_swarms import PrivateSwarm, new_secret, read_joined_swarms
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.mesh.limits import MemberLimits, MeshLimits
@@ -28,8 +28,8 @@ def mesh_of(client: Client, name: str = OFFICE.name) -> Mesh:
     return [mesh for mesh in client.node.swarms.meshes()[1:] if mesh.swarm.name == name][-1]
 
 
-def kept(client: Client, name: str = OFFICE.name) -> OwnSwarm:
-    return read_own_swarms(client.node.config.data)[name]
+def kept(client: Client, name: str = OFFICE.name) -> PrivateSwarm:
+    return read_joined_swarms(client.node.config.data)[name]
 
 
 async def rotate(client: Client, without: str | None = None) -> Any:
@@ -103,14 +103,14 @@ async def test_what_is_under_way_is_finished_under_the_old_secret(
     fill_module_cache(world, world.directory / "ann-cache", large)
     ann, bob, _eve = await start_team(world, room)
     old, goes_on = mesh_of(ann), trio.Event()
-    take = old.sender.rate_cap.take
+    take = old.sender.rate_limiter.acquire
 
     async def stop_half_way(size: int) -> None:
         if old.sender.statistics().bytes:
             await goes_on.wait()
         await take(size)
 
-    monkeypatch.setattr(old.sender.rate_cap, "take", stop_half_way)
+    monkeypatch.setattr(old.sender.rate_limiter, "acquire", stop_half_way)
     get = await command(bob, go_sum(world, large))
     answers = []
 
@@ -143,7 +143,7 @@ async def test_who_is_put_out_by_the_second_change_gets_nothing_under_any_secret
     await wait_members(ann, 1)
 
 
-@pytest.mark.limits(mesh=MeshLimits(members=MemberLimits(secrets=1)))
+@pytest.mark.limits(mesh=MeshLimits(members=MemberLimits(max_secrets=1)))
 async def test_secrets_that_follow_each_other_too_fast_are_refused(world: World, room: Room) -> None:
     """A member could open sockets without end."""
     ann, bob, _eve = await start_team(world, room)
@@ -158,7 +158,7 @@ async def test_who_was_away_joins_by_the_new_line(world: World, room: Room) -> N
     await room.stop(bob)
     assert await rotate(ann) == {eve.node_id: None}
     bob = await room.start("bob", swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
-    line = OwnSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
+    line = PrivateSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
     assert (await bob.control("POST", "swarms", line.to_json()))["problem"] is None
     await wait_members(bob, 2)
     assert await get_zip(bob, world) == 200
@@ -180,7 +180,7 @@ async def test_after_a_crash_a_node_is_in_the_new_swarm(
         written.set()
         await trio.sleep_forever()
 
-    monkeypatch.setattr("p2pmods.node.swarms.hand_over", hang)
+    monkeypatch.setattr("p2pmods.node.swarms.distribute_secret", hang)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(rotate, ann)
         await written.wait()
@@ -190,7 +190,7 @@ async def test_after_a_crash_a_node_is_in_the_new_swarm(
     ann = await room.start("ann", swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
     assert kept(ann).secret != OFFICE.secret
     assert await members(ann) == 0
-    line = OwnSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
+    line = PrivateSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
     await bob.control("POST", "swarms", line.to_json())
     await wait_members(ann, 1)
 
@@ -223,7 +223,7 @@ async def test_what_cannot_be_done_changes_nothing(world: World, room: Room, wit
 async def test_a_member_changes_its_own_swarm_only_and_to_nothing_else(world: World, room: Room) -> None:
     """The message names no swarm: it is about that of its link. A secret that does not follow is refused."""
     ann, bob, _eve = await start_team(world, room)
-    other = OwnSwarm("other", b"\xee" * 32)
+    other = PrivateSwarm("other", b"\xee" * 32)
     await join(ann, swarm=other)
     await join(bob, ann, swarm=other)
     await wait_members(bob, 1, "other")
@@ -247,7 +247,7 @@ async def test_a_member_that_nobody_reaches_meets_the_others_too(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ann, bob, eve = await start_team(world, room)
-    monkeypatch.setattr("p2pmods.mesh.secret_rotation.addresses_of", lambda _mesh: ())
+    monkeypatch.setattr("p2pmods.mesh.secret_rotation.own_addresses", lambda _mesh: ())
     await rotate(ann)
     for client in (ann, bob, eve):
         await wait_members(client, 2)
@@ -276,7 +276,7 @@ async def test_nobody_changes_the_swarm_of_the_settings(world: World, room: Room
 
 
 async def test_it_also_works_in_the_swarm_that_is_used_for_everything(world: World, room: Room) -> None:
-    """See `in_only_swarm`."""
+    """See `with_fallback_swarm`."""
     world.publish()
     cache = str(fill_module_cache(world, world.directory / "ann-cache"))
     for name in ("ann", "bob"):

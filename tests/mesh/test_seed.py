@@ -18,12 +18,12 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.protocol.directory.limits import SeedLimits
-from p2pmods.protocol.directory.messages import Entrust, Entrusted, Holding
+from p2pmods.protocol.directory.messages import Holding, Replicate, ReplicateAck
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import SEED
 from p2pmods.protocol.transfer.messages import FileHead, GetFile
 from p2pmods.protocol.wire.events import Code
-from p2pmods.sharing.replicator import NOT_OURS
+from p2pmods.sharing.replicator import FOREIGN_NETWORK
 from p2pmods.testing.modzips import make_module_zip
 from tests.mesh.hostile_peer import digest, open_eve, sending, versions_at
 from tests.world import SWARM, WIDGET, noise, wait_met, wait_offered
@@ -64,13 +64,13 @@ async def wait_copied(seed: Client, *modules: ModuleVersion) -> None:
     await wait_report(seed, lambda report: (report["copied"], report["waiting"]) == (len(modules), 0))
     with trio.fail_after(20):
         for module in modules:
-            while not seed.node.store.held(FileKey(module, FileKind.ZIP)):  # noqa: ASYNC110 - it is on its way
+            while not seed.node.store.indexed_copies(FileKey(module, FileKind.ZIP)):  # noqa: ASYNC110 - it is on its way
                 await trio.sleep(0.02)
 
 
 def is_held(client: Client, module: ModuleVersion) -> bool:
     """Whether it has the module's zip. Small files it may have as their home."""
-    return bool(client.node.store.held(FileKey(module, FileKind.ZIP)))
+    return bool(client.node.store.indexed_copies(FileKey(module, FileKind.ZIP)))
 
 
 def named(client: Client) -> set[ModuleVersion]:
@@ -106,10 +106,12 @@ async def test_seed_serves_zips_of_a_laptop_that_left(world: World, room: Room) 
             assert (answer.status_code, answer.headers["P2pmods-Source"]) == (200, "peer"), answer.text
     why = await seed.why(WIDGET)
     assert {file["source"]["id"] for file in why["files"]} == {ann.node_id}
-    assert FileKey(WIDGET, FileKind.ZIP) in seed.node.mesh.offers.offered()  # type: ignore[union-attr]
+    assert FileKey(WIDGET, FileKind.ZIP) in seed.node.mesh.store_advertiser.offered()  # type: ignore[union-attr]
 
 
-@pytest.mark.limits(search=SearchLimits(home=20.0, home_at_most=20.0))  # also on a busy machine its answer counts
+@pytest.mark.limits(
+    search=SearchLimits(min_home_timeout=20.0, max_home_timeout=20.0)
+)  # also on a busy machine its answer counts
 async def test_seed_copies_a_go_mod_fetched_by_a_home(world: World, room: Room) -> None:
     """The home keeps it only in memory, so the node that requested it names it."""
     seed = await room.start("seed", seed=True, upstream="off")
@@ -121,16 +123,16 @@ async def test_seed_copies_a_go_mod_fetched_by_a_home(world: World, room: Room) 
     world.publish(module)
     await fetch(bob, module, "mod")
     with trio.fail_after(20):
-        while not seed.node.store.held(FileKey(module, FileKind.MOD)):  # noqa: ASYNC110 - it is copied later
+        while not seed.node.store.indexed_copies(FileKey(module, FileKind.MOD)):  # noqa: ASYNC110 - it is copied later
             await trio.sleep(0.05)
-    assert not ann.node.store.held(FileKey(module, FileKind.MOD))
+    assert not ann.node.store.indexed_copies(FileKey(module, FileKind.MOD))
     assert world.asked(".mod") == 1
 
 
 async def entrust(eve: Eve, seed: Client, *names: str) -> object:
     """The seed's answer to Eve: a message, or the code of a refusal."""
     try:
-        answer = await eve.links.request(seed.node_id, Entrust(names), deadline=trio.current_time() + 10)
+        answer = await eve.links.request(seed.node_id, Replicate(names), deadline=trio.current_time() + 10)
     except PeerRefused as error:
         return error.code
     await answer.discard()
@@ -146,7 +148,7 @@ async def test_only_new_public_proven_files_are_copied(
     await fetch(ann, before)
     await ann.wait_proven()
     await room.stop(ann)
-    world.limits = replace(world.limits, mesh=MeshLimits(seeds=SeedLimits(recent=0.0)))
+    world.limits = replace(world.limits, mesh=MeshLimits(seeds=SeedLimits(max_backlog_age=0.0)))
     seed = await room.start("seed", seed=True, upstream="off", private=private.path)
     ann = await room.start("ann", seed)
     bob = await room.start("bob", seed, ann)
@@ -163,7 +165,7 @@ async def test_only_new_public_proven_files_are_copied(
     assert named(ann) == {private, plain}
 
 
-@pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(first_try=1000.0)))
+@pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(first_try_delay=1000.0)))
 async def test_copy_queue_survives_a_restart(world: World, room: Room) -> None:
     world.publish()
     seed = await room.start("seed", seed=True)
@@ -172,7 +174,7 @@ async def test_copy_queue_survives_a_restart(world: World, room: Room) -> None:
     await fetch(ann, WIDGET)
     await wait_report(seed, lambda report: report["waiting"] == 1)
     await room.stop(seed)
-    world.limits = replace(world.limits, mesh=MeshLimits(seeds=SeedLimits(first_try=0.0)))
+    world.limits = replace(world.limits, mesh=MeshLimits(seeds=SeedLimits(first_try_delay=0.0)))
     seed = await room.start("seed", ann, seed=True)
     await wait_copied(seed, WIDGET)
     await room.stop(seed)
@@ -204,7 +206,7 @@ async def test_restarted_node_names_files_of_the_last_day(world: World, room: Ro
     await wait_copied(seed, WIDGET)
 
 
-@pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(first_retry=0.3)))
+@pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(first_retry_delay=0.3)))
 async def test_failed_copy_is_retried(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
     world.publish()
     seed = await room.start("seed", seed=True)
@@ -220,14 +222,14 @@ async def test_failed_copy_is_retried(world: World, room: Room, monkeypatch: pyt
 
 
 @pytest.mark.parametrize("reason", ["store", "in use", "disk", "paused"])
-@pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(look=0.1)))
+@pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(poll_interval=0.1)))
 async def test_full_or_paused_seed_refuses_for_now(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch, reason: str
 ) -> None:
     world.publish()
     seed = await room.start("seed", seed=True)
     assert seed.node.mesh is not None
-    work = seed.node.commands.neighbours.replicator
+    work = seed.node.commands.mesh_commands.replicator
     assert work is not None
     usage = SimpleNamespace(free=10**9, total=10**11)
     if reason == "store":
@@ -235,7 +237,7 @@ async def test_full_or_paused_seed_refuses_for_now(
     elif reason == "in use":  # above high water, and nothing of it may go
         monkeypatch.setattr(work._disk_limiter, "is_stuck", True)
         monkeypatch.setattr(work._disk_limiter, "_limit", lambda: 1000)
-        monkeypatch.setattr("p2pmods.maintenance.disk_limit.is_above", lambda held, limit: limit == 1000)
+        monkeypatch.setattr("p2pmods.maintenance.disk_limit.is_above_high_water", lambda held, limit: limit == 1000)
     elif reason == "disk":
         monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
     else:
@@ -264,7 +266,7 @@ async def test_copy_waits_for_disk_space(world: World, room: Room, monkeypatch: 
     world.publish(WIDGET, noise(400_000))
     world.publish(SMALL)
     seed = await room.start("seed", seed=True)
-    work = seed.node.commands.neighbours.replicator
+    work = seed.node.commands.mesh_commands.replicator
     assert work is not None
     monkeypatch.setattr(work._disk_limiter, "_limit", lambda: 100_000)
     ann = await room.start("ann", seed)
@@ -273,9 +275,9 @@ async def test_copy_waits_for_disk_space(world: World, room: Room, monkeypatch: 
     await fetch(ann, SMALL)
     await wait_report(seed, lambda report: (report["copied"], report["waiting"]) == (1, 1))
     with trio.fail_after(20):
-        while not seed.node.store.held(FileKey(SMALL, FileKind.ZIP)):  # noqa: ASYNC110 - it is on its way
+        while not seed.node.store.indexed_copies(FileKey(SMALL, FileKind.ZIP)):  # noqa: ASYNC110 - it is on its way
             await trio.sleep(0.02)
-    assert not seed.node.store.held(FileKey(WIDGET, FileKind.ZIP))
+    assert not seed.node.store.indexed_copies(FileKey(WIDGET, FileKind.ZIP))
 
 
 async def test_ordinary_node_accepts_no_copies(scene: Scene) -> None:
@@ -283,8 +285,8 @@ async def test_ordinary_node_accepts_no_copies(scene: Scene) -> None:
     await fetch(scene.ann, module)
     assert await entrust(scene.eve, scene.ann, str(module)) == Code.UNKNOWN
     assert (await scene.ann.status())["mesh"]["seed"] is None
-    assert scene.mesh.own_record.seeds == frozenset()
-    assert not scene.mesh.own_record.record.record.flags & SEED
+    assert scene.mesh.records.seeds == frozenset()
+    assert not scene.mesh.records.record.record.flags & SEED
 
 
 async def test_malformed_copy_requests_are_ignored(world: World, room: Room, tmp_path: Path) -> None:
@@ -292,8 +294,8 @@ async def test_malformed_copy_requests_are_ignored(world: World, room: Room, tmp
     seed = await room.start("seed", seed=True)
     async with open_eve(tmp_path / "eve", seed) as eve:
         names = ("", "x", "../../etc@v1", "example.org/m@v1.0", "@", f"{plain}/go.mod/go.mod", "a" * 512)
-        assert await entrust(eve, seed, *names) == Entrusted(len(names))
-        assert await entrust(eve, seed, "example.org/nobody/has@v1.0.0") == Entrusted(1)
+        assert await entrust(eve, seed, *names) == ReplicateAck(len(names))
+        assert await entrust(eve, seed, "example.org/nobody/has@v1.0.0") == ReplicateAck(1)
         report = await seed_report(seed)
         assert (report["copied"], report["waiting"]) == (0, 1)
     assert seed.node.store.statistics().files == 0
@@ -309,9 +311,9 @@ async def test_stranger_cannot_fill_a_public_seed(
     assert mesh is not None
     async with open_eve(tmp_path / "eve", seed) as eve:
         monkeypatch.setattr(mesh.policy, "is_public", True)
-        assert await entrust(eve, seed, str(WIDGET)) == Entrusted(1)
-        monkeypatch.setattr(mesh, "presence", SimpleNamespace(is_within=lambda host: host != "127.0.0.1"))
-        assert await entrust(eve, seed, str(WIDGET)) == NOT_OURS
+        assert await entrust(eve, seed, str(WIDGET)) == ReplicateAck(1)
+        monkeypatch.setattr(mesh, "local_addresses", SimpleNamespace(is_within=lambda host: host != "127.0.0.1"))
+        assert await entrust(eve, seed, str(WIDGET)) == FOREIGN_NETWORK
 
 
 @pytest.mark.usefixtures("only_asked")
@@ -319,7 +321,7 @@ async def test_public_seed_looks_up_without_credentials(world: World, room: Room
     """For the proof of a zip whose provider has no `.mod`, and so sends no record."""
     world.publish()
     seed = await room.start("seed", seed=True)
-    work = seed.node.commands.neighbours.replicator
+    work = seed.node.commands.mesh_commands.replicator
     assert work is not None
     asked = trio.Event()
 
@@ -329,7 +331,7 @@ async def test_public_seed_looks_up_without_credentials(world: World, room: Room
         refused.fail(SumdbError("nobody could"))
         return refused
 
-    work._checksums_for_peers = SimpleNamespace(start=start)  # type: ignore[assignment]
+    work._peer_sumdb = SimpleNamespace(start=start)  # type: ignore[assignment]
     ann = await room.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET, "zip")
@@ -351,12 +353,14 @@ async def test_wrong_copy_is_not_stored(world: World, room: Room, tmp_path: Path
         other = make_module_zip(module, {"go.mod": b"module example.org/acme/widget\n"})
         key = key_of_file(SWARM, FileKey(module, FileKind.ZIP))
         eve.answers[GetFile] = sending(FileHead(len(other), digest(other)), other, length=len(other))
-        mesh.directory.server._holdings.table.add(eve.node_id, Holding(key, digest(other), len(other)), now=0.0)
-        assert await entrust(eve, seed, str(module)) == Entrusted(1)
+        mesh.directory.server._provider_records.table.add(
+            eve.node_id, Holding(key, digest(other), len(other)), now=0.0
+        )
+        assert await entrust(eve, seed, str(module)) == ReplicateAck(1)
         with trio.fail_after(20):
-            while not mesh.blame.is_struck(eve.node_id):  # noqa: ASYNC110 - no event tells
+            while not mesh.bans.is_banned(eve.node_id):  # noqa: ASYNC110 - no event tells
                 await trio.sleep(0.05)
     report = await seed_report(seed)
     assert (report["copied"], report["waiting"]) == (0, 1)
-    assert not seed.node.store.held(FileKey(module, FileKind.ZIP))
+    assert not seed.node.store.indexed_copies(FileKey(module, FileKind.ZIP))
     assert (await seed.status())["alarms"] == []

@@ -10,26 +10,26 @@ import trio
 
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.limits import ForPeersLimits
+from p2pmods.ingest.limits import PeerFetchLimits
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.protocol.transfer.limits import GivingLimits
+from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
+    FETCH_YOURSELF,
     INFO,
     MOD,
     NOT_HELD,
     READY,
-    YOURSELF,
     ZIP,
     FileHead,
     Follow,
-    Followed,
+    FollowAck,
     GetFile,
-    GetSmall,
+    GetMetadata,
+    MetadataFiles,
+    MetadataHead,
     ObjectName,
-    SmallFiles,
-    SmallHead,
-    unpack_small,
+    unpack_metadata,
 )
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, NotHeld
 from p2pmods.system.files import unlink
@@ -62,8 +62,8 @@ def get(module: ModuleVersion, kind: int = ZIP, offset: int = 0, **named: Any) -
     return GetFile(module.path, module.version, kind, offset, **named)
 
 
-def get_small(module: ModuleVersion, *, held_only: bool = True) -> GetSmall:
-    return GetSmall(module.path, module.version, MOD, held_only, 0, 8)
+def get_small(module: ModuleVersion, *, held_only: bool = True) -> GetMetadata:
+    return GetMetadata(module.path, module.version, MOD, held_only, 0, 8)
 
 
 async def hold(scene: Scene, module: ModuleVersion, *, proven: bool = True) -> None:
@@ -85,18 +85,18 @@ async def test_a_proven_file_from_any_offset(scene: Scene) -> None:
     assert await body(scene.eve, scene.ann, get(module, offset=len(data))) == (head, b"")
     await scene.mesh.sender.wait_idle()
     assert scene.mesh.sender.statistics().files == 4
-    assert scene.mesh.sender.statistics().now == 0
+    assert scene.mesh.sender.statistics().in_flight == 0
 
 
 async def test_small_files_come_with_their_record(scene: Scene) -> None:
     module = scene.next_version()
     await hold(scene, module)
     head, data = await body(scene.eve, scene.ann, get_small(module))
-    small = unpack_small(data)
-    assert head == SmallHead(READY)
+    small = unpack_metadata(data)
+    assert head == MetadataHead(READY)
     mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
     info = f'{{"Version":"{module.version}","Time":"2024-01-02T03:04:05Z"}}'.encode()
-    assert small.files == SmallFiles(info, mod)
+    assert small.files == MetadataFiles(info, mod)
     assert small.record is not None
     assert f"{module.path} {module.version}/go.mod h1:".encode() in small.record.text
 
@@ -127,8 +127,8 @@ async def test_unlisted_module_is_refused(scene: Scene) -> None:
     await hold(scene, module, proven=False)
     for kind in (MOD, ZIP):
         assert await refused(scene.eve, scene.ann, get(module, kind)) == NOT_HELD
-    assert (await scene.eve.ask(scene.ann, get_small(module))).message == SmallHead(YOURSELF)
-    assert scene.mesh.offers.offered() == {}
+    assert (await scene.eve.ask(scene.ann, get_small(module))).message == MetadataHead(FETCH_YOURSELF)
+    assert scene.mesh.store_advertiser.offered() == {}
 
 
 async def test_unproven_file_is_refused_until_proven(scene: Scene) -> None:
@@ -136,11 +136,11 @@ async def test_unproven_file_is_refused_until_proven(scene: Scene) -> None:
     scene.world.upstream.fault("/sumdb/", faults.status(503))
     await hold(scene, module, proven=False)
     assert await refused(scene.eve, scene.ann, get(module)) == NOT_HELD
-    assert (await scene.eve.ask(scene.ann, get_small(module))).message == SmallHead(YOURSELF)
-    scene.world.upstream.behave()
+    assert (await scene.eve.ask(scene.ann, get_small(module))).message == MetadataHead(FETCH_YOURSELF)
+    scene.world.upstream.clear_faults()
     assert (await scene.ann.get(f"/sumdb/{scene.world.log.name}/lookup/{module}")).status_code == 200
     await trio.to_thread.run_sync(lambda: scene.ann.node.store.postpone_proofs({module: -1}))
-    scene.ann.node.proofs.wake()
+    scene.ann.node.prover.wake()
     await scene.ann.wait_proven()
     assert (await body(scene.eve, scene.ann, get(module)))[1] == scene.world.zips[module]
 
@@ -150,7 +150,9 @@ async def test_paused_node_shares_and_advertises_nothing(scene: Scene) -> None:
     await hold(scene, module)
     await scene.ann.control("POST", "pause", {"paused": True})
     assert await refused(scene.eve, scene.ann, get(module)) == BUSY
-    assert (await scene.eve.ask(scene.ann, get_small(module, held_only=False))).message == SmallHead(YOURSELF)
+    assert (await scene.eve.ask(scene.ann, get_small(module, held_only=False))).message == MetadataHead(
+        FETCH_YOURSELF
+    )
 
 
 # Private paths.
@@ -169,9 +171,9 @@ async def test_private_modules_leak_nothing(world: World, room: Room, tmp_path: 
     async with open_eve(tmp_path / "eve", ann) as eve:
         for number in (MOD, ZIP):
             assert await refused(eve, ann, get(SECRET, number)) == NOT_HELD
-        assert (await eve.ask(ann, get_small(SECRET))).message == SmallHead(YOURSELF)
+        assert (await eve.ask(ann, get_small(SECRET))).message == MetadataHead(FETCH_YOURSELF)
         unknown = ModuleVersion("example.org/unknown", "v1.0.0")
-        assert (await eve.ask(ann, get_small(unknown))).message == SmallHead(YOURSELF)
+        assert (await eve.ask(ann, get_small(unknown))).message == MetadataHead(FETCH_YOURSELF)
         world.upstream.fault(unknown.path, faults.pause(0, 0.3))
         said = []
         for module in (unknown, SECRET):
@@ -199,7 +201,7 @@ def check_unheard(eve: Eve, module: ModuleVersion) -> None:
     heard = eve.bytes_heard()
     assert b"secret" not in heard
     for name in (str(module), f"{module}/go.mod"):
-        assert SWARM.key_of(name) not in heard
+        assert SWARM.directory_key(name) not in heard
 
 
 # Names that are none.
@@ -227,8 +229,8 @@ async def test_invalid_name_is_refused(scene: Scene) -> None:
         for message in (
             GetFile(path, version, ZIP, 0),
             GetFile(path, version, ZIP, 0, token=TOKEN),
-            GetSmall(path, version, MOD, held_only=True, tree=0, levels=8),
-            GetSmall(path, version, MOD, held_only=False, tree=0, levels=8),
+            GetMetadata(path, version, MOD, cached_only=True, tree=0, levels=8),
+            GetMetadata(path, version, MOD, cached_only=False, tree=0, levels=8),
         ):
             assert await refused(scene.eve, scene.ann, message) == NOT_HELD, message
     assert scene.world.upstream.requests == asked
@@ -270,22 +272,22 @@ async def test_out_of_bounds_message_reaches_no_handler(scene: Scene) -> None:
 # Many at once.
 
 
-@pytest.mark.limits(mesh=MeshLimits(giving=GivingLimits(files=3)))
+@pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(max_files=3)))
 async def test_uploads_are_limited(scene: Scene) -> None:
     big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
     await hold(scene, big)
     answers = [await scene.eve.ask(scene.ann, get(big)) for _ in range(3)]
-    assert scene.mesh.sender.statistics().now == 3
+    assert scene.mesh.sender.statistics().in_flight == 3
     assert await refused(scene.eve, scene.ann, get(big)) == BUSY
     for answer in answers:
         await answer.discard()
     with trio.fail_after(10):
-        while scene.mesh.sender.statistics().now:  # noqa: ASYNC110 - a cancelled request brings no event here
+        while scene.mesh.sender.statistics().in_flight:  # noqa: ASYNC110 - a cancelled request brings no event here
             await trio.sleep(0.01)
     assert (await body(scene.eve, scene.ann, get(big)))[1] == scene.world.zips[big]
 
 
-@pytest.mark.limits(mesh=MeshLimits(giving=GivingLimits(files_of_peer=2)))
+@pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(max_files_per_peer=2)))
 async def test_uploads_per_peer_are_limited(scene: Scene, tmp_path: Path) -> None:
     big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
     await hold(scene, big)
@@ -302,11 +304,11 @@ async def test_uploads_per_peer_are_limited(scene: Scene, tmp_path: Path) -> Non
 
 async def test_home_fetches_small_files_once_for_all(scene: Scene) -> None:
     module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
-    small: list[SmallFiles] = []
+    small: list[MetadataFiles] = []
 
     async def ask() -> None:
         _, data = await body(scene.eve, scene.ann, get_small(module, held_only=False))
-        small.append(unpack_small(data).files)
+        small.append(unpack_metadata(data).files)
 
     async with trio.open_nursery() as nursery:
         for _ in range(20):
@@ -321,7 +323,7 @@ async def test_home_reports_missing_files(scene: Scene) -> None:
     assert await refused(scene.eve, scene.ann, get_small(module, held_only=False)) == NOT_HELD
 
 
-@pytest.mark.limits(mesh=MeshLimits(giving=GivingLimits(fetching=0.2)))
+@pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(metadata_fetch_timeout=0.2)))
 async def test_home_reports_a_slow_upstream(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault(".mod", faults.hang())
@@ -329,7 +331,7 @@ async def test_home_reports_a_slow_upstream(scene: Scene) -> None:
         assert await refused(scene.eve, scene.ann, get_small(module, held_only=False)) == NOT_HELD
 
 
-@pytest.mark.limits(for_peers=ForPeersLimits(proof=0.2))
+@pytest.mark.limits(for_peers=PeerFetchLimits(proof_timeout=0.2))
 async def test_home_waits_for_the_proof_only_briefly(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault("/lookup/", faults.hang())
@@ -344,7 +346,7 @@ async def test_home_sends_nothing_unproven(scene: Scene) -> None:
 
 async def test_held_only_request_fetches_nothing(scene: Scene) -> None:
     module = scene.next_version()
-    assert (await scene.eve.ask(scene.ann, get_small(module))).message == SmallHead(YOURSELF)
+    assert (await scene.eve.ask(scene.ann, get_small(module))).message == MetadataHead(FETCH_YOURSELF)
     assert scene.world.asked(module.version) == 0
 
 
@@ -365,11 +367,11 @@ async def test_copied_store_is_verified_again_and_shared(scene: Scene, *, large:
     for kind in ("zip", "mod", "info"):
         put_in_place(scene, kind)
     _, data = await body(scene.eve, scene.ann, get_small(module))
-    assert unpack_small(data).files.mod == f"module {module.path}\n".encode()
+    assert unpack_metadata(data).files.mod == f"module {module.path}\n".encode()
     if large:
         name = ObjectName(module.path, module.version, digest(good), None)
         answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
-        assert isinstance(answer.message, Followed)
+        assert isinstance(answer.message, FollowAck)
         await answer.discard()
         put_in_place(scene, "zip")
     head, data = await body(scene.eve, scene.ann, get(module))
@@ -382,4 +384,4 @@ async def test_changed_files_are_not_shared(scene: Scene) -> None:
     put_in_place(scene, "zip", b"PK\3\4 something else")
     put_in_place(scene, "mod", b"module evil.example/other\n")
     assert await refused(scene.eve, scene.ann, get(module)) == NOT_HELD
-    assert await body(scene.eve, scene.ann, get_small(module)) == (SmallHead(YOURSELF), b"")
+    assert await body(scene.eve, scene.ann, get_small(module)) == (MetadataHead(FETCH_YOURSELF), b"")

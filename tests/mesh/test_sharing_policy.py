@@ -34,7 +34,7 @@ def test_public_paths_may_be_requested() -> None:
 
 @pytest.mark.parametrize("kind", [FileKind.MOD, FileKind.ZIP])
 def test_proven_files_may_be_shared(kind: FileKind) -> None:
-    assert policy().may_give(stored(FromUpstream("u"), PROOF, kind=kind))
+    assert policy().may_upload(stored(FromUpstream("u"), PROOF, kind=kind))
 
 
 @pytest.mark.parametrize(
@@ -43,19 +43,19 @@ def test_proven_files_may_be_shared(kind: FileKind) -> None:
     ids=lambda evidence: "".join(type(item).__name__ for item in evidence) or "none",
 )
 def test_unproven_files_are_not_shared(evidence: tuple[object, ...]) -> None:
-    assert not policy().may_give(stored(*evidence))
+    assert not policy().may_upload(stored(*evidence))
 
 
 def test_private_files_are_not_shared_though_proven() -> None:
-    assert not policy().may_give(stored(PROOF, module=SECRET))
+    assert not policy().may_upload(stored(PROOF, module=SECRET))
 
 
 def test_info_is_never_shared_by_itself() -> None:
-    assert not policy().may_give(stored(PROOF, kind=FileKind.INFO))
+    assert not policy().may_upload(stored(PROOF, kind=FileKind.INFO))
 
 
 def test_nothing_is_shared_while_paused() -> None:
     paused = policy()
     paused.paused = True
-    assert not paused.may_give(stored(PROOF))
+    assert not paused.may_upload(stored(PROOF))
     assert paused.may_ask("example.org/a")

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.mesh.directory.zip_claim import FOR_ALL
-from p2pmods.protocol.directory.lease import grant_terms
+from p2pmods.mesh.directory.zip_claim import UPSTREAM_FOR_ALL
+from p2pmods.protocol.directory.lease import sign_lease
 from p2pmods.protocol.directory.messages import LEFT, Claim, Grant, Release
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_two_nodes import ask_in_vain, start_room
@@ -68,7 +68,7 @@ async def test_leaving_fetcher_releases_its_lease(scene: Scene, room: Room, worl
 
     async def grant(call: PeerRequest) -> None:
         key = scene.mesh.swarm.object_key(module)
-        await call.reply(Grant(grant_terms(scene.eve.key, key, call.peer, b"t" * 16)))
+        await call.reply(Grant(sign_lease(scene.eve.key, key, call.peer, b"t" * 16)))
 
     scene.eve.answers[Claim] = grant
     async with trio.open_nursery() as nursery:
@@ -76,12 +76,12 @@ async def test_leaving_fetcher_releases_its_lease(scene: Scene, room: Room, worl
         with trio.fail_after(20):
             while not world.asked(f"{module.version}.zip"):  # noqa: ASYNC110
                 await trio.sleep(0.01)
-        await scene.ann.node.swarms.say_farewell()
+        await scene.ann.node.swarms.graceful_leave()
         with trio.fail_after(5):
             while not (said := [m for m in scene.eve.heard if isinstance(m, Release)]):  # noqa: ASYNC110
                 await trio.sleep(0.01)
         nursery.cancel_scope.cancel()
-    assert [(release.token, release.how) for release in said] == [(b"t" * 16, LEFT)]
+    assert [(release.token, release.reason) for release in said] == [(b"t" * 16, LEFT)]
 
 
 async def test_waiting_node_takes_over_the_lease(world: World, room: Room) -> None:
@@ -101,7 +101,7 @@ async def test_waiting_node_takes_over_the_lease(world: World, room: Room) -> No
         await room.stop(ann)
     assert [answer.content for answer in answers] == [world.zips[WIDGET]]
     assert bob.node.mesh is not None
-    assert {how: count for how, count in bob.node.mesh.zip_claims.outcomes.items() if count} == {FOR_ALL: 1}
+    assert {how: count for how, count in bob.node.mesh.zip_claims.outcomes.items() if count} == {UPSTREAM_FOR_ALL: 1}
 
 
 async def test_network_change_ends_shared_incoming_files(scene: Scene, room: Room, world: World) -> None:
@@ -116,13 +116,13 @@ async def test_network_change_ends_shared_incoming_files(scene: Scene, room: Roo
         if claims > 1:
             await trio.sleep_forever()
         key = scene.mesh.swarm.object_key(module)
-        await call.reply(Grant(grant_terms(scene.eve.key, key, call.peer, b"t" * 16)))
+        await call.reply(Grant(sign_lease(scene.eve.key, key, call.peer, b"t" * 16)))
 
     scene.eve.answers[Claim] = grant_once
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.ann.file, module, "zip")
         await wait_fetching(scene.ann)
-        scene.mesh.zip_claims.moved(was_alone=False)
+        scene.mesh.zip_claims.on_network_changed(was_alone=False)
         with trio.fail_after(5):
             while claims < 2:  # noqa: ASYNC110 - nor does a claim
                 await trio.sleep(0.01)

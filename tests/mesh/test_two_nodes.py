@@ -12,25 +12,25 @@ import pytest
 import trio
 
 from p2pmods.fetch.limits import SearchLimits
-from p2pmods.fetch.peers.client import PeerFetching
+from p2pmods.fetch.peers.client import PeerFetcher
 from p2pmods.gomod.info import Info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.prover import Proofs
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, current_presence
+from p2pmods.ingest.prover import Prover
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, read_local_addresses
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.node import swarm_runner
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.rendezvous import homes
-from p2pmods.protocol.directory.slow_peer import PatienceLimits
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_setup import HASTY
 from tests.world import SWARM, WIDGET, Client, Room, World, noise, wait_met, wait_offered
 
 if TYPE_CHECKING:
     from p2pmods.config.values import Address
-    from p2pmods.mesh.discovery.interfaces import Presence
-    from p2pmods.trust.files import Statement
+    from p2pmods.mesh.discovery.interfaces import LocalAddresses
+    from p2pmods.trust.files import ExpectedHash
 
 KINDS = ("info", "mod", "zip")
 
@@ -111,17 +111,17 @@ async def test_second_node_gets_files_and_proof_offline(world: World, room: Room
     assert (await bob.get(f"{sumdb}/supported")).status_code == 200
 
 
-@pytest.mark.limits(search=SearchLimits(upstream=0.0))
+@pytest.mark.limits(search=SearchLimits(upstream_head_start=0.0))
 async def test_peers_are_asked_while_the_upstream_is_slow(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish()
     _ann, bob = await start_pair(room)
 
-    async def no_home(self: PeerFetching, key: FileKey, elsewhere: float) -> None:
+    async def no_home(self: PeerFetcher, key: FileKey, elsewhere: float) -> None:
         return None
 
-    monkeypatch.setattr(PeerFetching, "small", no_home)
+    monkeypatch.setattr(PeerFetcher, "metadata", no_home)
     world.upstream.fault(".mod", faults.hang())
     assert (await bob.file(WIDGET, "mod")).headers["P2pmods-Source"] == "peer"
 
@@ -131,13 +131,13 @@ async def test_slow_proof_drives_nobody_upstream(world: World, room: Room, monke
     world.publish()
     _ann, bob = await start_pair(room)
     world.upstream.fault("", faults.status(503))
-    statements = Proofs.statements
+    statements = Prover.expected_hashes
 
-    async def slow_statements(self: Proofs, key: FileKey, *, is_needed: bool = False) -> list[Statement]:
-        await trio.sleep(2 * world.limits.mesh.patience.grace)
-        return await statements(self, key, is_needed=is_needed)
+    async def slow_statements(self: Prover, key: FileKey, *, is_needed: bool = False) -> list[ExpectedHash]:
+        await trio.sleep(2 * world.limits.mesh.slow_peer.budget)
+        return await statements(self, key, is_required=is_needed)
 
-    monkeypatch.setattr(Proofs, "statements", slow_statements)
+    monkeypatch.setattr(Prover, "expected_hashes", slow_statements)
     assert await download(bob) == FROM_PEERS
 
 
@@ -243,24 +243,24 @@ async def test_five_nodes_share_one_upstream_request(world: World, room: Room) -
     assert world.asked("v1.0.0.zip") == 1
 
 
-@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(settling=15.0, quiet=1.5)))
+@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(max_warmup_duration=15.0, warmup_quiet_period=1.5)))
 async def test_starting_nodes_meet_before_going_upstream(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(swarm_runner, "BEGAN", time.monotonic())
+    monkeypatch.setattr(swarm_runner, "PROCESS_START", time.monotonic())
     world.publish()
     ann = await room.start("ann")
     bob = await room.start("bob", ann)
     assert sorted(await fetch_all([ann, bob])) == ["peer", "upstream"]
 
 
-def look_elsewhere(listen: Address | None, port: int) -> tuple[Presence, int]:
+def look_elsewhere(listen: Address | None, port: int) -> tuple[LocalAddresses, int]:
     """The same addresses on new interfaces."""
-    here, flags = current_presence(listen, port)
+    here, flags = read_local_addresses(listen, port)
     return replace(here, kinds=frozenset({InterfaceKind.WIFI}), interfaces=()), flags
 
 
-@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(settling=15.0, quiet=1.5)))
+@pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(max_warmup_duration=15.0, warmup_quiet_period=1.5)))
 async def test_request_survives_a_network_change(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
     changes = []
     run = MachineWatch.run
@@ -274,7 +274,7 @@ async def test_request_survives_a_network_change(world: World, room: Room, monke
     _ann, bob = await start_pair(room)
     asked = files_asked(world)
     start = trio.current_time()
-    monkeypatch.setattr("p2pmods.mesh.mesh.current_presence", look_elsewhere)
+    monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", look_elsewhere)
     changes[-1]()
     assert await download(bob) == FROM_PEERS
     assert trio.current_time() - start >= 1.5  # whatever is met meanwhile
@@ -315,7 +315,9 @@ async def test_stopped_fetcher_costs_one_more_request(world: World, room: Room, 
     check_taken_over(world, sources)
 
 
-@pytest.mark.limits(mesh=MeshLimits(patience=PatienceLimits(renewal=0.1, excuse=0.3)))  # shorter than the pause
+@pytest.mark.limits(
+    mesh=MeshLimits(slow_peer=SlowPeerLimits(first_extension=0.1, extension=0.3))
+)  # shorter than the pause
 async def test_others_respect_the_upstreams_pause(world: World, room: Room) -> None:
     world.publish()
     world.upstream.fault("v1.0.0.zip", faults.status(429, retry_after="5"), times=1)
@@ -382,15 +384,15 @@ async def test_a_command_is_told_how_many_colleagues_and_strangers_gave_it_somet
     assert mesh is not None
     if is_far:
         monkeypatch.setattr(mesh.policy, "is_public", True)
-        monkeypatch.setattr(type(mesh.presence), "is_loopback_only", False)
-        monkeypatch.setattr(type(mesh.context.names), "shown", lambda *_: {})
-        monkeypatch.setattr(mesh, "_is_close", lambda *_: False)
+        monkeypatch.setattr(type(mesh.local_addresses), "is_loopback_only", False)
+        monkeypatch.setattr(type(mesh.context.names), "display_names", lambda *_: {})
+        monkeypatch.setattr(mesh, "_may_see_name", lambda *_: False)
     await room.stop(ann)  # who has left was there all the same
     report = await bob.control("DELETE", f"sessions/{session['token']}")
     assert report["givers"] == {"colleagues": int(not is_far), "strangers": int(is_far), "teammates": int(not is_far)}
 
 
-@pytest.mark.limits(search=SearchLimits(home_at_most=0.0))
+@pytest.mark.limits(search=SearchLimits(max_home_timeout=0.0))
 async def test_a_node_without_an_upstream_gets_a_go_mod_from_a_colleague_that_answers_late(
     world: World, room: Room
 ) -> None:

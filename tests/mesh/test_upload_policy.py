@@ -12,23 +12,31 @@ import pytest
 from p2pmods.config.values import UploadLimit
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh import upload_policy
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
-from p2pmods.mesh.upload_policy import WIFI_RATE, battery, upload_rate, why_not_give
-from p2pmods.protocol.directory.messages import LARGE, UPLOADS, Advert, Found, Location, Lookup, Release
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
+from p2pmods.mesh.upload_policy import WIFI_RATE, battery_charge, suspend_reason, upload_rate
+from p2pmods.protocol.directory.messages import (
+    PIECE_THRESHOLD,
+    UPLOADS,
+    Advert,
+    Location,
+    Lookup,
+    LookupReply,
+    Release,
+)
 from p2pmods.protocol.transfer.messages import (
     BUSY,
+    FETCH_YOURSELF,
     MOD,
     NOT_HELD,
     READY,
-    YOURSELF,
     ZIP,
     Follow,
     GetFile,
+    GetMetadata,
     GetPieces,
-    GetSmall,
     GetVersions,
+    MetadataHead,
     ObjectName,
-    SmallHead,
     Versions,
 )
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, NotHeld
@@ -67,13 +75,13 @@ OTHER_AIR = interface("wlan1", InterfaceKind.WIFI, "10.0.2.1/24", is_used=False)
 def test_wifi_is_capped_and_ethernet_is_not(
     limit: UploadLimit, interfaces: list[Interface], rate: float | None
 ) -> None:
-    assert upload_rate(limit, presence(interfaces, "", 1).kinds) == rate
+    assert upload_rate(limit, select_addresses(interfaces, "", 1).kinds) == rate
 
 
 def test_weak_battery_stops_uploads_by_default() -> None:
-    assert why_not_give(AUTO, 49, metered=False) == "the battery is at 49%"
+    assert suspend_reason(AUTO, 49, metered=False) == "the battery is at 49%"
     for limit, charge in ((AUTO, 50), (AUTO, None), (OFF, 1), (SOME, 1)):
-        assert why_not_give(limit, charge, metered=False) is None
+        assert suspend_reason(limit, charge, metered=False) is None
 
 
 def supply(place: Path, **words: str) -> None:
@@ -84,21 +92,21 @@ def supply(place: Path, **words: str) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="/sys is Linux's")
 def test_battery_charge(tmp_path: Path) -> None:
-    assert battery(tmp_path / "none") is None
+    assert battery_charge(tmp_path / "none") is None
     supply(tmp_path / "mouse", type="Battery", status="Discharging", capacity="3", scope="Device")
     supply(tmp_path / "AC", type="Mains", online="0")
-    assert battery(tmp_path) is None
+    assert battery_charge(tmp_path) is None
     supply(tmp_path / "BAT0", type="Battery", status="Discharging", capacity="31")
-    assert battery(tmp_path) == 31
+    assert battery_charge(tmp_path) == 31
     supply(tmp_path / "BAT1", type="Battery", status="Discharging", capacity="nonsense")
-    assert battery(tmp_path) == 31
+    assert battery_charge(tmp_path) == 31
     (tmp_path / "BAT0" / "status").write_text("Charging\n")
-    assert battery(tmp_path) is None
+    assert battery_charge(tmp_path) is None
 
 
 def can_upload(scene: Scene) -> bool:
     """Whether its claim for a zip says that it can upload."""
-    return bool(scene.mesh.context.ability().flags & UPLOADS)
+    return bool(scene.mesh.context.capabilities().flags & UPLOADS)
 
 
 async def test_nothing_is_shared_over_a_vpn(scene: Scene) -> None:
@@ -109,14 +117,14 @@ async def test_nothing_is_shared_over_a_vpn(scene: Scene) -> None:
         GetFile(module.path, module.version, ZIP, 0),
         Follow(ObjectName(module.path, module.version, digest(data), None), 0, scene.eve.record),
     ]
-    small = GetSmall(module.path, module.version, MOD, False, 0, 8)
-    scene.mesh.policy.tunnels = frozenset({"127.0.0.1"})
+    small = GetMetadata(module.path, module.version, MOD, False, 0, 8)
+    scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
     for question in asked:
         assert await refused(scene.eve, scene.ann, question) == NOT_HELD
-    assert (await body(scene.eve, scene.ann, small))[0] == SmallHead(YOURSELF)
-    scene.mesh.policy.tunnels = frozenset({"10.8.0.5"})
+    assert (await body(scene.eve, scene.ann, small))[0] == MetadataHead(FETCH_YOURSELF)
+    scene.mesh.policy.vpn_addresses = frozenset({"10.8.0.5"})
     assert (await body(scene.eve, scene.ann, asked[0]))[1] == data
-    assert (await body(scene.eve, scene.ann, small))[0] == SmallHead(READY)
+    assert (await body(scene.eve, scene.ann, small))[0] == MetadataHead(READY)
 
 
 @pytest.mark.parametrize("how", ["over a VPN", "paused", "on a weak battery"])
@@ -131,7 +139,7 @@ async def test_paused_node_does_not_reveal_its_files(scene: Scene, how: str) -> 
         GetVersions(module.path),
         Lookup((str(module),)),
     ]
-    nothing = [NotHeld(), NotHeld(), Versions(()), Found((Location((), None),), ())]
+    nothing = [NotHeld(), NotHeld(), Versions(()), LookupReply((Location((), None),), ())]
 
     async def answers() -> list[object]:
         return [(await scene.eve.ask(scene.ann, question)).message for question in questions]
@@ -139,11 +147,11 @@ async def test_paused_node_does_not_reveal_its_files(scene: Scene, how: str) -> 
     assert not set(map(str, await answers())) & set(map(str, nothing))
     match how:
         case "over a VPN":
-            scene.mesh.policy.tunnels = frozenset({"127.0.0.1"})
+            scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
         case "paused":
             await scene.ann.control("POST", "pause", {"paused": True})
         case _:
-            scene.mesh.policy.reluctance = "the battery is at 20%"
+            scene.mesh.policy.suspend_reason = "the battery is at 20%"
     said = await answers()
     assert said[:3] == nothing[:3]
     assert said[3].locations == nothing[3].locations
@@ -153,7 +161,7 @@ async def test_paused_node_does_not_reveal_its_files(scene: Scene, how: str) -> 
 
 async def test_stored_files_are_not_revealed_over_a_vpn(scene: Scene) -> None:
     """Eve is the home of some of the files."""
-    scene.mesh.policy.tunnels = frozenset({"127.0.0.1"})
+    scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
     module = scene.next_version()
     await hold(scene, module)
     await wait_offered(scene.ann, module)  # by Ann herself, who is its home too
@@ -162,14 +170,14 @@ async def test_stored_files_are_not_revealed_over_a_vpn(scene: Scene) -> None:
 
 
 async def test_explicit_upload_limit_allows_vpns(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    here = presence([WIRE, interface("tun0", InterfaceKind.VPN, "10.8.0.5/24")], "", 1)
-    monkeypatch.setattr("p2pmods.mesh.mesh.current_presence", lambda _listen, _port: (here, 0))
+    here = select_addresses([WIRE, interface("tun0", InterfaceKind.VPN, "10.8.0.5/24")], "", 1)
+    monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", lambda _listen, _port: (here, 0))
     mesh = scene.mesh
-    mesh._publish_addresses(mesh._read_presence())
-    assert mesh.policy.tunnels == {"10.8.0.5"}
+    mesh._publish_addresses(mesh._read_local_addresses())
+    assert mesh.policy.vpn_addresses == {"10.8.0.5"}
     mesh._settings = replace(mesh._settings, upload_limit=OFF)
-    mesh._publish_addresses(mesh._read_presence())
-    assert mesh.policy.tunnels == frozenset()
+    mesh._publish_addresses(mesh._read_local_addresses())
+    assert mesh.policy.vpn_addresses == frozenset()
 
 
 async def test_node_reports_why_it_does_not_share(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -177,16 +185,16 @@ async def test_node_reports_why_it_does_not_share(scene: Scene, monkeypatch: pyt
     await hold(scene, module)
     mesh = scene.mesh
     reconsidered = []
-    monkeypatch.setattr(upload_policy, "battery", lambda: 20)
-    kept = upload_policy.UploadPolicy(AUTO, False, mesh.policy, lambda: reconsidered.append(mesh.policy.gives))
-    await kept.look()
+    monkeypatch.setattr(upload_policy, "battery_charge", lambda: 20)
+    kept = upload_policy.UploadPolicy(AUTO, False, mesh.policy, lambda: reconsidered.append(mesh.policy.is_uploading))
+    await kept.check()
     assert await refused(scene.eve, scene.ann, GetFile(module.path, module.version, ZIP, 0)) == BUSY
     report = (await scene.ann.status())["mesh"]
     assert report["reluctance"] == "the battery is at 20%"
     assert not can_upload(scene)
-    await kept.look()
-    monkeypatch.setattr(upload_policy, "battery", lambda: None)
-    await kept.look()
+    await kept.check()
+    monkeypatch.setattr(upload_policy, "battery_charge", lambda: None)
+    await kept.check()
     assert reconsidered == [False, True]
     assert (await scene.ann.status())["mesh"]["reluctance"] is None
     assert can_upload(scene)
@@ -195,12 +203,12 @@ async def test_node_reports_why_it_does_not_share(scene: Scene, monkeypatch: pyt
 
 async def test_node_that_does_not_share_sends_no_pieces(scene: Scene) -> None:
     """Neither to new followers nor to existing ones."""
-    module = scene.world.publish(scene.versions(), text=noise(8 * LARGE))
+    module = scene.world.publish(scene.versions(), text=noise(8 * PIECE_THRESHOLD))
     await hold(scene, module)
     name = ObjectName(module.path, module.version, hashlib.sha256(scene.world.zips[module]).digest(), None)
     answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
     await anext(answer)
-    scene.mesh.policy.reluctance = "the battery is at 20%"
+    scene.mesh.policy.suspend_reason = "the battery is at 20%"
     assert await refused(scene.eve, scene.ann, GetPieces(name, 0, 1)) == BUSY
     await answer.discard()
     assert await refused(scene.eve, scene.ann, Follow(name, 0, scene.eve.record)) == BUSY

@@ -12,7 +12,7 @@ from tests.world import WIDGET, Client, Room, World, wait_met, wait_offered
 if TYPE_CHECKING:
     import pytest
 
-    from p2pmods.mesh.directory.neighbor_queries import NeighbourVersions
+    from p2pmods.mesh.directory.neighbor_queries import NeighborVersions
 
 LIST = "/example.org/acme/widget/@v/list"
 NEXT = ModuleVersion(WIDGET.path, "v1.1.0")
@@ -57,11 +57,11 @@ async def test_a_cooldown_counts_for_what_neighbours_name_too(world: World, room
 async def test_versions_unknown_to_the_database_are_not_listed(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def lie(self: NeighbourVersions, path: str) -> list[str]:
+    async def lie(self: NeighborVersions, path: str) -> list[str]:
         return ["v1.0.0", INVENTED, "no version", "v2.0.0"]
 
     _ann, bob = await start_pair(world, room)
-    monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighbourVersions.ask", lie)
+    monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighborVersions.ask", lie)
     assert (await bob.get(LIST)).text == "v1.0.0\n"
 
 
@@ -76,7 +76,7 @@ async def test_unproven_versions_are_not_listed(world: World, room: Room) -> Non
 
 async def test_working_upstream_means_no_neighbours_are_asked(world: World, room: Room) -> None:
     _ann, bob = await start_pair(world, room)
-    world.upstream.behave()
+    world.upstream.clear_faults()
     world.upstream.remove(WIDGET)
     assert (await bob.get(LIST)).text == ""
 
@@ -86,7 +86,7 @@ async def test_private_paths_are_not_sent_to_neighbours(
 ) -> None:
     asked: list[str] = []
 
-    async def note(self: NeighbourVersions, path: str) -> list[str]:
+    async def note(self: NeighborVersions, path: str) -> list[str]:
         asked.append(path)
         return []
 
@@ -95,7 +95,7 @@ async def test_private_paths_are_not_sent_to_neighbours(
     bob = await room.start("bob", ann, private="example.org/acme/*")
     await wait_met(ann, bob)
     world.upstream.fault("/@v/list", faults.status(500))
-    monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighbourVersions.ask", note)
+    monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighborVersions.ask", note)
     assert (await bob.get(LIST)).status_code == 404
     assert asked == []
 

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from p2pmods.httpd.parser import ServerLimits
-from p2pmods.node.open_files import A_COMMIT, APART, commits_for, limits_for
+from p2pmods.node.open_files import FILES_PER_COMMIT, RESERVED_FILES, max_pending_commits, server_limits
 
 RAISE = """
 import resource
@@ -26,12 +26,19 @@ def test_soft_limit_is_raised_to_the_hard_limit() -> None:
 
 @pytest.mark.parametrize("files", [128, 256, 1024])
 def test_connections_and_commits_fit_within_a_low_limit(files: int) -> None:
-    limits = limits_for(files)
-    idle = limits.connections + limits.leaving + commits_for(files, 96) * A_COMMIT + APART
-    assert idle + limits.connections <= files  # half of the connections may be downloading, with two more files each
-    assert limits.connections >= 8
+    limits = server_limits(files)
+    idle = (
+        limits.max_connections
+        + limits.max_surplus_connections
+        + max_pending_commits(files, 96) * FILES_PER_COMMIT
+        + RESERVED_FILES
+    )
+    assert (
+        idle + limits.max_connections <= files
+    )  # half of the connections may be downloading, with two more files each
+    assert limits.max_connections >= 8
 
 
 def test_high_limit_leaves_the_defaults_unchanged() -> None:
-    assert limits_for(20_000) == ServerLimits()
-    assert commits_for(20_000, 96) == 96
+    assert server_limits(20_000) == ServerLimits()
+    assert max_pending_commits(20_000, 96) == 96

@@ -17,7 +17,7 @@ async def test_captive_portal_is_reported_until_the_upstream_is_back(world: Worl
         world.upstream.fault("", faults.login_page())
         await client.file(WIDGET, "mod")
         assert "captive portal" in client.node.commands.outage()
-        world.upstream.behave()
+        world.upstream.clear_faults()
         client.node.upstream.network_changed()
         await client.file(WIDGET, "mod")
         assert client.node.commands.outage() == ""

@@ -95,7 +95,7 @@ async def test_newly_private_path_is_hidden_from_peers_and_the_checksum_database
             await node.status()  # any command takes at least this long
             assert not node.node.mesh.policy.may_ask(SECRET.path)
             with pytest.raises(Refused, match="is private"):
-                await node.node.proofs.start(SECRET).wait()
+                await node.node.prover.start(SECRET).wait()
         assert world.asked("secret") == 0
 
 
@@ -104,7 +104,7 @@ async def has_offers(node, count):
 
 
 async def test_module_is_not_advertised_while_its_path_is_private(tmp_path, environ):
-    limits = MeshLimits(swarms=SwarmLimits(private_look=0.05))
+    limits = MeshLimits(swarms=SwarmLimits(private_poll_interval=0.05))
     async with (
         open_world(tmp_path, mesh=limits) as world,
         world.node(private=None, environ=environ, **world.meshed()) as node,

@@ -42,7 +42,7 @@ async def test_stopping_node_abandons_its_download_and_releases_the_lease(
     releases: list[tuple[str, int]] = []
 
     def record_release(_home: LeaseHome, peer: str, release: Release, *, now: float) -> list[object]:
-        releases.append((peer, release.how))
+        releases.append((peer, release.reason))
         return []
 
     monkeypatch.setattr(LeaseHome, "release", record_release)
@@ -107,7 +107,7 @@ async def test_upload_in_flight_is_finished_before_shutdown(
     await wait_met(ann, bob)
     await wait_offered(bob)
     assert ann.node.mesh is not None
-    ann.node.mesh.sender.rate_cap.rate = rate
+    ann.node.mesh.sender.rate_limiter.rate = rate
     async with trio.open_nursery() as nursery:
         nursery.start_soon(bob.file, WIDGET, "zip")
         await wait_until(lambda: received(bob))

@@ -12,10 +12,10 @@ import trio
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.limits import ForPeersLimits
-from p2pmods.ingest.outcome import Served
+from p2pmods.ingest.limits import PeerFetchLimits
+from p2pmods.ingest.outcome import FetchResult
 from p2pmods.mesh.sharing_policy import SharingPolicy
-from p2pmods.protocol.transfer.messages import INFO, MAX_SMALL, MOD, GetSmall, SmallFiles
+from p2pmods.protocol.transfer.messages import INFO, MAX_METADATA, MOD, GetMetadata, MetadataFiles
 from p2pmods.protocol.wire.sumdb_messages import NotHeld
 from p2pmods.sharing.files import PeerFiles
 from p2pmods.store.types import StoredFile
@@ -37,7 +37,7 @@ class Case:
 
     directory: Path
     held: list[StoredFile] = field(default_factory=list)
-    coming: dict[FileKey, Served] = field(default_factory=dict)
+    coming: dict[FileKey, FetchResult] = field(default_factory=dict)
     proof: Any = None
     start: Any = None  # Replaces the checksum database client's `start`.
     fetch: Any = None  # Replaces the fetcher's `get_for_peer`.
@@ -49,7 +49,7 @@ class Case:
             open_file=lambda stored: os.open(stored.path, os.O_RDONLY),
         )
         sumdb: Any = SimpleNamespace(
-            limits=ForPeersLimits(),
+            limits=PeerFetchLimits(),
             name="sum.example.org",
             held_proof=lambda _module: self.proof,
             reply=lambda _question: NotHeld(),
@@ -70,7 +70,7 @@ class Case:
 
     def expect(self, kind: FileKind, data: bytes, *, proven: bool, module: ModuleVersion = WIDGET) -> None:
         key = FileKey(module, kind)
-        self.coming[key] = Served(key, SourceKind.UPSTREAM, len(data), SHA, "h1:right", proven, True, data, None)
+        self.coming[key] = FetchResult(key, SourceKind.UPSTREAM, len(data), SHA, "h1:right", proven, True, data, None)
 
     def open(self, kind: FileKind = FileKind.ZIP, sha256: str | None = None, module: ModuleVersion = WIDGET) -> Any:
         """Return the bytes that a peer would get."""
@@ -80,8 +80,8 @@ class Case:
         with file:
             return file.read(0, file.size)
 
-    def small(self, kind: int = MOD) -> SmallFiles | None:
-        found = self.peer_files.held_small(GetSmall(WIDGET.path, WIDGET.version, kind, True, 0, 8))
+    def small(self, kind: int = MOD) -> MetadataFiles | None:
+        found = self.peer_files.cached_metadata(GetMetadata(WIDGET.path, WIDGET.version, kind, True, 0, 8))
         return None if found is None else found.files
 
 
@@ -146,26 +146,26 @@ def test_info_is_reduced_to_version_and_time_and_needs_a_verified_mod(case: Case
     assert case.small(INFO) is None
     case.hold(FileKind.MOD, b"module m\n", proven=True)
     info = b'{"Version":"v1.0.0","Time":"2024-01-02T03:04:05Z"}'
-    assert case.small(INFO) == case.small(MOD) == SmallFiles(info, b"module m\n")
+    assert case.small(INFO) == case.small(MOD) == MetadataFiles(info, b"module m\n")
 
 
 def test_info_is_also_served_if_the_record_is_cached(case: Case) -> None:
     case.expect(FileKind.INFO, INFO_BODY, proven=False)
     case.proof = proof()
-    assert case.small(INFO) == SmallFiles(b'{"Version":"v1.0.0","Time":"2024-01-02T03:04:05Z"}', None)
+    assert case.small(INFO) == MetadataFiles(b'{"Version":"v1.0.0","Time":"2024-01-02T03:04:05Z"}', None)
     assert case.small(MOD) is None
 
 
 def test_malformed_info_is_omitted(case: Case) -> None:
     case.hold(FileKind.INFO, b"<!DOCTYPE html>", proven=False)
     case.hold(FileKind.MOD, b"module m\n", proven=True)
-    assert case.small(MOD) == SmallFiles(None, b"module m\n")
+    assert case.small(MOD) == MetadataFiles(None, b"module m\n")
 
 
 def test_mod_too_large_for_a_metadata_reply_is_omitted(case: Case) -> None:
-    case.hold(FileKind.MOD, b"module m\n" + bytes(MAX_SMALL), proven=True)
+    case.hold(FileKind.MOD, b"module m\n" + bytes(MAX_METADATA), proven=True)
     assert case.small(MOD) is None
-    assert len(case.open(FileKind.MOD)) > MAX_SMALL  # It can still be downloaded as a file.
+    assert len(case.open(FileKind.MOD)) > MAX_METADATA  # It can still be downloaded as a file.
 
 
 async def test_proof_is_looked_up_in_parallel_with_the_fetch(tmp_path: Path) -> None:
@@ -186,7 +186,7 @@ async def test_proof_is_looked_up_in_parallel_with_the_fetch(tmp_path: Path) -> 
 
     case.start, case.fetch = start, fetch
     with trio.fail_after(5):
-        metadata = await case.peer_files.fetch_small(GetSmall(WIDGET.path, WIDGET.version, MOD, False, 0, 0))
+        metadata = await case.peer_files.fetch_metadata(GetMetadata(WIDGET.path, WIDGET.version, MOD, False, 0, 0))
     assert metadata is not None
     assert metadata.files.mod == b"module example.com/widget\n"
 
@@ -207,5 +207,5 @@ async def test_changed_file_is_verified_again_only_if_its_record_is_cached(case:
 
     peer_files._store.open_file = changed  # type: ignore[method-assign]
     peer_files._fetcher.get = get  # type: ignore[assignment,method-assign]
-    assert await peer_files.look_again(WIDGET) is is_recorded
+    assert await peer_files.reverify(WIDGET) is is_recorded
     assert requests == [(FileKind.MOD, True)] * is_recorded

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
-from p2pmods.trust.files import Statement, VerifiedFile, admit, check_info, check_mod, check_zip
+from p2pmods.trust.files import ExpectedHash, VerifiedFile, admit, check_info, check_mod, check_zip
 
 if TYPE_CHECKING:
     from p2pmods.store.store import Store
@@ -55,9 +55,9 @@ def verified(file: FileKey, data: bytes, *, proven: bool = False, source: Source
             checked = check_mod(file, data)
         case FileKind.ZIP:
             checked = check_zip(
-                file, len(data), lambda offset, length: data[offset : offset + length], from_stranger=True
+                file, len(data), lambda offset, length: data[offset : offset + length], untrusted=True
             )
-    statements = [Statement(checked.h1, PROOF)] if proven and checked.h1 else []
+    statements = [ExpectedHash(checked.h1, PROOF)] if proven and checked.h1 else []
     return admit(checked, source, statements)
 
 

@@ -19,7 +19,7 @@ from tests.store.test_store import audit, read
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.store.types import HeldZip
+    from p2pmods.store.types import StoredZip
     from tests.store.conftest import Clock
 
 OTHER = ModuleVersion("example.com/other", "v0.1.0")
@@ -27,7 +27,7 @@ GREEN = ModuleVersion("example.com/acme/widget", "v1.3.0")
 CAME = 1000.0  # the arrival time in tests.store.samples.UPSTREAM
 
 
-def zips(store: Store) -> dict[ModuleVersion, HeldZip]:
+def zips(store: Store) -> dict[ModuleVersion, StoredZip]:
     store.flush()
     found, after = store.zips_page(None)
     while after is not None:
@@ -52,7 +52,7 @@ def take_stock(store: Store, cache: ModuleCache) -> None:
     scanner.verify()
 
 
-@pytest.mark.limits(store=StoreLimits(page=1))
+@pytest.mark.limits(store=StoreLimits(page_size=1))
 def test_eviction_candidates_are_the_stored_zips_across_pages(store: Store) -> None:
     assert zips(store) == {}
     for module in (WIDGET, OTHER, GREEN):
@@ -60,8 +60,12 @@ def test_eviction_candidates_are_the_stored_zips_across_pages(store: Store) -> N
     put(store, key("mod", ModuleVersion("example.com/mod", "v1.0.0")))
     found = zips(store)
     assert set(found) == {WIDGET, OTHER, GREEN}
-    stored = store.held(key("zip"))[0]
-    assert (found[WIDGET].size, found[WIDGET].sha256, found[WIDGET].is_cached) == (stored.size, stored.sha256, False)
+    stored = store.indexed_copies(key("zip"))[0]
+    assert (found[WIDGET].size, found[WIDGET].sha256, found[WIDGET].in_module_cache) == (
+        stored.size,
+        stored.sha256,
+        False,
+    )
 
 
 async def test_unverified_zip_is_not_a_candidate(store: Store, data: Path) -> None:
@@ -81,17 +85,17 @@ async def test_unverified_zip_is_not_a_candidate(store: Store, data: Path) -> No
 async def test_last_use_is_the_last_request_or_else_the_arrival(store: Store, clock: Clock) -> None:
     for module in (WIDGET, OTHER):
         put_all(store, module)
-    assert zips(store)[WIDGET].used == CAME
+    assert zips(store)[WIDGET].last_used == CAME
     assert await store.get(key("zip")) is not None
     requested_at, clock.now = clock.now, clock.now + 500
-    assert store.held(key("zip", OTHER)), "a lookup for a peer does not count as a request"
-    assert (zips(store)[WIDGET].used, zips(store)[OTHER].used) == (requested_at, CAME)
+    assert store.indexed_copies(key("zip", OTHER)), "a lookup for a peer does not count as a request"
+    assert (zips(store)[WIDGET].last_used, zips(store)[OTHER].last_used) == (requested_at, CAME)
 
 
 async def test_request_that_triggers_verification_updates_the_last_use(store: Store, clock: Clock) -> None:
     os.utime(put(store, key("zip")).path, (1, 1))
     assert await store.get(key("zip")) is not None
-    assert zips(store)[WIDGET].used == clock.now
+    assert zips(store)[WIDGET].last_used == clock.now
 
 
 def test_request_times_are_saved_after_a_failed_flush(
@@ -107,7 +111,7 @@ def test_request_times_are_saved_after_a_failed_flush(
         patch.setattr(store._core.rows, "touch", fail)
         with pytest.raises(StoreError):
             store.flush()
-    assert zips(store)[WIDGET].used == clock.now
+    assert zips(store)[WIDGET].last_used == clock.now
 
 
 def test_request_during_a_flush_is_not_lost(store: Store, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -123,7 +127,7 @@ def test_request_during_a_flush_is_not_lost(store: Store, clock: Clock, monkeypa
     with monkeypatch.context() as patch:
         patch.setattr(store._core.rows, "touch", request_again)
         store.flush()
-    assert zips(store)[WIDGET].used == clock.now
+    assert zips(store)[WIDGET].last_used == clock.now
     assert store.evict(zips(store)[WIDGET], "") > 0, "after a flush, only the row's time matters"
 
 
@@ -134,9 +138,9 @@ async def test_only_the_same_zip_in_the_module_cache_counts(
     put_all(store)
     cache = in_module_cache(tmp_path, store, key("zip"), note=note)
     store.scanner(cache).scan()
-    assert not zips(store)[WIDGET].is_cached, "nothing has verified it yet"
+    assert not zips(store)[WIDGET].in_module_cache, "nothing has verified it yet"
     take_stock(store, cache)
-    assert zips(store)[WIDGET].is_cached is is_cached
+    assert zips(store)[WIDGET].in_module_cache is is_cached
 
 
 async def test_eviction_removes_only_the_zip(store: Store, data: Path) -> None:
@@ -171,7 +175,7 @@ async def test_evicted_zip_can_be_committed_again(store: Store) -> None:
 
 def test_open_descriptor_stays_readable_after_eviction(store: Store) -> None:
     put_all(store)
-    stored = store.held(key("zip"))[0]
+    stored = store.indexed_copies(key("zip"))[0]
     descriptor = store.open_file(stored)
     store.evict(zips(store)[WIDGET], "")
     with os.fdopen(descriptor, "rb") as stream:
@@ -197,7 +201,7 @@ def test_zip_replaced_after_listing_is_not_evicted(store: Store) -> None:
     found = zips(store)[WIDGET]
     put(store, key("zip"), note="proven", proven=True)
     assert store.evict(found, "") == 0
-    assert store.held(key("zip"))
+    assert store.indexed_copies(key("zip"))
 
 
 async def test_the_module_cache_is_never_touched(store: Store, tmp_path: Path) -> None:
@@ -206,7 +210,7 @@ async def test_the_module_cache_is_never_touched(store: Store, tmp_path: Path) -
     take_stock(store, cache)
     assert set(zips(store)) == {WIDGET}, "a zip that only the module cache has is no candidate"
     assert store.evict(zips(store)[WIDGET], "") > 0
-    [remaining] = store.held(key("zip"))
+    [remaining] = store.indexed_copies(key("zip"))
     assert remaining.in_module_cache
     assert remaining.path.read_bytes() == content_of(key("zip"))
 
@@ -216,12 +220,12 @@ async def test_zip_is_not_evicted_if_its_module_cache_copy_changed(store: Store,
     put_all(store)
     take_stock(store, in_module_cache(tmp_path, store, key("zip")))
     found = zips(store)[WIDGET]
-    path = store.held(key("zip"))[1].path
+    path = store.indexed_copies(key("zip"))[1].path
     if how == "gone":
         path.unlink()
     else:
         path.write_bytes(b"no zip")
-    assert found.is_cached
+    assert found.in_module_cache
     assert store.evict(found, "") == 0
     assert read(store, key("zip")) == content_of(key("zip"))
 
@@ -236,16 +240,16 @@ async def test_evicting_a_hard_link_keeps_the_module_cache_copy_valid(store: Sto
     if path.stat().st_nlink != 2:
         pytest.skip("no hard links here")
     assert store.evict(zips(store)[WIDGET], "") > 0
-    [remaining] = store.held(key("zip"))
+    [remaining] = store.indexed_copies(key("zip"))
     os.close(store.open_file(remaining))
 
 
 def test_evicting_an_externally_deleted_zip_succeeds(store: Store) -> None:
     put_all(store)
     found = zips(store)[WIDGET]
-    store.held(key("zip"))[0].path.unlink()
+    store.indexed_copies(key("zip"))[0].path.unlink()
     assert store.evict(found, "") == found.size
-    assert store.held(key("zip")) == []
+    assert store.indexed_copies(key("zip")) == []
 
 
 def test_a_file_that_cannot_be_removed_stays_and_is_served(
@@ -271,7 +275,7 @@ def test_nothing_is_evicted_while_the_modules_directory_is_unmounted(store: Stor
     store.modules.rename(store.modules.with_name("away"))
     store.modules.mkdir()
     assert store.evict(found, "") == 0
-    assert store.held(key("zip"))
+    assert store.indexed_copies(key("zip"))
 
 
 class Killed(BaseException):
@@ -299,7 +303,7 @@ async def test_kill_during_eviction_leaves_a_consistent_store(
     reopened = Store.open(data)
     try:
         assert await reopened.get(key("zip")) is None
-        assert reopened.held(key("zip")) == []
+        assert reopened.indexed_copies(key("zip")) == []
         assert await reopened.get(key("mod")) is not None
         assert read(reopened, key("zip", OTHER)) == content_of(key("zip", OTHER))
         put(reopened, key("zip"))

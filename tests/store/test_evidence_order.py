@@ -7,7 +7,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from p2pmods.store.types import rank
+from p2pmods.store.types import evidence_strength
 from p2pmods.trust.evidence import (
     FromModuleCache,
     FromPeer,
@@ -19,7 +19,7 @@ from p2pmods.trust.evidence import (
     SourceKind,
     SumdbProof,
 )
-from p2pmods.trust.files import Statement, admit, check_mod
+from p2pmods.trust.files import ExpectedHash, admit, check_mod
 from p2pmods.trust.manifest import Signers
 from tests.store.samples import key
 
@@ -41,16 +41,16 @@ OF_EACH_KIND = (
 def test_evidence_strength_matches_the_manual() -> None:
     manual = (Path(__file__).parents[2] / "docs" / "SECURITY.md").read_text()
     table = manual.partition("\n## Evidence\n")[2].partition("\n## ")[0]
-    ranks = {item.kind: rank((item,)) for item in OF_EACH_KIND}
+    ranks = {item.kind: evidence_strength((item,)) for item in OF_EACH_KIND}
     order = [ranks[kind] for kind in re.findall(r"^\| `(\S+)` \|", table, re.MULTILINE)]
     assert len(order) == len(OF_EACH_KIND)
-    assert all(stronger > weaker for stronger, weaker in pairwise([*order, rank(())]))
+    assert all(stronger > weaker for stronger, weaker in pairwise([*order, evidence_strength(())]))
 
 
 def test_untrusted_signature_has_no_strength() -> None:
     others = Signers(frozenset({"bob"}))
-    assert rank((SIGNED,), others) == 0
-    assert rank((SIGNED, FromUpstream("x")), others) == rank((FromUpstream("x"),))
+    assert evidence_strength((SIGNED,), others) == 0
+    assert evidence_strength((SIGNED, FromUpstream("x")), others) == evidence_strength((FromUpstream("x"),))
 
 
 def test_signed_file_is_kept_only_while_its_signer_is_trusted(store: Store) -> None:
@@ -58,8 +58,8 @@ def test_signed_file_is_kept_only_while_its_signer_is_trusted(store: Store) -> N
     first, second = (f"module {name.module.path}\n// {word}\n".encode() for word in ("signed", "other"))
     checked = check_mod(name, first)
     source = Source(SourceKind.PEER, "ann", 1.0)
-    store.commit(admit(checked, source, [Statement(checked.h1 or "", SIGNED)]), first)
+    store.commit(admit(checked, source, [ExpectedHash(checked.h1 or "", SIGNED)]), first)
     other = admit(check_mod(name, second), Source(SourceKind.UPSTREAM, "x", 2.0), [])
     assert store.commit(other, second).h1 == checked.h1
-    store.trust(Signers(frozenset({"bob"})))
+    store.set_trusted_signers(Signers(frozenset({"bob"})))
     assert store.commit(other, second).h1 == other.file.h1

@@ -168,12 +168,12 @@ def test_cached_files_are_indexed_then_verified_then_queued_for_proofs(
 ) -> None:
     scanner = store.scanner(module_cache)
     report = scanner.scan()
-    assert (report.files, report.new, report.gone) == (6, 6, 0)
+    assert (report.files, report.new, report.deleted) == (6, 6, 0)
     assert store.unproven_by_path() == {WIDGET.path: 2, CASED.path: 2}
     assert store.unproven_due(10) == []  # There is no hash to prove yet.
     assert scanner.verify() == 6
     assert set(store.unproven_due(10)) == {WIDGET, CASED}
-    (row,) = store.held(key("zip"))
+    (row,) = store.indexed_copies(key("zip"))
     assert row.in_module_cache
     assert row.path == module_cache.find(key("zip"))
     store.add_evidence(row, PROOF)
@@ -198,7 +198,7 @@ def test_zips_are_counted_once_and_without_go_mod_files(store: Store, module_cac
     store.scanner(module_cache).scan()
     put(store, key("zip"))
     put(store, FileKey(CASED, FileKind.MOD))
-    store.count_held()
+    store.refresh_counts()
     assert store.zip_counts() == (1, 1)
 
 
@@ -211,11 +211,11 @@ def test_the_scan_follows_what_go_adds_and_removes(store: Store, module_cache: M
     os.utime(changed, (1, 1))
     broken = place(module_cache, key("zip", ModuleVersion("example.com/new", "v0.1.0")), b"PK junk")
     report = scanner.scan()
-    assert (report.new, report.gone) == (2, 1)
+    assert (report.new, report.deleted) == (2, 1)
     assert scanner.verify() == 2
     assert scanner.scan().new == 0  # The corrupt file is not read again.
     assert broken.exists()
-    assert store.held(key("zip")) == []
+    assert store.indexed_copies(key("zip")) == []
 
 
 def test_removed_version_is_not_indexed_from_the_module_cache(store: Store, module_cache: ModuleCache) -> None:
@@ -223,7 +223,7 @@ def test_removed_version_is_not_indexed_from_the_module_cache(store: Store, modu
     scanner.scan()
     scanner.verify()
     store.remove(WIDGET)
-    assert store.held(key("zip")) == []
+    assert store.indexed_copies(key("zip")) == []
     assert scanner.scan().new == 0
     assert store.unproven_due(10) == [CASED]
     store.allow(WIDGET)

@@ -9,7 +9,7 @@ import pytest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits
 from p2pmods.trust.evidence import Pin, Source, SourceKind
-from p2pmods.trust.files import Statement, VerifiedFile, admit, check_mod
+from p2pmods.trust.files import ExpectedHash, VerifiedFile, admit, check_mod
 
 if TYPE_CHECKING:
     from p2pmods.store.store import Store
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def go_mod(path: str, data: bytes) -> VerifiedFile:
     checked = check_mod(FileKey(ModuleVersion(path, "v1.0.0"), FileKind.MOD), data)
     assert checked.h1 is not None
-    return admit(checked, Source(SourceKind.PEER, "ann", 0), [Statement(checked.h1, Pin("go.sum"))])
+    return admit(checked, Source(SourceKind.PEER, "ann", 0), [ExpectedHash(checked.h1, Pin("go.sum"))])
 
 
 def test_forks_with_identical_go_mod_keep_their_own_keys(store: Store) -> None:
@@ -26,17 +26,17 @@ def test_forks_with_identical_go_mod_keep_their_own_keys(store: Store) -> None:
     for path in ("a.example/m", "fork.example/m"):
         verified = go_mod(path, data)
         assert verified.file.h1 is not None
-        files.keep(verified, data)
+        files.save(verified, data)
         found = files.find(verified.key, verified.file.h1)
         assert found is not None
         assert found.key == verified.key
 
 
-@pytest.mark.limits(store=StoreLimits(pinned_bytes=50))
+@pytest.mark.limits(store=StoreLimits(max_pinned_bytes=50))
 def test_oldest_files_are_evicted_at_the_size_limit(store: Store) -> None:
     for i in range(5):
         data = b"module a.example/m%d\n" % i
-        store.pinned.keep(go_mod(f"a.example/m{i}", data), data)
+        store.pinned.save(go_mod(f"a.example/m{i}", data), data)
     pinned = list((store.modules.parent / "pinned").iterdir())
     assert 1 <= len(pinned) < 5
     assert sum(path.stat().st_size for path in pinned) <= 50
@@ -46,14 +46,14 @@ def test_index_from_an_older_release_gains_the_pinned_table(store: Store) -> Non
     store._core.database.write(lambda connection: connection.execute("DROP TABLE pinned"))
     data = b"module a.example/m\n"
     verified = go_mod("a.example/m", data)
-    assert store.pinned.of(verified.key.module) == []
+    assert store.pinned.files_for(verified.key.module) == []
     for _ in range(2):
-        store.pinned.keep(verified, data)
-    [pinned] = store.pinned.of(verified.key.module)
+        store.pinned.save(verified, data)
+    [pinned] = store.pinned.files_for(verified.key.module)
     assert store.pinned.modules() == {verified.key.module}
     assert verified.file.h1 is not None
-    store.pinned.give_way(verified.key, verified.file.h1)
+    store.pinned.mark_expendable(verified.key, verified.file.h1)
     assert store.pinned.modules() == set(), "no local build requested it"
     assert (pinned.key, pinned.source, pinned.size) == (verified.key, verified.source, len(data))
     pinned.path.unlink()
-    assert store.pinned.of(verified.key.module) == [], "the file was evicted"
+    assert store.pinned.files_for(verified.key.module) == [], "the file was evicted"

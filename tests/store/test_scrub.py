@@ -29,7 +29,7 @@ def rot(store: Store, file: FileKey) -> None:
     data[len(data) // 2] ^= 0x10
     row.path.write_bytes(data)
     store._core.rows.put(replace(row, fingerprint=fs.fingerprint(row.path.lstat())))
-    assert store.get_nowait(file) is not None or row.synthesised
+    assert store.get_nowait(file) is not None or row.synthesized
 
 
 async def test_bit_rot_is_detected_and_the_file_removed(store: Store, clock: Clock, autojump_clock: object) -> None:
@@ -47,7 +47,7 @@ async def test_file_is_scrubbed_again_only_after_the_interval(
     put_all(store)
     assert (await store.scrub()).files == 3
     assert (await store.scrub()).files == 0
-    clock.now += store.limits.scrub_age + 1
+    clock.now += store.limits.scrub_interval + 1
     assert (await store.scrub()).files == 3
 
 
@@ -87,7 +87,7 @@ async def test_corrupt_synthesized_info_is_regenerated(store: Store, clock: Cloc
     put(store, key("zip", module))
     before = (store.modules / key("info", module).url_path).read_bytes()
     rot(store, key("info", module))
-    clock.now += store.limits.scrub_age + 1
+    clock.now += store.limits.scrub_interval + 1
     await store.scrub()
     assert (store.modules / key("info", module).url_path).read_bytes() == before
 

@@ -167,7 +167,7 @@ async def test_corrupt_file_is_quarantined_and_never_served(store: Store, data: 
 
 def test_find_damaged_reports_only_corrupt_files(store: Store) -> None:
     put_all(store)
-    touched, damaged = store.held(key("mod"))[0], store.held(key("zip"))[0]
+    touched, damaged = store.indexed_copies(key("mod"))[0], store.indexed_copies(key("zip"))[0]
     os.utime(touched.path, (1, 1))
     damage(damaged.path)
     [page] = store.pages()
@@ -367,7 +367,7 @@ async def test_nothing_of_a_poisoned_version_is_served(store: Store, data: Path)
         with pytest.raises(Poisoned, match="the database says otherwise"):
             await store.get(FileKey(WIDGET, kind))
         assert not (store.modules / FileKey(WIDGET, kind).url_path).exists()
-    assert store.held(key("mod")) == []
+    assert store.indexed_copies(key("mod")) == []
     assert store.unproven_due(10) == []
     store.remove(WIDGET)
     store.allow(WIDGET)
@@ -377,7 +377,7 @@ async def test_nothing_of_a_poisoned_version_is_served(store: Store, data: Path)
     reopened = Store.open(data)
     with pytest.raises(Poisoned):
         reopened.get_nowait(key("mod"))
-    assert reopened.absolve(WIDGET)
+    assert reopened.unpoison(WIDGET)
     put(reopened, key("mod"))
     reopened.close()
 
@@ -393,7 +393,7 @@ def test_refusal_is_recorded_and_escaped_in_the_log(store: Store, data: Path) ->
 def test_conflict_evidence_is_saved_once(store: Store, data: Path) -> None:
     stored = put(store, key("zip"))
     for _ in range(2):
-        name = store.keep_contradiction(
+        name = store.save_conflict(
             key("zip"), {"by": "sum.example"}, {"ours.zip": stored.path, "lookup": b"7\nrecord\n"}
         )
     assert name is not None
@@ -446,7 +446,7 @@ def test_a_poisoned_version_is_an_alarm_until_it_is_cleared(store: Store, data: 
     assert [alarm.acknowledged for alarm in store.alarms()] == [False]
 
 
-@pytest.mark.parametrize("limits", [StoreLimits(quarantine_files=2), StoreLimits(quarantine_bytes=100)])
+@pytest.mark.parametrize("limits", [StoreLimits(max_quarantine_files=2), StoreLimits(max_quarantine_bytes=100)])
 def test_quarantine_respects_its_limits(data: Path, limits: StoreLimits) -> None:
     store = Store.open(data, limits=limits)
     for number in range(4):
@@ -456,10 +456,10 @@ def test_quarantine_respects_its_limits(data: Path, limits: StoreLimits) -> None
     assert len(list((data / "quarantine").iterdir())) == 2
 
 
-@pytest.mark.limits(store=StoreLimits(evidence_bytes=500, contradictions=2))
+@pytest.mark.limits(store=StoreLimits(max_evidence_bytes=500, max_conflicts=2))
 def test_evidence_directory_respects_its_limits(store: Store, data: Path) -> None:
     """At the size limit, blobs are omitted; at the count limit, nothing is saved. Earlier evidence is kept."""
-    names = [store.keep_contradiction(key("zip"), {}, {"refused.zip": bytes([i]) * 500}) for i in range(3)]
+    names = [store.save_conflict(key("zip"), {}, {"refused.zip": bytes([i]) * 500}) for i in range(3)]
     assert names[2] is None
     saved = {name: {path.name for path in (data / "evidence" / name).iterdir()} for name in names if name}
     assert list(saved.values()) == [{"refused.zip", "evidence.json"}, {"evidence.json"}]
@@ -470,7 +470,7 @@ def test_evidence_directory_is_not_rescanned_for_each_conflict(store: Store, mon
     size = quarantine._size
     monkeypatch.setattr(quarantine, "_size", lambda directory: scans.append(directory) or size(directory))
     for number in range(20):
-        assert store.keep_contradiction(key("zip"), {}, {"refused.zip": bytes([number])}) is not None
+        assert store.save_conflict(key("zip"), {}, {"refused.zip": bytes([number])}) is not None
     assert len(scans) == 20
 
 
@@ -522,7 +522,7 @@ def test_every_mod_and_zip_without_a_proof_is_queued_and_survives_a_restart(
 def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Path, clock: Clock) -> None:
     put_all(store)
     store.count(SourceKind.UPSTREAM, 100)
-    store.count_given(7)
+    store.count_upload(7)
     store.close()
     reopened = Store.open(data, clock=clock)
     reopened.count(SourceKind.UPSTREAM, 50, files=2)
@@ -530,8 +530,8 @@ def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Pa
     assert (statistics.modules, statistics.files) == (1, 3)
     assert statistics.bytes == sum(len(content_of(FileKey(WIDGET, kind))) for kind in FileKind)
     assert (statistics.traffic["upstream"].files, statistics.traffic["upstream"].bytes) == (3, 150)
-    assert (statistics.traffic_now["upstream"].files, statistics.given.bytes) == (2, 7)
-    assert statistics.trouble is None
+    assert (statistics.traffic_since_start["upstream"].files, statistics.uploaded.bytes) == (2, 7)
+    assert statistics.disk_error is None
     reopened.close()
 
 
@@ -546,7 +546,7 @@ def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock:
     reopened.close()
 
 
-@pytest.mark.limits(store=StoreLimits(flushed=2))
+@pytest.mark.limits(store=StoreLimits(flush_batch_size=2))
 def test_request_times_are_flushed_in_bounded_batches(
     store: Store, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -563,23 +563,23 @@ def test_request_times_are_flushed_in_bounded_batches(
 
 def test_files_are_recounted_only_after_a_change(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     put(store, key("mod"))
-    store.count_held()
+    store.refresh_counts()
     assert store.unproven_by_path() == {WIDGET.path: 1}
     with monkeypatch.context() as patched:
         for name in ("totals", "unproven_by_path"):
             patched.setattr(store._core.rows, name, None)
-        store.count_held()
+        store.refresh_counts()
         assert store.statistics().files == 1
         assert store.unproven_by_path() == {WIDGET.path: 1}
     put(store, key("zip"))
-    store.count_held()
+    store.refresh_counts()
     assert store.statistics().files == 2
     assert store.unproven_by_path() == {WIDGET.path: 2}
 
 
 def test_precomputed_counts_are_used_once_then_refreshed(store: Store) -> None:
     put(store, key("mod"))
-    store.count_held()
+    store.refresh_counts()
     put(store, key("zip"))
     assert store.statistics().files == 1
     assert store.statistics().files == 2

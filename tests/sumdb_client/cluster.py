@@ -11,15 +11,15 @@ import trio
 
 from p2pmods.errors import PeerError
 from p2pmods.protocol.wire.codec import decode, encode
-from p2pmods.sumdb_client.client import DatabaseChecksums
-from p2pmods.sumdb_client.limits import ChecksumLimits
+from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.limits import SumdbLimits
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
     from pathlib import Path
 
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.protocol.wire.sumdb_messages import Question
+    from p2pmods.protocol.wire.sumdb_messages import SumdbRequest
     from p2pmods.sumdb_client.interface import DatabaseAlarm
     from tests.sumdb_client.world import LogSource
 
@@ -34,13 +34,13 @@ class Room:
     are unreachable. `requests` and `banned` record what happened.
     """
 
-    nodes: dict[str, DatabaseChecksums] = field(default_factory=dict)
+    nodes: dict[str, CachingSumdbClient] = field(default_factory=dict)
     lies: dict[str, Lie] = field(default_factory=dict)
     away: set[str] = field(default_factory=set)
     questions: list[object] = field(default_factory=list)
     blamed: list[PeerError] = field(default_factory=list)
     alarms: list[DatabaseAlarm] = field(default_factory=list)
-    limits: ChecksumLimits = field(default_factory=ChecksumLimits)
+    limits: SumdbLimits = field(default_factory=SumdbLimits)
 
     @asynccontextmanager
     async def open(
@@ -52,10 +52,10 @@ class Room:
         key: str | None = None,
         gopath: Path | None = None,
         private: str = "",
-    ) -> AsyncIterator[DatabaseChecksums]:
+    ) -> AsyncIterator[CachingSumdbClient]:
         """Run a node of the cluster for the duration of the block, with its state in `data`."""
         async with trio.open_nursery() as nursery:
-            self.nodes[node_id] = DatabaseChecksums(
+            self.nodes[node_id] = CachingSumdbClient(
                 key or source.log.verifier_key,
                 data=data,
                 source=source,
@@ -63,7 +63,7 @@ class Room:
                 gopath=gopath,
                 on_alarm=self.alarms.append,
                 peers=partial(Seat, self, node_id),
-                may_name=lambda path: path != private,
+                may_share_path=lambda path: path != private,
                 limits=self.limits,
             )
             yield self.nodes[node_id]
@@ -83,9 +83,9 @@ class Seat:
             return ()
         return [other for other in self.room.nodes if other != self.node_id and other not in self.room.away]
 
-    async def ask(self, node_id: str, question: Question) -> object:
+    async def ask(self, node_id: str, request: SumdbRequest) -> object:
         await trio.lowlevel.checkpoint()
-        decoded = decode(encode(question))
+        decoded = decode(encode(request))
         self.room.questions.append(decoded)
         if node_id not in self.room.nodes:
             raise PeerError(node_id, "is gone")
@@ -93,5 +93,5 @@ class Seat:
         tamper = self.room.lies.get(node_id)
         return decode(encode(reply if tamper is None else tamper(decoded, reply)))
 
-    def blame(self, error: PeerError) -> None:
+    def ban(self, error: PeerError) -> None:
         self.room.blamed.append(error)

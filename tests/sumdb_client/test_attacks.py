@@ -40,7 +40,7 @@ def an_oversize_lookup(log: ForkableLog) -> None:
 
 
 def another_records_text(log: ForkableLog) -> None:
-    other = log.answer("lookup/example.com/filler@v0.299.0")[1]
+    other = log.respond("lookup/example.com/filler@v0.299.0")[1]
     log.replace("lookup/", other)
 
 
@@ -128,9 +128,9 @@ async def test_attack_fails_verification_and_leaves_no_trace(
         attack(source.log)
         with pytest.raises((SumdbError, Unavailable)):
             await node.prove(TOML)
-        assert node.held_proof(TOML) is None
+        assert node.cached_proof(TOML) is None
         assert not alarms  # The bad data is not signed, so it proves nothing against the database.
-        source.log.behave()
+        source.log.clear_faults()
         assert (await node.prove(TOML)).zip_h1 == H1
 
 
@@ -170,4 +170,4 @@ async def test_full_tile_is_used_when_the_partial_tile_is_gone(data: Path, sourc
         source.log.replace("latest", at)
         (data / "modules" / "sumdb" / source.log.name / "tile" / "8" / "0" / "002.p" / "89").unlink()
     async with open_node(data, source) as node:
-        assert await node.tile("8/0/002.p/89") == source.log.answer("tile/8/0/002")[1][: 89 * 32]
+        assert await node.tile("8/0/002.p/89") == source.log.respond("tile/8/0/002")[1][: 89 * 32]

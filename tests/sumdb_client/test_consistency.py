@@ -18,8 +18,8 @@ from p2pmods.sumdb.note import parse_verifier
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb.tiles import parse_tile_path
 from p2pmods.sumdb.tlog import open_head
-from p2pmods.sumdb_client.limits import ChecksumLimits
-from p2pmods.sumdb_client.peer_heads import PeerHead
+from p2pmods.sumdb_client.limits import SumdbLimits
+from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 from p2pmods.testing.sumdb import ForkableLog
 from tests.sumdb.reference import GoClient
 from tests.sumdb_client.cluster import Room
@@ -117,11 +117,11 @@ async def test_forked_latest_head_is_detected(
 ) -> None:
     async with open_node(data, source) as node:
         await node.prove(LAST)
-        mock_clock.jump(LIMITS.fresh)
+        mock_clock.jump(LIMITS.head_ttl)
         fork = fork_of(source.log, 100, size)
         source.log.replace("latest", fork.head())
         if size > source.log.size:
-            source.log.change("tile/", lambda _: fork.answer(source.log.requests[-1]))
+            source.log.change("tile/", lambda _: fork.respond(source.log.requests[-1]))
         with pytest.raises(SumdbSecurityError):
             await node.tile("8/0/002.p/200")  # The tile is beyond our head, so the node fetches the latest head.
     assert_evidence_convinces(data, source.log)
@@ -137,7 +137,7 @@ async def test_forked_head_of_the_local_go_command_is_detected(
         source.log.grow(300)
         fork = fork_of(source.log, 100, size)
         install_client(GoClient(fork.verifier_key, NotImplemented, latest=fork.head()), tmp_path, tmp_path / "mod")
-        await node.follow_clients()
+        await node.sync_with_go()
         assert len(alarms) == 1
     assert_evidence_convinces(data, source.log)
 
@@ -193,7 +193,7 @@ def forged(log: ForkableLog) -> None:
 
 
 def another_branchs(log: ForkableLog) -> None:
-    log.replace("tile/8/0/000", fork_of(log, 100, 300).answer("tile/8/0/000")[1])
+    log.replace("tile/8/0/000", fork_of(log, 100, 300).respond("tile/8/0/000")[1])
 
 
 @pytest.mark.parametrize("trouble", [unreachable, broken, forged, another_branchs])
@@ -214,8 +214,8 @@ async def test_head_is_checked_once_its_tiles_become_available(
         await nursery.start(node.run)
         await until(lambda: bool(source.requests))  # It retries at once, and again after a minute.
         assert not alarms
-        source.log.behave()
-        await until(lambda: node.statistics().problem is None, lambda: mock_clock.jump(LIMITS.again))
+        source.log.clear_faults()
+        await until(lambda: node.statistics().problem is None, lambda: mock_clock.jump(LIMITS.retry_interval))
         assert len(alarms) == is_forked
         nursery.cancel_scope.cancel()
 
@@ -228,14 +228,14 @@ async def test_latest_head_with_mismatching_tiles_is_checked_once_the_log_grows_
         await node.prove(LAST)
         source.log.grow(99)
         source.log.replace("latest", fork_of(source.log, 100, 700).head())
-        mock_clock.jump(LIMITS.fresh)
+        mock_clock.jump(LIMITS.head_ttl)
         with pytest.raises(SumdbError, match="do not match the root"):
             await node.tile("8/0/002.p/150")
         assert (node.statistics().tree_size, alarms) == (601, [])
-        source.log.behave()
+        source.log.clear_faults()
         source.log.grow(100)
         await nursery.start(node.run)
-        await until(lambda: bool(alarms), lambda: mock_clock.jump(LIMITS.again))
+        await until(lambda: bool(alarms), lambda: mock_clock.jump(LIMITS.retry_interval))
         nursery.cancel_scope.cancel()
     assert_evidence_convinces(data, source.log)
 
@@ -245,7 +245,7 @@ async def test_peer_head_seen_offline_is_checked_once_the_upstream_is_back(data:
     async with open_node(data, source, alarms=alarms) as node, trio.open_nursery() as nursery:
         await node.prove(LAST)
         source.online = False
-        assert await node.note_peer_head(fork_of(source.log, 100, 200).head(), "ann") == PeerHead.LATER
+        assert await node.check_peer_head(fork_of(source.log, 100, 200).head(), "ann") == PeerHeadResult.LATER
         source.online = True
         await nursery.start(node.run)
         await until(lambda: bool(alarms))
@@ -257,23 +257,25 @@ async def test_heads_in_the_module_cache_are_checked_with_its_tiles_without_rate
 ) -> None:
     source.log.roll_back(450)
     client = await client_of(source.log, EARLY)
-    source.log.behave()
+    source.log.clear_faults()
     await client.lookup(lookup_path(LAST))
     install_client(client, tmp_path / "unread", tmp_path)
-    async with open_node(data, source, limits=ChecksumLimits(checks=(0, 0))) as node:
+    async with open_node(data, source, limits=SumdbLimits(record_head_rate_limit=(0, 0))) as node:
         await node.prove(LAST)
     source.online = False
-    async with open_node(data, source, module_cache=tmp_path, limits=ChecksumLimits(checks=(0, 0))) as node:
+    async with open_node(
+        data, source, module_cache=tmp_path, limits=SumdbLimits(record_head_rate_limit=(0, 0))
+    ) as node:
         await node.prove(EARLY)
         assert node.statistics().problem is None
 
 
 async def test_unchecked_heads_are_bounded(data: Path, source: LogSource) -> None:
-    async with open_node(data, source, limits=ChecksumLimits(unchecked=3)) as node:
+    async with open_node(data, source, limits=SumdbLimits(max_unchecked_heads=3)) as node:
         await node.prove(LAST)
         source.online = False
         for number in range(9):
-            await node.note_peer_head(source.log.head(100 + number), f"peer{number}")
+            await node.check_peer_head(source.log.head(100 + number), f"peer{number}")
         assert "3 signed tree heads" in str(node.statistics().problem)
 
 
@@ -307,7 +309,7 @@ class Hanging(LogSource):
 
 async def test_build_waits_only_once_for_a_hanging_tile(data: Path, log: ForkableLog) -> None:
     source = Hanging(log)
-    async with open_node(data, source, limits=ChecksumLimits(patience=0.5)) as node:
+    async with open_node(data, source, limits=SumdbLimits(upstream_head_start=0.5)) as node:
         await node.prove(LAST)
         started = trio.current_time()
         for number in range(301, 341):
@@ -341,7 +343,7 @@ async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, unjudged:
     source, newest, sizes = LogSource(log), log.head(), iter(heads)
     log.change("lookup/", lambda response: (response[0], response[1].replace(newest, log.head(next(sizes)))))
     # Long enough even on a busy machine.
-    async with open_node(data, source, limits=ChecksumLimits(patience=60)) as node:
+    async with open_node(data, source, limits=SumdbLimits(upstream_head_start=60)) as node:
         await node.supported()
         source.requests.clear()
         async with trio.open_nursery() as nursery:
@@ -361,14 +363,14 @@ async def test_older_heads_that_end_in_the_same_tile_share_one_request(data: Pat
 async def test_scattered_heads_are_rate_limited(data: Path) -> None:
     log = base(65_400).fork()
     requests = await prove_all(log, data, [2_000 + 256 * number for number in range(240)], unjudged=True)
-    assert requests <= 1 + LIMITS.checks[1]
+    assert requests <= 1 + LIMITS.record_head_rate_limit[1]
 
 
 async def test_missing_tiles_are_not_requested_repeatedly(data: Path) -> None:
     log = base(65_400).fork()
     log.omit("tile/8/0/100")
     requests = await prove_all(log, data, [25_601 + number % 200 for number in range(256)], unjudged=True)
-    assert requests <= 1 + 2 * LIMITS.checks[1]
+    assert requests <= 1 + 2 * LIMITS.record_head_rate_limit[1]
 
 
 async def test_many_newer_heads_cost_one_advance_to_the_latest(data: Path, source: LogSource) -> None:
@@ -406,7 +408,7 @@ async def test_older_latest_head_is_checked_and_changes_nothing(
 ) -> None:
     async with open_node(data, source) as node:
         await node.prove(LAST)
-        mock_clock.jump(LIMITS.fresh)
+        mock_clock.jump(LIMITS.head_ttl)
         source.log.replace("latest", source.log.head(200))
         with pytest.raises((NotFound, Unavailable)):
             await node.tile("8/0/002.p/200")

@@ -67,7 +67,7 @@ async def test_evidence_contains_the_tiles_of_the_fork(data: Path, source: LogSo
     await frozen(data, source, [], newer)
     tiles = next((data / "evidence").glob("*-tiles.json"))
     for path, text in json.loads(tiles.read_text()).items():
-        assert source.log.answer(f"tile/{path}")[1].hex() == text
+        assert source.log.respond(f"tile/{path}")[1].hex() == text
 
 
 async def test_two_trees_of_the_same_size_freeze_the_database(data: Path, source: LogSource) -> None:
@@ -99,7 +99,7 @@ async def test_forked_head_of_the_local_go_command_raises_one_alarm(
     async with open_node(data, source, gopath=tmp_path / "gopath", alarms=alarms) as node:
         await node.supported()
         for _ in range(2):
-            await node.follow_clients()
+            await node.sync_with_go()
             assert len(alarms) == 1
 
 
@@ -144,7 +144,7 @@ async def catch(data: Path, source: LogSource) -> ForkableLog:
     fork.grow(100)
     async with open_node(data, source) as node:
         await node.prove(TOML)
-        assert await node.note_peer_head(fork.head(), "ann") == "frozen"
+        assert await node.check_peer_head(fork.head(), "ann") == "frozen"
     return fork
 
 
@@ -162,7 +162,7 @@ async def test_frozen_database_accepts_nothing_new_from_any_source(
         source.log.roll_back(601)
         with pytest.raises(SumdbSecurityError, match="frozen"):
             await node.prove(early)
-        source.log.behave()
+        source.log.clear_faults()
         for module in (early, newest):
             with pytest.raises(SumdbSecurityError, match="frozen"):
                 await node.prove(module)
@@ -171,9 +171,9 @@ async def test_frozen_database_accepts_nothing_new_from_any_source(
             with pytest.raises(SumdbSecurityError, match="frozen"):
                 await node.receive(module, RecordBundle(record.id, record.text, note, ()), "ben")
         request_count = len(source.requests)
-        await node.follow_clients()
+        await node.sync_with_go()
         assert "frozen" in str(node.statistics().problem)
-        mock_clock.jump(LIMITS.fresh)
+        mock_clock.jump(LIMITS.head_ttl)
         with pytest.raises(SumdbSecurityError, match="frozen"):
             await node.tile("8/0/003.p/9")
         assert len(source.requests) == request_count

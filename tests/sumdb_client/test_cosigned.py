@@ -19,7 +19,7 @@ from tests.sumdb_client.world import H1, TOML, LogSource, file_client, go_client
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.testing.sumdb import Answer
+    from p2pmods.testing.sumdb import SumdbResponse
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def notes_on_disk(data: Path, name: str) -> list[Path]:
 
 
 async def test_unknown_signature_is_neither_stored_nor_served(data: Path, source: LogSource) -> None:
-    assert len(source.log.answer("latest")[1]) > 3_400
+    assert len(source.log.respond("latest")[1]) > 3_400
     async with open_node(data, source) as node:
         await node.prove(TOML)
         assert await node.latest() == source.log.head()
@@ -56,7 +56,7 @@ async def test_unknown_signature_is_not_sent_to_peers(tmp_path: Path, source: Lo
 async def test_data_directory_with_untrimmed_notes_still_works(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(TOML)
-    short, whole = source.log.head(), source.log.answer("latest")[1]
+    short, whole = source.log.head(), source.log.respond("latest")[1]
     for path in notes_on_disk(data, source.log.name):
         escape = path.suffix == ".json"
         old, new = (text.replace(b"\n", b"\\n") if escape else text for text in (short, whole))
@@ -77,7 +77,7 @@ async def test_fork_evidence_has_both_notes_with_the_databases_signature(data: P
         fork = source.log.fork(400)
         fork.grow(201)
         fork.cosign()
-        assert await node.note_peer_head(fork.answer("latest")[1], "ann") == "frozen"
+        assert await node.check_peer_head(fork.respond("latest")[1], "ann") == "frozen"
     assert len(alarms) == 1
     evidence = {path.read_bytes() for path in (data / "evidence").iterdir()}
     assert {source.log.head(), fork.head()} <= evidence
@@ -93,7 +93,7 @@ async def test_a_head_that_lacks_the_second_signature_is_replaced(
     monkeypatch.setitem(SECOND_KEYS, log.verifier_key, second)
     log.grow(1)
 
-    def sign(answer: Answer) -> Answer:
+    def sign(answer: SumdbResponse) -> SumdbResponse:
         signed = signed_message(log.name, answer[1].partition(b"\n\n")[0] + b"\n", bytes(8))
         signature = key_hash(log.name, second) + bytes(8) + key.sign(signed)
         return answer[0], answer[1] + f"— {log.name} {b64encode(signature).decode()}\n".encode()

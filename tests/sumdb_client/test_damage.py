@@ -42,7 +42,7 @@ async def test_damaged_heads_file_does_not_move_the_head_back(data: Path, source
         source.online = False
         async with open_node(data, source) as node:
             assert node.statistics().tree_size == 601
-            assert node.held_proof(TOML)
+            assert node.cached_proof(TOML)
 
 
 async def test_a_damaged_alarm_still_freezes(data: Path, source: LogSource) -> None:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.store.files.sumdb import ChecksumFiles
-from p2pmods.sumdb_client.client import DatabaseChecksums
+from p2pmods.store.files.sumdb import SumdbFiles
+from p2pmods.sumdb_client.client import CachingSumdbClient
 from p2pmods.testing.sumdb import ForkableLog
 from tests.sumdb_client.world import LIMITS, LogSource
 
@@ -30,18 +30,18 @@ def _no_threads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trio.to_thread, "run_sync", run_inline)
 
 
-async def ask_for_days(data: Path, source: LogSource, days: int, *, is_dating: bool) -> ChecksumFiles:
+async def ask_for_days(data: Path, source: LogSource, days: int, *, is_dating: bool) -> SumdbFiles:
     """Run a node for `days` from the start of 2026, while the log grows by a record a day. Return its files."""
-    files = ChecksumFiles(data, source.log.name, clock=lambda: 1_767_225_600 + trio.current_time() - started_at)
+    files = SumdbFiles(data, source.log.name, clock=lambda: 1_767_225_600 + trio.current_time() - started_at)
     started_at = trio.current_time()
     async with trio.open_nursery() as nursery:
-        sumdb = DatabaseChecksums(
+        sumdb = CachingSumdbClient(
             source.log.verifier_key,
             data=data,
             source=source,
             nursery=nursery,
             files=files,
-            is_dating=is_dating,
+            track_growth=is_dating,
             limits=LIMITS,
         )
         await nursery.start(sumdb.run)
@@ -59,7 +59,7 @@ async def test_head_is_fetched_every_day(tmp_path: Path, autojump_clock: trio.te
     files = await ask_for_days(tmp_path, source, 3, is_dating=True)
     assert [files.growth.sizes.get(files.today - ago) for ago in (3, 2, 1)] == [5, 6, 7]
     assert source.requests.count("latest") <= 5
-    reopened = ChecksumFiles(tmp_path, log.name)
+    reopened = SumdbFiles(tmp_path, log.name)
     assert reopened.growth == files.growth, "it is on disk"
 
 

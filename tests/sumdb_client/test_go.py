@@ -175,7 +175,7 @@ async def test_records_from_peers_satisfy_go_with_any_head_offline(tmp_path: Pat
         publish(tmp_path / "ann" / "modules", new, log)
         log.grow(500)
         await ann.prove(new)
-        await ann.note_peer_head(await ben.latest(), "ben")
+        await ann.check_peer_head(await ben.latest(), "ben")
         ann_source.online = ben_source.online = False
         for module in (old, new):
             assert (await ben.prove(module)).zip_h1

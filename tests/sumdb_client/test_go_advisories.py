@@ -6,7 +6,7 @@ import pytest
 
 from p2pmods.errors import P2pmodsError, SumdbError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.prover import statement_for
+from p2pmods.ingest.prover import expected_hash_for
 from p2pmods.sumdb.note import make_signer
 from p2pmods.sumdb.records import Record, format_lookup, lookup_path
 from p2pmods.sumdb.tiles import Tile
@@ -26,13 +26,13 @@ ZIP = FileKey(TOML, FileKind.ZIP)
 async def test_a_valid_record_of_another_module_verifies_nothing(log, source, data, other):
     """golang/go#79070: `go` accepted any hash if the answer was a genuine record with no line for the module."""
     log.add(other, H1, H1)
-    response = log.answer(f"lookup/{lookup_path(other)}")
+    response = log.respond(f"lookup/{lookup_path(other)}")
     assert response[0] == 200
     log.change("lookup/", lambda _: response)
     async with open_node(data, source) as node:
         with pytest.raises(SumdbError, match="is not for"):
             await node.lookup(TOML)
-        assert node.held_proof(TOML) is None
+        assert node.cached_proof(TOML) is None
 
 
 @pytest.mark.parametrize(("size", "levels"), [(607, 1), (65_536 + 7, 2)])
@@ -51,7 +51,7 @@ async def test_every_full_tile_is_checked_against_its_parent(data, size, levels)
     async with open_node(data, LogSource(log)) as node:
         with pytest.raises(SumdbError, match=f"{tiles[-1].path} does not match"):
             await node.lookup(TOML)
-        assert node.held_proof(TOML) is None
+        assert node.cached_proof(TOML) is None
         for tile in tiles:
             with pytest.raises(P2pmodsError):
                 await node.tile(tile.path)
@@ -65,7 +65,7 @@ async def test_a_hash_in_the_signed_tree_head_is_not_trusted(data):
     log.change("lookup/", lambda response: (200, response[1].removesuffix(log.head()) + head))
     async with open_node(data, LogSource(log), key=str(SIGNER.verifier)) as node:
         await node.lookup(TOML)
-        proof = node.held_proof(TOML)
+        proof = node.cached_proof(TOML)
     assert proof is not None
     assert proof.mod_h1 == H1
-    assert statement_for(ZIP, proof) is None
+    assert expected_hash_for(ZIP, proof) is None

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.sumdb_client.client import DatabaseChecksums
+    from p2pmods.sumdb_client.client import CachingSumdbClient
 
 CLIENTS = 3  # Client 0 is the one whose GOPATH the node reads.
 
@@ -53,10 +53,10 @@ class World:
         self.source = LogSource(self.log)
         self.data = self.directory / "data"
 
-    def open(self) -> AbstractAsyncContextManager[DatabaseChecksums]:
+    def open(self) -> AbstractAsyncContextManager[CachingSumdbClient]:
         return open_node(self.data, self.source, gopath=self.directory / "gopath")
 
-    def connect(self, node: DatabaseChecksums) -> None:
+    def connect(self, node: CachingSumdbClient) -> None:
         """Start a new `go` command for every user, with this node as its proxy."""
         fresh = [go_client(node, self.log.verifier_key) for _ in range(CLIENTS)]
         for new, old in zip(fresh, self.clients, strict=False):
@@ -66,47 +66,47 @@ class World:
     def pick(self, number: int) -> ModuleVersion:
         return self.modules[number % len(self.modules)]
 
-    async def grow(self, node: DatabaseChecksums, number: int) -> None:
+    async def grow(self, node: CachingSumdbClient, number: int) -> None:
         count = (1, 2, 100, 255, 256, 257, 700)[number % 7]
         self.modules += self.log.grow(count)[-3:]
 
-    async def prove(self, node: DatabaseChecksums, number: int) -> None:
+    async def prove(self, node: CachingSumdbClient, number: int) -> None:
         await node.prove(self.pick(number))
         self.held.add(self.pick(number))
 
-    async def look_up(self, node: DatabaseChecksums, number: int) -> None:
+    async def look_up(self, node: CachingSumdbClient, number: int) -> None:
         """Let a user download a module through the node. A record in the user's own cache is not requested."""
         module, client = self.pick(number // CLIENTS), self.clients[number % CLIENTS]
         if f"lookup/{lookup_path(module)}" not in client.cache:
             self.held.add(module)
         await client.lookup(lookup_path(module))
 
-    async def look_up_elsewhere(self, node: DatabaseChecksums, number: int) -> None:
+    async def look_up_elsewhere(self, node: CachingSumdbClient, number: int) -> None:
         """Let user 0 build without the node, which sees the new head afterward."""
         client = self.clients[0]
         through_node, client.remote = client.remote, self.remote
         await client.lookup(lookup_path(self.pick(number)))
         client.remote = through_node
         install_client(client, self.directory / "gopath", self.directory / "unused")
-        await node.follow_clients()
+        await node.sync_with_go()
 
-    async def clean_module_cache(self, node: DatabaseChecksums, number: int) -> None:
+    async def clean_module_cache(self, node: CachingSumdbClient, number: int) -> None:
         self.clients[number % CLIENTS].cache.clear()
 
-    async def new_process(self, node: DatabaseChecksums, number: int) -> None:
+    async def new_process(self, node: CachingSumdbClient, number: int) -> None:
         self.clients[number % CLIENTS].restart()
 
     async def remote(self, path: str) -> bytes:
-        status, body = self.log.answer(path)
+        status, body = self.log.respond(path)
         if status != 200:
             raise BuildFails(path)
         return body
 
-    async def check_all(self, node: DatabaseChecksums) -> None:
+    async def check_all(self, node: CachingSumdbClient) -> None:
         """Go offline, and check that every client can look up every cached record."""
         self.source.online = False
         for module in self.held:
-            assert node.held_proof(module)
+            assert node.cached_proof(module)
             for client in self.clients:
                 for cleaned in (False, True):
                     client.restart()

@@ -96,7 +96,7 @@ async def test_running_node_checks_the_go_commands_head_every_minute(
         await nursery.start(node.run)
         newer = source.log.grow(500)[-1]
         install_client(await client_of(source.log, newer), tmp_path, tmp_path / "mod")
-        await until(lambda: node.statistics().tree_size == 1101, lambda: mock_clock.jump(LIMITS.again))
+        await until(lambda: node.statistics().tree_size == 1101, lambda: mock_clock.jump(LIMITS.retry_interval))
         nursery.cancel_scope.cancel()
 
 
@@ -110,7 +110,7 @@ async def test_tiles_for_a_cleaned_clients_head_are_fetched_while_online(
     source.log.grow(1000)
     async with open_node(data, source, gopath=tmp_path) as node:
         await node.prove(TOML)
-        await node.follow_clients()
+        await node.sync_with_go()
         source.online = False
         client.restart()
         client.remote = go_client(node, source.log.verifier_key).remote
@@ -158,11 +158,11 @@ async def test_problem_is_cleared_when_the_node_reaches_the_head_another_way(
         client.latest = source.log.head()
         install_client(client, tmp_path, tmp_path)
         source.online = False
-        await node.follow_clients()
+        await node.sync_with_go()
         assert node.statistics().problem
         source.online = True
         await node.prove(newest)
-        await node.follow_clients()
+        await node.sync_with_go()
         assert node.statistics().problem is None
 
 

@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 from p2pmods.errors import PeerError, SourceError, SumdbError, SumdbSecurityError
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.sumdb.records import lookup_path
-from p2pmods.sumdb_client.limits import ChecksumLimits
+from p2pmods.sumdb_client.limits import SumdbLimits
 from tests.sumdb.reference import BuildFails, GoClient
 from tests.sumdb_client.cluster import Room
 from tests.sumdb_client.test_growth import base
@@ -30,7 +30,7 @@ from tests.sumdb_client.world import LogSource, file_client, go_client, install_
 
 if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.sumdb_client.client import DatabaseChecksums
+    from p2pmods.sumdb_client.client import CachingSumdbClient
     from p2pmods.testing.sumdb import ForkableLog
 
 NAMES = ("ann", "ben", "cal")
@@ -59,7 +59,7 @@ class Street:
     log: ForkableLog
     modules: list[ModuleVersion]
     # In reality the steps are far apart in time.
-    room: Room = field(default_factory=lambda: Room(limits=ChecksumLimits(fresh=0)))
+    room: Room = field(default_factory=lambda: Room(limits=SumdbLimits(head_ttl=0)))
     houses: dict[str, Household] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -105,7 +105,7 @@ class Street:
             await client.lookup(lookup_path(module))
         except BuildFails:
             assert not machine.source.online
-            assert node.held_proof(module) is None
+            assert node.cached_proof(module) is None
             return
         if not in_cache:
             machine.held.add(module)
@@ -118,7 +118,7 @@ class Street:
         client.remote = through_node
         install_client(client, self.houses[name].gopath, self.directory / "unused")
         node = self.room.nodes[name]
-        await node.follow_clients()
+        await node.sync_with_go()
         if node.statistics().problem:  # The head cannot be checked now, so reset this user.
             assert not self.houses[name].source.online
             client.latest, client.cache = b"", {}
@@ -126,7 +126,7 @@ class Street:
             shutil.rmtree(self.houses[name].gopath)
 
     async def ask_database(self, path: str) -> bytes:
-        status, body = self.log.answer(path)
+        status, body = self.log.respond(path)
         if status != 200:
             raise BuildFails(path)
         return body
@@ -137,7 +137,7 @@ class Street:
     async def meet(self, name: str, number: int) -> None:
         other = NAMES[number % len(NAMES)]
         if self.room.nodes[other].statistics().tree_size is not None:
-            await self.room.nodes[name].note_peer_head(await self.room.nodes[other].latest(), other)
+            await self.room.nodes[name].check_peer_head(await self.room.nodes[other].latest(), other)
 
     async def hand_over(self, name: str, number: int) -> None:
         """Send a record along with a file, tampering with it if the sender is malicious."""
@@ -179,9 +179,9 @@ class Street:
             machine.source.online = False
             await self.check(self.room.nodes[name], machine)
 
-    async def check(self, node: DatabaseChecksums, house: Household) -> None:
+    async def check(self, node: CachingSumdbClient, house: Household) -> None:
         for module in house.held:
-            assert node.held_proof(module)
+            assert node.cached_proof(module)
             for client in house.clients:
                 for cleaned in (False, True):
                     client.restart()

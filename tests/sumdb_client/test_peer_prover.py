@@ -11,12 +11,12 @@ import trio
 
 from p2pmods.errors import SumdbError, SumdbSecurityError
 from p2pmods.ingest import peer_prover
-from p2pmods.ingest.limits import ForPeersLimits
-from p2pmods.ingest.peer_prover import ChecksumsForPeers, FetchedFiles
+from p2pmods.ingest.limits import PeerFetchLimits
+from p2pmods.ingest.peer_prover import MemorySumdbCache, PeerSumdbClient
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, AskTile, NotHeld, RecordBundle, TileBytes
-from p2pmods.store.files.sumdb import ChecksumFiles
-from p2pmods.sumdb_client.client import DatabaseChecksums
-from p2pmods.sumdb_client.peer_heads import PeerHead
+from p2pmods.store.files.sumdb import SumdbFiles
+from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 from p2pmods.sumdb_client.peer_source import NoPeers
 from tests.sumdb_client.test_peer_heads import tiles_on_disk
 from tests.sumdb_client.world import LIMITS, TOML, LogSource
@@ -46,30 +46,30 @@ class Views:
     """A node's main checksum database client, and its client for peers."""
 
     upstream: Upstream
-    own: DatabaseChecksums
-    others: ChecksumsForPeers
-    fetched: FetchedFiles
+    own: CachingSumdbClient
+    others: PeerSumdbClient
+    fetched: MemorySumdbCache
     alarms: list[DatabaseAlarm] = field(default_factory=list)
 
 
 @asynccontextmanager
 async def open_views(data: Path, source: LogSource, **smaller: int) -> AsyncIterator[Views]:
-    limits = ForPeersLimits(**smaller)
+    limits = PeerFetchLimits(**smaller)
     upstream: Any = Upstream(source, LogSource(source.log))
     key, alarms = source.log.verifier_key, []
-    memory_cache = FetchedFiles(ChecksumFiles(data, source.log.name).root, limits.memory)
+    memory_cache = MemorySumdbCache(SumdbFiles(data, source.log.name).root, limits.max_cache_bytes)
     async with trio.open_nursery() as nursery:
-        main = DatabaseChecksums(
+        main = CachingSumdbClient(
             key,
             data=data,
             source=upstream,
             nursery=nursery,
             on_alarm=alarms.append,
-            fetched=memory_cache,
+            memory_cache=memory_cache,
             source_for_heads=peer_prover.AnonymousUpstream(upstream),
             limits=LIMITS,
         )
-        for_peers = ChecksumsForPeers(
+        for_peers = PeerSumdbClient(
             main,
             key,
             memory_cache,
@@ -79,7 +79,7 @@ async def open_views(data: Path, source: LogSource, **smaller: int) -> AsyncIter
             nursery=nursery,
             on_alarm=alarms.append,
             peers=NoPeers,
-            may_name=lambda _path: True,
+            may_share_path=lambda _path: True,
             limits=limits,
         )
         yield Views(upstream, main, for_peers, memory_cache, alarms)
@@ -103,7 +103,7 @@ async def test_proof_for_peers_stays_in_memory_and_is_reused_by_the_main_client(
         assert source.requests == []
         assert len(clients.upstream.anybody.requests) == request_count
     async with open_views(data, source) as clients:
-        assert clients.own.held_proof(TOML) == proof
+        assert clients.own.cached_proof(TOML) == proof
 
 
 async def test_peer_client_starts_from_the_main_clients_head(data: Path, source: LogSource) -> None:
@@ -115,7 +115,7 @@ async def test_peer_client_starts_from_the_main_clients_head(data: Path, source:
 
 
 async def test_memory_cache_evicts_the_least_recently_used(data: Path, source: LogSource) -> None:
-    memory_cache = FetchedFiles(data, most=100)
+    memory_cache = MemorySumdbCache(data, max_bytes=100)
     for number in range(10):
         memory_cache.put(data / str(number), bytes(30))
         assert memory_cache.read(data / "0", 30) is not None  # Reading it keeps it in the cache.
@@ -125,7 +125,7 @@ async def test_memory_cache_evicts_the_least_recently_used(data: Path, source: L
 
 
 async def test_peer_client_is_replaced_after_many_advances(data: Path, source: LogSource) -> None:
-    async with open_views(data, source, heads=3) as clients:
+    async with open_views(data, source, max_tree_heads=3) as clients:
         for _ in range(10):
             await clients.others.start(source.log.grow(1)[0]).wait()
             assert clients.others._client is not None
@@ -134,10 +134,10 @@ async def test_peer_client_is_replaced_after_many_advances(data: Path, source: L
 
 async def test_public_peers_heads_are_checked_anonymously(data: Path, source: LogSource) -> None:
     async with open_views(data, source) as clients:
-        assert await clients.own.note_peer_head(source.log.head(), "ann") == PeerHead.KNOWN
+        assert await clients.own.check_peer_head(source.log.head(), "ann") == PeerHeadResult.KNOWN
         source.log.grow(300)
-        assert await clients.own.note_peer_head(source.log.head(), "ben") == PeerHead.ADVANCED
-        assert await clients.own.note_peer_head(source.log.head(200), "carl") == PeerHead.JOINED
+        assert await clients.own.check_peer_head(source.log.head(), "ben") == PeerHeadResult.ADVANCED
+        assert await clients.own.check_peer_head(source.log.head(200), "carl") == PeerHeadResult.JOINED
         assert source.requests == []
 
 
@@ -158,7 +158,7 @@ async def test_fork_found_by_the_peer_client_freezes_both_clients(data: Path, so
 
 
 async def test_lookup_beyond_the_concurrency_limit_fails_at_once(data: Path, source: LogSource) -> None:
-    async with open_views(data, source, under_way=1) as clients:
+    async with open_views(data, source, max_in_flight=1) as clients:
         first, second = clients.others.start(TOML), clients.others.start(source.log.grow(1)[0])
         with pytest.raises(SumdbError, match="too many lookups"):
             await second.wait()

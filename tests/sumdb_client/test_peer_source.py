@@ -9,9 +9,9 @@ import pytest
 import trio
 import trio.testing
 
-from p2pmods.errors import NotFound, PeerError, PeerSilent, SumdbError, SumdbSecurityError, Unavailable
+from p2pmods.errors import NotFound, PeerError, PeerTimeout, SumdbError, SumdbSecurityError, Unavailable
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.prover import statement_for
+from p2pmods.ingest.prover import expected_hash_for
 from p2pmods.protocol.wire.codec import encode, evolve
 from p2pmods.protocol.wire.sumdb_messages import (
     AskHead,
@@ -27,10 +27,10 @@ from p2pmods.sumdb.note import make_signer
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb.tlog import Tree, format_tree
 from p2pmods.sumdb_client import peer_replies
-from p2pmods.sumdb_client.client import DatabaseChecksums
-from p2pmods.sumdb_client.interface import NoChecksums, PeerHead
-from p2pmods.sumdb_client.limits import ChecksumLimits
-from p2pmods.sumdb_client.peer_source import levels_wanted
+from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.interface import NoSumdb, PeerHeadResult
+from p2pmods.sumdb_client.limits import SumdbLimits
+from p2pmods.sumdb_client.peer_source import incomplete_levels
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.trust.evidence import SumdbProof
 from tests.sumdb_client.cluster import Room
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.sumdb.tiles import Position
-    from p2pmods.sumdb_client.log import CheckedLog
+    from p2pmods.sumdb_client.log import VerifiedLog
     from tests.sumdb_client.cluster import Lie
 
 OTHER = ModuleVersion("example.com/filler", "v0.299.0")  # The record before TOML's.
@@ -52,8 +52,8 @@ class Pair:
     """Two nodes with separate data directories. `provider` is online and has proved TOML; `requester` is offline."""
 
     room: Room
-    giver: DatabaseChecksums
-    asker: DatabaseChecksums
+    giver: CachingSumdbClient
+    asker: CachingSumdbClient
     offline: LogSource
     data: Path
 
@@ -74,7 +74,7 @@ def assert_nothing_but_the_truth(data: Path, log: ForkableLog) -> None:
     public = data / "modules" / "sumdb" / log.name
     for path in (public / "tile").rglob("*"):
         if path.is_file():
-            assert path.read_bytes() == log.answer(path.relative_to(public).as_posix())[1]
+            assert path.read_bytes() == log.respond(path.relative_to(public).as_posix())[1]
     assert not list((public / "lookup").rglob("*"))
     if (public / "latest").exists():
         assert (public / "latest").read_bytes() == log.head()
@@ -178,10 +178,10 @@ async def test_requests_for_another_database_are_not_answered(pair: Pair) -> Non
 
 async def test_node_without_a_head_replies_not_held(pair: Pair) -> None:
     assert pair.asker.reply(AskHead(pair.asker.name, 0)) == NotHeld()
-    assert NoChecksums().reply(AskHead(pair.asker.name, 0)) == NotHeld()
-    assert await NoChecksums().note_peer_head(b"", "provider") == PeerHead.LATER
+    assert NoSumdb().reply(AskHead(pair.asker.name, 0)) == NotHeld()
+    assert await NoSumdb().check_peer_head(b"", "provider") == PeerHeadResult.LATER
     with pytest.raises(Unavailable, match="GOSUMDB"):
-        await NoChecksums().receive(TOML, RecordBundle(0, b"", b"", ()), "provider")
+        await NoSumdb().receive(TOML, RecordBundle(0, b"", b"", ()), "provider")
 
 
 async def test_replies_make_no_upstream_requests(pair: Pair, log: ForkableLog) -> None:
@@ -243,7 +243,7 @@ async def test_nodes_that_exchanged_heads_online_can_advance_each_other_offline(
     with pytest.raises(Unavailable):  # The provider advanced from 601, and lacks the tiles that connect 850 to 1400.
         await pair.asker.prove(newest)
     assert not pair.room.blamed
-    assert await pair.giver.note_peer_head(await pair.asker.latest(), "requester") == PeerHead.JOINED
+    assert await pair.giver.check_peer_head(await pair.asker.latest(), "requester") == PeerHeadResult.JOINED
     assert (await pair.asker.prove(newest)).tree == 1400
     pair.room.away.add("provider")
     for head in (b"", log.head(850), log.head()):
@@ -266,7 +266,7 @@ async def test_go_commands_newer_head_is_verified_with_a_peers_tiles(log: Forkab
         latest = tmp_path / "gopath" / "pkg" / "sumdb" / log.name / "latest"
         latest.parent.mkdir(parents=True)
         latest.write_bytes(log.head())
-        await requester.follow_clients()
+        await requester.sync_with_go()
         assert requester.statistics().tree_size == 622
         assert requester.statistics().problem is None
 
@@ -281,9 +281,9 @@ async def test_damaged_tile_is_refetched_from_a_peer(pair: Pair, log: ForkableLo
     tile = pair.data / "modules" / "sumdb" / log.name / "tile" / "8" / "0" / "001"
     tile.write_bytes(b"\0" * 8192)
     async with pair.room.open("again", pair.data, pair.offline) as again:
-        assert again.held_proof(TOML) is None
-        assert await again.tile("8/0/001") == log.answer("tile/8/0/001")[1]
-    assert tile.read_bytes() == log.answer("tile/8/0/001")[1]
+        assert again.cached_proof(TOML) is None
+        assert await again.tile("8/0/001") == log.respond("tile/8/0/001")[1]
+    assert tile.read_bytes() == log.respond("tile/8/0/001")[1]
 
 
 async def test_tiles_that_do_not_fit_in_a_bundle_are_requested_individually(
@@ -336,12 +336,12 @@ def bundle_of(pair: Pair, size: int = 0) -> RecordBundle:
 
 async def test_bundle_received_with_a_file_is_verified_and_stored(pair: Pair) -> None:
     proof = await pair.asker.receive(TOML, bundle_of(pair), "provider")
-    expected = statement_for(FileKey(TOML, FileKind.ZIP), proof)
+    expected = expected_hash_for(FileKey(TOML, FileKind.ZIP), proof)
     assert expected is not None
     assert expected.h1 == H1
     assert expected.evidence == SumdbProof(pair.giver.name, 300, 601)
     assert not pair.room.questions  # The bundle had everything.
-    assert pair.asker.held_proof(TOML) == proof
+    assert pair.asker.cached_proof(TOML) == proof
     pair.room.away.add("provider")
     assert await go_client(pair.asker, pair.offline.log.verifier_key).lookup(lookup_path(TOML))
 
@@ -467,7 +467,7 @@ async def test_malicious_peer_is_banned_and_leaves_no_trace(pair: Pair, attack: 
     with pytest.raises((SumdbError, Unavailable)):
         await pair.asker.prove(TOML)
     assert [error.node_id for error in pair.room.blamed] == ["provider"]
-    assert pair.asker.held_proof(TOML) is None
+    assert pair.asker.cached_proof(TOML) is None
     assert_nothing_but_the_truth(pair.data, pair.offline.log)
     assert not pair.room.alarms
     del pair.room.lies["provider"]
@@ -496,7 +496,7 @@ async def test_tampered_advance_leaves_the_old_head_in_place(pair: Pair, log: Fo
         await pair.asker.prove(newest)
     assert files_of(pair.data) == before
     assert len(pair.room.blamed) == 1
-    assert pair.asker.held_proof(OTHER)
+    assert pair.asker.cached_proof(OTHER)
     assert not pair.room.alarms
     pair.room.lies.clear()
     assert (await pair.asker.prove(newest)).tree == 901
@@ -531,7 +531,7 @@ def test_only_the_upper_levels_of_a_large_log_are_checked_for_completeness() -> 
             return b"held"
 
     complete_log = CompleteLog()
-    assert levels_wanted(cast("CheckedLog", complete_log)) == 2  # Level 2 has one tile, and level 1 has 153.
+    assert incomplete_levels(cast("VerifiedLog", complete_log)) == 2  # Level 2 has one tile, and level 1 has 153.
     assert complete_log.looked == 1
 
 
@@ -571,7 +571,7 @@ async def test_only_a_few_peers_are_asked_for_one_record(pair: Pair) -> None:
     pair.room.lies["provider"] = ATTACKS["an empty record"]
     with pytest.raises(Unavailable):
         await pair.asker.prove(TOML)
-    assert len(pair.room.questions) == LIMITS.peers
+    assert len(pair.room.questions) == LIMITS.max_peers
 
 
 async def test_peer_that_disappears_is_a_peer_error(pair: Pair) -> None:
@@ -594,7 +594,7 @@ async def test_bundle_that_fails_verification_is_a_peer_error(pair: Pair, log: F
     with pytest.raises(PeerError, match="invalid proof") as caught:
         await pair.asker.receive(TOML, bundle, "provider")
     assert caught.value.node_id == "provider"
-    assert pair.asker.held_proof(TOML) is None
+    assert pair.asker.cached_proof(TOML) is None
     assert_nothing_but_the_truth(pair.data, log)
 
 
@@ -607,29 +607,29 @@ async def test_unresponsive_peer_times_out_and_is_banned(
         async def candidates(self, module: ModuleVersion | None) -> list[str]:
             return ["silent"]
 
-        async def ask(self, node_id: str, question: object) -> object:
+        async def ask(self, node_id: str, request: object) -> object:
             await trio.sleep(5)
-            raise PeerSilent(node_id, "no answer in time")
+            raise PeerTimeout(node_id, "no answer in time")
 
-        def blame(self, error: PeerError) -> None:
+        def ban(self, error: PeerError) -> None:
             self.blamed.append(error)
 
     unresponsive = UnresponsivePeers()
     unresponsive.blamed = []
     async with trio.open_nursery() as nursery:
-        node = DatabaseChecksums(
+        node = CachingSumdbClient(
             log.verifier_key,
             data=tmp_path,
             source=LogSource(log, online=False),
             nursery=nursery,
             peers=lambda: unresponsive,
-            may_name=lambda _: True,
+            may_share_path=lambda _: True,
             limits=LIMITS,
         )
         started = trio.current_time()
         with pytest.raises(Unavailable):
             await node.prove(TOML)
-        assert trio.current_time() - started < LIMITS.peer
+        assert trio.current_time() - started < LIMITS.peer_timeout
         assert [error.node_id for error in unresponsive.blamed] == ["silent"]
 
 
@@ -688,7 +688,7 @@ class SilentSource(LogSource):
 
 
 async def test_peers_are_asked_while_the_upstream_is_unresponsive(log: ForkableLog, tmp_path: Path) -> None:
-    cluster, unresponsive = Room(limits=ChecksumLimits(patience=0.01)), SilentSource(log, online=False)
+    cluster, unresponsive = Room(limits=SumdbLimits(upstream_head_start=0.01)), SilentSource(log, online=False)
     async with (
         cluster.open("provider", tmp_path / "provider", LogSource(log)) as provider,
         cluster.open("requester", tmp_path / "requester", unresponsive) as requester,
@@ -702,7 +702,7 @@ async def test_peers_are_asked_while_the_upstream_is_unresponsive(log: ForkableL
 
 
 async def test_slow_upstreams_response_is_used_when_no_peer_can_help(log: ForkableLog, tmp_path: Path) -> None:
-    cluster, slow = Room(limits=ChecksumLimits(patience=0.01)), SilentSource(log)
+    cluster, slow = Room(limits=SumdbLimits(upstream_head_start=0.01)), SilentSource(log)
 
     def cannot_help(_question: object, answer: object) -> object:
         slow.speaks.set()

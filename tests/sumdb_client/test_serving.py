@@ -12,26 +12,26 @@ from p2pmods.errors import NotFound, Unavailable
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.sumdb.records import lookup_path, parse_lookup
 from p2pmods.sumdb_client import log as checked_log
-from p2pmods.sumdb_client.client import DatabaseChecksums
-from p2pmods.sumdb_client.interface import NoChecksums
-from p2pmods.sumdb_client.limits import ChecksumLimits
+from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.interface import NoSumdb
+from p2pmods.sumdb_client.limits import SumdbLimits
 from tests.sumdb_client.world import LogSource, go_client, open_node
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.sumdb_client.interface import Checksums
+    from p2pmods.sumdb_client.interface import SumdbClient
 
 from tests.sumdb_client.world import H1, TOML
 
 
 async def test_proof_has_the_records_hashes(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
-        assert node.held_proof(TOML) is None
+        assert node.cached_proof(TOML) is None
         proof = await node.prove(TOML)
         assert (proof.database, proof.record_id, proof.tree) == (source.log.name, 300, 601)
         assert (proof.mod_h1, proof.zip_h1) == (H1, H1)
-        assert node.held_proof(TOML) == proof
+        assert node.cached_proof(TOML) == proof
         assert node.statistics().state == "ok"
 
 
@@ -77,7 +77,7 @@ async def test_cached_records_are_served_offline_after_a_restart(data: Path, sou
         before = await node.lookup(TOML)
     source.online = False
     async with open_node(data, source) as node:
-        assert node.held_proof(TOML)
+        assert node.cached_proof(TOML)
         await node.supported()
         assert await node.lookup(TOML) == before
         assert await go_client(node, source.log.verifier_key).lookup(lookup_path(TOML))
@@ -98,8 +98,8 @@ async def test_supported_succeeds_only_once_there_is_a_head(data: Path, source: 
 
 
 async def test_requests_fail_when_gosumdb_is_off() -> None:
-    node: Checksums = NoChecksums()
-    assert node.held_proof(TOML) is None
+    node: SumdbClient = NoSumdb()
+    assert node.cached_proof(TOML) is None
     assert node.statistics().state == "off"
     for call in (node.supported, node.latest, lambda: node.prove(TOML), lambda: node.lookup(TOML)):
         with pytest.raises(Unavailable, match="GOSUMDB"):
@@ -115,13 +115,13 @@ async def test_unknown_module_is_not_found_with_the_databases_reason(data: Path,
 
 
 async def test_the_url_of_gosumdb_reaches_the_source(data: Path, source: LogSource, nursery: trio.Nursery) -> None:
-    node = DatabaseChecksums(
+    node = CachingSumdbClient(
         source.log.verifier_key,
         data=data,
         source=source,
         nursery=nursery,
         url="https://db.example.org",
-        limits=ChecksumLimits(),
+        limits=SumdbLimits(),
     )
     await node.supported()
     assert source.urls == {"https://db.example.org"}
@@ -133,7 +133,7 @@ async def test_old_heads_that_arrive_with_records_are_stored_up_to_a_limit(
     log, newest = source.log, source.log.head()
     sizes = iter((500, 550, 400, 300))
     log.change("lookup/", lambda response: (response[0], response[1].replace(newest, log.head(next(sizes)))))
-    async with open_node(data, source, limits=ChecksumLimits(kept=3)) as node:
+    async with open_node(data, source, limits=SumdbLimits(max_stored_heads=3)) as node:
         await node.supported()
         for number, heads in enumerate((2, 2, 3, 3)):
             await node.prove(ModuleVersion("example.com/filler", f"v0.{number}.0"))

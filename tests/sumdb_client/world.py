@@ -15,18 +15,18 @@ import trio.testing
 from p2pmods.errors import NotFound, P2pmodsError, Unavailable
 from p2pmods.gomod.module import ModuleVersion, unescape_path, unescape_version
 from p2pmods.sumdb.records import lookup_path
-from p2pmods.sumdb_client.client import DatabaseChecksums
-from p2pmods.sumdb_client.limits import ChecksumLimits
+from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.limits import SumdbLimits
 from tests.sumdb.reference import BuildFails, GoClient
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
     from pathlib import Path
 
-    from p2pmods.sumdb_client.interface import Checksums, DatabaseAlarm
+    from p2pmods.sumdb_client.interface import DatabaseAlarm, SumdbClient
     from p2pmods.testing.sumdb import ForkableLog
 
-LIMITS = ChecksumLimits()
+LIMITS = SumdbLimits()
 H1 = "h1:" + "A" * 43 + "="
 TOML = ModuleVersion("github.com/BurntSushi/toml", "v1.2.0")
 
@@ -46,7 +46,7 @@ class LogSource:
             raise Unavailable("upstream", "offline")
         self.requests.append(endpoint)
         self.urls.add(url)
-        status, body = self.log.answer(endpoint)
+        status, body = self.log.respond(endpoint)
         if status in (404, 410):
             raise NotFound(name, body.decode())
         if status != 200:
@@ -63,11 +63,11 @@ async def open_node(
     gopath: Path | None = None,
     module_cache: Path | None = None,
     alarms: list[DatabaseAlarm] | None = None,
-    limits: ChecksumLimits | None = None,
-) -> AsyncIterator[DatabaseChecksums]:
+    limits: SumdbLimits | None = None,
+) -> AsyncIterator[CachingSumdbClient]:
     """Run a checksum database client for the duration of the block, with its state in `data`."""
     async with trio.open_nursery() as nursery:
-        yield DatabaseChecksums(
+        yield CachingSumdbClient(
             key or source.log.verifier_key,
             data=data,
             source=source,
@@ -93,7 +93,7 @@ async def until(condition: Callable[[], bool], again: Callable[[], None] = lambd
     pytest.fail("the condition never became true")
 
 
-async def ask(node: Checksums, path: str) -> bytes:
+async def ask(node: SumdbClient, path: str) -> bytes:
     """Return the node's response for `path` under `/sumdb/<name>/`. Any error raises BuildFails."""
     kind, _, rest = path.partition("/")
     try:
@@ -108,7 +108,7 @@ async def ask(node: Checksums, path: str) -> bytes:
         raise BuildFails(str(error)) from error
 
 
-def go_client(node: Checksums, key: str) -> GoClient:
+def go_client(node: SumdbClient, key: str) -> GoClient:
     """Return a reference client whose GOPROXY is the node."""
     return GoClient(key, lambda path: ask(node, path))
 
@@ -143,7 +143,7 @@ async def client_of(log: ForkableLog, *modules: ModuleVersion) -> GoClient:
     """Return a reference client that has looked up `modules` directly in the database."""
 
     async def remote(path: str) -> bytes:
-        status, body = log.answer(path)
+        status, body = log.respond(path)
         if status != 200:
             raise BuildFails(path)
         return body

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.system import files
-from p2pmods.system.files import open_file, pread, pwrite, reading, rename, unlink, write_whole
+from p2pmods.system.files import open_file, open_for_reading, pread, pwrite, rename, unlink, write_atomic
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -77,35 +77,35 @@ def test_errors_match_those_of_the_os_module(path: Path) -> None:
 
 
 def test_threads_that_share_a_descriptor_each_read_their_own_bytes(path: Path) -> None:
-    with reading(path) as file, ThreadPoolExecutor(4) as pool:
+    with open_for_reading(path) as file, ThreadPoolExecutor(4) as pool:
         seen = pool.map(lambda offset: {pread(file.fileno(), offset, 1) for _ in range(1000)}, range(4))
         assert list(seen) == [{b"0"}, {b"1"}, {b"2"}, {b"3"}]
 
 
 def test_the_name_of_a_removed_file_is_free_while_it_is_still_read(path: Path) -> None:
-    with reading(path) as file:
+    with open_for_reading(path) as file:
         unlink(path)
         assert not path.exists()
-        write_whole(path, b"new")
+        write_atomic(path, b"new")
         assert (file.read(), path.read_bytes()) == (b"0123456789", b"new")
 
 
 @pytest.mark.xfail("WINEPREFIX" in os.environ and os.name == "nt", reason="Wine replaces no open file", strict=True)
 def test_a_file_is_replaced_while_it_is_read(path: Path) -> None:
-    with reading(path) as file:
-        write_whole(path, b"new")
+    with open_for_reading(path) as file:
+        write_atomic(path, b"new")
         assert (file.read(), path.read_bytes()) == (b"0123456789", b"new")
     assert list(path.parent.iterdir()) == [path]
 
 
 @pytest.mark.windows("a program that has a file open can keep others from it")
 @pytest.mark.parametrize(
-    "change", [unlink, lambda path: rename(path, path.with_name("moved")), lambda path: write_whole(path, b"new")]
+    "change", [unlink, lambda path: rename(path, path.with_name("moved")), lambda path: write_atomic(path, b"new")]
 )
 def test_file_in_use_by_a_virus_scanner_is_retried_until_a_timeout(path: Path, monkeypatch, change) -> None:
     with path.open("rb") as scanner:
         with monkeypatch.context() as patch:
-            patch.setattr(files, "PATIENCE", 0.05)
+            patch.setattr(files, "FILE_IN_USE_TIMEOUT", 0.05)
             with pytest.raises(PermissionError):
                 change(path)
         assert list(path.parent.iterdir()) == [path]

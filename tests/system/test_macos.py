@@ -33,7 +33,7 @@ async def test_doctor_names_the_permission_and_discovery_works_once_granted(monk
         await wait_until(lambda: ann.statistics().problem)
         assert "Privacy & Security > Local Network" in str(check_mdns({"mdns": True}, ann.statistics().problem))
         monkeypatch.setattr(macos, "socket", socket)
-        ann.move(here(4001))
+        ann.on_network_changed(here(4001))
         async with announced(tag, 4002) as (_, bobs_id):
             assert (await heard(ann))[0] == bobs_id
 
@@ -42,5 +42,5 @@ async def test_doctor_names_the_permission_and_discovery_works_once_granted(monk
 def test_permission_is_mentioned_only_from_macos_15(monkeypatch, release, is_mentioned):
     be_darwin(monkeypatch, release)
     mesh = {"unreached": [{"address": "10.0.0.2:3071", "reason": macos.NO_ROUTE}]}
-    assert (macos.ALLOW in str(check_peers(mesh, []))) == is_mentioned
-    assert (macos.ALLOW in str(service_manager("darwin").advice())) == is_mentioned
+    assert (macos.ALLOW_HINT in str(check_peers(mesh, []))) == is_mentioned
+    assert (macos.ALLOW_HINT in str(service_manager("darwin").advice())) == is_mentioned

@@ -13,7 +13,7 @@ import pytest
 
 from p2pmods.api.client_process import is_alive
 from p2pmods.cli.run_child import NoSuchProgram, execute, find_program
-from p2pmods.concurrency.subprocesses import Overrun, run_bounded
+from p2pmods.concurrency.subprocesses import LimitExceeded, run_bounded
 from p2pmods.gocmd.env import find_go
 from p2pmods.system.programs import invocation, look_path
 from tests.polling import wait_until_sync
@@ -57,7 +57,7 @@ def test_user_commands_honor_a_dot_in_path(environ):
 
 @pytest.mark.windows("Path, with quotes and empty entries")
 def test_the_path_is_read_as_windows_writes_it(environ, tmp_path):
-    found = look_path("go", {"Path": f';"{environ["PATH"]}";'}, as_a_shell=True)
+    found = look_path("go", {"Path": f';"{environ["PATH"]}";'}, like_shell=True)
     assert Path(found) == tmp_path / "Büro tools" / "go.cmd"
 
 
@@ -91,8 +91,8 @@ async def test_program_over_its_limit_is_killed_with_its_children(tmp_path):
         "print('too much', flush=True)\n"
         "child.wait()"
     )
-    with pytest.raises(Overrun, match="output exceeds"):
-        await run_bounded([script(tmp_path / "go", code)], cwd=tmp_path, env=os.environ, deadline=60, max_output=1)
+    with pytest.raises(LimitExceeded, match="output exceeds"):
+        await run_bounded([script(tmp_path / "go", code)], cwd=tmp_path, env=os.environ, timeout=60, max_output=1)
     with suppress(psutil.NoSuchProcess):
         child = psutil.Process(int((tmp_path / "pid").read_text()))
         wait_until_sync(lambda: not is_alive(child))

@@ -22,7 +22,7 @@ from p2pmods.trust.evidence import (
     evidence_to_json,
     is_proven,
 )
-from p2pmods.trust.files import CheckedFile, NeedsProof, Statement, VerifiedFile, admit, check_info, check_mod
+from p2pmods.trust.files import CheckedFile, ExpectedHash, NeedsProof, VerifiedFile, admit, check_info, check_mod
 
 WIDGET = ModuleVersion("example.org/widget", "v1.0.0")
 MOD = check_mod(FileKey(WIDGET, FileKind.MOD), b"module example.org/widget\n")
@@ -63,32 +63,32 @@ def test_file_from_a_trusted_source_is_admitted_but_unproven(
     verified = admit(MOD, source(kind), [])
     assert verified.evidence == (evidence,)
     assert not verified.proven
-    assert admit(MOD, source(kind), [Statement(H1, PROOF)]).proven
+    assert admit(MOD, source(kind), [ExpectedHash(H1, PROOF)]).proven
 
 
 @pytest.mark.parametrize("kind", [SourceKind.PEER, SourceKind.STORE])
 def test_file_from_any_other_source_needs_an_expected_hash(kind: SourceKind) -> None:
     with pytest.raises(NeedsProof):
         admit(MOD, source(kind), [])
-    assert admit(MOD, source(kind), [Statement(H1, PROOF)]).evidence == (PROOF,)
+    assert admit(MOD, source(kind), [ExpectedHash(H1, PROOF)]).evidence == (PROOF,)
 
 
 def test_info_from_a_peer_is_admitted_but_never_proven() -> None:
     assert admit(INFO, source(SourceKind.PEER), []).evidence == (FromPeer("there"),)
-    assert not admit(INFO, source(SourceKind.PEER), [Statement(H1, PROOF)]).proven
+    assert not admit(INFO, source(SourceKind.PEER), [ExpectedHash(H1, PROOF)]).proven
 
 
 def test_pin_does_not_satisfy_require_proof() -> None:
-    for statements in ([], [Statement(H1, PIN)]):
+    for statements in ([], [ExpectedHash(H1, PIN)]):
         with pytest.raises(NeedsProof):
             admit(MOD, source(SourceKind.UPSTREAM), statements, require_proof=True)
-    assert admit(MOD, source(SourceKind.UPSTREAM), [Statement(H1, PROOF)], require_proof=True).proven
+    assert admit(MOD, source(SourceKind.UPSTREAM), [ExpectedHash(H1, PROOF)], require_proof=True).proven
     assert admit(INFO, source(SourceKind.UPSTREAM), [], require_proof=True)
 
 
 def test_any_mismatching_hash_is_reported_even_if_another_matches() -> None:
     with pytest.raises(HashMismatch, match="pin"):
-        admit(MOD, source(SourceKind.UPSTREAM), [Statement(H1, PROOF), Statement("h1:other", PIN)])
+        admit(MOD, source(SourceKind.UPSTREAM), [ExpectedHash(H1, PROOF), ExpectedHash("h1:other", PIN)])
 
 
 def test_info_with_the_wrong_version_and_invalid_go_mod_are_rejected() -> None:

@@ -21,7 +21,7 @@ SIGNED = sign_manifest(TEXT, ANN)
 
 
 def test_signatures_on_the_same_text_are_merged() -> None:
-    both = SIGNED.with_signatures_of(sign_manifest(TEXT, BOB))
+    both = SIGNED.merge_signatures(sign_manifest(TEXT, BOB))
     opened = open_manifest(both.note, LIB)
     assert opened == both
     assert set(opened.signatures) == {node_id(ANN), node_id(BOB)}
@@ -35,7 +35,7 @@ def test_untrusted_signatures_cannot_displace_a_trusted_one() -> None:
         return SignedManifest(TEXT, {name: line for manifest in signed for name, line in manifest.signatures.items()})
 
     named = Signers(frozenset({node_id(ANN)}))
-    many = sign(range(10, 110)).with_signatures_of(SIGNED, named).with_signatures_of(sign(range(110, 210)), named)
+    many = sign(range(10, 110)).merge_signatures(SIGNED, named).merge_signatures(sign(range(110, 210)), named)
     assert node_id(ANN) in open_manifest(many.note, LIB).signatures
 
 
@@ -106,8 +106,8 @@ def test_validly_signed_but_wrong_text_is_rejected(text: bytes) -> None:
 
 
 def test_only_listed_signers_are_trusted_when_some_are_listed() -> None:
-    assert Signers().suffice({"anybody"})
-    assert not Signers().suffice(set())
-    named = Signers(frozenset({"ann", "bob", "cid"}), need=2)
-    assert not named.suffice({"ann", *map(str, range(100))})
-    assert named.suffice({"ann", "cid"})
+    assert Signers().is_satisfied_by({"anybody"})
+    assert not Signers().is_satisfied_by(set())
+    named = Signers(frozenset({"ann", "bob", "cid"}), required=2)
+    assert not named.is_satisfied_by({"ann", *map(str, range(100))})
+    assert named.is_satisfied_by({"ann", "cid"})

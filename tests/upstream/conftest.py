@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from tests.upstream.world import QUICK, WIDGET, ZIP
 
@@ -25,12 +25,12 @@ async def fake() -> AsyncIterator[FakeUpstream]:
 
 
 @pytest.fixture
-def offline() -> OfflineState:
-    return OfflineState()
+def offline() -> HostReachability:
+    return HostReachability()
 
 
 @pytest.fixture
-async def client(offline: OfflineState) -> AsyncIterator[ProxyClient]:
+async def client(offline: HostReachability) -> AsyncIterator[ProxyClient]:
     client = ProxyClient(offline, limits=QUICK, environ={}, netrc={}, random_fraction=random.Random(1).random)
     yield client
     client.close()

@@ -16,7 +16,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import UpstreamFailed
 from p2pmods.upstream.file_url import file_path
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
 from tests.disks import place_of
@@ -142,7 +142,7 @@ async def test_lists_latest_and_queries(fake: FakeUpstream, client: ProxyClient)
 
 
 async def test_offline_mode_uses_no_upstream_not_even_a_directory(fake: FakeUpstream, tmp_path: Path) -> None:
-    client = ProxyClient(OfflineState(forced=True), limits=QUICK, environ={}, netrc={})
+    client = ProxyClient(HostReachability(forced=True), limits=QUICK, environ={}, netrc={})
     upstreams = upstream(f"{fake.url}|{tmp_path.as_uri()}|direct", client)
     with pytest.raises(Unavailable, match="offline mode"):
         await mod_through(upstreams)
@@ -170,7 +170,7 @@ async def test_dead_proxy_before_a_pipe_is_tried_only_once(second: FakeUpstream,
 
 
 @pytest.mark.parametrize(
-    ("goproxy", "asked"), [("{0}|{1}", 1), ("{0},{1}", QUICK.attempts), ("{0}|", QUICK.attempts)]
+    ("goproxy", "asked"), [("{0}|{1}", 1), ("{0},{1}", QUICK.max_attempts), ("{0}|", QUICK.max_attempts)]
 )
 async def test_failing_proxy_is_not_retried_if_there_is_a_fallback(
     fake: FakeUpstream, second: FakeUpstream, client: ProxyClient, goproxy: str, asked: int
@@ -263,7 +263,7 @@ class TestChecksumDatabase:
 
     @pytest.fixture
     async def helper(self, log: ForkableLog) -> AsyncIterator[FakeUpstream]:
-        server = FakeUpstream(sumdb=log.answer)
+        server = FakeUpstream(sumdb=log.respond)
         async with server.running():
             yield server
 
@@ -321,7 +321,7 @@ class TestChecksumDatabase:
         helper.fault("/", faults.status(403))
         with pytest.raises(Refused):
             await upstreams.fetch_sumdb(self.NAME, "latest")
-        fake._sumdb = log.answer
+        fake._sumdb = log.respond
         assert await upstreams.fetch_sumdb(self.NAME, "latest") == log.head()
         assert fake.requests[-1].endswith("/latest")
 

@@ -9,7 +9,7 @@ import trio
 
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.upstream.errors import UpstreamNotFound
-from p2pmods.upstream.prefix_search import ARRIVAL_SPREAD, LIST, PrefixSearch, Probe
+from p2pmods.upstream.prefix_search import ARRIVAL_SPREAD, LIST, PrefixProbe, PrefixSearch
 
 STEPS = parse_goproxy("https://mirror.example,direct")
 MODULE = "example.org/lib"
@@ -35,7 +35,9 @@ async def test_a_probe_that_overtakes_the_others_does_not_start_version_control(
                 sources[path] = "version control"
 
         with search.probing(path, LIST, None, never), suppress(UpstreamNotFound):
-            await Probe(search, path, LIST, None, never).walk(walk, lambda step: request(step, path), request, STEPS)
+            await PrefixProbe(search, path, LIST, None, never).walk(
+                walk, lambda step: request(step, path), request, STEPS
+            )
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(handle, "example.org")

@@ -11,14 +11,14 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from p2pmods.concurrency.waiters import Demand, client_waits, patience
+from p2pmods.concurrency.waiters import Waiters, client_waits, timeout_unless_client_waits
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable, UpstreamUnavailable
-from p2pmods.upstream.limits import UpstreamLimits, Want
-from p2pmods.upstream.net.reachability import OfflineState
-from p2pmods.upstream.net.sockets import BrokeOff
-from p2pmods.upstream.proxy.client import LONG, ProxyClient
+from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
+from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.sockets import ConnectionLost
+from p2pmods.upstream.proxy.client import SLOW_REQUEST_LOG_DELAY, ProxyClient
 from p2pmods.upstream.proxy.http1 import UpstreamConnection
 from p2pmods.upstream.sink import BytesSink
 from tests.upstream.world import MOD, QUICK, ZIP, ZIP_KEY
@@ -55,7 +55,7 @@ def slow(fake: FakeUpstream) -> Slow:
 @pytest.fixture
 async def patient(mock_clock: MockClock) -> AsyncIterator[ProxyClient]:
     """A client with the default timeouts, and a clock that advances only when the test makes it jump."""
-    client = ProxyClient(OfflineState(), limits=replace(UpstreamLimits(), attempts=1), environ={}, netrc={})
+    client = ProxyClient(HostReachability(), limits=replace(UpstreamLimits(), max_attempts=1), environ={}, netrc={})
     yield client
     client.close()
 
@@ -67,7 +67,7 @@ async def test_waiting_client_gets_a_response_that_takes_an_hour(
 
     async def fetch() -> None:
         with client_waits():
-            bodies.append(await patient.get(fake.url, MOD.url_path, Want.MOD))
+            bodies.append(await patient.get(fake.url, MOD.url_path, ResourceKind.MOD))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch)
@@ -83,7 +83,7 @@ async def test_request_without_a_waiting_client_times_out_after_a_minute(
 ) -> None:
     async def fetch() -> None:
         with client_waits() if anonymous else nullcontext(), pytest.raises(Unreachable, match="timed out after 60 s"):
-            await patient.fetch(fake.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=anonymous)
+            await patient.fetch(fake.url, MOD.url_path, ResourceKind.MOD, BytesSink(), anonymous=anonymous)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch)
@@ -96,13 +96,13 @@ async def test_slow_request_is_logged_once(
 ) -> None:
     async def fetch() -> None:
         with client_waits():
-            await patient.get(fake.url, MOD.url_path, Want.MOD)
+            await patient.get(fake.url, MOD.url_path, ResourceKind.MOD)
 
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(fetch)
             await slow.asked.wait()
-            for seconds in (LONG - 1, 1, LONG):
+            for seconds in (SLOW_REQUEST_LOG_DELAY - 1, 1, SLOW_REQUEST_LOG_DELAY):
                 mock_clock.jump(seconds)
                 patient.log_long_waits()
             slow.answers.set()
@@ -113,11 +113,11 @@ class Stalling(Slow):
     """A fault that sends the start of the body, and the rest once `release` is set."""
 
     async def __call__(self, exchange: faults.Exchange) -> None:
-        await exchange.head(exchange.answer)
-        await exchange.stream.send_all(exchange.answer.body[:10])
+        await exchange.send_head(exchange.response)
+        await exchange.stream.send_all(exchange.response.body[:10])
         self.asked.set()
         await self.answers.wait()
-        await exchange.stream.send_all(exchange.answer.body[10:])
+        await exchange.stream.send_all(exchange.response.body[10:])
 
 
 async def test_stalled_body_does_not_time_out_while_a_client_waits(
@@ -128,7 +128,7 @@ async def test_stalled_body_does_not_time_out_while_a_client_waits(
 
     async def fetch() -> None:
         with client_waits():
-            bodies.append(await patient.get(fake.url, MOD.url_path, Want.MOD))
+            bodies.append(await patient.get(fake.url, MOD.url_path, ResourceKind.MOD))
 
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
@@ -154,15 +154,15 @@ async def test_body_stalled_for_a_minute_resumes_on_a_new_connection(
     class Zip(Stalling):
         async def __call__(self, exchange: faults.Exchange) -> None:
             ranges = {"Accept-Ranges": "bytes" if has_ranges else ""}
-            response = replace(exchange.answer, headers={**exchange.answer.headers, **ranges})
-            await super().__call__(replace(exchange, answer=response))
+            response = replace(exchange.response, headers={**exchange.response.headers, **ranges})
+            await super().__call__(replace(exchange, response=response))
 
     fake.fault(".zip", stalling := Zip(), times=1)
     bodies: list[bytes] = []
 
     async def fetch() -> None:
         with client_waits():
-            bodies.append(await patient.get(fake.url, ZIP_KEY.url_path, Want.ZIP))
+            bodies.append(await patient.get(fake.url, ZIP_KEY.url_path, ResourceKind.ZIP))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch)
@@ -187,7 +187,7 @@ async def test_stalled_body_times_out_without_a_waiting_client(
             client_waits() if anonymous else nullcontext(),
             pytest.raises(UpstreamUnavailable, match="timed out: no data for 15 s"),
         ):
-            await patient.fetch(fake.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=anonymous)
+            await patient.fetch(fake.url, MOD.url_path, ResourceKind.MOD, BytesSink(), anonymous=anonymous)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch)
@@ -199,13 +199,13 @@ async def test_stalled_body_times_out_without_a_waiting_client(
 @pytest.mark.parametrize("waits", [False, True])
 async def test_slow_body_is_tolerated_only_while_a_client_waits(fake: FakeUpstream, waits: bool) -> None:
     fake.fault(".mod", faults.trickle(2, every=0.02))
-    client = ProxyClient(OfflineState(), limits=replace(QUICK, silence=5.0), environ={}, netrc={})
+    client = ProxyClient(HostReachability(), limits=replace(QUICK, read_timeout=5.0), environ={}, netrc={})
     with client_waits() if waits else nullcontext(), capture_logs() as logs:
         if waits:
-            assert await client.get(fake.url, MOD.url_path, Want.MOD) == BODY
+            assert await client.get(fake.url, MOD.url_path, ResourceKind.MOD) == BODY
         else:
             with pytest.raises(UpstreamUnavailable, match="slower than 4 KiB/s"):
-                await client.get(fake.url, MOD.url_path, Want.MOD)
+                await client.get(fake.url, MOD.url_path, ResourceKind.MOD)
     assert [line["event"] for line in logs] == ["upstream download is slow" if waits else "upstream request failed"]
     client.close()
 
@@ -225,7 +225,7 @@ async def test_download_survives_a_temporary_network_outage(
             return await read(self)
         down.set()
         await trio.testing.wait_all_tasks_blocked()
-        raise BrokeOff from TimeoutError("timed out")
+        raise ConnectionLost from TimeoutError("timed out")
 
     def count() -> float:
         nonlocal retries
@@ -235,15 +235,15 @@ async def test_download_survives_a_temporary_network_outage(
         return 0.5
 
     monkeypatch.setattr(UpstreamConnection, "read", lose)
-    limits = replace(QUICK, backoff_longest=0.01)
-    client = ProxyClient(OfflineState(), limits=limits, environ={}, netrc={}, random_fraction=count)
+    limits = replace(QUICK, max_retry_delay=0.01)
+    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={}, random_fraction=count)
     server = FakeUpstream()
     server.files = fake.files
     bodies: list[bytes] = []
 
     async def fetch(scope: trio.CancelScope) -> None:
         with client_waits():
-            bodies.append(await client.get(server.url, MOD.url_path, Want.MOD))
+            bodies.append(await client.get(server.url, MOD.url_path, ResourceKind.MOD))
         scope.cancel()
 
     async with trio.open_nursery() as nursery:
@@ -259,17 +259,17 @@ async def test_download_survives_a_temporary_network_outage(
 
 
 async def test_deadline_applies_again_after_the_client_disconnects(autojump_clock: MockClock) -> None:
-    work = Demand()
+    work = Waiters()
     ended: list[float] = []
 
     async def run_work() -> None:
-        work.begin()
-        with patience(60):
+        work.attach_current_task()
+        with timeout_unless_client_waits(60):
             await trio.sleep_forever()
         ended.append(trio.current_time())
 
     async def wait_for(seconds: float) -> None:
-        with client_waits(), work.shared(), trio.move_on_after(seconds):
+        with client_waits(), work.waiting(), trio.move_on_after(seconds):
             await trio.sleep_forever()
 
     for waits, lasts in (([], 60), ([10], 60), ([100, 300], 300)):
@@ -282,18 +282,18 @@ async def test_deadline_applies_again_after_the_client_disconnects(autojump_cloc
 
 
 async def test_waiting_clients_propagate_to_nested_work(autojump_clock: MockClock) -> None:
-    outer, inner = Demand(), Demand()
+    outer, inner = Waiters(), Waiters()
 
     async def wait_for_inner() -> None:
-        outer.begin()
-        with inner.shared():
+        outer.attach_current_task()
+        with inner.waiting():
             await trio.sleep_forever()
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(wait_for_inner)
         await trio.testing.wait_all_tasks_blocked()
-        assert not inner.is_there
-        with client_waits(), outer.shared():
-            assert inner.is_there
-        assert not inner.is_there
+        assert not inner.has_clients
+        with client_waits(), outer.waiting():
+            assert inner.has_clients
+        assert not inner.has_clients
         nursery.cancel_scope.cancel()

@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 
 # Very short timeouts, so that the tests of slow upstreams finish quickly.
 QUICK = UpstreamLimits(
-    connect=5.0,
-    answer=0.3,
-    silence=0.1,
-    window=0.1,
-    small_total=5.0,
-    zip_total=5.0,
-    backoff=0.001,
-    retry_after=0.05,
+    connect_timeout=5.0,
+    response_timeout=0.3,
+    read_timeout=0.1,
+    rate_window=0.1,
+    metadata_total_timeout=5.0,
+    zip_total_timeout=5.0,
+    retry_delay=0.001,
+    max_retry_after=0.05,
 )
 WIDGET = ModuleVersion("example.com/Widget", "v1.2.3")
 INFO, MOD, ZIP_KEY = (FileKey(WIDGET, kind) for kind in FileKind)
@@ -36,7 +36,7 @@ ZIP = b"PK\x03\x04" + random.Random(7).randbytes(300_000)
 def upstream(goproxy: str, client: ProxyClient, *, no_proxy: str = "", vcs: VersionControl | None = None) -> Upstream:
     """Return an `Upstream` for the given GOPROXY list."""
     return Upstream(
-        parse_goproxy(goproxy), no_proxy=Patterns(no_proxy), client=client, vcs=vcs, offline=client.offline
+        parse_goproxy(goproxy), no_proxy=Patterns(no_proxy), client=client, vcs=vcs, reachability=client.reachability
     )
 
 

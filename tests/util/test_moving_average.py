@@ -18,7 +18,7 @@ def times(*seconds: float) -> float:
     clock = Clock()
     average = MovingAverage(clock)
     for duration in seconds:
-        with average.measured():
+        with average.measure():
             clock.now += duration
     return average.seconds
 
@@ -39,6 +39,6 @@ def test_one_outlier_has_little_effect_and_many_dominate() -> None:
 def test_failure_is_not_sampled() -> None:
     average = MovingAverage(Clock())
     average.seconds = 0.4
-    with pytest.raises(OSError), average.measured():
+    with pytest.raises(OSError), average.measure():
         raise OSError
     assert average.seconds == 0.4

@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.cli.terminal.output import note, say, say_json
+from p2pmods.cli.terminal.output import echo, echo_err, echo_json
 from p2pmods.errors import printable
-from p2pmods.gomod.goproxy import shown_goproxy
+from p2pmods.gomod.goproxy import redact_goproxy
 from p2pmods.httpd.message import text
 from p2pmods.logs import escape_values
-from p2pmods.util.redact import without_secrets
+from p2pmods.util.redact import redact_urls
 
 URLS = (
     "https://ada:{}@modules.corp.example/",
@@ -33,25 +33,25 @@ PRINTED = st.characters(codec="utf-8", exclude_categories=("C", "Z"))
 @pytest.mark.parametrize("text", TEXTS)
 @given(password=st.text(PRINTED).filter(lambda text: not set("/?#").intersection(text)))
 def test_no_text_shows_a_password(text: str, password: str) -> None:
-    shown = without_secrets(text.format(f"Zq7{password}Zq8"))
+    shown = redact_urls(text.format(f"Zq7{password}Zq8"))
     assert "Zq" not in shown
     assert "abc123" not in shown
-    assert without_secrets(shown) == shown
+    assert redact_urls(shown) == shown
 
 
 @pytest.mark.parametrize("text", [*URLS[:2], "ada:{}@modules.corp.example,direct"])
 @given(password=st.text(PRINTED | st.just(" ")))
 def test_goproxy_is_redacted_even_if_it_is_not_a_valid_url(text: str, password: str) -> None:
-    shown = shown_goproxy(text.format(f"Zq7{password}Zq8"))
+    shown = redact_goproxy(text.format(f"Zq7{password}Zq8"))
     assert "Zq" not in shown
     assert "abc123" not in shown
 
 
 def test_a_list_is_readable_without_its_secrets() -> None:
     text = "token@one.example,https://u:p@two.example/go|https://three.example/?sig=x,direct"
-    assert shown_goproxy(text) == "https://…@one.example,https://…@two.example/go|https://three.example/?…,direct"
+    assert redact_goproxy(text) == "https://…@one.example,https://…@two.example/go|https://three.example/?…,direct"
     assert (
-        shown_goproxy("https://proxy.example|mirror.example,direct") == "https://proxy.example|mirror.example,direct"
+        redact_goproxy("https://proxy.example|mirror.example,direct") == "https://proxy.example|mirror.example,direct"
     )
 
 
@@ -72,21 +72,21 @@ def test_a_list_is_readable_without_its_secrets() -> None:
     ],
 )
 def test_text_without_secrets_is_unchanged(text: str) -> None:
-    assert without_secrets(text) == text
+    assert redact_urls(text) == text
 
 
 def test_punctuation_after_a_redacted_query_is_kept() -> None:
-    shown = without_secrets("see https://ada@one.example/?sig=abc; then (https://two.example/a?b=c).")
+    shown = redact_urls("see https://ada@one.example/?sig=abc; then (https://two.example/a?b=c).")
     assert shown == "see https://…@one.example/?…; then (https://two.example/a?…)."
-    assert without_secrets(shown) == shown
+    assert redact_urls(shown) == shown
 
 
 def test_every_output_function_redacts_secrets(capsys: pytest.CaptureFixture[str]) -> None:
     message = "asked https://ada:hunter2@corp.example/?sig=abc123"
     shown = "asked https://…@corp.example/?…"
-    say(message)
-    note(message)
-    say_json({"told": [message], "to": {"nobody": None}})
+    echo(message)
+    echo_err(message)
+    echo_json({"told": [message], "to": {"nobody": None}})
     out, err = capsys.readouterr()
     assert (out.splitlines()[0], err) == (shown, f"{shown}\n")
     assert json.loads(out.partition("\n")[2]) == {"told": [shown], "to": {"nobody": None}}

@@ -23,8 +23,8 @@ def test_a_long_pause_saves_up_no_more_than_a_burst() -> None:
 def test_clock_going_backward_adds_no_tokens() -> None:
     bucket = TokenBucket(rate=2, burst=1)
     assert bucket.take(now=100)
-    assert not bucket.is_left(now=0)
-    assert bucket.is_left(now=0.5)
+    assert not bucket.has_token(now=0)
+    assert bucket.has_token(now=0.5)
 
 
 def test_next_at_returns_when_the_next_token_is_available() -> None:

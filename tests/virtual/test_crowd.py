@@ -14,12 +14,12 @@ import pytest
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.directory.claimant import Claimant
-from p2pmods.protocol.directory.messages import LARGE
+from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.membership.seats import Seats
-from p2pmods.protocol.roles.discovery_effort import ANSWERING
-from p2pmods.protocol.roles.machine import FILLING
-from p2pmods.protocol.transfer.limits import GivingLimits, ReceivingLimits
+from p2pmods.protocol.roles.discovery_effort import MDNS_RESPONDERS
+from p2pmods.protocol.roles.machine import SEAT_FILL_DURATION
+from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
 from simulations.bench.workspace import ROOT
 from simulations.scale.__main__ import main
 from simulations.scale.run import Run
@@ -30,7 +30,7 @@ from simulations.virtual.mesh_cluster import Crowd
 from simulations.virtual.topology import CABLE, Place, Site
 from simulations.virtual.zips import Zips
 
-SEATS = Seats(unchecked=5, crowd=10, enough=12, most=16)
+SEATS = Seats(vetting_threshold=5, crowd_threshold=10, target=12, maximum=16)
 LIMITS = MeshLimits(seats=SEATS)
 SMALL = Scenario(about="", nodes=40, arriving=10, newcomers_at=30, builds_at=(40,), lasts=200, limits=LIMITS)
 
@@ -63,7 +63,7 @@ class Hall(Crowd):
 )
 def test_crowd_fetches_each_zip_once_and_its_leaves_keep_three_links(changes):
     result = Run(replace(SMALL, **changes), 1).play()
-    assert SEATS.crowd <= result.directors <= SEATS.most
+    assert SEATS.crowd_threshold <= result.directors <= SEATS.maximum
     assert (result.failed, result.leaf_links) == (0, 3)
     assert result.copies <= 1.05
     assert result.known <= 5
@@ -75,15 +75,15 @@ def test_crowd_on_congested_wifi_still_fetches_each_zip_once():
 
 
 def test_more_nodes_than_the_follower_limit_share_one_copy_of_a_large_zip_on_a_slow_uplink():
-    limits = MeshLimits(giving=GivingLimits(followers=6), receiving=ReceivingLimits(neighbours=4))
-    scenario = replace(SMALL, nodes=10, limits=limits, uplink=1.2, zips=2, size=LARGE, lasts=100)
+    limits = MeshLimits(upload=UploadLimits(max_followers=6), download=DownloadLimits(max_neighbors=4))
+    scenario = replace(SMALL, nodes=10, limits=limits, uplink=1.2, zips=2, size=PIECE_THRESHOLD, lasts=100)
     result = Run(scenario, 1).play()
     assert (result.failed, result.copies) == (0, 1)
     assert result.build < 1.5 * result.bound
 
 
 def test_crowd_with_malicious_nodes_gets_a_large_zip_in_pieces():
-    result = Run(replace(SMALL, is_public=True, liars=0.1, zips=1, size=LARGE), 1).play()
+    result = Run(replace(SMALL, is_public=True, liars=0.1, zips=1, size=PIECE_THRESHOLD), 1).play()
     assert (result.failed, result.leaf_links) == (0, 3)
     assert result.copies <= 1
 
@@ -115,7 +115,7 @@ def test_slow_leaf_renews_its_lease_at_a_home_that_it_did_not_know():
     leaf = next(name for name in cluster.up() if cluster.node(name).rendezvous.homes(key) == before)
     cluster.want(leaf, module)
     cluster.network.run(4)
-    assert cluster.node(new).home.lease_of(key).terms.fetcher == leaf
+    assert cluster.node(new).home.find_lease(key).terms.fetcher == leaf
 
 
 def test_partitioned_halves_keep_working_and_rejoin():
@@ -133,14 +133,14 @@ def test_no_leaf_stays_with_a_director_that_has_stepped_down():
     names = cluster.arrive(40, 0)
     cluster.network.run(15)
     directors = cluster.directors()
-    assert all(directors.issuperset(cluster.node(name).roles.held) for name in names)
+    assert all(directors.issuperset(cluster.node(name).roles.required_links) for name in names)
 
 
 def test_only_a_few_nodes_answer_multicast():
     cluster = Hall()
     cluster.arrive(40, 10)
     cluster.network.run(30)
-    assert len(cluster.site.announcing) == ANSWERING
+    assert len(cluster.site.announcing) == MDNS_RESPONDERS
     assert set(cluster.site.listening) == cluster.directors()
 
 
@@ -151,10 +151,10 @@ def test_wired_nodes_replace_wireless_directors_and_a_seed_is_promoted_at_once()
     wired, [seed] = cluster.arrive(20, 5, is_wired=True), cluster.arrive(1, 0, is_seed=True)
     cluster.network.run(10)
     assert seed in cluster.directors()
-    cluster.network.run(FILLING + 100)
+    cluster.network.run(SEAT_FILL_DURATION + 100)
     directors = cluster.directors()
-    assert len(directors) <= SEATS.most
-    assert len(directors & {seed, *wired}) >= SEATS.enough
+    assert len(directors) <= SEATS.maximum
+    assert len(directors & {seed, *wired}) >= SEATS.target
 
 
 def test_free_seats_are_filled_without_overshooting():
@@ -164,10 +164,10 @@ def test_free_seats_are_filled_without_overshooting():
     for name in sorted(cluster.directors())[6:]:
         cluster.kill(name)
     peak = 0
-    for _ in range(int(FILLING) // 5):
+    for _ in range(int(SEAT_FILL_DURATION) // 5):
         cluster.network.run(5)
         peak = max(peak, sum(cluster.node(name).roles.is_director for name in cluster.up()))
-    assert SEATS.enough <= len(cluster.directors()) <= peak <= SEATS.most
+    assert SEATS.target <= len(cluster.directors()) <= peak <= SEATS.maximum
 
 
 def test_last_few_nodes_leave_crowd_mode():
@@ -178,7 +178,7 @@ def test_last_few_nodes_leave_crowd_mode():
     staying = [min(directors), *[name for name in cluster.up() if name not in directors][:3]]
     for name in set(cluster.up()) - set(staying):
         cluster.stop(name)
-    cluster.network.run(2 * FILLING)
+    cluster.network.run(2 * SEAT_FILL_DURATION)
     assert cluster.directors() == set(staying)
     assert not any(cluster.node(name).roles.view.is_crowded for name in staying)
 
@@ -208,9 +208,9 @@ def test_invariants_catch_a_claim_that_never_ends(monkeypatch):
 
 
 def test_invariants_catch_a_table_over_its_limit(monkeypatch):
-    monkeypatch.setattr("p2pmods.mesh.links.table.LinkTable.has_room", lambda _: True)
+    monkeypatch.setattr("p2pmods.mesh.links.table.LinkTable.has_capacity", lambda _: True)
     with pytest.raises(Broken, match="has 3 links, more than 2"):
-        Run(replace(SMALL, nodes=4, limits=MeshLimits(links=LinkLimits(links=2))), 1).play()
+        Run(replace(SMALL, nodes=4, limits=MeshLimits(links=LinkLimits(max_links=2))), 1).play()
 
 
 def test_invariants_catch_a_membership_that_does_not_converge():

@@ -132,7 +132,7 @@ class Room:
 async def open_room(root, other):
     """Yield the two machines. `other` is the PID of the process that owns the Linux machine's network namespace."""
     log = ForkableLog("sum.test.example")
-    upstream = FakeUpstream(sumdb=log.answer)
+    upstream = FakeUpstream(sumdb=log.respond)
     async with trio.open_nursery() as nursery:
         (listener,) = await trio.open_tcp_listeners(0, host=WINDOWS)
         uplink = trio.CancelScope()

@@ -14,28 +14,28 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from p2pmods.cli.client.stopped_node import NodeAtRest
+    from p2pmods.cli.client.stopped_node import StoppedNode
 
 
-class TooOld(Exception):
+class NodeTooOld(Exception):
     """A response lacks a field that nodes of this version always send."""
 
 
 @contextmanager
-def node_of(data: Path) -> Iterator[RunningNode | NodeAtRest]:
+def connect_to_node(data: Path) -> Iterator[RunningNode | StoppedNode]:
     """Yield the node that is running on `data`, or a StoppedNode if there is none.
 
     Raises UserError if the running node is too old for a request that the block makes.
     """
     node = find_node(data)
     if node is None:
-        from p2pmods.cli.client.stopped_node import NodeAtRest  # Imported late, because it is slow to load.
+        from p2pmods.cli.client.stopped_node import StoppedNode  # Imported late, because it is slow to load.
 
-        yield NodeAtRest(data)
+        yield StoppedNode(data)
         return
     try:
         yield node
-    except (NodeRefused, TooOld) as error:
+    except (NodeRefused, NodeTooOld) as error:
         if isinstance(error, NodeRefused) and error.status != HTTPStatus.NOT_FOUND:
             raise
         raise UserError(

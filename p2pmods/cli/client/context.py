@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.terminal.output import warn
 from p2pmods.errors import UserError
-from p2pmods.hints import hint, select
+from p2pmods.hints import hint, set_node_selector
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 version_check_pending: ContextVar[bool] = ContextVar("version_check_pending", default=False)
 
 
-def load(flags: Mapping[str, object], *, show_notices: bool = True) -> Config:
+def load_settings(flags: Mapping[str, object], *, show_notices: bool = True) -> Config:
     """Return the effective settings for `flags` and this process's environment, and print any warnings on stderr."""
     from p2pmods.config.load import GO_KEYS, load_config
     from p2pmods.gocmd.env import go_env_reader
 
-    data_directory_of_flags(flags)  # First, because messages about the settings may contain hints.
+    data_directory_from_flags(flags)  # First, because messages about the settings may contain hints.
     config = load_config(flags, os.environ, go_env_reader(GO_KEYS, os.environ))
     for text in config.notices if show_notices else ():
         warn(text)
@@ -36,15 +36,15 @@ def load(flags: Mapping[str, object], *, show_notices: bool = True) -> Config:
 
 def data_directory(data: Path | None) -> Path:
     """Return the data directory, without loading the other settings or running `go env`."""
-    return data_directory_of_flags({"data": str(data) if data else None})
+    return data_directory_from_flags({"data": str(data) if data else None})
 
 
-def data_directory_of_flags(flags: Mapping[str, object]) -> Path:
+def data_directory_from_flags(flags: Mapping[str, object]) -> Path:
     """Return the data directory for the settings in `flags`, and make later hints refer to its node."""
-    from p2pmods.config.sources import data_directory_of
+    from p2pmods.config.sources import find_data_directory
 
-    data = data_directory_of({"data": flags.get("data")}, os.environ)
-    speak_of(data)
+    data = find_data_directory({"data": flags.get("data")}, os.environ)
+    point_hints_at(data)
     if version_check_pending.get():
         version_check_pending.set(False)
         from p2pmods.cli.client.version_check import warn_if_node_differs
@@ -53,11 +53,11 @@ def data_directory_of_flags(flags: Mapping[str, object]) -> Path:
     return data
 
 
-def speak_of(data: Path) -> None:
+def point_hints_at(data: Path) -> None:
     """Make the commands that hints suggest address the node on `data`."""
-    from p2pmods.config.sources import selection_of
+    from p2pmods.config.sources import node_selector
 
-    select(*selection_of(data, os.environ))
+    set_node_selector(*node_selector(data, os.environ))
 
 
 class NoStore(UserError):

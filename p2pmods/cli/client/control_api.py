@@ -14,17 +14,19 @@ from urllib.parse import quote, urlencode, urlsplit
 
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.terminal.output import HINT, with_retry_hint
-from p2pmods.config.secret_files import MAX_NODE_FILE, NODE_FILE
-from p2pmods.errors import UserError, printable, words
+from p2pmods.config.secret_files import MAX_NODE_FILE_SIZE, NODE_FILE
+from p2pmods.errors import UserError, describe_error, printable
 from p2pmods.gomod.urls import parse_url
-from p2pmods.store.datadir.fs import elsewhere, is_ours, stream_regular
+from p2pmods.store.datadir.fs import fallback_directory, is_private_directory, stream_regular
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from pathlib import Path
 
-MAX_ANSWER: Final = 256 << 20  # Maximum size of a response, in bytes. `check` needs far less for 100,000 modules.
-BLOCK: Final = 256 << 10  # Bytes of an upload that are sent at a time.
+MAX_RESPONSE_SIZE: Final = (
+    256 << 20
+)  # Maximum size of a response, in bytes. `check` needs far less for 100,000 modules.
+UPLOAD_BLOCK_SIZE: Final = 256 << 10  # Bytes of an upload that are sent at a time.
 MAX_HINTS: Final = 3  # Maximum number of hints that are kept from one error response.
 MAX_PID: Final = 2**31 - 1  # The largest C int, which is what kill(2) accepts.
 
@@ -42,7 +44,7 @@ class RunningNode:
     token: str
     peer: str | None
     node_id: str
-    is_lasting: bool = True  # False if this command started the node only for its own use.
+    outlives_command: bool = True  # False if this command started the node only for its own use.
 
     def __post_init__(self) -> None:
         if not 0 <= self.pid <= MAX_PID or parse_url(self.api).scheme != "http":
@@ -55,59 +57,59 @@ class RunningNode:
 
         Raises NodeRefused if the node responds with an error, and UserError if it does not respond.
         """
-        return self._ask("GET", path + (f"?{urlencode(query, quote_via=quote)}" if query else ""), None)
+        return self._call("GET", path + (f"?{urlencode(query, quote_via=quote)}" if query else ""), None)
 
-    def post(self, path: str, body: object, *, deadline: float = LIMITS.answer) -> Any:
+    def post(self, path: str, body: object, *, timeout: float = LIMITS.response_timeout) -> Any:
         """POST `body` as JSON. Returns and raises like `get`."""
-        return self._ask("POST", path, json.dumps(body).encode(), deadline)
+        return self._call("POST", path, json.dumps(body).encode(), timeout)
 
-    def post_for_lines(self, path: str, body: object) -> Iterator[Any]:
+    def post_streaming(self, path: str, body: object) -> Iterator[Any]:
         """POST `body` as JSON and yield each JSON line of the response as it arrives. There is no timeout."""
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
         data = json.dumps(body).encode()
         try:
-            with _response(self.api, "POST", f"/-/api/v1/{path}", headers, data, None) as response:
+            with _open_response(self.api, "POST", f"/-/api/v1/{path}", headers, data, None) as response:
                 if response.status != 200:
-                    raise NodeRefused(response.status, _reason(response.read(MAX_ANSWER)))
+                    raise NodeRefused(response.status, _error_message(response.read(MAX_RESPONSE_SIZE)))
                 yield from map(json.loads, response)
         except (OSError, ValueError) as error:
             node = f"the node (process {self.pid}, {self.api})"
-            raise UserError(with_retry_hint(f"lost the connection to {node}: {words(error)}")) from error
+            raise UserError(with_retry_hint(f"lost the connection to {node}: {describe_error(error)}")) from error
 
     def delete(self, path: str) -> Any:
         """Send a DELETE request. Returns and raises like `get`."""
-        return self._ask("DELETE", path, None)
+        return self._call("DELETE", path, None)
 
     def upload(self, session: str, target: str, user: str, file: IO[bytes]) -> Any:
         """PUT all of `file` to `target` under the URL of a session, as `user`. Returns and raises like `get`."""
         credentials = b64encode(f"{user}:{self.token}".encode()).decode()
         size = os.fstat(file.fileno()).st_size
         headers = {"Authorization": f"Basic {credentials}", "Content-Length": str(size)}
-        return self._answer_of("PUT", session, target, headers, file, LIMITS.upload)
+        return self._request_json("PUT", session, target, headers, file, LIMITS.upload_timeout)
 
-    def _ask(self, method: str, path: str, body: bytes | None, deadline: float = LIMITS.answer) -> Any:
+    def _call(self, method: str, path: str, body: bytes | None, timeout: float = LIMITS.response_timeout) -> Any:
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
         if body is None:
             del headers["Content-Type"]
-        return self._answer_of(method, self.api, f"/-/api/v1/{path}", headers, body, deadline)
+        return self._request_json(method, self.api, f"/-/api/v1/{path}", headers, body, timeout)
 
-    def _answer_of(
+    def _request_json(
         self,
         method: str,
         base: str,
         path: str,
         headers: Mapping[str, str],
         body: bytes | IO[bytes] | None,
-        deadline: float,
+        timeout: float,
     ) -> Any:
         try:
-            status, response = exchange(base, method, path, headers, body, deadline)
+            status, response = http_request(base, method, path, headers, body, timeout)
         except OSError as error:
             node = f"the node (process {self.pid}, {self.api})"
             advice = "try again; if the node still does not respond, terminate its process"
-            raise UserError(f"{node} is not responding: {words(error)}{HINT}{advice}") from error
+            raise UserError(f"{node} is not responding: {describe_error(error)}{HINT}{advice}") from error
         if status not in (200, 201):
-            raise NodeRefused(status, _reason(response))
+            raise NodeRefused(status, _error_message(response))
         try:
             return json.loads(response)
         except (ValueError, RecursionError) as error:
@@ -135,13 +137,13 @@ def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
         return None
     try:
         try:
-            return node if _accepts_token(node, limits.first_look) else None
+            return node if _accepts_token(node, limits.probe_timeout) else None
         except (TimeoutError, _Overloaded):
             from p2pmods.store.datadir.prepare import is_locked
 
             if not is_locked(data):
                 return None  # The unresponsive program on that port is not this directory's node.
-            return node if _accepts_token(node, limits.health) else None
+            return node if _accepts_token(node, limits.health_timeout) else None
     except TimeoutError as error:
         raise UserError(
             f"the node (process {node.pid}, {node.api}) is not responding\n"
@@ -160,24 +162,24 @@ class _Overloaded(Exception):
     """The server rejected a request with status 503."""
 
 
-def _accepts_token(node: RunningNode, deadline: float) -> bool:
+def _accepts_token(node: RunningNode, timeout: float) -> bool:
     """Return whether a node responds at this address and accepts this token. Raises OSError and _Overloaded."""
-    status, response = exchange(node.api, "GET", "/-/healthz", {}, None, deadline)
+    status, response = http_request(node.api, "GET", "/-/healthz", {}, None, timeout)
     if status == 200:
         headers = {"Authorization": f"Bearer {node.token}"}  # Test the token on a session that does not exist.
-        status, response = exchange(node.api, "GET", "/-/api/v1/sessions/none", headers, None, deadline)
+        status, response = http_request(node.api, "GET", "/-/api/v1/sessions/none", headers, None, timeout)
     if status == 503:
         raise _Overloaded
-    return status == 404 and _reason(response) == "no such session"
+    return status == 404 and _error_message(response) == "no such session"
 
 
 def read_node_file(data: Path) -> RunningNode | None:
     """Read node.json without checking that its node is still running. Return None if it is missing or invalid."""
-    fallback = elsewhere(data)  # A node writes the file there when its disk is full.
-    directory = fallback if is_ours(fallback) and (fallback / NODE_FILE).is_file() else data
+    fallback = fallback_directory(data)  # A node writes the file there when its disk is full.
+    directory = fallback if is_private_directory(fallback) and (fallback / NODE_FILE).is_file() else data
     try:
         with stream_regular(directory / NODE_FILE) as file:
-            fields = json.loads(file.read(MAX_NODE_FILE))
+            fields = json.loads(file.read(MAX_NODE_FILE_SIZE))
         peer = fields["peer"]
         api = str(fields["api"]).rstrip("/")
         return RunningNode(int(fields["pid"]), api, str(fields["token"]), peer and str(peer), str(fields["node_id"]))
@@ -190,50 +192,52 @@ def read_node_file(data: Path) -> RunningNode | None:
         return None
 
 
-def exchange(
+def http_request(
     base: str,
     method: str,
     target: str,
     headers: Mapping[str, str],
     body: bytes | IO[bytes] | None,
-    deadline: float,
+    timeout: float,
 ) -> tuple[int, bytes]:
     """Send one HTTP request to the node at `base`, never through a proxy, and return the status and the body.
 
     Raises OSError if the request fails.
     """
-    with _response(base, method, target, headers, body, deadline) as response:
-        return response.status, response.read(MAX_ANSWER)
+    with _open_response(base, method, target, headers, body, timeout) as response:
+        return response.status, response.read(MAX_RESPONSE_SIZE)
 
 
 @contextlib.contextmanager
-def _response(
+def _open_response(
     base: str,
     method: str,
     target: str,
     headers: Mapping[str, str],
     body: bytes | IO[bytes] | None,
-    deadline: float | None,
+    timeout: float | None,
 ) -> Iterator[http.client.HTTPResponse]:
     """Send a request and yield the response, whose body can be read inside the block. Raises OSError on failure."""
     parts = urlsplit(base)
-    connection = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=deadline, blocksize=BLOCK)
+    connection = http.client.HTTPConnection(
+        parts.hostname or "", parts.port, timeout=timeout, blocksize=UPLOAD_BLOCK_SIZE
+    )
     try:
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # The node may reject an upload early.
             connection.request(method, parts.path.rstrip("/") + target, body, dict(headers))
         yield connection.getresponse()
     except http.client.HTTPException as error:
-        raise ConnectionError(f"invalid HTTP response: {words(error)}") from error
+        raise ConnectionError(f"invalid HTTP response: {describe_error(error)}") from error
     finally:
         connection.close()
 
 
-def _reason(answer: bytes) -> str:
+def _error_message(body: bytes) -> str:
     """Return the message in the body of an error response, which is either `{"error": …}` or plain text."""
     try:
-        text = str(json.loads(answer)["error"])
+        text = str(json.loads(body)["error"])
     except (ValueError, KeyError, TypeError, RecursionError):
-        text = answer.strip().decode("utf-8", "backslashreplace")
+        text = body.strip().decode("utf-8", "backslashreplace")
     return HINT.join(printable(part, 500) for part in text.split(HINT, MAX_HINTS) if part)
 
 

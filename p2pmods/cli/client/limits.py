@@ -13,15 +13,17 @@ class CommandLimits:
     Larger values tolerate a slower machine, but keep the user waiting longer when a node hangs.
     """
 
-    first_look: float = 0.2  # First health check. After it, the lock file shows whether a node is running.
-    health: float = 5.0  # Second health check, once a node is known to be running.
-    answer: float = 60.0  # Longest silence during an ordinary request.
-    upload: float = 600.0  # Longest silence while the node reads a large zip and looks up its checksum.
-    verify: float = 24 * 3600.0  # Longest silence while the node checks its store: hours on a slow disk.
-    start: float = 60.0  # A new node, which may have to rebuild a large index, is killed if not ready by then.
-    stop: float = 15.0  # A stopping node, which needs at most 10 s to finish writing, is killed after this.
-    busy: float = 30.0  # Total wait for another command's node to become ready or to exit.
-    between_starts: float = 0.5  # Pause between attempts to start a node while the data directory is busy.
+    probe_timeout: float = 0.2  # First health check. After it, the lock file shows whether a node is running.
+    health_timeout: float = 5.0  # Second health check, once a node is known to be running.
+    response_timeout: float = 60.0  # Longest silence during an ordinary request.
+    upload_timeout: float = 600.0  # Longest silence while the node reads a large zip and looks up its checksum.
+    verify_timeout: float = 24 * 3600.0  # Longest silence while the node checks its store: hours on a slow disk.
+    start_timeout: float = (
+        60.0  # A new node, which may have to rebuild a large index, is killed if not ready by then.
+    )
+    stop_timeout: float = 15.0  # A stopping node, which needs at most 10 s to finish writing, is killed after this.
+    busy_timeout: float = 30.0  # Total wait for another command's node to become ready or to exit.
+    start_retry_delay: float = 0.5  # Pause between attempts to start a node while the data directory is busy.
 
 
 LIMITS: Final = CommandLimits()

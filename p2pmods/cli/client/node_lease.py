@@ -23,23 +23,23 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 import p2pmods
-from p2pmods.cli.client.context import data_directory_of_flags
+from p2pmods.cli.client.context import data_directory_from_flags
 from p2pmods.cli.client.control_api import RunningNode, find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.terminal.output import warn
 from p2pmods.cli.terminal.progress import waiting
 from p2pmods.config.settings import BY_KEY
-from p2pmods.config.sources import holds_secret
+from p2pmods.config.sources import contains_secret
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.hints import hint
 from p2pmods.store.datadir.node_leases import NodeLease, is_leased
-from p2pmods.system.onefile import one_file, own_arguments
+from p2pmods.system.onefile import p2pmods_arguments, standalone_binary
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-BUSY: Final = 75  # Exit status of a node whose data directory is in use: EX_TEMPFAIL in sysexits.h.
-READY: Final = b"ready "
+EXIT_BUSY: Final = 75  # Exit status of a node whose data directory is in use: EX_TEMPFAIL in sysexits.h.
+READY_PREFIX: Final = b"ready "
 
 
 @contextlib.contextmanager
@@ -48,17 +48,17 @@ def leased_node(flags: Mapping[str, object]) -> Iterator[RunningNode]:
 
     `flags` are the settings that were given to this command.
     """
-    data = data_directory_of_flags(flags)
+    data = data_directory_from_flags(flags)
     lease = NodeLease(data)
     process: subprocess.Popen[bytes] | None = None
     try:
         node = find_node(data)
         if node is not None:
-            _mention_ignored(flags)
+            _warn_of_ignored_flags(flags)
         else:
             with waiting("starting the node"):
                 node, process = _start_or_find(data, flags)
-        yield replace(node, is_lasting=process is None)
+        yield replace(node, outlives_command=process is None)
     finally:
         lease.release()
         if process is not None:
@@ -66,7 +66,7 @@ def leased_node(flags: Mapping[str, object]) -> Iterator[RunningNode]:
                 _stop(data, process)
 
 
-def _mention_ignored(flags: Mapping[str, object]) -> None:
+def _warn_of_ignored_flags(flags: Mapping[str, object]) -> None:
     applied = ("data", "private", "offline")  # The session passes the last two to the node.
     ignored = [
         BY_KEY[key].flag.replace("--", "--no-" if value is False else "--")
@@ -83,7 +83,7 @@ def _start_or_find(data: Path, flags: Mapping[str, object]) -> tuple[RunningNode
 
     If another command starts a node at the same moment, return that node and None instead.
     """
-    deadline = time.monotonic() + LIMITS.busy
+    deadline = time.monotonic() + LIMITS.busy_timeout
     while True:
         with tempfile.TemporaryFile() as stderr_file:
             process = _start(data, flags, stderr_file)
@@ -92,20 +92,20 @@ def _start_or_find(data: Path, flags: Mapping[str, object]) -> tuple[RunningNode
                 return node, process
             process.communicate()  # Closes the pipes.
             status = process.returncode
-            if status != BUSY or time.monotonic() > deadline:
+            if status != EXIT_BUSY or time.monotonic() > deadline:
                 error_type = UsageError if status == UsageError.exit_code else UserError  # Keep the exit status.
-                raise error_type(f"failed to start the node: {_last_line(stderr_file)}")
-        node = _wait_for_another(data)
+                raise error_type(f"failed to start the node: {_last_error(stderr_file)}")
+        node = _wait_for_other_node(data)
         if node is not None:
             return node, None
 
 
-def _start(data: Path, flags: Mapping[str, object], complaints: IO[bytes]) -> subprocess.Popen[bytes]:
+def _start(data: Path, flags: Mapping[str, object], stderr_file: IO[bytes]) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         node_command(data, flags),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
-        stderr=complaints,
+        stderr=stderr_file,
         env=_environment(flags),
         start_new_session=os.name != "nt",  # Keep the terminal's Ctrl-C from reaching the node.
         creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),
@@ -117,7 +117,7 @@ def node_command(data: Path, flags: Mapping[str, object]) -> list[str]:
 
     Secret settings are left out; `_environment` passes them.
     """
-    command = [sys.executable, *own_arguments(), "up", "--with-parent", "--data", str(data)]
+    command = [sys.executable, *p2pmods_arguments(), "up", "--with-parent", "--data", str(data)]
     settings = {"listen": "127.0.0.1:0", **{key: value for key, value in flags.items() if value is not None}}
     for key, value in settings.items():
         name = key.replace("_", "-")
@@ -125,7 +125,7 @@ def node_command(data: Path, flags: Mapping[str, object]) -> list[str]:
             command.append(f"--{name}" if value else f"--no-{name}")
         elif isinstance(value, list):
             command += [part for item in value for part in (BY_KEY[key].flag, str(item))]
-        elif key != "data" and not holds_secret(key, value):
+        elif key != "data" and not contains_secret(key, value):
             command += [f"--{name}", str(value)]
     return command
 
@@ -135,8 +135,10 @@ def _environment(flags: Mapping[str, object]) -> dict[str, str]:
 
     It also carries the secret settings, because any user can see command-line arguments in the process list.
     """
-    secret = {BY_KEY[key].variable: str(value) for key, value in flags.items() if value and holds_secret(key, value)}
-    if one_file() is not None:
+    secret = {
+        BY_KEY[key].variable: str(value) for key, value in flags.items() if value and contains_secret(key, value)
+    }
+    if standalone_binary() is not None:
         return {**os.environ, **secret}
     root = str(Path(p2pmods.__file__).parents[1])
     inherited = os.environ.get("PYTHONPATH")
@@ -148,12 +150,12 @@ def _wait_ready(data: Path, process: subprocess.Popen[bytes], limits: CommandLim
 
     A node that is not ready within `limits.start_timeout` is killed.
     """
-    timer = threading.Timer(limits.start, _kill, [process])
+    timer = threading.Timer(limits.start_timeout, _kill, [process])
     try:
         timer.start()
         assert process.stdout is not None
         for line in process.stdout:
-            node = read_node_file(data) if line.startswith(READY) else None
+            node = read_node_file(data) if line.startswith(READY_PREFIX) else None
             if node is not None:
                 return node
     finally:
@@ -161,12 +163,12 @@ def _wait_ready(data: Path, process: subprocess.Popen[bytes], limits: CommandLim
     return None
 
 
-def _wait_for_another(data: Path) -> RunningNode | None:
+def _wait_for_other_node(data: Path) -> RunningNode | None:
     """Wait briefly for the node that another command started on `data`.
 
     Return None if it does not become ready, since it may be shutting down.
     """
-    deadline = time.monotonic() + LIMITS.between_starts
+    deadline = time.monotonic() + LIMITS.start_retry_delay
     while time.monotonic() < deadline:
         node = find_node(data)
         if node is not None:
@@ -175,10 +177,10 @@ def _wait_for_another(data: Path) -> RunningNode | None:
     return None
 
 
-def _last_line(complaints: IO[bytes]) -> str:
+def _last_error(stderr_file: IO[bytes]) -> str:
     """Return the error that a failed node printed last, with its hint."""
-    complaints.seek(0)
-    lines = complaints.read(64 << 10).decode("utf-8", "replace").strip().splitlines()
+    stderr_file.seek(0)
+    lines = stderr_file.read(64 << 10).decode("utf-8", "replace").strip().splitlines()
     advice = f"\n{printable(lines.pop(), 500)}" if len(lines) > 1 and lines[-1].startswith("hint: ") else ""
     return (
         printable(lines[-1].removeprefix("p2pmods: "), 500) + advice
@@ -197,7 +199,7 @@ def _stop(data: Path, process: subprocess.Popen[bytes], limits: CommandLimits = 
     if process.poll() is None and is_leased(data):
         return
     try:
-        process.wait(limits.stop)
+        process.wait(limits.stop_timeout)
     except subprocess.TimeoutExpired:
         _kill(process)
         process.wait()

@@ -8,38 +8,38 @@ from typing import Final
 
 import psutil
 
-from p2pmods.cli.client.control_api import exchange
+from p2pmods.cli.client.control_api import http_request
 from p2pmods.concurrency.subprocesses import EXITING_PROCESS_ERRORS
 from p2pmods.errors import printable
 
-HEALTH_DEADLINE: Final = 1.0
-_ANY: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared, not bound
+PROBE_TIMEOUT: Final = 1.0
+_WILDCARD_ADDRESSES: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 - compared, not bound
 
 
 def find_listener(host: str, port: int) -> str | None:
     """Return a description of the program that is listening on the port, or None if nothing is."""
     try:
-        socket.create_connection((host, port), HEALTH_DEADLINE).close()
+        socket.create_connection((host, port), PROBE_TIMEOUT).close()
     except OSError:
         return None
-    return who_listens(host, port)
+    return describe_listener(host, port)
 
 
-def who_listens(host: str, port: int) -> str:
+def describe_listener(host: str, port: int) -> str:
     """Describe the program on a port that is in use.
 
     The result is `another p2pmods node`, `process 123 (name)` or `another program`.
     """
-    name = process_on(host, port)
+    name = describe_process_on(host, port)
     address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     with contextlib.suppress(OSError):
-        status, body = exchange(f"http://{address}", "GET", "/-/healthz", {}, None, HEALTH_DEADLINE)
+        status, body = http_request(f"http://{address}", "GET", "/-/healthz", {}, None, PROBE_TIMEOUT)
         if status == 200 and body.strip() == b"ok":
             return f"another p2pmods node{f', {name}' if name else ''}"
     return name or "another program"
 
 
-def process_on(host: str, port: int) -> str | None:
+def describe_process_on(host: str, port: int) -> str | None:
     """Return `process PID (name)` for the listener on the port.
 
     Return None if the system does not reveal it, as with another user's process.
@@ -47,7 +47,9 @@ def process_on(host: str, port: int) -> str | None:
     with contextlib.suppress(psutil.Error, *EXITING_PROCESS_ERRORS):
         address = host if ":" in host else socket.gethostbyname(host)
         for conn in psutil.net_connections("tcp"):
-            matches = conn.laddr and conn.laddr.port == port and len({address, conn.laddr.ip} - _ANY) <= 1
+            matches = (
+                conn.laddr and conn.laddr.port == port and len({address, conn.laddr.ip} - _WILDCARD_ADDRESSES) <= 1
+            )
             if matches and conn.status == psutil.CONN_LISTEN and conn.pid is not None:
                 return f"process {conn.pid} ({printable(psutil.Process(conn.pid).name(), 40)})"
     return None

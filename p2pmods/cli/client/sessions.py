@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.client.control_api import NodeRefused, exchange
+from p2pmods.cli.client.control_api import NodeRefused, http_request
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.terminal.output import with_retry_hint
 from p2pmods.errors import UserError, printable
@@ -63,23 +63,29 @@ class ProxySession:
                 for key in files[start:][:FILES_PER_REQUEST]
             }
             try:
-                for path, version, kind, text in self.node.post_for_lines(
+                for path, version, kind, text in self.node.post_streaming(
                     "fetch", {"session": self.token, "files": list(batch)}
                 ):
-                    yield batch[path, version, kind], None if text is None else reason_of(text)
+                    yield batch[path, version, kind], None if text is None else parse_error_text(text)
             except NodeRefused as error:
                 if error.status != HTTPStatus.NOT_FOUND:
                     raise
                 for key in batch.values():  # A node from before an upgrade lacks the fetch route.
-                    yield key, self._ask_for(key)
+                    yield key, self._fetch_one(key)
 
-    def _ask_for(self, key: FileKey) -> str | None:
+    def _fetch_one(self, key: FileKey) -> str | None:
         """Make the node download one file by requesting its first byte. Return None on success, or else the error."""
         try:
-            status, body = exchange(self.url, "GET", f"/{key.url_path}", {"Range": "bytes=0-0"}, None, LIMITS.upload)
+            status, body = http_request(
+                self.url, "GET", f"/{key.url_path}", {"Range": "bytes=0-0"}, None, LIMITS.upload_timeout
+            )
         except OSError as error:
             return with_retry_hint(f"lost the connection to the node: {error}")
-        return None if status in (200, 206) else reason_of(body.decode("utf-8", "replace")) or f"HTTP status {status}"
+        return (
+            None
+            if status in (200, 206)
+            else parse_error_text(body.decode("utf-8", "replace")) or f"HTTP status {status}"
+        )
 
     def progress(self) -> dict[str, Any]:
         """Return what the command is waiting for and what it has received so far. See `Tally.progress`."""
@@ -149,12 +155,12 @@ def open_session(
     return ProxySession(node, str(response["token"]), str(response["url"]), patterns)
 
 
-def reason_of(answer: str) -> str:
+def parse_error_text(body: str) -> str:
     """Reduce an error response to one line, without its `p2pmods: NAME:` prefix.
 
     A hint stays on a line of its own.
     """
-    lines = [printable(line, 300) for line in answer.splitlines() if line.strip()]
+    lines = [printable(line, 300) for line in body.splitlines() if line.strip()]
     advice = [line for line in lines[1:] if line.startswith("hint: ")]
     text = "; ".join([line for line in lines if line not in advice][:3])
     return "\n".join([text.removeprefix("p2pmods: ").partition(": ")[2] or text, *advice[:1]])

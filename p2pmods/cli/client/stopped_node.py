@@ -13,17 +13,17 @@ from urllib.parse import unquote
 
 import trio
 
-from p2pmods.cli.client.context import load, opened_store
+from p2pmods.cli.client.context import load_settings, opened_store
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.concurrency.supervision import Tasks, open_tasks
-from p2pmods.config.joined_swarms import read_own_swarms
+from p2pmods.config.joined_swarms import read_joined_swarms
 from p2pmods.config.privacy import Privacy
-from p2pmods.control.commands import COMMANDS, Asked, Swarms, Unknown
-from p2pmods.control.store_commands import StoreState
-from p2pmods.errors import P2pmodsError, UserError, leaves
-from p2pmods.fetch.local_files import HeldVersions
+from p2pmods.control.commands import COMMANDS, CommandRequest, SwarmControl, UnknownModule
+from p2pmods.control.store_commands import StoreCommands
+from p2pmods.errors import P2pmodsError, UserError, leaf_exceptions
+from p2pmods.fetch.local_files import LocalFiles
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.maintenance.disk_limit import limit_on
+from p2pmods.maintenance.disk_limit import limit_in_bytes
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.datadir.identity_file import FILE_NAME, load_or_create
 from p2pmods.store.module_cache import ModuleCache
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
-class NodeAtRest:
+class StoppedNode:
     """A stand-in for RunningNode that runs each request in this process.
 
     The store is open only while a request is being handled.
@@ -43,32 +43,34 @@ class NodeAtRest:
     data: Path
 
     def get(self, path: str, query: Mapping[str, str] | None = None) -> Any:
-        return self._ask("GET", path, query or {}, None)
+        return self._call("GET", path, query or {}, None)
 
-    def post(self, path: str, body: object, *, deadline: float = 0.0) -> Any:
-        return self._ask("POST", path, {}, body)
+    def post(self, path: str, body: object, *, timeout: float = 0.0) -> Any:
+        return self._call("POST", path, {}, body)
 
     def delete(self, path: str) -> Any:
-        return self._ask("DELETE", path, {}, None)
+        return self._call("DELETE", path, {}, None)
 
-    def _ask(self, method: str, path: str, query: Mapping[str, str], body: object) -> Any:
+    def _call(self, method: str, path: str, query: Mapping[str, str], body: object) -> Any:
         name, _, rest = path.partition("/")
-        request = Asked(unquote(rest), query, json.dumps(body).encode())
+        request = CommandRequest(unquote(rest), query, json.dumps(body).encode())
 
         async def handle() -> object:
             with ExitStack() as opened:
                 async with open_tasks() as tasks:
-                    return await COMMANDS[method, name](_Directory(self.data, opened, tasks), request)
+                    return await COMMANDS[method, name](_DirectoryState(self.data, opened, tasks), request)
 
         try:
             return trio.run(handle)
         except BaseExceptionGroup as group:
-            error = next(leaves(group))
-            raise (NodeRefused(HTTPStatus.NOT_FOUND, str(error)) if isinstance(error, Unknown) else error) from None
+            error = next(leaf_exceptions(group))
+            raise (
+                NodeRefused(HTTPStatus.NOT_FOUND, str(error)) if isinstance(error, UnknownModule) else error
+            ) from None
 
 
 @dataclass(frozen=True)
-class _Directory:
+class _DirectoryState:
     """The state that a command works on, opened on first use. `opened` closes it when the command is done."""
 
     data: Path
@@ -76,30 +78,30 @@ class _Directory:
     tasks: Tasks
 
     @cached_property
-    def held(self) -> StoreState:
+    def commands(self) -> StoreCommands:
         """The state of the store. If the settings cannot be read, the parts that depend on them are unknown."""
         store, config = self.opened.enter_context(opened_store(self.data)), None
         with suppress(UserError):
-            config = load({"data": str(self.data)}, show_notices=False)
+            config = load_settings({"data": str(self.data)}, show_notices=False)
         cache = ModuleCache(config.module_cache) if config and config.module_cache else None
-        return StoreState(
+        return StoreCommands(
             store,
-            HeldVersions(store, cache),
+            LocalFiles(store, cache),
             is_public=lambda path: config is None or not config.no_sumdb.matches(path),
-            has_database=config is not None and config.sumdb is not None,
+            has_sumdb=config is not None and config.sumdb is not None,
             in_module_cache=lambda: None if cache is None else store.in_module_cache(),
             is_scanned=lambda: config is not None,
-            limit=lambda: None if config is None else limit_on(config.disk_limit, self.data),
+            limit=lambda: None if config is None else limit_in_bytes(config.disk_limit, self.data),
             about=self._about,
         )
 
     @cached_property
-    def swarms(self) -> Swarms:
-        from p2pmods.node.swarms import SwarmsAtRest
+    def swarms(self) -> SwarmControl:
+        from p2pmods.node.swarms import StoppedSwarms
 
-        read_own_swarms(self.data)  # A node tolerates a damaged file, but a command should report it.
-        config = load({"data": str(self.data)}, show_notices=False)
-        return SwarmsAtRest(config, Privacy(config, GoSettings(os.environ)), self.tasks)
+        read_joined_swarms(self.data)  # A node tolerates a damaged file, but a command should report it.
+        config = load_settings({"data": str(self.data)}, show_notices=False)
+        return StoppedSwarms(config, Privacy(config, GoSettings(os.environ)), self.tasks)
 
     def _about(self) -> dict[str, Any]:
         if (self.data / FILE_NAME).is_file():

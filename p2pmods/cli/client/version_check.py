@@ -7,10 +7,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.terminal.output import warn
-from p2pmods.config.secret_files import MAX_NODE_FILE, NODE_FILE
+from p2pmods.config.secret_files import MAX_NODE_FILE_SIZE, NODE_FILE
 from p2pmods.errors import UserError, printable
 from p2pmods.hints import hint
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 from p2pmods.version import installed_version, is_older
 
 if TYPE_CHECKING:
@@ -22,8 +22,8 @@ def warn_if_node_differs(data: Path) -> None:
     with suppress(OSError, ValueError, AttributeError, RecursionError, UserError):  # The command reports these.
         if not (data / NODE_FILE).is_file():
             return
-        with reading(data / NODE_FILE) as file:
-            running = str(json.loads(file.read(MAX_NODE_FILE)).get("version", "0.1.0"))
+        with open_for_reading(data / NODE_FILE) as file:
+            running = str(json.loads(file.read(MAX_NODE_FILE_SIZE)).get("version", "0.1.0"))
         if running == installed_version():
             return
         from p2pmods.cli.client.control_api import (

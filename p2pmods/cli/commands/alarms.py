@@ -6,20 +6,20 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.alarms.kinds import name_in, what_happened, what_to_do
-from p2pmods.cli.client.connect import node_of
+from p2pmods.alarms.kinds import alarm_advice, alarm_subject, alarm_summary
+from p2pmods.cli.client.connect import connect_to_node
 from p2pmods.cli.client.context import NoStore, data_directory
-from p2pmods.cli.report.mesh import say_with_names, source_text
+from p2pmods.cli.report.mesh import echo_with_names, source_text
 from p2pmods.cli.terminal.output import (
     FailureLine,
     ago,
-    confirmed,
+    confirm,
     date,
+    echo,
+    echo_err,
+    echo_json,
     hint_lines,
-    note,
     plural,
-    say,
-    say_json,
     table,
 )
 from p2pmods.errors import UsageError, UserError, printable
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-FAILED: Final = 1
+EXIT_FAILURE: Final = 1
 
 
 def list_alarms(data: Path | None, *, as_json: bool) -> None:
@@ -38,34 +38,36 @@ def list_alarms(data: Path | None, *, as_json: bool) -> None:
     directory = data_directory(data)
     report = _open_alarms(directory)
     if as_json:
-        say_json(report)
+        echo_json(report)
     elif not report["alarms"]:
-        say("No alarms.")
+        echo("No alarms.")
     else:
-        say_with_names(_listing(report["alarms"]), directory)
-        note(f"hint: run `{hint('alarms show ID')}` for details, and `{hint('alarms clear ID')}` when it is resolved")
+        echo_with_names(_listing(report["alarms"]), directory)
+        echo_err(
+            f"hint: run `{hint('alarms show ID')}` for details, and `{hint('alarms clear ID')}` when it is resolved"
+        )
 
 
 def _listing(alarms: Sequence[dict[str, Any]]) -> list[str]:
     """Tabulate the alarms, with a `hint:` line below each."""
     head, *rows = table(
-        [("ID", "TIME", "PROBLEM"), *((a["short"], ago(a["since"]), what_happened(a)) for a in alarms)]
+        [("ID", "TIME", "PROBLEM"), *((a["short"], ago(a["since"]), alarm_summary(a)) for a in alarms)]
     )
     lines, margin = [head], " " * head.index("PROBLEM")
     for alarm, row in zip(alarms, rows, strict=True):
-        lines += [FailureLine(row), f"{margin}hint: {what_to_do(alarm)}"]
+        lines += [FailureLine(row), f"{margin}hint: {alarm_advice(alarm)}"]
     return lines
 
 
 def show_alarm(name: str, data: Path | None, *, as_json: bool) -> None:
     """Print the details of one alarm, whether or not it has been cleared."""
     directory = data_directory(data)
-    with node_of(directory) as node:
+    with connect_to_node(directory) as node:
         alarm = node.get("alarms", {"id": name})
     if as_json:
-        say_json(alarm)
+        echo_json(alarm)
         return
-    say_with_names(human(alarm, directory), directory)
+    echo_with_names(format_alarm(alarm, directory), directory)
 
 
 def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json: bool) -> int:
@@ -75,62 +77,62 @@ def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json:
     directory = data_directory(data)
     if everything:
         names = [alarm["id"] for alarm in _open_alarms(directory)["alarms"]]
-        if names and not _is_wanted(names):
+        if names and not _confirm_clear(names):
             raise UserError("canceled: no alarms were cleared")
     report: dict[str, Any] = {"cleared": [], "cleared_before": [], "frozen": []}
     if names:
-        with node_of(directory) as node:
+        with connect_to_node(directory) as node:
             report = node.post("clear", {"alarms": names})
     if as_json:
-        say_json(report)
+        echo_json(report)
     else:
-        _say_cleared(report, directory)
+        _print_cleared(report, directory)
     for alarm in report["frozen"]:
-        database = printable(name_in(alarm["id"]))
-        note(FailureLine(f"p2pmods: cannot clear alarm {alarm['short']}: {database} is still frozen"))
-        note(f"hint: compare the two trees with `{hint('alarms show ' + alarm['short'])}`")
-        note(
+        database = printable(alarm_subject(alarm["id"]))
+        echo_err(FailureLine(f"p2pmods: cannot clear alarm {alarm['short']}: {database} is still frozen"))
+        echo_err(f"hint: compare the two trees with `{hint('alarms show ' + alarm['short'])}`")
+        echo_err(
             "hint: if the local tree is correct, stop the node, delete "
             f"{directory / 'sumdb' / database / 'frozen.json'} and clear the alarm again"
         )
-    return FAILED if report["frozen"] else 0
+    return EXIT_FAILURE if report["frozen"] else 0
 
 
-def _say_cleared(report: dict[str, Any], data: Path) -> None:
+def _print_cleared(report: dict[str, Any], data: Path) -> None:
     for alarm in report["cleared_before"]:
-        say(f"Alarm {alarm['short']} was already cleared.")
+        echo(f"Alarm {alarm['short']} was already cleared.")
     for alarm in report["cleared"]:
         if alarm["id"].startswith("poisoned:"):
-            say(f"{printable(name_in(alarm['id']), 500)} can be served again.")
+            echo(f"{printable(alarm_subject(alarm['id']), 500)} can be served again.")
     if report["cleared"]:
-        say(f"Cleared {plural(len(report['cleared']), 'alarm')}. The evidence remains in {data / 'evidence'}.")
+        echo(f"Cleared {plural(len(report['cleared']), 'alarm')}. The evidence remains in {data / 'evidence'}.")
     elif not report["cleared_before"] and not report["frozen"]:
-        say("No alarms.")
+        echo("No alarms.")
 
 
-def _is_wanted(ids: Sequence[str]) -> bool:
+def _confirm_clear(ids: Sequence[str]) -> bool:
     """Ask for confirmation on a terminal. Without a terminal, `--all` is confirmation enough."""
     if not sys.stdin.isatty():
         return True
     poisoned = sum(name.startswith("poisoned:") for name in ids)
     allow = f" and serve {plural(poisoned, 'quarantined version')} again" if poisoned else ""
-    return confirmed(f"Clear {plural(len(ids), 'alarm')}{allow}?")
+    return confirm(f"Clear {plural(len(ids), 'alarm')}{allow}?")
 
 
 def _open_alarms(data: Path) -> Any:
-    with suppress(NoStore), node_of(data) as node:
+    with suppress(NoStore), connect_to_node(data) as node:
         return node.get("alarms")
     return {"alarms": []}
 
 
-def human(alarm: dict[str, Any], data: Path) -> list[str]:
+def format_alarm(alarm: dict[str, Any], data: Path) -> list[str]:
     """Format the details of an alarm, followed by the steps to take unless it has been cleared."""
     facts = alarm["facts"] or {}
     rows = [("Raised", f"{date(alarm['since'])} ({ago(alarm['since'])})")]
     if "found" in facts:
-        rows += _contradiction(facts)
+        rows += _mismatch_rows(facts)
     elif "signed" in facts:
-        rows += [row for signature in facts["signed"] for row in _signed(signature)]
+        rows += [row for signature in facts["signed"] for row in _signature_rows(signature)]
     elif "projects" in facts:
         rows.append(("Upstream response", printable(facts["reason"], 2000)))
         rows += [("Used by", printable(project, 1000)) for project in facts["projects"]]
@@ -142,16 +144,16 @@ def human(alarm: dict[str, Any], data: Path) -> list[str]:
             for text in (result["sha256"], f"compiled by {result['by']}")
         ]
     else:
-        rows += [("Reason", printable(alarm["text"], 2000)), *_trees(facts)]
+        rows += [("Reason", printable(alarm["text"], 2000)), *_tree_rows(facts)]
     rows += [("Evidence", path) for path in _evidence(alarm["evidence"], data / "evidence")]
     rows.append(("Status", "cleared" if alarm["cleared"] else "active"))
     labels = [label for label, _ in rows]
     cells = [("" if i and label == labels[i - 1] else label, text) for i, (label, text) in enumerate(rows)]
-    lines = [FailureLine(f"Alarm {alarm['short']}: {what_happened(alarm)}"), "", *table(cells, indent="  ")]
+    lines = [FailureLine(f"Alarm {alarm['short']}: {alarm_summary(alarm)}"), "", *table(cells, indent="  ")]
     return lines if alarm["cleared"] else [*lines, "", *hint_lines(*_steps(alarm, data))]
 
 
-def _contradiction(facts: dict[str, Any]) -> list[tuple[str, str]]:
+def _mismatch_rows(facts: dict[str, Any]) -> list[tuple[str, str]]:
     served = [f"{printable(delivery['client'], 500)}, {date(delivery['at'])}" for delivery in facts["served_to"]]
     record = f"record {facts['record']:,}, tree size {facts['tree']:,}"
     return [
@@ -163,11 +165,14 @@ def _contradiction(facts: dict[str, Any]) -> list[tuple[str, str]]:
     ]
 
 
-def _signed(one: dict[str, Any]) -> list[tuple[str, str]]:
-    return [("Hash", printable(one["h1"])), *(("Hash", f"from {printable(signer, 500)}") for signer in one["by"])]
+def _signature_rows(result: dict[str, Any]) -> list[tuple[str, str]]:
+    return [
+        ("Hash", printable(result["h1"])),
+        *(("Hash", f"from {printable(signer, 500)}") for signer in result["by"]),
+    ]
 
 
-def _trees(facts: dict[str, Any]) -> list[tuple[str, str]]:
+def _tree_rows(facts: dict[str, Any]) -> list[tuple[str, str]]:
     rows = []
     for label, tree in (("Local tree", facts.get("ours")), ("Conflicting tree", facts.get("theirs"))):
         if tree:
@@ -189,9 +194,9 @@ def _steps(alarm: dict[str, Any], data: Path) -> list[str]:
     done = f"when it is resolved, run `{hint('alarms clear ' + alarm['short'])}`"
     if "found" in facts:
         module = printable(facts["file"].rpartition(".")[0], 500)
-        return [what_to_do(alarm), f"list all rejected downloads with `{hint(f'why {module}')}`", done]
+        return [alarm_advice(alarm), f"list all rejected downloads with `{hint(f'why {module}')}`", done]
     if not facts.get("frozen"):
-        return [what_to_do(alarm), done]
+        return [alarm_advice(alarm), done]
     name = printable(facts["database"])
     state_dir, served_dir = data / "sumdb" / name, data / "modules" / "sumdb" / name
     return [

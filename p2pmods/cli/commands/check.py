@@ -11,19 +11,19 @@ import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.client.context import data_directory, load
+from p2pmods.cli.client.context import data_directory, load_settings
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.sessions import FILES_PER_REQUEST, open_session
-from p2pmods.cli.go.loader import GoLoader, Loaded
+from p2pmods.cli.go.loader import GoLoader, LoadResult
 from p2pmods.cli.go.local_proxy import local_proxy
-from p2pmods.cli.go.required_files import Needs, listed_files, needs_of, no_project
+from p2pmods.cli.go.required_files import RequiredFiles, find_required_files, listed_files, no_project_error
 from p2pmods.cli.report.failures import display_name
-from p2pmods.cli.report.mesh import short
+from p2pmods.cli.report.mesh import short_node_id
 from p2pmods.cli.tempdirs import scratch_directory
-from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, joined
-from p2pmods.cli.terminal.output import FailureLine, plural, say, say_json, table
+from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
+from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, plural, table
 from p2pmods.config.load import load_private
-from p2pmods.config.machine_names import read_names, told_apart
+from p2pmods.config.machine_names import read_names, unambiguous_names
 from p2pmods.errors import UserError, printable
 from p2pmods.gocmd.env import find_go
 from p2pmods.gocmd.project import find_go_files
@@ -37,14 +37,14 @@ if TYPE_CHECKING:
 
     from p2pmods.gocmd.project import GoFiles
 
-WOULD_BUILD: Final = 0
-WOULD_NOT: Final = 1
+EXIT_READY: Final = 0
+EXIT_NOT_READY: Final = 1
 MAX_SHOWN: Final = 20  # Maximum number of missing files to print. --json lists all of them.
-MAX_COMPLAINTS: Final = 5  # Maximum number of error lines from `go` to print.
+MAX_GO_ERRORS: Final = 5  # Maximum number of error lines from `go` to print.
 MAX_HOLDERS: Final = 3  # Maximum number of peers named for each file.
 
 # Fragments of the `go` errors that `go mod tidy` fixes.
-_UNTIDY: Final = (
+_UNTIDY_ERRORS: Final = (
     "missing go.sum entry",
     "updates to go.",
     "no required module provides",
@@ -67,12 +67,12 @@ class BuildVerdict:
     """
 
     builds: bool
-    needs: Needs
+    required: RequiredFiles
     states: dict[str, list[str]]
     holders: dict[str, list[str]] | None = None
-    complaints: tuple[str, ...] = ()
+    go_errors: tuple[str, ...] = ()
     needs_network: bool = False
-    why_not_go: str = ""
+    fallback_reason: str = ""
 
 
 def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
@@ -81,31 +81,31 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
         raise UserError(f"cannot check {directory}: not a directory\nhint: pass the directory that contains go.mod")
     files = find_go_files(directory, os.environ)
     if files is None:
-        raise no_project(directory)
+        raise no_project_error(directory)
     data_dir = data_directory(data)
-    verdict = _by_go(files, directory, data_dir) or _by_go_sum(files, data_dir)
+    verdict = _check_with_go(files, directory, data_dir) or _check_with_go_sum(files, data_dir)
     if as_json:
-        name, file = verdict.needs.toolchain, verdict.needs.toolchain_file
-        say_json(
+        name, file = verdict.required.toolchain, verdict.required.toolchain_file
+        echo_json(
             {
                 "root": str(files.root),
-                "needed": len(verdict.needs.all),
+                "needed": len(verdict.required.all),
                 **verdict.states,
                 "holders": verdict.holders,
                 "toolchain": None if name is None else {"name": name, "file": str(file)},
                 "builds": verdict.builds,
-                "complaints": list(verdict.complaints),
-                "decided_by": "go.sum" if verdict.why_not_go else "go",
+                "complaints": list(verdict.go_errors),
+                "decided_by": "go.sum" if verdict.fallback_reason else "go",
             }
         )
     else:
         holders = {node for nodes in (verdict.holders or {}).values() for node in nodes}
-        for line in human(verdict, directory, told_apart(read_names(data_dir), holders)):
-            say(line)
-    return WOULD_BUILD if verdict.builds else WOULD_NOT
+        for line in format_verdict(verdict, directory, unambiguous_names(read_names(data_dir), holders)):
+            echo(line)
+    return EXIT_READY if verdict.builds else EXIT_NOT_READY
 
 
-def _by_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict | None:
+def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict | None:
     """Let the `go` command decide. Return None if there is no `go` command, no go.mod or no package."""
     go = find_go(os.environ)
     if go is None or not files.mods:
@@ -114,7 +114,7 @@ def _by_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict | None:
     if node is not None:
         node.post("check", {"keys": [], "toolchain": None})  # Wait until served files are on disk.
         open_session(node, project.sums, str(files.root), project=project).end()  # List it on the dashboard.
-    cache = load({"data": str(data)}, show_notices=False).module_cache
+    cache = load_settings({"data": str(data)}, show_notices=False).module_cache
     roots = [data / "modules", *([cache / "cache" / "download"] if cache else [])]
     with scratch_directory("go") as scratch, local_proxy(roots) as (url, proxy):
         loader = GoLoader(go, url, scratch, os.environ)
@@ -122,57 +122,61 @@ def _by_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict | None:
             loader.link_unpacked(cache, (module for module, has_zip in project.sums.modules if has_zip))
         loaded = loader.load_project(directory)
     if loaded.is_complete:
-        return _all_here(loaded, proxy.given) if loaded.packages else None
-    missing = [key for key in proxy.lacked if key.kind is not FileKind.INFO]
+        return _ready_verdict(loaded, proxy.served) if loaded.packages else None
+    missing = [key for key in proxy.missing if key.kind is not FileKind.INFO]
     if not missing:
         states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
-        return BuildVerdict(False, Needs((), None, None), states, None, loaded.complaints, proxy.lacks_answers)
+        return BuildVerdict(False, RequiredFiles((), None, None), states, None, loaded.go_errors, proxy.missed_lookup)
     # `go` stops at the first missing go.mod or zip, so use go.sum to find the other required files.
-    required = _needs(dict.fromkeys([*proxy.given, *missing, *listed_files(project.sums)]))
-    states, holders = _states(data, required, files)
+    required = _required_files(dict.fromkeys([*proxy.served, *missing, *listed_files(project.sums)]))
+    states, holders = _locate_files(data, required, files)
     return BuildVerdict(False, required, states, holders)
 
 
-def _all_here(loaded: Loaded, given: Iterable[FileKey]) -> BuildVerdict:
-    required = _needs(dict.fromkeys([*given, *(FileKey(module, FileKind.ZIP) for module in loaded.modules)]))
+def _ready_verdict(loaded: LoadResult, served: Iterable[FileKey]) -> BuildVerdict:
+    required = _required_files(
+        dict.fromkeys([*served, *(FileKey(module, FileKind.ZIP) for module in loaded.modules)])
+    )
     return BuildVerdict(True, required, {"here": [str(key) for key in required.all], "peer": [], "nowhere": []})
 
 
-def _needs(keys: Iterable[FileKey]) -> Needs:
+def _required_files(keys: Iterable[FileKey]) -> RequiredFiles:
     """Return `keys` as RequiredFiles, without the `.info` files, which a build does not need."""
     wanted = [key for key in keys if key.kind is not FileKind.INFO]
     toolchain = next((key for key in wanted if key.module.path == TOOLCHAIN_PATH), None)
     files = tuple(key for key in wanted if key.module.path != TOOLCHAIN_PATH)
-    return Needs(files, None if toolchain is None else toolchain_name(toolchain.module), toolchain)
+    return RequiredFiles(files, None if toolchain is None else toolchain_name(toolchain.module), toolchain)
 
 
-def _by_go_sum(files: GoFiles, data: Path) -> BuildVerdict:
+def _check_with_go_sum(files: GoFiles, data: Path) -> BuildVerdict:
     """Decide without the `go` command, by requiring every file in go.sum to be cached."""
-    required = needs_of(files, os.environ)
-    states, holders = _states(data, required, files)
+    required = find_required_files(files, os.environ)
+    states, holders = _locate_files(data, required, files)
     why = "the project has no Go packages" if find_go(os.environ) else "the `go` command was not found"
-    return BuildVerdict(not states["peer"] and not states["nowhere"], required, states, holders, why_not_go=why)
+    return BuildVerdict(not states["peer"] and not states["nowhere"], required, states, holders, fallback_reason=why)
 
 
-def _states(data: Path, needs: Needs, files: GoFiles) -> tuple[dict[str, list[str]], dict[str, list[str]] | None]:
+def _locate_files(
+    data: Path, required: RequiredFiles, files: GoFiles
+) -> tuple[dict[str, list[str]], dict[str, list[str]] | None]:
     """Return the required files by state (`here`, `peer`, `nowhere`) in go.sum order, and the peers that have each.
 
     The second result is None if no node is running.
     """
     node = find_node(data)
     if node is None:
-        here = _here_on_disk(data, needs.all)
-        names = [str(key) for key in needs.all]
+        here = _cached_on_disk(data, required.all)
+        names = [str(key) for key in required.all]
         nowhere = [name for name in names if name not in here]
         return {"here": [name for name in names if name in here], "peer": [], "nowhere": nowhere}, None
-    keys = [[key.module.path, key.module.version, key.kind.value] for key in needs.all]
+    keys = [[key.module.path, key.module.version, key.kind.value] for key in required.all]
     states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
     holders: dict[str, list[str]] = {}
     session = open_session(node, files.read().sums, "go.sum", load_private({"data": str(data)}, os.environ))
     try:
         for start in range(0, len(keys) or 1, FILES_PER_REQUEST):
             batch = keys[start : start + FILES_PER_REQUEST]
-            response = node.post("check", {"keys": batch, "toolchain": needs.toolchain, "session": session.token})
+            response = node.post("check", {"keys": batch, "toolchain": required.toolchain, "session": session.token})
             for state, names in states.items():
                 names += [_name(item) for item in response[state]]
             holders |= {_name(item): item[3] for item in response["peer"]}
@@ -186,90 +190,94 @@ def _name(item: Any) -> str:
     return f"{path}@{version}.{kind}"
 
 
-def _here_on_disk(data: Path, keys: Iterable[FileKey]) -> set[str]:
+def _cached_on_disk(data: Path, keys: Iterable[FileKey]) -> set[str]:
     """Return the names of those `keys` that are in the store of `data` or in Go's module cache."""
     from p2pmods.cli.client.context import opened_store
-    from p2pmods.fetch.local_files import HeldVersions
+    from p2pmods.fetch.local_files import LocalFiles
     from p2pmods.store.module_cache import ModuleCache
 
-    cache = load({"data": str(data)}, show_notices=False).module_cache
+    cache = load_settings({"data": str(data)}, show_notices=False).module_cache
     module_cache = None if cache is None else ModuleCache(cache)
     if not (data / "modules").is_dir():
         return {str(key) for key in keys if module_cache is not None and module_cache.find(key) is not None}
     with opened_store(data) as store:
-        return set(map(str, HeldVersions(store, module_cache).which_held(tuple(keys))))
+        return set(map(str, LocalFiles(store, module_cache).which_held(tuple(keys))))
 
 
-def human(verdict: BuildVerdict, directory: Path, called: Mapping[str, str]) -> list[str]:
+def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[str, str]) -> list[str]:
     """Format the verdict, the missing files with the peers that have them, and the command that downloads them.
 
     `peer_names` maps node IDs to display names.
     """
-    if verdict.complaints:
-        return _complaint_lines(verdict, directory)
+    if verdict.go_errors:
+        return _go_error_lines(verdict, directory)
     checked = "Checked every module in go.sum instead of only those that the build needs"
-    notes = [f"{checked}, because {verdict.why_not_go}."] if verdict.why_not_go else []
-    required, states = verdict.needs, verdict.states
+    notes = [f"{checked}, because {verdict.fallback_reason}."] if verdict.fallback_reason else []
+    required, states = verdict.required, verdict.states
     if verdict.builds:
-        contents = joined([*count_parts(required.files), *_toolchain(required, map(str, required.all))])
+        contents = join_with_and([*count_parts(required.files), *_toolchain(required, map(str, required.all))])
         cached = f"{contents} {_is_or_are(required.all)} cached" if contents else "the project needs no downloads"
         return [f"Ready to build offline: {cached}.", *notes]
     missing = counted_files([*states["peer"], *states["nowhere"]])
     nowhere = {name.rpartition(".")[0] for name in states["nowhere"]}
     on_peers = [name for name in missing if name.rpartition(".")[0] not in nowhere]
     elsewhere = [name for name in missing if name.rpartition(".")[0] in nowhere]
-    verdict_text = "Possibly not ready" if verdict.why_not_go else "Not ready"
+    verdict_text = "Possibly not ready" if verdict.fallback_reason else "Not ready"
     peers = f" (peers have {len(on_peers):,})" if on_peers else ""
-    lines: list[str] = [FailureLine(f"{verdict_text} to build offline: {_missing(required, missing)}{peers}.")]
+    lines: list[str] = [FailureLine(f"{verdict_text} to build offline: {_missing_text(required, missing)}{peers}.")]
     unknown = "" if verdict.holders is None else "not on any peer"
-    rows = [(display_name(name), _held(name, verdict.holders, called)) for name in on_peers[:MAX_SHOWN]]
+    rows = [(display_name(name), _holders_text(name, verdict.holders, peer_names)) for name in on_peers[:MAX_SHOWN]]
     rows += [(display_name(name), unknown) for name in elsewhere[:MAX_SHOWN]]
     lines += table(rows, indent="  ")
     if len(missing) > len(rows):
         lines.append(f"  … and {len(missing) - len(rows):,} more (use --json to list all)")
     if verdict.holders is None:
         notes += ["Peers were not checked, because the node is not running.", f"hint: start it with `{hint('up')}`"]
-    return [*lines, *notes, _cure(directory)]
+    return [*lines, *notes, _get_hint(directory)]
 
 
-def _missing(needs: Needs, missing: list[str]) -> str:
+def _missing_text(required: RequiredFiles, missing: list[str]) -> str:
     """Describe what is missing: `3 of 4 modules, 2 go.mod files and the go1.26.1 toolchain are missing`."""
-    modules, go_mods = count_files(name for name in missing if name != str(needs.toolchain_file))
-    parts = [f"{modules:,} of {plural(count_files(needs.files)[0], 'module')}"] if modules else []
+    modules, go_mods = count_files(name for name in missing if name != str(required.toolchain_file))
+    parts = [f"{modules:,} of {plural(count_files(required.files)[0], 'module')}"] if modules else []
     parts += [plural(go_mods, "go.mod file")] if go_mods else []
-    return f"{joined([*parts, *_toolchain(needs, missing)])} {_is_or_are(missing)} missing"
+    return f"{join_with_and([*parts, *_toolchain(required, missing)])} {_is_or_are(missing)} missing"
 
 
-def _toolchain(needs: Needs, names: Iterable[str]) -> list[str]:
+def _toolchain(required: RequiredFiles, names: Iterable[str]) -> list[str]:
     """Return the toolchain's description, as a list, if its zip is among `names`."""
-    return [f"the {needs.toolchain} toolchain"] if needs.toolchain and str(needs.toolchain_file) in names else []
+    return (
+        [f"the {required.toolchain} toolchain"]
+        if required.toolchain and str(required.toolchain_file) in names
+        else []
+    )
 
 
 def _is_or_are(files: Iterable[object]) -> str:
     return "is" if len(counted_files(files)) == 1 else "are"
 
 
-def _complaint_lines(verdict: BuildVerdict, directory: Path) -> list[str]:
+def _go_error_lines(verdict: BuildVerdict, directory: Path) -> list[str]:
     """Format the verdict for a build that fails although no module file is missing."""
     problem = "Not ready to build offline" if verdict.needs_network else "The project does not build, even online"
     lines: list[str] = [FailureLine(f"{problem}. The `go` command reports:")]
-    lines += [f"  {line}" for line in verdict.complaints[:MAX_COMPLAINTS]]
-    if len(verdict.complaints) > MAX_COMPLAINTS:
-        lines.append(f"  … and {len(verdict.complaints) - MAX_COMPLAINTS:,} more (use --json to list all)")
-    if any(sign in line for line in verdict.complaints for sign in _UNTIDY):
+    lines += [f"  {line}" for line in verdict.go_errors[:MAX_GO_ERRORS]]
+    if len(verdict.go_errors) > MAX_GO_ERRORS:
+        lines.append(f"  … and {len(verdict.go_errors) - MAX_GO_ERRORS:,} more (use --json to list all)")
+    if any(sign in line for line in verdict.go_errors for sign in _UNTIDY_ERRORS):
         lines.append(f"hint: run `{hint('run -- go mod tidy')}` to update go.mod and go.sum")
     elif verdict.needs_network:
-        lines.append(_cure(directory))
+        lines.append(_get_hint(directory))
     return lines
 
 
-def _cure(directory: Path) -> str:
+def _get_hint(directory: Path) -> str:
     command = f"get {quoted(printable(str(directory), 500))}"
     return f"hint: run `{hint(command)}` while you are online"
 
 
-def _held(name: str, holders: dict[str, list[str]] | None, called: Mapping[str, str]) -> str:
+def _holders_text(name: str, holders: dict[str, list[str]] | None, peer_names: Mapping[str, str]) -> str:
     nodes = (holders or {}).get(name, [])
     more = f" and {len(nodes) - MAX_HOLDERS} more" if len(nodes) > MAX_HOLDERS else ""
-    listed = ", ".join(called.get(node, short(node)) for node in nodes[:MAX_HOLDERS])
+    listed = ", ".join(peer_names.get(node, short_node_id(node)) for node in nodes[:MAX_HOLDERS])
     return f"available from {listed or 'a peer'}{more}"

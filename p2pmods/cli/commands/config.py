@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.client.context import load
-from p2pmods.cli.terminal.output import say, say_json, table
+from p2pmods.cli.client.context import load_settings
+from p2pmods.cli.terminal.output import echo, echo_json, table
 from p2pmods.errors import printable
 
 if TYPE_CHECKING:
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 
 def show(flags: Mapping[str, object], *, as_json: bool) -> None:
     """Print all settings as a table, or as JSON of the form {key: {value, origin}}. Secrets are hidden."""
-    config = load(flags)
+    config = load_settings(flags)
     settings = config.to_json()
     if as_json:
-        say_json(settings)
+        echo_json(settings)
         return
     rows = [(key, f"{printable(entry['value'], 1000) or '-'} ({entry['origin']})") for key, entry in settings.items()]
     for line in table(rows):
-        say(printable(line, 2000))
+        echo(printable(line, 2000))

@@ -16,9 +16,9 @@ import trio
 from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.cli.demo.story import DemoNode, Story
 from p2pmods.cli.demo.world import DemoWorld, downloader, make_world
-from p2pmods.cli.signals import cancel_on_signal, interrupted, was_signalled
+from p2pmods.cli.signals import cancel_on_signal, interrupted_status, was_signaled
 from p2pmods.cli.tempdirs import scratch_directory
-from p2pmods.cli.terminal.output import say
+from p2pmods.cli.terminal.output import echo
 from p2pmods.config import load_config
 from p2pmods.errors import UserError
 from p2pmods.gocmd.env import find_go
@@ -32,50 +32,50 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.node import Node
 
-DEADLINE: Final = 60.0  # Seconds for the whole demo.
+DEMO_TIMEOUT: Final = 60.0  # Seconds for the whole demo.
 
 
 def demo() -> int:
     """Run the demo. Raises UserError if a step does not have the announced result."""
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
     with scratch_directory("demo") as root:
-        say("This demo shows how p2pmods nodes share Go modules, reject tampered ones and keep working offline.")
-        say("It runs three nodes on this machine, needs no network and changes none of your settings.")
-        say(f"Its files are in {root} and are removed at the end.")
-        trio.run(_with_deadline, root)
-    if was_signalled():
-        return interrupted()
-    say("")
-    program = typed(sys.argv[0])
-    say("Next steps:")
-    say(f"  Build a Go project through p2pmods:      {program} run -- go build ./...")
-    say(f"  Share modules with others on your LAN:   {program} up")
+        echo("This demo shows how p2pmods nodes share Go modules, reject tampered ones and keep working offline.")
+        echo("It runs three nodes on this machine, needs no network and changes none of your settings.")
+        echo(f"Its files are in {root} and are removed at the end.")
+        trio.run(_run_with_timeout, root)
+    if was_signaled():
+        return interrupted_status()
+    echo("")
+    program = invocation(sys.argv[0])
+    echo("Next steps:")
+    echo(f"  Build a Go project through p2pmods:      {program} run -- go build ./...")
+    echo(f"  Share modules with others on your LAN:   {program} up")
     return 0
 
 
-def typed(program: str) -> str:
+def invocation(program: str) -> str:
     """Return how to invoke this program from any directory: by its name if it is on PATH, or else by its path."""
     path = Path(program).absolute()
     return "p2pmods" if path.stem != "p2pmods" or look_path("p2pmods", os.environ) else quoted(str(path))
 
 
-async def _with_deadline(place: Path) -> None:
+async def _run_with_timeout(root: Path) -> None:
     async with cancel_on_signal():
         try:
-            with trio.fail_after(DEADLINE):
-                await _story(place)
+            with trio.fail_after(DEMO_TIMEOUT):
+                await _run_story(root)
         except trio.TooSlowError as error:
-            raise UserError(f"the demo timed out after {DEADLINE:.0f} s") from error
+            raise UserError(f"the demo timed out after {DEMO_TIMEOUT:.0f} s") from error
 
 
-async def _story(place: Path) -> None:
+async def _run_story(root: Path) -> None:
     go, world = find_go(os.environ), make_world()
     swarm = f"demo:{secrets.token_hex(32)}"
     async with trio.open_nursery() as nursery:
         stop_upstream = await nursery.start(_run_upstream, world)
 
-        async def start(name: str, *known: DemoNode) -> DemoNode:
-            config = _config(place / name, world, swarm, known)
+        async def start(name: str, *peers: DemoNode) -> DemoNode:
+            config = _config(root / name, world, swarm, peers)
             node, stop = await nursery.start(_run_node, config)
             running = read_node_file(config.data)
             if running is None or running.peer is None:
@@ -83,8 +83,8 @@ async def _story(place: Path) -> None:
             return DemoNode(name, node, running, stop)
 
         client = "`go mod download`" if go else "a built-in client (Go is not installed)"
-        story = Story(world, downloader(go, world.log, place), client, start, stop_upstream)
-        await story.tell(has_go=go is not None)
+        story = Story(world, downloader(go, world.log, root), client, start, stop_upstream)
+        await story.run(has_go=go is not None)
         nursery.cancel_scope.cancel()
 
 
@@ -108,7 +108,7 @@ async def _run_node(config: Config, *, task_status: trio.TaskStatus[tuple[Node, 
         task_status.started((node, nursery.cancel_scope))
 
 
-def _config(data: Path, world: DemoWorld, swarm: str, known: tuple[DemoNode, ...]) -> Config:
+def _config(data: Path, world: DemoWorld, swarm: str, peers: tuple[DemoNode, ...]) -> Config:
     """Return the settings of a demo node, which ignore the user's p2pmods and Go settings.
 
     The node is only in the demo's swarm, which runs on loopback and has a newly generated secret.
@@ -125,7 +125,7 @@ def _config(data: Path, world: DemoWorld, swarm: str, known: tuple[DemoNode, ...
         "mesh": True,
         "mdns": False,
         "peer_listen": "127.0.0.1:0",
-        "peers": [str(other.running.peer) for other in known],
+        "peers": [str(other.running.peer) for other in peers],
         "swarm": swarm,
     }
     return load_config(flags, {"P2PMODS_GOPATH": str(data / "gopath")}, lambda: None)

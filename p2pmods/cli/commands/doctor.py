@@ -13,18 +13,18 @@ from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.version_check import restart_hint
-from p2pmods.cli.commands.status import status_of
+from p2pmods.cli.commands.status import status_report_for
 from p2pmods.cli.doctor.disk_checks import check_disk
-from p2pmods.cli.doctor.finding import Finding, fine, fixable, reset_go, set_go, wrong
-from p2pmods.cli.doctor.node_checks import no_checksums, node_findings
-from p2pmods.cli.go.goproxy import shown_value
-from p2pmods.cli.terminal.output import HINT, FailureLine, plural, say, say_json
+from p2pmods.cli.doctor.finding import Finding, failed, fixable, go_reset_command, go_set_command, passed
+from p2pmods.cli.doctor.node_checks import node_findings, sumdb_disabled
+from p2pmods.cli.go.goproxy import redacted_value
+from p2pmods.cli.terminal.output import HINT, FailureLine, echo, echo_json, plural
 from p2pmods.config.load import GO_KEYS, load_config
 from p2pmods.config.private_lists import GO_NAMES
-from p2pmods.config.private_patterns import BY_NODE, problem_of_gos, understand
+from p2pmods.config.private_patterns import VIA_NODE, go_pattern_problem, normalize_patterns
 from p2pmods.config.saved_port import LISTEN_PORT_FILE
 from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.swarm_patterns import why_too_wide
+from p2pmods.config.swarm_patterns import overbroad_pattern_error
 from p2pmods.errors import P2pmodsError, UserError, printable
 from p2pmods.gocmd.env import go_env_reader
 from p2pmods.gocmd.settings import GoSettings
@@ -60,27 +60,27 @@ def doctor(data: Path | None, *, as_json: bool) -> int:
     """Run the checks and print the results. Return 1 if any fails. Never starts a node."""
     findings = list(_findings(data))
     if as_json:
-        say_json(
-            {"checks": [{"name": f.name, "ok": f.cure is None, "text": f.text, "cure": f.cure} for f in findings]}
+        echo_json(
+            {"checks": [{"name": f.name, "ok": f.remedy is None, "text": f.text, "cure": f.remedy} for f in findings]}
         )
     else:
-        for line in human(findings, sys.stdout.encoding):
-            say(line)
-    return int(any(finding.cure is not None for finding in findings))
+        for line in format_findings(findings, sys.stdout.encoding):
+            echo(line)
+    return int(any(finding.remedy is not None for finding in findings))
 
 
-def human(findings: Sequence[Finding], encoding: str | None) -> list[str]:
+def format_findings(findings: Sequence[Finding], encoding: str | None) -> list[str]:
     """Return a line for each check, a `hint:` line below each that failed, and a summary."""
     tick, cross = _marks(encoding)
     labels = [_LABELS.get(finding.name, finding.name) for finding in findings]
     width, lines = max(map(len, labels)), list[str]()
     for label, finding in zip(labels, findings, strict=True):
-        if finding.cure is None:
+        if finding.remedy is None:
             lines.append(f"{tick} {label:{width}}  {finding.text}")
         else:
             lines.append(FailureLine(f"{cross} {label:{width}}  {finding.text}"))
             lines.append(f"{' ' * (len(cross) + width)}   hint: {finding.advice}")
-    problems = sum(finding.cure is not None for finding in findings)
+    problems = sum(finding.remedy is not None for finding in findings)
     lines += ["", f"Found {plural(problems, 'problem')}." if problems else "No problems found."]
     if {"node", "upstream", "versions"}.isdisjoint(finding.name for finding in findings):
         lines.append("The network checks were skipped because the node is not running.")
@@ -101,9 +101,9 @@ def _findings(data: Path | None) -> Iterator[Finding]:
     try:
         config = load_config({"data": str(directory)}, os.environ, lambda: go)
         node = find_node(directory)
-        report = status_of(directory)
+        report = status_report_for(directory)
     except P2pmodsError as error:  # An invalid setting, an unresponsive node, or a locked or damaged store.
-        yield wrong("node", str(error), f"fix this first, then run `{hint('doctor')}` again")
+        yield failed("node", str(error), f"fix this first, then run `{hint('doctor')}` again")
         return
     yield check_notices(config.notices)
     yield check_port(config, node)
@@ -113,11 +113,11 @@ def _findings(data: Path | None) -> Iterator[Finding]:
     yield check_certificates(os.environ)
     yield check_disk(directory, report["trouble"])
     alarms = len(report["alarms"])
-    yield fixable("alarms", plural(alarms, "active alarm"), hint("alarms")) if alarms else fine("alarms", "none")
+    yield fixable("alarms", plural(alarms, "active alarm"), hint("alarms")) if alarms else passed("alarms", "none")
     if node is not None:
         yield from node_findings(report, config)
     elif config.sumdb is None:
-        yield no_checksums(config)
+        yield sumdb_disabled(config)
 
 
 def _go_env() -> Mapping[str, str] | None:
@@ -125,60 +125,62 @@ def _go_env() -> Mapping[str, str] | None:
     try:
         return go_env_reader((*GO_KEYS, "GOFLAGS"), os.environ)()
     except UserError:  # For example, a version manager's `go` shim that fails outside a project.
-        return GoSettings(os.environ).like_go_env()
+        return GoSettings(os.environ).emulate_go_env()
 
 
 def check_notices(notices: tuple[str, ...]) -> Finding:
     """Report the first warning about the settings that `up` would print."""
     others = [text for text in notices if "can never match a module path" not in text]  # check_private reports those.
     if others:
-        return wrong("settings", others[0], f"run `{hint('config')}` to see where each setting comes from")
-    return fine("settings", "valid")
+        return failed("settings", others[0], f"run `{hint('config')}` to see where each setting comes from")
+    return passed("settings", "valid")
 
 
 def check_port(config: Config, node: RunningNode | None) -> Finding:
     """Check that the node is listening on its proxy port, or would be able to."""
     if node is not None:
-        return fine("port", f"the node is listening on {node.api}")
+        return passed("port", f"the node is listening on {node.api}")
     holder = find_listener(config.listen.host, config.listen.port) if config.listen.port else None
     if holder is not None and config.origins["listen"] in ("default", LISTEN_PORT_FILE):
-        return fine("port", f"{config.listen} is in use by {holder}; the node will pick a free port")
+        return passed("port", f"{config.listen} is in use by {holder}; the node will pick a free port")
     if holder is not None:
         other = f"{str(config.listen).rpartition(':')[0]}:{config.listen.port - 1}"
         remedy = f"stop that program, or choose another port with `export P2PMODS_LISTEN={other}`"
-        return wrong("port", f"{config.listen} is in use by {holder}", remedy)
-    return fine("port", f"{config.listen} is free")
+        return failed("port", f"{config.listen} is in use by {holder}", remedy)
+    return passed("port", f"{config.listen} is free")
 
 
 def check_goproxy(config: Config, go: Mapping[str, str], node: RunningNode | None) -> Finding:
     """Check that GOPROXY is usable and, after `setup`, that it lists the running node first."""
     record, value = read_setup_record(config.data), go.get("GOPROXY", "")
-    shown = printable(shown_value(value, config), 300)
-    if go.get("GONOPROXY") == BY_NODE and (record is None or not record.strict or value != record.written):
-        text = f"GONOPROXY={BY_NODE} makes `go` send private module paths to {shown}"
-        return fixable("GOPROXY", text, reset_go("GONOPROXY", BY_NODE.__eq__))
+    shown = printable(redacted_value(value, config), 300)
+    if go.get("GONOPROXY") == VIA_NODE and (record is None or not record.strict or value != record.written):
+        text = f"GONOPROXY={VIA_NODE} makes `go` send private module paths to {shown}"
+        return fixable("GOPROXY", text, go_reset_command("GONOPROXY", VIA_NODE.__eq__))
     if record is None and value == config.texts["upstream"] == "off":
-        return fixable("GOPROXY", "GOPROXY=off disables all module downloads", reset_go("GOPROXY", "off".__eq__))
+        return fixable(
+            "GOPROXY", "GOPROXY=off disables all module downloads", go_reset_command("GOPROXY", "off".__eq__)
+        )
     if record is None and not shown:
-        return fine("GOPROXY", "not checked (the `go` command was not found)")
+        return passed("GOPROXY", "not checked (the `go` command was not found)")
     if record is None:
-        return fine("GOPROXY", f"{shown} (run `{hint('setup')}` to make `go` use the node first)")
+        return passed("GOPROXY", f"{shown} (run `{hint('setup')}` to make `go` use the node first)")
     if go and value != record.written:
         return fixable("GOPROXY", f"`go` uses {shown} instead of the node", hint("setup"))
     if node is None:
         start = f"start it with `{hint('up')}`, or at every login with `{hint('service install')}`"
-        return wrong("GOPROXY", f"`go` uses {record.node} first, but the node is not running", start)
+        return failed("GOPROXY", f"`go` uses {record.node} first, but the node is not running", start)
     if urlsplit(node.api).port != urlsplit(record.node).port:
         text = f"`go` uses {record.node}, but the node is listening on {node.api}"
         is_set_up = config.listen.port == urlsplit(record.node).port
-        return wrong("GOPROXY", text, restart_hint()) if is_set_up else fixable("GOPROXY", text, hint("setup"))
+        return failed("GOPROXY", text, restart_hint()) if is_set_up else fixable("GOPROXY", text, hint("setup"))
     if config.cooldown and not record.strict:
         text = (
             "if the cooldown hides every version of a module, "
             "`go` falls back to the next proxy, which has no cooldown"
         )
         return fixable("GOPROXY", text, hint("setup --strict"))
-    return fine("GOPROXY", "`go` uses the node first")
+    return passed("GOPROXY", "`go` uses the node first")
 
 
 def check_goflags(go: Mapping[str, str]) -> Finding:
@@ -186,8 +188,8 @@ def check_goflags(go: Mapping[str, str]) -> Finding:
     flags = go.get("GOFLAGS", "")
     if _has_vendor(flags):
         text = "-mod=vendor makes `go` build from vendor/ without using any proxy"
-        return fixable("GOFLAGS", text, reset_go("GOFLAGS", _has_vendor))
-    return fine("GOFLAGS", printable(flags) or "not set")
+        return fixable("GOFLAGS", text, go_reset_command("GOFLAGS", _has_vendor))
+    return passed("GOFLAGS", printable(flags) or "not set")
 
 
 def _has_vendor(flags: str) -> bool:
@@ -197,23 +199,27 @@ def _has_vendor(flags: str) -> bool:
 def check_private(go: Mapping[str, str]) -> Finding:
     """Check that GOPRIVATE, GONOPROXY and GONOSUMDB are well formed and do not match public modules."""
     for name in GO_NAMES:
-        found = _wrong_patterns(name, go.get(name, ""))
+        found = _pattern_problem(name, go.get(name, ""))
         if found is not None:
             text, intended = found
-            remedy = set_go(name, intended) if intended else reset_go(name, partial(_wrong_patterns, name))
+            remedy = (
+                go_set_command(name, intended)
+                if intended
+                else go_reset_command(name, partial(_pattern_problem, name))
+            )
             return fixable(name, text, remedy)
-    return fine("GOPRIVATE", printable(go.get("GOPRIVATE", "")) or "not set")
+    return passed("GOPRIVATE", printable(go.get("GOPRIVATE", "")) or "not set")
 
 
-def _wrong_patterns(name: str, text: str) -> tuple[str, str] | None:
+def _pattern_problem(name: str, text: str) -> tuple[str, str] | None:
     """Return the problem with a list of private patterns and the probable intended value, or None if it is fine."""
-    if (problem := problem_of_gos(name, text)) is not None:
-        return problem.partition(HINT)[0], ",".join(understand(text).patterns)
+    if (problem := go_pattern_problem(name, text)) is not None:
+        return problem.partition(HINT)[0], ",".join(normalize_patterns(text).patterns)
     for pattern in filter(None, text.split(",")):
-        if why_too_wide(pattern) is not None:
+        if overbroad_pattern_error(pattern) is not None:
             consequence = "then bypass every proxy" if name == "GONOPROXY" else "are then neither verified nor shared"
             shown = f"{printable(pattern)!r} matches public modules, which {consequence}"
-            return shown, ",".join(p for p in text.split(",") if not why_too_wide(p))
+            return shown, ",".join(p for p in text.split(",") if not overbroad_pattern_error(p))
     return None
 
 
@@ -224,4 +230,4 @@ def check_certificates(environ: Mapping[str, str]) -> Finding:
             if not Path(path).exists():
                 text = f"{name} points to {printable(path)}, which does not exist, so TLS verification will fail"
                 return fixable(name, text, f"unset {name}")
-    return fine("SSL_CERT_FILE", printable(environ.get("SSL_CERT_FILE", "")) or "system trust store")
+    return passed("SSL_CERT_FILE", printable(environ.get("SSL_CERT_FILE", "")) or "system trust store")

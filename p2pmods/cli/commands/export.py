@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Final
 
 import httpx
 
-from p2pmods.cli.client.context import data_directory_of_flags, load
-from p2pmods.cli.client.sessions import reason_of
-from p2pmods.cli.commands.get import CONNECT_DEADLINE, FAILED, fetched, note_failures
+from p2pmods.cli.client.context import data_directory_from_flags, load_settings
+from p2pmods.cli.client.sessions import parse_error_text
+from p2pmods.cli.commands.get import CONNECT_TIMEOUT, EXIT_FAILURE, fetch_targets, print_failures
 from p2pmods.cli.modules.proxy_tree import ProxyTree
-from p2pmods.cli.terminal.module_counts import count_parts, count_text, joined
-from p2pmods.cli.terminal.output import say, size, warn, with_retry_hint
+from p2pmods.cli.terminal.module_counts import count_parts, count_text, join_with_and
+from p2pmods.cli.terminal.output import echo, size, warn, with_retry_hint
 from p2pmods.cli.terminal.progress import progress
-from p2pmods.errors import MalformedData, P2pmodsError, printable, words
+from p2pmods.errors import MalformedData, P2pmodsError, describe_error, printable
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.files.manifests import manifest_name, read_manifest
@@ -39,10 +39,10 @@ if TYPE_CHECKING:
     from p2pmods.sumdb.note import Verifier
     from p2pmods.sumdb.records import Record
 
-NOTE: Final = "HOW-TO-BUILD.txt"
+INSTRUCTIONS_FILE: Final = "HOW-TO-BUILD.txt"
 MAX_SHOWN: Final = 5  # Maximum number of private modules named in the warning.
-_RECORDS: Final = "cannot export the checksum records"
-_TEXT: Final = """\
+_RECORDS_FAILURE: Final = "cannot export the checksum records"
+_INSTRUCTIONS: Final = """\
 This directory contains Go modules, exported by p2pmods. The `go` command can use it as a
 module proxy, so you can build without a network connection and without installing p2pmods.
 
@@ -64,7 +64,7 @@ If p2pmods is installed, you can copy the modules into its cache instead:
 """
 
 
-class NotGiven(P2pmodsError):
+class NotServed(P2pmodsError):
     """The node did not serve a file. `status` is the HTTP status code, or 0 if the connection was lost."""
 
     def __init__(self, reason: str, status: int = 0) -> None:
@@ -84,11 +84,11 @@ class SessionFiles:
         try:
             with self._client.stream("GET", f"{self._url}/{name}") as response:
                 if response.status_code != HTTPStatus.OK:
-                    reason = reason_of(response.read().decode("utf-8", "replace"))
-                    raise NotGiven(reason or f"HTTP status {response.status_code}", response.status_code)
+                    reason = parse_error_text(response.read().decode("utf-8", "replace"))
+                    raise NotServed(reason or f"HTTP status {response.status_code}", response.status_code)
                 yield from response.iter_raw(1 << 20)
         except httpx.HTTPError as error:
-            raise NotGiven(with_retry_hint(f"lost the connection to the node: {words(error)}")) from error
+            raise NotServed(with_retry_hint(f"lost the connection to the node: {describe_error(error)}")) from error
 
     def read(self, name: str) -> bytes:
         """Return a whole file. Raises NotServed."""
@@ -99,18 +99,18 @@ def export(flags: Mapping[str, object], directory: Path, targets: list[str]) -> 
     """Download what `targets` need and write it to `directory`. Return 1 if anything could not be exported."""
     tree = ProxyTree(directory)
     tree.check_writable()
-    sumdb = load(flags, show_notices=False).sumdb
-    with fetched(flags, targets, must_prove=True) as result, _files_of(result.session.url) as files:
+    sumdb = load_settings(flags, show_notices=False).sumdb
+    with fetch_targets(flags, targets, must_prove=True) as result, _open_session_files(result.session.url) as files:
         node = result.session.node
         served = node.get(f"served/{result.session.token}")
         sizes = {FileKey(ModuleVersion(path, version), FileKind(kind)): length
                  for path, version, kind, length in served["files"]}  # fmt: skip
         modules = list(dict.fromkeys(key.module for key in sizes))
         private = [module for module in modules if module.path in set(served["private"])]
-        tree.check_room((key.url_path, length) for key, length in sizes.items())
-        tree.put(NOTE, _text(has_private=bool(private)))
+        tree.check_free_space((key.url_path, length) for key, length in sizes.items())
+        tree.put(INSTRUCTIONS_FILE, _instructions(has_private=bool(private)))
         failed, written = _write_files(tree, files, list(sizes))
-        _write_manifests(tree, Layout(data_directory_of_flags(flags)).modules, private)
+        _write_manifests(tree, Layout(data_directory_from_flags(flags)).modules, private)
         if sumdb is not None:
             failed |= _write_records(tree, files, parse_verifier(sumdb.verifier_key), modules)
         tree.sync()
@@ -118,32 +118,32 @@ def export(flags: Mapping[str, object], directory: Path, targets: list[str]) -> 
     failed = {**result.failed, **failed}
     exported = [key for key in sizes if str(key) not in failed]
     total = size(sum(sizes[key] for key in exported))
-    say(f"Exported {count_text(exported)} ({total}) to {printable(str(directory), 500)}.")
+    echo(f"Exported {count_text(exported)} ({total}) to {printable(str(directory), 500)}.")
     if unchanged := count_parts(key for key in exported if key.module not in written):
-        say(f"Unchanged since the last export: {joined(unchanged)}.")
-    say(f"See {NOTE} in that directory for how to build from it.")
+        echo(f"Unchanged since the last export: {join_with_and(unchanged)}.")
+    echo(f"See {INSTRUCTIONS_FILE} in that directory for how to build from it.")
     if private:
         more = f" and {len(private) - MAX_SHOWN} more" if len(private) > MAX_SHOWN else ""
         names = ", ".join(map(str, private[:MAX_SHOWN]))
         warn(f"anyone with access to the directory can read these private modules: {names}{more}")
-    note_failures(failed, report["missing"], action="export", is_offline=result.is_offline)
-    return FAILED if failed else 0
+    print_failures(failed, report["missing"], action="export", is_offline=result.is_offline)
+    return EXIT_FAILURE if failed else 0
 
 
 @contextmanager
-def _files_of(url: str) -> Iterator[SessionFiles]:
-    timeout = httpx.Timeout(None, connect=CONNECT_DEADLINE)
+def _open_session_files(url: str) -> Iterator[SessionFiles]:
+    timeout = httpx.Timeout(None, connect=CONNECT_TIMEOUT)
     with httpx.Client(timeout=timeout, trust_env=False, verify=False) as client:  # noqa: S501 - loopback
         yield SessionFiles(client, url)
 
 
-def _text(*, has_private: bool) -> bytes:
+def _instructions(*, has_private: bool) -> bytes:
     """Return the text of the instructions file.
 
     For private modules, GONOPROXY must not make `go` skip the directory.
     """
     extra = {"unix": " GONOPROXY=none", "powershell": '; $env:GONOPROXY = "none"', "cmd": " && set GONOPROXY=none"}
-    return _TEXT.format_map(extra if has_private else dict.fromkeys(extra, "")).encode()
+    return _INSTRUCTIONS.format_map(extra if has_private else dict.fromkeys(extra, "")).encode()
 
 
 def _write_files(
@@ -158,7 +158,7 @@ def _write_files(
                 if not tree.has(key.url_path, files.stream(key.url_path)):
                     tree.write(key.url_path, files.stream(key.url_path))
                     written.add(key.module)
-            except NotGiven as error:
+            except NotServed as error:
                 failed[str(key)] = str(error)
             step(key)
     return failed, written
@@ -184,26 +184,26 @@ def _write_records(
         old_size = open_head(tree.read(f"{database}/latest", MAX_NOTE), verifier).size
     try:
         if old_size:  # Make the node catch up with the directory's tree if its own is older.
-            with suppress(NotGiven):
+            with suppress(NotServed):
                 files.read(f"{database}/tile/{right_edge(old_size)[0].path}")
         for module in modules:
             try:
                 records[module] = parse_lookup(files.read(f"{database}/lookup/{lookup_path(module)}"))[0]
-            except NotGiven as error:
+            except NotServed as error:
                 if error.status != HTTPStatus.FORBIDDEN:  # 403 means that the module is private, so it has no record.
                     failed[f"sumdb lookup/{module}"] = str(error)
         head = files.read(f"{database}/latest")
         new_size = open_head(head, verifier).size
         if new_size < old_size:
             return {
-                _RECORDS: "the directory has a newer copy of the checksum database than this node"
+                _RECORDS_FAILURE: "the directory has a newer copy of the checksum database than this node"
                 "\nhint: export again while you are online, or export to an empty directory"
             }
         tiles = {tile for record in records.values() for tile in chain(record.id, new_size)}
         for tile in sorted(tiles.union(tiles_for_head(new_size, 0), tiles_for_head(new_size, old_size))):
             tree.put(f"{database}/tile/{tile.path}", files.read(f"{database}/tile/{tile.path}"))
-    except (NotGiven, MalformedData) as error:
-        return {**failed, _RECORDS: str(error)}
+    except (NotServed, MalformedData) as error:
+        return {**failed, _RECORDS_FAILURE: str(error)}
     for module, record in records.items():
         tree.put(f"{database}/lookup/{lookup_path(module)}", format_lookup(record, head))
     tree.put(f"{database}/latest", head)

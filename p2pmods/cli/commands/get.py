@@ -13,20 +13,20 @@ import httpx
 import trio
 
 from p2pmods.cli.client.node_lease import leased_node
-from p2pmods.cli.client.sessions import open_session, reason_of
+from p2pmods.cli.client.sessions import open_session, parse_error_text
 from p2pmods.cli.modules.get_plan import GetPlan, Query, plan_targets
 from p2pmods.cli.modules.get_with_go import prefetch_with_go
 from p2pmods.cli.report.failures import failure_lines
-from p2pmods.cli.report.outage_note import outage_noted
+from p2pmods.cli.report.outage_note import reporting_outage
 from p2pmods.cli.report.session_summary import summary
-from p2pmods.cli.terminal.output import note, plural, say, say_json, size, warn
+from p2pmods.cli.terminal.output import echo, echo_err, echo_json, plural, size, warn
 from p2pmods.cli.terminal.progress import progress, waiting
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, UserError, printable
 from p2pmods.gocmd.env import find_go
 from p2pmods.gocmd.project import find_go_files, load_go_sum
 from p2pmods.gomod.info import parse_info
-from p2pmods.gomod.latest_version import chosen_of_list, is_of_list, latest_of_list
+from p2pmods.gomod.latest_version import is_list_query, resolve_latest, resolve_query
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.semver import is_pseudo_version, is_valid
@@ -41,16 +41,16 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.gomod.h1 import GoSum
 
-FAILED: Final = 1
+EXIT_FAILURE: Final = 1
 MAX_REQUESTS: Final = 24  # Maximum number of concurrent requests. The node has its own limit per upstream.
-MAX_TEXT: Final = 16 << 20  # Maximum size of a metadata file or version list, in bytes.
+MAX_METADATA_SIZE: Final = 16 << 20  # Maximum size of a metadata file or version list, in bytes.
 MAX_SHOWN: Final = 20  # Maximum number of failures to print. --json lists all of them.
 _JSON_COUNTS: Final = ("modules", "bytes", "sources", "zips", "go_mods", "unproven")
-CONNECT_DEADLINE: Final = 10.0  # Seconds to connect over loopback. The node applies its own response timeouts.
+CONNECT_TIMEOUT: Final = 10.0  # Seconds to connect over loopback. The node applies its own response timeouts.
 
 
 # Errors that leave a query unresolved: node errors, network errors and malformed responses.
-_UNRESOLVED: Final = (httpx.HTTPError, httpx.InvalidURL, UserError, MalformedData, InvalidPath, InvalidVersion)
+_RESOLVE_ERRORS: Final = (httpx.HTTPError, httpx.InvalidURL, UserError, MalformedData, InvalidPath, InvalidVersion)
 
 
 @dataclass(slots=True)
@@ -82,79 +82,79 @@ class GetRun:
         """
         try:
             return await self._resolve_exactly(query)
-        except _UNRESOLVED as error:
-            found = await self.resolve_above(query)
+        except _RESOLVE_ERRORS as error:
+            found = await self.resolve_parent(query)
             if found is None:
                 self.failed[str(query)] = str(error)
             return found
 
-    async def resolve_above(self, query: Query) -> ModuleVersion | None:
+    async def resolve_parent(self, query: Query) -> ModuleVersion | None:
         """Return the module with the longest parent path of `query` that has a matching version, or None."""
         for parent in query.parents():
-            with contextlib.suppress(*_UNRESOLVED):
+            with contextlib.suppress(*_RESOLVE_ERRORS):
                 return await self._resolve_exactly(parent)
         return None
 
     async def requirements(self, module: ModuleVersion) -> tuple[ModuleVersion, ...]:
         """Return the requirements in the go.mod of `module`, or none if it cannot be read."""
-        with contextlib.suppress(*_UNRESOLVED):
+        with contextlib.suppress(*_RESOLVE_ERRORS):
             return parse_go_mod(await self._read_mod(module)).requires
         return ()
 
     async def _resolve_exactly(self, query: Query) -> ModuleVersion:
         if query.is_latest:
-            version = await self._latest(query)
-        elif is_of_list(query.query):
-            version = await self._listed(query)
+            version = await self._latest_version(query)
+        elif is_list_query(query.query):
+            version = await self._version_from_list(query)
         else:
-            version = await self._stated(query)
+            version = await self._version_from_info(query)
         return ModuleVersion(query.path, version)
 
-    async def _listed(self, query: Query) -> str:
+    async def _version_from_list(self, query: Query) -> str:
         """Resolve a range or a prefix (`v1`, `v1.2`) as `go` does: from the version list, or as a branch."""
         try:
-            return await chosen_of_list(
-                query.path, await self._read_well(query.list_path), self._read_mod, query.query
-            )
+            return await resolve_query(query.path, await self._read(query.list_path), self._read_mod, query.query)
         except MalformedData:
             if is_valid(query.query):
-                return await self._stated(query)
+                return await self._version_from_info(query)
             raise
 
-    async def _latest(self, query: Query) -> str:
+    async def _latest_version(self, query: Query) -> str:
         """Resolve `latest` as `go` does: the latest tag, else `@latest`, else the latest pseudo-version."""
         listed = None
         with contextlib.suppress(UserError, MalformedData):
-            listed = await latest_of_list(query.path, await self._read_well(query.list_path), self._read_mod)
+            listed = await resolve_latest(query.path, await self._read(query.list_path), self._read_mod)
         if listed is not None and not is_pseudo_version(listed):
             return listed
         try:
-            return await self._stated(query)
+            return await self._version_from_info(query)
         except (UserError, MalformedData):
             if listed is None:
                 raise
             return listed
 
-    async def _stated(self, query: Query) -> str:
-        return parse_info(await self._read_well(query.url_path)).version
+    async def _version_from_info(self, query: Query) -> str:
+        return parse_info(await self._read(query.url_path)).version
 
     async def _read_mod(self, module: ModuleVersion) -> bytes:
-        return await self._read_well(FileKey(module, FileKind.MOD).url_path)
+        return await self._read(FileKey(module, FileKind.MOD).url_path)
 
-    async def _read_well(self, path: str) -> bytes:
+    async def _read(self, path: str) -> bytes:
         """GET `path` and return the body. Raises UserError with the node's reason unless the status is 200."""
         body = bytearray()
         async with self.client.stream("GET", f"{self.session.url}/{path}") as response:
             async for chunk in response.aiter_raw():
-                if len(body) < MAX_TEXT:
+                if len(body) < MAX_METADATA_SIZE:
                     body += chunk
         if response.status_code != 200:
-            raise UserError(reason_of(body.decode("utf-8", "replace")) or f"HTTP status {response.status_code}")
+            raise UserError(
+                parse_error_text(body.decode("utf-8", "replace")) or f"HTTP status {response.status_code}"
+            )
         return bytes(body)
 
 
 @dataclass(frozen=True, slots=True)
-class Fetched:
+class GetOutcome:
     """The outcome of `fetch_targets`.
 
     `failed` maps names to reasons. `unproven` is the number of unverified files, or None if that is unknown.
@@ -170,8 +170,8 @@ class Fetched:
 
 def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False, as_json: bool) -> int:
     """Download `targets` and their dependencies through the node. Return 1 if anything failed."""
-    with fetched(flags, targets) as outcome:
-        compiled = {"compiled": _compiled(outcome)} if build and not outcome.failed else {}
+    with fetch_targets(flags, targets) as outcome:
+        compiled = {"compiled": _download_compiled(outcome)} if build and not outcome.failed else {}
         with waiting("verifying checksums"):
             report = outcome.session.end()
         failed, unproven = outcome.failed, outcome.unproven
@@ -184,14 +184,14 @@ def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False,
         if as_json:
             failures = [{"name": name, "reason": reason} for name, reason in failed.items()]
             counts = {name: report[name] for name in _JSON_COUNTS if name in report}  # An older node lacks some.
-            say_json({**counts, "failed": failures, **compiled})
+            echo_json({**counts, "failed": failures, **compiled})
         elif (text := summary(report)) or not failed:
-            say(text or "no modules to download")
+            echo(text or "no modules to download")
         for downloaded in () if as_json else compiled.values():
-            say(f"{plural(downloaded['taken'], 'compiled package')} from teammates ({size(downloaded['bytes'])})")
-        note_failures({} if as_json else failed, report["missing"], is_offline=outcome.is_offline)
+            echo(f"{plural(downloaded['taken'], 'compiled package')} from teammates ({size(downloaded['bytes'])})")
+        print_failures({} if as_json else failed, report["missing"], is_offline=outcome.is_offline)
         sys.stdout.flush()  # Show the result before the node stops, which takes a while.
-    return FAILED if failed else 0
+    return EXIT_FAILURE if failed else 0
 
 
 def _has_downloaded(report: Mapping[str, Any]) -> bool:
@@ -199,22 +199,24 @@ def _has_downloaded(report: Mapping[str, Any]) -> bool:
     return bool(report["sources"].keys() - {SourceKind.STORE, SourceKind.MODULE_CACHE})
 
 
-def _compiled(found: Fetched) -> Counter[str]:
+def _download_compiled(outcome: GetOutcome) -> Counter[str]:
     """Make the node download the projects' packages that teammates have compiled, and return its counts."""
     go, counts = find_go(os.environ), Counter[str]()
     if go is None:
         raise UserError("--build needs the `go` command\nhint: install Go, or add it to PATH")
-    if not found.projects:
+    if not outcome.projects:
         raise UserError(f"--build needs a project directory\nhint: run `{hint('get --build .')}` in your project")
     with waiting("downloading compiled packages"):
-        for directory in found.projects:
+        for directory in outcome.projects:
             body = {"go": str(go.absolute()), "directory": str(directory.absolute()), "environ": dict(os.environ)}
-            counts.update(*found.node.post_for_lines("compiled", body))
+            counts.update(*outcome.node.post_streaming("compiled", body))
     return counts
 
 
 @contextlib.contextmanager
-def fetched(flags: Mapping[str, object], targets: list[str], *, must_prove: bool = False) -> Iterator[Fetched]:
+def fetch_targets(
+    flags: Mapping[str, object], targets: list[str], *, must_prove: bool = False
+) -> Iterator[GetOutcome]:
     """Download `targets` and their dependencies, and yield the outcome while the session is still open.
 
     This waits for the files to be verified. Unless `must_prove` is set, a node that outlives this command is left to
@@ -237,17 +239,17 @@ def fetched(flags: Mapping[str, object], targets: list[str], *, must_prove: bool
             uses_reserve=True,
         )
         allow = lambda modules: node.post("allow", {"modules": [str(module) for module in modules]})  # noqa: E731
-        with outage_noted(session):
+        with reporting_outage(session):
             failed = trio.run(_download, plan, session, allow)
             needed, failed = prefetch_with_go(plan, failed, session)
         files = [*plan.files, *(FileKey(module, FileKind.ZIP) for module in needed)]
-        if node.is_lasting and pins is not None and not must_prove:
-            files = [key for key in files if pins.h1_to_ask_by(key) is None]
+        if node.outlives_command and pins is not None and not must_prove:
+            files = [key for key in files if pins.request_h1(key) is None]
         modules = [str(module) for module in dict.fromkeys(key.module for key in files)]
         body = {"modules": modules, **({"offline": True} if is_offline else {})}
         with waiting("verifying checksums"):
             unproven = node.post("prove", body)["unproven"] if modules else 0
-        yield Fetched(session, failed, unproven, node, list(plan.projects), is_offline)
+        yield GetOutcome(session, failed, unproven, node, list(plan.projects), is_offline)
 
 
 def _pins(plan: GetPlan) -> tuple[GoSum | None, str | None]:
@@ -260,7 +262,7 @@ def _pins(plan: GetPlan) -> tuple[GoSum | None, str | None]:
         return None, None
 
 
-def note_failures(
+def print_failures(
     failed: Mapping[str, str],
     missing: Iterable[Mapping[str, Any]] = (),
     *,
@@ -271,7 +273,7 @@ def note_failures(
     details = {failure["name"]: failure for failure in missing}
     failures = [details.get(name, {"name": name, "reason": reason}) for name, reason in failed.items()]
     for line in failure_lines(failures, action=action, limit=MAX_SHOWN, is_offline=is_offline):
-        note(line)
+        echo_err(line)
 
 
 async def _download(
@@ -283,7 +285,7 @@ async def _download(
     of each module named on the command line are downloaded too.
     """
     limits = httpx.Limits(max_connections=MAX_REQUESTS, max_keepalive_connections=MAX_REQUESTS)
-    timeout = httpx.Timeout(None, connect=CONNECT_DEADLINE)
+    timeout = httpx.Timeout(None, connect=CONNECT_TIMEOUT)
     async with httpx.AsyncClient(limits=limits, timeout=timeout, trust_env=False, verify=False) as client:  # noqa: S501
         download = GetRun(client, session)
         with waiting("resolving versions"):
@@ -300,7 +302,7 @@ async def _download(
                 if download.failed.get(str(key), "").startswith("not found"):
                     await _replace_package(download, plan, key.module)
         await download.fetch([key for key in plan.files if key not in infos])
-        for follow_up in (_modules_above, _required):
+        for follow_up in (_replace_packages, _add_requirements):
             with waiting("resolving dependencies"):
                 files = await follow_up(download, plan)
             await download.fetch(files)
@@ -311,13 +313,13 @@ async def _add_resolved(download: GetRun, query: Query, plan: GetPlan) -> None:
     module = await download.resolve(query)
     if module is None:
         return
-    if query.is_typed:
-        plan.name(module, query.path)
+    if query.is_from_user:
+        plan.add_named(module, query.path)
     else:
         plan.add(module)
 
 
-async def _modules_above(download: GetRun, plan: GetPlan) -> list[FileKey]:
+async def _replace_packages(download: GetRun, plan: GetPlan) -> list[FileKey]:
     """Replace the named modules that turned out to be packages with the modules that contain them.
 
     Return the new files.
@@ -331,17 +333,17 @@ async def _modules_above(download: GetRun, plan: GetPlan) -> list[FileKey]:
 
 async def _replace_package(download: GetRun, plan: GetPlan, package: ModuleVersion) -> list[FileKey]:
     """Replace `package` in the plan by the module that contains it, if there is one, and return the new files."""
-    parent = await download.resolve_above(Query(package.path, package.version))
+    parent = await download.resolve_parent(Query(package.path, package.version))
     if parent is None:
         return []
     path = plan.named[package]
     plan.drop(package)
     for kind in FileKind:
         download.failed.pop(str(FileKey(package, kind)), None)
-    return plan.name(parent, path)
+    return plan.add_named(parent, path)
 
 
-async def _required(download: GetRun, plan: GetPlan) -> list[FileKey]:
+async def _add_requirements(download: GetRun, plan: GetPlan) -> list[FileKey]:
     """Add the requirements of the named modules to the plan, and return their files."""
     files = []
     for module in plan.named:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.modules.targets import parse_module_version
-from p2pmods.cli.terminal.output import say, say_json
+from p2pmods.cli.terminal.output import echo, echo_json
 from p2pmods.errors import UserError, ZipRefused
 from p2pmods.gomod.zipcheck import check_module_zip
 from p2pmods.system.files import pread
@@ -28,7 +28,7 @@ def hash_zip(file: Path, module: str | None, *, as_json: bool) -> None:
     except ZipRefused as error:
         raise UserError(f"{file}: {error}") from error
     if as_json:
-        say_json(
+        echo_json(
             {
                 "file": str(file),
                 "h1": summary.h1,
@@ -38,4 +38,4 @@ def hash_zip(file: Path, module: str | None, *, as_json: bool) -> None:
             }
         )
     else:
-        say(summary.h1)
+        echo(summary.h1)

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.node_lease import leased_node
-from p2pmods.cli.commands.get import FAILED, note_failures
+from p2pmods.cli.commands.get import EXIT_FAILURE, print_failures
 from p2pmods.cli.modules.proxy_tree import ProxyTree
-from p2pmods.cli.terminal.module_counts import count_parts, count_text, counted_files, joined
-from p2pmods.cli.terminal.output import say, size
+from p2pmods.cli.terminal.module_counts import count_parts, count_text, counted_files, join_with_and
+from p2pmods.cli.terminal.output import echo, size
 from p2pmods.cli.terminal.progress import progress
 from p2pmods.config.load import load_offline
 from p2pmods.errors import UserError, printable
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
 
-FILES_PER_STEP: Final = 50  # Files per request and progress update. A batch grows to keep a version's files together.
+BATCH_SIZE: Final = 50  # Files per request and progress update. A batch grows to keep a version's files together.
 
 
 def import_directory(flags: Mapping[str, object], directory: Path) -> int:
@@ -39,18 +39,18 @@ def import_directory(flags: Mapping[str, object], directory: Path) -> int:
     refused: dict[str, str] = {}
     imported_bytes = 0
     with leased_node(flags) as node, progress("importing", keys) as step:
-        for batch in _parts(keys):
+        for batch in _batches(keys):
             body = {
                 "directory": str(tree.root),
                 "files": [[key.module.path, key.module.version, key.kind.value] for key in batch],
                 "offline": load_offline(flags, os.environ),
             }
-            for name, outcome, length, reason in node.post("import", body, deadline=LIMITS.upload)["files"]:
+            for name, outcome, length, reason in node.post("import", body, timeout=LIMITS.upload_timeout)["files"]:
                 outcomes[name] = outcome
                 imported_bytes += length if outcome == "taken" else 0
                 if reason:
                     refused[name] = reason
-            if refused and not tree.is_there():
+            if refused and not tree.is_readable():
                 path = printable(str(directory), 500)
                 raise UserError(
                     f"cannot read {path}: it disappeared during the import"
@@ -59,23 +59,23 @@ def import_directory(flags: Mapping[str, object], directory: Path) -> int:
             for key in batch:
                 step(key)
     for line in _summary(outcomes, imported_bytes):
-        say(line)
-    note_failures(refused, action="import")
-    return FAILED if refused else 0
+        echo(line)
+    print_failures(refused, action="import")
+    return EXIT_FAILURE if refused else 0
 
 
-def _parts(keys: Sequence[FileKey]) -> Iterator[list[FileKey]]:
+def _batches(keys: Sequence[FileKey]) -> Iterator[list[FileKey]]:
     batch: list[FileKey] = []
     for _, files in groupby(keys, key=lambda key: key.module):
         batch += files
-        if len(batch) >= FILES_PER_STEP:
+        if len(batch) >= BATCH_SIZE:
             yield batch
             batch = []
     if batch:
         yield batch
 
 
-def _summary(outcomes: Mapping[str, str], taken: int) -> list[str]:
+def _summary(outcomes: Mapping[str, str], imported_bytes: int) -> list[str]:
     """Return `Imported 40 modules (34 MB).`, and a line for each other outcome. `outcomes` is keyed by file name."""
 
     def files(outcome: str) -> list[str]:
@@ -90,8 +90,8 @@ def _summary(outcomes: Mapping[str, str], taken: int) -> list[str]:
     }
     notes = {"pinned": " Unverified files are served only to builds whose go.sum has a matching hash."}
     others = [
-        f"{label}: {joined(parts)}.{notes.get(outcome, '')}"
+        f"{label}: {join_with_and(parts)}.{notes.get(outcome, '')}"
         for outcome, label in labels.items()
         if (parts := count_parts(files(outcome)))
     ]
-    return [f"Imported {count_text(files('taken'))} ({size(taken)}).", *others]
+    return [f"Imported {count_text(files('taken'))} ({size(imported_bytes)}).", *others]

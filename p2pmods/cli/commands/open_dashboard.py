@@ -8,34 +8,34 @@ import sys
 import webbrowser
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.commands.peers import running
-from p2pmods.cli.terminal.output import note, say
+from p2pmods.cli.commands.peers import require_running_node
+from p2pmods.cli.terminal.output import echo, echo_err
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
 
-def open_page(data: Path | None, *, show: bool) -> None:
+def open_dashboard(data: Path | None, *, show: bool) -> None:
     """Open the dashboard. Print its link instead if `show` is set, over SSH, or if there is no browser.
 
     Raises UserError if no node is running.
     """
-    node = running(data)
-    if not show and _has_screen(os.environ):
+    node = require_running_node(data)
+    if not show and _has_display(os.environ):
         # Other users can see the browser's arguments, so restrict this link to the current user.
         user = os.getuid() if hasattr(os, "getuid") else None
         if webbrowser.open(node.post("links", {"user": user})["url"]):
-            say(f"Opened the dashboard ({node.api}/) in your browser.")
+            echo(f"Opened the dashboard ({node.api}/) in your browser.")
             return
-    say(node.post("links", {})["url"])
+    echo(node.post("links", {})["url"])
     if not show:
         port = node.api.rpartition(":")[2]
-        note("Open this link in a browser on this machine. It works once and expires in five minutes.")
-        note(f"hint: from another machine, first run `ssh -L {port}:127.0.0.1:{port} {socket.gethostname()}`")
+        echo_err("Open this link in a browser on this machine. It works once and expires in five minutes.")
+        echo_err(f"hint: from another machine, first run `ssh -L {port}:127.0.0.1:{port} {socket.gethostname()}`")
 
 
-def _has_screen(environ: Mapping[str, str]) -> bool:
+def _has_display(environ: Mapping[str, str]) -> bool:
     """Return whether a browser could open a window. If not, a text browser might take over the terminal."""
     if environ.get("SSH_CONNECTION"):
         return False

@@ -7,8 +7,26 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.report.mesh import NOT_RUNNING, called, living, mesh_advice, mesh_rows, resume_hint, start_hint
-from p2pmods.cli.terminal.output import HINT, columns, hint_lines, plural, say, say_json, size, split_hint, table
+from p2pmods.cli.report.mesh import (
+    NOT_RUNNING,
+    mesh_advice,
+    mesh_rows,
+    online_peers,
+    peer_name,
+    resume_hint,
+    start_hint,
+)
+from p2pmods.cli.terminal.output import (
+    HINT,
+    echo,
+    echo_json,
+    hint_lines,
+    plural,
+    size,
+    split_hint,
+    table,
+    terminal_width,
+)
 from p2pmods.errors import UserError, printable
 
 if TYPE_CHECKING:
@@ -32,13 +50,13 @@ def peers(data: Path | None, *, as_json: bool) -> None:
     empty_report = {"mesh": {"state": "off", "problem": NOT_RUNNING}, "peers": []}
     report = empty_report if node is None else node.get("peers")
     if as_json:
-        say_json(report)
+        echo_json(report)
         return
-    for line in human_peers(report, node.peer if node is not None else None, columns(sys.stdout)):
-        say(line)
+    for line in format_peers(report, node.peer if node is not None else None, terminal_width(sys.stdout)):
+        echo(line)
 
 
-def human_peers(report: dict[str, Any], own: str | None, width: int | None = None) -> list[str]:
+def format_peers(report: dict[str, Any], own_address: str | None, width: int | None = None) -> list[str]:
     """Format the peers report.
 
     `own_address` is this node's peer address. The table is shortened to fit in `width`.
@@ -46,11 +64,13 @@ def human_peers(report: dict[str, Any], own: str | None, width: int | None = Non
     mesh, peers = report["mesh"], report["peers"]
     if mesh.get("problem") == NOT_RUNNING:
         return ["p2pmods is not running.", *hint_lines(start_hint())]
-    lines, advice = table(mesh_rows(report, own)), hint_lines(*mesh_advice(report))
+    lines, advice = table(mesh_rows(report, own_address)), hint_lines(*mesh_advice(report))
     if not peers:
         return [*lines, *advice]
     head = ("PEER", "STATE", "ADDRESS", "LATENCY", "SENT", "RECEIVED", "VERSION")
-    ordered = sorted(peers, key=lambda peer: (peer not in living(peers), peer["rtt_ms"] is None, peer["rtt_ms"]))
+    ordered = sorted(
+        peers, key=lambda peer: (peer not in online_peers(peers), peer["rtt_ms"] is None, peer["rtt_ms"])
+    )
     full, brief = (
         [head, *(_peer_row(peer, format_traffic) for peer in ordered)] for format_traffic in (_counts, _bytes)
     )
@@ -67,29 +87,29 @@ def _bytes(counts: dict[str, int]) -> str:
     return size(counts["bytes"]) if counts["bytes"] else "-"
 
 
-def _peer_row(peer: dict[str, Any], amount: Callable[[dict[str, int]], str]) -> tuple[str, ...]:
+def _peer_row(peer: dict[str, Any], format_traffic: Callable[[dict[str, int]], str]) -> tuple[str, ...]:
     return (
-        called(peer),
+        peer_name(peer),
         _STATES.get(peer["state"], printable(peer["state"])),
         printable(peer["address"] or "-"),
         "-" if peer["rtt_ms"] is None else f"{peer['rtt_ms']:.1f} ms",
-        amount(peer["given"]),
-        amount(peer["received"]),
+        format_traffic(peer["given"]),
+        format_traffic(peer["received"]),
         printable(peer.get("version") or "-"),
     )
 
 
 def offered(data: Path | None, *, as_json: bool) -> None:
     """Print what peers can download from the running node. Raises UserError if no node is running."""
-    report = running(data).get("offered")
+    report = require_running_node(data).get("offered")
     if as_json:
-        say_json(report)
+        echo_json(report)
         return
-    for line in human_offered(report):
-        say(line)
+    for line in format_offered(report):
+        echo(line)
 
 
-def human_offered(report: dict[str, Any]) -> list[str]:
+def format_offered(report: dict[str, Any]) -> list[str]:
     """Format a line for each offered module version and a total, or the reason why nothing is offered."""
     mesh, files = report["mesh"], report["files"]
     if mesh["state"] == "off":
@@ -121,21 +141,21 @@ def human_offered(report: dict[str, Any]) -> list[str]:
 
 def pause(data: Path | None, *, paused: bool, as_json: bool) -> None:
     """Pause or resume uploads. Raises UserError if no node is running or peer sharing is off."""
-    mesh = running(data).post("pause", {"paused": paused})["mesh"]
+    mesh = require_running_node(data).post("pause", {"paused": paused})["mesh"]
     if mesh["state"] == "off":
         problem, advice = split_hint(mesh["problem"] or "")
         failed = f"cannot {'pause' if paused else 'resume'} uploads while peer sharing is off: {problem}"
         raise UserError(f"{failed}{HINT}{advice}" if advice else failed)
     if as_json:
-        say_json({"mesh": mesh})
+        echo_json({"mesh": mesh})
     elif paused:
-        say("Uploads are paused until you resume them or restart the node. Downloads from peers continue.")
-        say(f"hint: {resume_hint()}")
+        echo("Uploads are paused until you resume them or restart the node. Downloads from peers continue.")
+        echo(f"hint: {resume_hint()}")
     else:
-        say("Uploads resumed.")
+        echo("Uploads resumed.")
 
 
-def running(data: Path | None) -> RunningNode:
+def require_running_node(data: Path | None) -> RunningNode:
     """Return the node that is running on `data`. Raises UserError if there is none."""
     node = find_node(data_directory(data))
     if node is None:

@@ -7,14 +7,14 @@ import os
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlencode
 
-from p2pmods.cli.client.context import data_directory_of_flags
+from p2pmods.cli.client.context import data_directory_from_flags
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.modules.make_zip import module_zip
 from p2pmods.cli.modules.source_tree import open_tree
-from p2pmods.cli.terminal.output import say, say_json, warn
+from p2pmods.cli.terminal.output import echo, echo_json, warn
 from p2pmods.config.load import load_offline, load_private
-from p2pmods.config.publish_token import make_publish_token
+from p2pmods.config.publish_token import ensure_publish_token
 from p2pmods.errors import printable
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.hints import hint
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-_ROUTE: Final = "/api/packages/-/go/upload"
+_UPLOAD_ROUTE: Final = "/api/packages/-/go/upload"
 
 
 def publish(flags: Mapping[str, object], version: str, directory: Path, *, is_public: bool, as_json: bool) -> None:
@@ -39,13 +39,13 @@ def publish(flags: Mapping[str, object], version: str, directory: Path, *, is_pu
         go_mod = hash_go_mod(tree.read_go_mod())
         query = {"time": tree.time, "go_mod": go_mod, **({"public": "yes"} if is_public else {})}
         try:
-            report = node.upload(session.url, f"{_ROUTE}?{urlencode(query)}", _user(), file)
+            report = node.upload(session.url, f"{_UPLOAD_ROUTE}?{urlencode(query)}", _user(), file)
         finally:
             session.end()
     if as_json:
-        say_json(report)
+        echo_json(report)
     else:
-        _explain(report)
+        _print_result(report)
 
 
 def _user() -> str:
@@ -55,19 +55,19 @@ def _user() -> str:
         return "somebody"
 
 
-def _explain(report: dict[str, Any]) -> None:
+def _print_result(report: dict[str, Any]) -> None:
     name = printable(f"{report['module']}@{report['version']}", 500)
-    say(f"Published {name}." if report["new"] else f"{name} is already published with the same content.")
+    echo(f"Published {name}." if report["new"] else f"{name} is already published with the same content.")
     if report["public"]:
-        say("It matches the checksum database, so any peer can download it from this node:")
+        echo("It matches the checksum database, so any peer can download it from this node:")
     elif report["swarms"]:
         swarms = " and ".join(map(printable, report["swarms"]))
-        say(f"Teammates in {swarms} can download it while this node is running:")
+        echo(f"Teammates in {swarms} can download it while this node is running:")
     else:
-        say("You can use it on this machine:")
-    say(f"  {hint(f'run -- go get {name}')}")
+        echo("You can use it on this machine:")
+    echo(f"  {hint(f'run -- go get {name}')}")
     if not report["public"] and report["swarms"]:
-        say(f"hint: keep the node running with `{hint('up')}` or `{hint('service install')}`")
+        echo(f"hint: keep the node running with `{hint('up')}` or `{hint('service install')}`")
     elif not report["public"]:
         warn(
             "other machines cannot download it, because no team shares this module path"
@@ -77,4 +77,4 @@ def _explain(report: dict[str, Any]) -> None:
 
 def show_token(flags: Mapping[str, object]) -> None:
     """Print the token with which other programs can upload modules, creating it if there is none."""
-    say(make_publish_token(data_directory_of_flags(flags)))
+    echo(ensure_publish_token(data_directory_from_flags(flags)))

@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
-from p2pmods.cli.report.mesh import unreached
-from p2pmods.cli.report.outage_note import outage_noted
-from p2pmods.cli.report.session_progress import SessionText
-from p2pmods.cli.report.session_summary import last_lines
+from p2pmods.cli.report.mesh import unreachable_lines
+from p2pmods.cli.report.outage_note import reporting_outage
+from p2pmods.cli.report.session_progress import SessionProgressText
+from p2pmods.cli.report.session_summary import summary_lines
 from p2pmods.cli.run_child import execute, find_program
 from p2pmods.cli.tempdirs import scratch_directory
-from p2pmods.cli.terminal.output import note, warn
-from p2pmods.cli.terminal.progress import shown_while, waiting
+from p2pmods.cli.terminal.output import echo_err, warn
+from p2pmods.cli.terminal.progress import live_text, waiting
 from p2pmods.cli.terminal.status_bar import BottomRow
 from p2pmods.config.load import load_offline, load_private
-from p2pmods.errors import P2pmodsError, UserError, words
-from p2pmods.gocmd.arguments import GO, GoCommand
+from p2pmods.errors import P2pmodsError, UserError, describe_error
+from p2pmods.gocmd.arguments import GO_PROGRAM_NAME, GoCommand
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.gocmd.project import Project
 
-UNSEEN: Final = 1.5  # Seconds before the progress line appears below the command's output.
+PROGRESS_DELAY: Final = 1.5  # Seconds before the progress line appears below the command's output.
 _ERRORS_AS_DATA: Final = frozenset({"-e", "-json"})  # With these flags, `go` prints the node's errors and continues.
 _RUNS_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})  # `go` commands that run other programs.
 
@@ -39,7 +39,7 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
     program = find_program(command[0], os.environ)
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
-    is_go = GO.fullmatch(Path(program).name) is not None
+    is_go = GO_PROGRAM_NAME.fullmatch(Path(program).name) is not None
     go = GoCommand(Path(), command[1:] if is_go else (), os.environ)
     go.directory /= go.flags.get("C", "")
     project = _project(go)
@@ -61,34 +61,34 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
             changes["GONOPROXY"] = "none"
         is_quiet = is_go and go.name not in _RUNS_PROGRAMS
         interrupts: list[int] = []
-        progress_text = SessionText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_quiet)
-        with outage_noted(session), shown_while(progress_text, BottomRow, after=UNSEEN):
+        progress_text = SessionProgressText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_quiet)
+        with reporting_outage(session), live_text(progress_text, BottomRow, delay=PROGRESS_DELAY):
             environ = {**os.environ, **changes, "GOPROXY": session.url}
             status = execute(program, command, environ, on_signal=interrupts.append)
         was_interrupted = status != 0 and interrupts  # `go` exits with 1 when it is interrupted.
         outcome = 128 + interrupts[0] if was_interrupted else status
-        lines = _end(session, outcome, fresh=fresh, is_offline=is_offline, pass_on=not is_quiet)
+        lines = _end_session(session, outcome, fresh=fresh, is_offline=is_offline, pass_on=not is_quiet)
         if flags.get("peers"):
-            _note_unreached(node)
+            _warn_of_unreachable_peers(node)
         for line in lines:
-            note(line)
+            echo_err(line)
     return status
 
 
-def _end(session: ProxySession, status: int, *, fresh: bool, is_offline: bool, pass_on: bool) -> list[str]:
+def _end_session(session: ProxySession, status: int, *, fresh: bool, is_offline: bool, pass_on: bool) -> list[str]:
     """End the session and return the summary, or the report of what could not be downloaded."""
     try:
         with waiting("verifying checksums"):
             report = session.end(pass_on=pass_on)
     except UserError as error:
         return f"p2pmods: warning: cannot get the download summary: {error}".splitlines()
-    return last_lines(report, status, fresh=fresh, is_offline=is_offline)
+    return summary_lines(report, status, fresh=fresh, is_offline=is_offline)
 
 
-def _note_unreached(node: RunningNode) -> None:
+def _warn_of_unreachable_peers(node: RunningNode) -> None:
     """Warn about each configured peer that the node cannot connect to."""
     with contextlib.suppress(UserError):
-        for text in unreached(node.get("peers")["mesh"]):
+        for text in unreachable_lines(node.get("peers")["mesh"]):
             warn(text)
 
 
@@ -101,7 +101,9 @@ def _project(go: GoCommand) -> Project | None:
         files = go.find_files()
         return files.read() if files is not None and files.sums else None
     except (P2pmodsError, OSError) as error:
-        warn(f"not checking downloads against go.sum: {words(error) if isinstance(error, OSError) else error}")
+        warn(
+            f"not checking downloads against go.sum: {describe_error(error) if isinstance(error, OSError) else error}"
+        )
         return None
 
 

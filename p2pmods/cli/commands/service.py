@@ -9,22 +9,22 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client.context import data_directory, load, speak_of
+from p2pmods.cli.client.context import data_directory, load_settings, point_hints_at
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.version_check import warn_if_node_differs
-from p2pmods.cli.listen_port import keep_free_port
+from p2pmods.cli.listen_port import ensure_free_port
 from p2pmods.cli.service.managers import service_manager, start_without_window
 from p2pmods.cli.service.settings import (
     LOG_FILE,
     ServiceSettings,
-    kept_environment,
+    environment_to_save,
     read_settings,
     remove_settings,
     settings_file,
     write_settings,
 )
-from p2pmods.cli.service.systemd_unit import unit_of
-from p2pmods.cli.terminal.output import date, duration, note, say, say_json, table
+from p2pmods.cli.service.systemd_unit import find_systemd_unit
+from p2pmods.cli.terminal.output import date, duration, echo, echo_err, echo_json, table
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.errors import UserError
 from p2pmods.hints import hint
@@ -37,20 +37,20 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.service.managers import ServiceManager
 
-START_DEADLINE: Final = 20.0  # Seconds to wait for the service's node to respond.
-STOP_DEADLINE: Final = 360.0  # Seconds. Longer than a stopping node waits for downloads (see `ServerLimits`).
+START_TIMEOUT: Final = 20.0  # Seconds to wait for the service's node to respond.
+STOP_TIMEOUT: Final = 360.0  # Seconds. Longer than a stopping node waits for downloads (see `ServerLimits`).
 STOP_NOTICE_DELAY: Final = 3.0  # Seconds until the user is told why stopping is taking a while.
-BETWEEN_LOOKS: Final = 0.1  # Seconds between checks on the node.
-BETWEEN_STARTS: Final = 10.0  # Seconds before a failed node is restarted, as with systemd and launchd.
-_CACHES: Final = frozenset({".cache", "cache", "caches"})
+POLL_INTERVAL: Final = 0.1  # Seconds between checks on the node.
+RESTART_DELAY: Final = 10.0  # Seconds before a failed node is restarted, as with systemd and launchd.
+_CACHE_DIRECTORY_NAMES: Final = frozenset({".cache", "cache", "caches"})
 
 
 def install(flags: Mapping[str, object]) -> None:
     """Install the service with these flags and this environment's settings, and start it."""
-    config = load(flags)
-    manager, program = service_manager(), lasting_program(sys.executable, install_directory())
+    config = load_settings(flags)
+    manager, program = service_manager(), permanent_executable(sys.executable, install_directory())
     manager.check()
-    keep_free_port(flags)  # The node would do this too, but its message would only reach the log.
+    ensure_free_port(flags)  # The node would do this too, but its message would only reach the log.
     node = find_node(config.data)
     if node is not None and is_leased(config.data):
         raise UserError(
@@ -61,10 +61,10 @@ def install(flags: Mapping[str, object]) -> None:
     for key in ("data", "module_cache"):  # Save resolved paths: the service runs in another directory.
         if (path := getattr(config, key)) is not None and (key in saved_flags or key == "data"):
             saved_flags[key] = str(path)
-    with _nothing_left_of_a_failure(manager):
-        write_settings(ServiceSettings(saved_flags, kept_environment(os.environ)))
+    with _rollback_on_failure(manager):
+        write_settings(ServiceSettings(saved_flags, environment_to_save(os.environ)))
         if node is not None:
-            end(node, config.data)
+            stop_node(node, config.data)
         location = manager.install(program)
     node = wait_for_node(config.data)
     if node is None:
@@ -80,9 +80,9 @@ def install(flags: Mapping[str, object]) -> None:
     hints = manager.advice()
     if read_setup_record(config.data) is None:
         hints.append(f"run `{hint('setup')}` to make the `go` command use the node")
-    say("Installed the service. It starts the node at login and restarts it after a crash.")
+    echo("Installed the service. It starts the node at login and restarts it after a crash.")
     for line in [*table(rows, indent="  "), *(f"hint: {advice}" for advice in hints)]:
-        say(line)
+        echo(line)
 
 
 def _log_hint(manager: ServiceManager, data: Path) -> str:
@@ -92,9 +92,9 @@ def _log_hint(manager: ServiceManager, data: Path) -> str:
 
 
 @contextmanager
-def _nothing_left_of_a_failure(manager: ServiceManager) -> Iterator[None]:
+def _rollback_on_failure(manager: ServiceManager) -> Iterator[None]:
     """If the block fails, remove the new service, or restore the settings of the one that was installed before."""
-    before = kept_settings() if manager.installed() else None
+    before = saved_settings() if manager.installed() else None
     try:
         yield
     except (UserError, OSError):
@@ -106,7 +106,7 @@ def _nothing_left_of_a_failure(manager: ServiceManager) -> Iterator[None]:
         raise
 
 
-def lasting_program(executable: str, prefix: Path) -> Path:
+def permanent_executable(executable: str, prefix: Path) -> Path:
     """Return the path of this Python for the service to run. Raises UserError if the path will not last.
 
     An upgrade with pip, pipx or uv leaves the interpreter in place, but `uvx` and `pipx run` use a temporary cache.
@@ -121,48 +121,48 @@ def lasting_program(executable: str, prefix: Path) -> Path:
 
 def is_in_cache(prefix: Path) -> bool:
     """Return whether the program is in a temporary cache, where `uvx` and `pipx run` put it."""
-    return not _CACHES.isdisjoint(part.lower() for part in prefix.parts)
+    return not _CACHE_DIRECTORY_NAMES.isdisjoint(part.lower() for part in prefix.parts)
 
 
 def wait_for_node(data: Path) -> RunningNode | None:
     """Wait for a node to respond on `data`. Return None if none does within START_TIMEOUT."""
-    deadline = time.monotonic() + START_DEADLINE
+    deadline = time.monotonic() + START_TIMEOUT
     while (node := find_node(data)) is None and time.monotonic() < deadline:
-        time.sleep(BETWEEN_LOOKS)
+        time.sleep(POLL_INTERVAL)
     return node
 
 
 def remove() -> None:
     """Stop the service's node and remove the service. The data directory is kept."""
-    if not is_there():
-        say("The service is not installed.")
+    if not is_installed():
+        echo("The service is not installed.")
         return
-    settings = take_away()
-    say("Removed the service. The node no longer starts automatically.")
+    settings = remove_service()
+    echo("Removed the service. The node no longer starts automatically.")
     if settings is not None:
-        say(f"Its data is still in {settings.data}.")
+        echo(f"Its data is still in {settings.data}.")
         if read_setup_record(settings.data) is not None:
-            speak_of(settings.data)
-            say("GOPROXY still lists the node.")
-            say(f"hint: restore your previous GOPROXY with `{hint('setup --undo')}`")
+            point_hints_at(settings.data)
+            echo("GOPROXY still lists the node.")
+            echo(f"hint: restore your previous GOPROXY with `{hint('setup --undo')}`")
 
 
-def is_there() -> bool:
+def is_installed() -> bool:
     """Return whether the service is installed, or its settings file was left behind."""
     return settings_file().exists() or service_manager().installed() is not None
 
 
-def take_away() -> ServiceSettings | None:
+def remove_service() -> ServiceSettings | None:
     """Stop the service's node and remove the service. Return its settings if they were readable."""
-    manager, settings = service_manager(), kept_settings()
+    manager, settings = service_manager(), saved_settings()
     if manager.installed() and settings is not None and (node := find_node(settings.data)) is not None:
-        end(node, settings.data)
+        stop_node(node, settings.data)
     manager.remove()
     remove_settings()
     return settings
 
 
-def kept_settings() -> ServiceSettings | None:
+def saved_settings() -> ServiceSettings | None:
     """Return the service's saved settings, or None if there are none.
 
     Damaged settings count as none, so that they block neither a reinstall nor a removal.
@@ -182,67 +182,67 @@ def status(*, as_json: bool) -> int:
     node = find_node(data)
     since = None if node is None else time.time() - node.get("status")["uptime_s"]
     if as_json:
-        say_json({"installed": location, "running": node is not None, "since": since, "data": str(data)})
+        echo_json({"installed": location, "running": node is not None, "since": since, "data": str(data)})
     else:
         running = "not running"
         if node is not None and since is not None:
             running = f"running at {node.api} since {date(since)} ({duration(time.time() - since)})"
-        say("The service is installed." if location else "The service is not installed.")
+        echo("The service is installed." if location else "The service is not installed.")
         rows = [*([("Service", location)] if location else []), ("Node", running), ("Data directory", str(data))]
         for line in table(rows, indent="  "):
-            say(line)
+            echo(line)
         if location is None:
-            say(f"hint: install the service with `{hint('service install')}`")
+            echo(f"hint: install the service with `{hint('service install')}`")
         elif node is None:
-            say(f"hint: start it with `{manager.start}`, or {_log_hint(manager, data)}")
+            echo(f"hint: start it with `{manager.start_command}`, or {_log_hint(manager, data)}")
     return 0 if location is not None and node is not None else 1
 
 
 def run() -> int:
     """Run the service's node and restart it after each failure. This is what the scheduled task runs on Windows."""
     while start_without_window():
-        time.sleep(BETWEEN_STARTS)
+        time.sleep(RESTART_DELAY)
     return 0
 
 
 def stop(data: Path | None) -> None:
     """Stop the running node gracefully, and print what will start it again."""
     directory = data_directory(data)
-    node = _find_settled_node(directory)
+    node = _wait_and_find_node(directory)
     if node is None:
-        say("p2pmods is not running.")
+        echo("p2pmods is not running.")
         return
-    unit, is_used = unit_of(node.pid), is_leased(directory)
-    end(node, directory)
-    say(f"Stopped the node (data directory {directory}).")
+    unit, is_used = find_systemd_unit(node.pid), is_leased(directory)
+    stop_node(node, directory)
+    echo(f"Stopped the node (data directory {directory}).")
     if is_used:
-        say("Another p2pmods command, such as `run` or `get`, was using it and may now fail.")
+        echo("Another p2pmods command, such as `run` or `get`, was using it and may now fail.")
     settings = read_settings(settings_file())
     if settings is not None and settings.data == directory:
         manager = service_manager()
-        say("The service will start it again at your next login.")
-        say(f"hint: start it now with `{manager.start}`")
+        echo("The service will start it again at your next login.")
+        echo(f"hint: start it now with `{manager.start_command}`")
     elif unit is not None:
-        say(unit.what_follows)
+        echo(unit.after_stop_message)
 
 
-def end(node: RunningNode, data: Path) -> None:
+def stop_node(node: RunningNode, data: Path) -> None:
     """Ask the node to shut down gracefully, and wait until it has unlocked `data`. Raises UserError on a timeout."""
     node.post("stop", {})
     notice = f"Waiting for downloads in progress.\nhint: terminate process {node.pid} to cancel them"
-    error = f"the node did not stop within {STOP_DEADLINE:.0f} s\nhint: kill process {node.pid}"
+    error = f"the node did not stop within {STOP_TIMEOUT:.0f} s\nhint: kill process {node.pid}"
     for _ in _while_locked(data, notice, error):
-        time.sleep(BETWEEN_LOOKS)
+        time.sleep(POLL_INTERVAL)
 
 
-def _find_settled_node(data: Path) -> RunningNode | None:
+def _wait_and_find_node(data: Path) -> RunningNode | None:
     """Like `find_node`, but wait for a node that does not accept connections because it is starting or stopping."""
     if (node := find_node(data)) is not None:
         return node
     notice = f"Waiting for the p2pmods process that is using {data}."
     error = f"a p2pmods process is using {data}, but is not responding\nhint: wait for it to finish, or kill it"
     for _ in _while_locked(data, notice, error):
-        time.sleep(BETWEEN_LOOKS)
+        time.sleep(POLL_INTERVAL)
         if (node := find_node(data)) is not None:
             break
     return node
@@ -258,9 +258,9 @@ def _while_locked(data: Path, notice: str, error: str) -> Iterator[None]:
     started, is_announced = time.monotonic(), False
     while is_locked(data):
         waited = time.monotonic() - started
-        if waited > STOP_DEADLINE:
+        if waited > STOP_TIMEOUT:
             raise UserError(error)
         if waited >= STOP_NOTICE_DELAY and not is_announced:
             is_announced = True
-            note(notice)
+            echo_err(notice)
         yield

@@ -9,29 +9,29 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.cli.client.context import load
+from p2pmods.cli.client.context import load_settings
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.version_check import restart_hint
-from p2pmods.cli.doctor.finding import set_go
-from p2pmods.cli.go.goprivate import add_to_go, read_added, remove_from_go, route_private, shared_paths
+from p2pmods.cli.doctor.finding import go_set_command
+from p2pmods.cli.go.goprivate import add_to_go, read_added, remove_from_go, route_private, team_patterns
 from p2pmods.cli.go.goproxy import (
-    plan,
+    manual_undo_command,
+    overriding_variable,
+    plan_setup,
     private_settings_to_restore,
-    read_setting,
+    read_goproxy,
+    redacted_command,
+    redacted_value,
     restore_commands,
-    shown_command,
-    shown_value,
     value_to_restore,
-    way_back,
-    winning_variable,
-    write,
+    write_goproxy,
 )
-from p2pmods.cli.listen_port import keep_free_port, replacement_port
-from p2pmods.cli.terminal.output import say, say_json, table
-from p2pmods.config.self_address import OwnAddresses
+from p2pmods.cli.listen_port import ensure_free_port, replacement_port
+from p2pmods.cli.terminal.output import echo, echo_json, table
+from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record, write_setup_record
-from p2pmods.config.swarm_patterns import NO_PATTERNS, without
+from p2pmods.config.swarm_patterns import NO_PATTERNS, subtract_patterns
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.patterns import Patterns
@@ -51,20 +51,20 @@ MAX_LINE: Final = 4096  # Characters in a printed line. A team's patterns can ta
 
 def setup(flags: Mapping[str, object], *, strict: bool) -> None:
     """Put the node first in GOPROXY and record the old value."""
-    keep_free_port(flags)
-    config = load(flags, show_notices=False)
-    setting, record = read_setting(os.environ), read_setup_record(config.data)
+    ensure_free_port(flags)
+    config = load_settings(flags, show_notices=False)
+    setting, record = read_goproxy(os.environ), read_setup_record(config.data)
     wanted = _plan(config, setting, record, strict=strict)
-    if (variable := winning_variable(wanted.written, os.environ)) is not None:
+    if (variable := overriding_variable(wanted.written, os.environ)) is not None:
         raise UserError(
-            f"cannot set GOPROXY: the environment variable GOPROXY={shown_value(variable, config)} overrides "
+            f"cannot set GOPROXY: the environment variable GOPROXY={redacted_value(variable, config)} overrides "
             "`go env -w`\nhint: unset it (check your shell's startup files), then run this command again"
         )
     # Stop routing private modules to the proxy list before a fallback proxy is added to it.
-    private = [] if strict else route_private(config.data, os.environ, is_alone=False)
+    private = [] if strict else route_private(config.data, os.environ, is_only_proxy=False)
     if _is_done(setting, record, wanted):
-        say("The `go` command is already set up to use p2pmods.")
-        rows = [("GOPROXY", shown_value(wanted.written, config))]
+        echo("The `go` command is already set up to use p2pmods.")
+        rows = [("GOPROXY", redacted_value(wanted.written, config))]
     else:
         write_setup_record(config.data, wanted)
         try:
@@ -72,34 +72,34 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
         except UserError:
             _restore_record(config.data, setting, record)
             raise
-        say("The `go` command now uses p2pmods.")
+        echo("The `go` command now uses p2pmods.")
         rows = [
-            ("Old GOPROXY", shown_value(setting.in_force, config)),
-            ("New GOPROXY", shown_value(wanted.written, config)),
+            ("Old GOPROXY", redacted_value(setting.effective, config)),
+            ("New GOPROXY", redacted_value(wanted.written, config)),
         ]
     try:
-        private += add_to_go(config.data, shared_paths(config.data), os.environ)
-        private += route_private(config.data, os.environ, is_alone=strict)
+        private += add_to_go(config.data, team_patterns(config.data), os.environ)
+        private += route_private(config.data, os.environ, is_only_proxy=strict)
     finally:
-        current = read_setting(os.environ)
-        manual = way_back(wanted, config, private_settings_to_restore(setting, current, strict=strict))
-        _say_rows([*rows, ("Undo", f"`{hint('setup --undo')}`, or without p2pmods: {manual}")])
-    say()
-    _say_lines([*sharing_lines(config), *node_lines(config), *private])
+        current = read_goproxy(os.environ)
+        manual = manual_undo_command(wanted, config, private_settings_to_restore(setting, current, strict=strict))
+        _print_rows([*rows, ("Undo", f"`{hint('setup --undo')}`, or without p2pmods: {manual}")])
+    echo()
+    _print_lines([*sharing_lines(config), *node_lines(config), *private])
 
 
-def _say_rows(rows: Iterable[tuple[str, str]]) -> None:
+def _print_rows(rows: Iterable[tuple[str, str]]) -> None:
     for line in table(rows, indent="  "):
-        say(line)
+        echo(line)
 
 
-def _say_lines(texts: Iterable[str]) -> None:
+def _print_lines(texts: Iterable[str]) -> None:
     """Print texts that may contain external input, each hint on its own line."""
     for text in texts:
         line, *hints = text.split("\nhint: ")
-        say(printable(line, MAX_LINE))
+        echo(printable(line, MAX_LINE))
         for advice in hints:
-            say(f"hint: {printable(advice, MAX_LINE)}")
+            echo(f"hint: {printable(advice, MAX_LINE)}")
 
 
 def node_lines(config: Config) -> list[str]:
@@ -125,9 +125,9 @@ def node_lines(config: Config) -> list[str]:
 
 def sharing_lines(config: Config) -> list[str]:
     """Describe what peers can see and download, or why peer sharing is off."""
-    from p2pmods.node.swarm_runner import why_no_mesh
+    from p2pmods.node.swarm_runner import mesh_disabled_reason
 
-    problem = why_no_mesh(config)
+    problem = mesh_disabled_reason(config)
     if problem is not None or config.sumdb is None:
         reason, separator, advice = (problem or "").partition("\nhint: ")
         return [f"Peer sharing is off: {reason}.{separator}{advice}"]
@@ -141,18 +141,18 @@ def sharing_lines(config: Config) -> list[str]:
 
 
 def _write_and_check(setting: GoProxySetting, wanted: SetupRecord, config: Config) -> None:
-    current = write(setting, wanted.written, os.environ)
+    current = write_goproxy(setting, wanted.written, os.environ)
     if current != wanted.written:
         raise UserError(
-            f"cannot set GOPROXY: `go env GOPROXY` still reports {shown_value(current, config)}, so something "
-            f"overrides Go's env file\nhint: undo the change with {way_back(wanted, config, {})}"
+            f"cannot set GOPROXY: `go env GOPROXY` still reports {redacted_value(current, config)}, so something "
+            f"overrides Go's env file\nhint: undo the change with {manual_undo_command(wanted, config, {})}"
         )
 
 
 def _restore_record(data: Path, setting: GoProxySetting, record: SetupRecord | None) -> None:
     """Restore the old record if `go` wrote nothing. If that is unknown, keep the new one, which `--undo` needs."""
     with contextlib.suppress(UserError):
-        if read_setting(os.environ).in_file != setting.in_file:
+        if read_goproxy(os.environ).in_file != setting.in_file:
             return
         if record is None:
             delete_setup_record(data)
@@ -165,25 +165,25 @@ def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
 
     Paths that were there before the setup stay, unless `everything` is set.
     """
-    config = load(flags, show_notices=False)
+    config = load_settings(flags, show_notices=False)
     kept = NO_PATTERNS
     with contextlib.suppress(UserError):  # `_undo_goproxy` reports a damaged record.
         if not everything and (record := read_setup_record(config.data)) is not None:
             kept = Patterns(record.team_patterns)
-    for line in route_private(config.data, os.environ, is_alone=False):
-        say(line)
+    for line in route_private(config.data, os.environ, is_only_proxy=False):
+        echo(line)
     try:
         _undo_goproxy(config)
     finally:
         removed = remove_from_go(config.data, kept, os.environ)
         goprivate = GoSettings(os.environ).get("GOPRIVATE")
-        if removed and (paths := without(shared_paths(config.data), Patterns(goprivate))):
+        if removed and (paths := subtract_patterns(team_patterns(config.data), Patterns(goprivate))):
             private = f"{goprivate},{paths}".lstrip(",")
             removed.append(
                 f"warning: `go` can now send your team's private module paths ({paths}) to public servers\n"
-                f"hint: keep them private with `{set_go('GOPRIVATE', private)}`"
+                f"hint: keep them private with `{go_set_command('GOPRIVATE', private)}`"
             )
-        _say_lines(removed)
+        _print_lines(removed)
 
 
 def is_in_go_settings(data: Path) -> bool:
@@ -191,83 +191,85 @@ def is_in_go_settings(data: Path) -> bool:
     if any(read_added(data).values()) or (data / FILE_NAME).exists():
         return True
     try:
-        config, setting = load({"data": str(data)}, show_notices=False), read_setting(os.environ)
-        return value_to_restore(setting, None, _own(config, None)) != setting.in_file
+        config, setting = load_settings({"data": str(data)}, show_notices=False), read_goproxy(os.environ)
+        return value_to_restore(setting, None, _own_addresses(config, None)) != setting.in_file
     except UserError:  # There is no `go` command, or it has no env file.
         return False
 
 
 def _undo_goproxy(config: Config) -> None:
-    setting, record = read_setting(os.environ), read_setup_record(config.data)
-    value = value_to_restore(setting, record, _own(config, record))
+    setting, record = read_goproxy(os.environ), read_setup_record(config.data)
+    value = value_to_restore(setting, record, _own_addresses(config, record))
     if value == setting.in_file:
         delete_setup_record(config.data)
-        current = shown_value(setting.in_force, config)
-        say("Nothing to undo for GOPROXY: Go's env file does not list this node.")
-        _say_rows([("GOPROXY", current)])
+        current = redacted_value(setting.effective, config)
+        echo("Nothing to undo for GOPROXY: Go's env file does not list this node.")
+        _print_rows([("GOPROXY", current)])
         return
-    say(f"Restoring GOPROXY with `{shown_command(value, config)}`.")
-    current = write(setting, value, os.environ)
+    echo(f"Restoring GOPROXY with `{redacted_command(value, config)}`.")
+    current = write_goproxy(setting, value, os.environ)
     delete_setup_record(config.data)
-    _say_rows([("GOPROXY", shown_value(current, config))])
-    if (variable := winning_variable(value or "", os.environ)) is not None:
+    _print_rows([("GOPROXY", redacted_value(current, config))])
+    if (variable := overriding_variable(value or "", os.environ)) is not None:
         raise UserError(
-            f"Go's settings were restored, but the environment variable GOPROXY={shown_value(variable, config)} "
+            f"Go's settings were restored, but the environment variable GOPROXY={redacted_value(variable, config)} "
             "overrides them\nhint: unset it"
         )
     if value and current != value:
         raise UserError(
-            f"cannot restore GOPROXY: `go env GOPROXY` reports {shown_value(current, config)} "
-            f"instead of {shown_value(value, config)}"
+            f"cannot restore GOPROXY: `go env GOPROXY` reports {redacted_value(current, config)} "
+            f"instead of {redacted_value(value, config)}"
         )
 
 
 def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
     """Print what setup would do, without changing anything."""
-    config = load(flags, show_notices=False)
+    config = load_settings(flags, show_notices=False)
     if (new_port := replacement_port(flags)) is not None:
         config = replace(config, listen=replace(config.listen, port=new_port))
-    setting, record = read_setting(os.environ), read_setup_record(config.data)
+    setting, record = read_goproxy(os.environ), read_setup_record(config.data)
     wanted = _plan(config, setting, record, strict=strict)
     if wanted.token and (record is None or record.token is None):
         wanted = replace(wanted, written=f"{wanted.node}/TOKEN")  # The real run would create a different token.
     private = private_settings_to_restore(setting, setting, strict=strict)
     if as_json:
         node_args = ["--data", str(config.data), "--listen", str(config.listen)]
-        say_json(
+        echo_json(
             {
-                "goproxy": shown_value(setting.in_force, config),
-                "in_go_env_file": setting.in_file and shown_value(setting.in_file, config),
+                "goproxy": redacted_value(setting.effective, config),
+                "in_go_env_file": setting.in_file and redacted_value(setting.in_file, config),
                 "set_up": record is not None,
-                "would_be": shown_value(wanted.written, config),
+                "would_be": redacted_value(wanted.written, config),
                 "command": _command(wanted.written, {}, config, ["setup", *["--strict"] * strict, *node_args]),
                 "undo": _command(wanted.before, private, config, ["setup", "--undo", *node_args]),
             }
         )
         return
     is_done = _is_done(setting, record, wanted)
-    say("This is a preview. Nothing was changed.")
-    _say_rows(
+    echo("This is a preview. Nothing was changed.")
+    _print_rows(
         [
-            ("Current GOPROXY", shown_value(setting.in_force, config)),
-            ("Command", "none (already set up)" if is_done else shown_command(wanted.written, config)),
-            ("Undo", way_back(wanted, config, private)),
+            ("Current GOPROXY", redacted_value(setting.effective, config)),
+            ("Command", "none (already set up)" if is_done else redacted_command(wanted.written, config)),
+            ("Undo", manual_undo_command(wanted, config, private)),
         ]
     )
-    if (variable := winning_variable(wanted.written, os.environ)) is not None:
-        shown = shown_value(variable, config)
-        say(f"warning: setup would fail, because the environment variable GOPROXY={shown} overrides `go env -w`")
-        say("hint: unset it (check your shell's startup files)")
+    if (variable := overriding_variable(wanted.written, os.environ)) is not None:
+        shown = redacted_value(variable, config)
+        echo(f"warning: setup would fail, because the environment variable GOPROXY={shown} overrides `go env -w`")
+        echo("hint: unset it (check your shell's startup files)")
 
 
-def _command(value: str | None, others: Mapping[str, str | None], config: Config, own: list[str]) -> list[str]:
+def _command(
+    value: str | None, others: Mapping[str, str | None], config: Config, fallback_args: list[str]
+) -> list[str]:
     """Return the `go` command that sets GOPROXY to `value` and writes `others`.
 
     If that would reveal a secret or take two commands, return the p2pmods command with `fallback_args` instead.
     """
-    is_printable = value is None or shown_value(value, config) == value
+    is_printable = value is None or redacted_value(value, config) == value
     first, *more = restore_commands({"GOPROXY": value, **others})
-    return first if is_printable and not more else ["p2pmods", *own]
+    return first if is_printable and not more else ["p2pmods", *fallback_args]
 
 
 def _is_done(setting: GoProxySetting, record: SetupRecord | None, wanted: SetupRecord) -> bool:
@@ -280,7 +282,7 @@ def _plan(config: Config, setting: GoProxySetting, record: SetupRecord | None, *
     team_patterns = (
         record.team_patterns if record else ",".join(dict.fromkeys(chain(*read_added(config.data).values())))
     )
-    wanted = plan(setting, record, (url, shared), _own(config, record), strict=strict)
+    wanted = plan_setup(setting, record, (url, shared), _own_addresses(config, record), strict=strict)
     return replace(wanted, team_patterns=team_patterns)
 
 
@@ -296,5 +298,5 @@ def node_url(config: Config) -> str:
     return f"http://{host}:{listen.port}"
 
 
-def _own(config: Config, record: SetupRecord | None) -> OwnAddresses:
-    return OwnAddresses(config.listen, record.node if record else None)
+def _own_addresses(config: Config, record: SetupRecord | None) -> SelfAddresses:
+    return SelfAddresses(config.listen, record.node if record else None)

@@ -7,29 +7,29 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from p2pmods.cli.client.connect import node_of
+from p2pmods.cli.client.connect import connect_to_node
 from p2pmods.cli.client.context import NoStore, data_directory
 from p2pmods.cli.doctor.disk_checks import DISK_HINT
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, start_hint
-from p2pmods.cli.report.session_summary import missing_text, origins
+from p2pmods.cli.report.session_summary import missing_text, sources_text
 from p2pmods.cli.terminal.output import (
     HINT,
     FailureLine,
     ago,
     date,
     duration,
+    echo,
+    echo_json,
     hint_lines,
     labeled,
     module_count,
     plural,
-    reached,
-    say,
-    say_json,
     sections,
     size,
     split_hint,
     table,
+    upstream_text,
 )
 from p2pmods.errors import printable
 from p2pmods.hints import hint
@@ -45,17 +45,17 @@ _SUMDB_STATES = {"unreached": "not contacted yet", "frozen": "frozen because it 
 def status(data: Path | None, *, as_json: bool) -> None:
     """Print the status. Never starts a node."""
     directory = data_directory(data)
-    report = status_of(directory)
+    report = status_report_for(directory)
     if as_json:
-        say_json(report)
+        echo_json(report)
         return
-    for line in human(report, directory):
-        say(line)
+    for line in format_status(report, directory):
+        echo(line)
 
 
-def status_of(data: Path) -> dict[str, Any]:
+def status_report_for(data: Path) -> dict[str, Any]:
     """Return the report of `status --json`. Its `api` is None if no node is running."""
-    with suppress(NoStore), node_of(data) as node:
+    with suppress(NoStore), connect_to_node(data) as node:
         return dict(node.get("status"))
     from p2pmods.control.reports import status_report
     from p2pmods.store.store import StoreStatistics
@@ -63,18 +63,18 @@ def status_of(data: Path) -> dict[str, Any]:
     return status_report(StoreStatistics(), None, None)
 
 
-def human(report: dict[str, Any], data: Path) -> list[str]:
+def format_status(report: dict[str, Any], data: Path) -> list[str]:
     """Format `report` for a person: a headline, sections of labeled rows, recent activity, alarms and advice."""
     if report["api"]:
         headline = f"p2pmods is running at {report['api']} (uptime {duration(report['uptime_s'])})."
     else:
         headline = "p2pmods is not running. This report was read from its data directory."
     groups = {
-        "Node": _node(report, data),
-        "Cache": _cache(report),
-        "Network": _network(report) if report["api"] else [],
-        "Traffic (all time)": _traffic(report),
-        "Today": _today(report.get("today")),
+        "Node": _node_rows(report, data),
+        "Cache": _cache_rows(report),
+        "Network": _network_rows(report) if report["api"] else [],
+        "Traffic (all time)": _traffic_rows(report),
+        "Today": _today_rows(report.get("today")),
     }
     problems = _problems(report)
     footer = [
@@ -86,13 +86,13 @@ def human(report: dict[str, Any], data: Path) -> list[str]:
         *hint_lines("" if report["api"] else start_hint()),
         *sections(groups),
         *(["", *footer] if footer else []),
-        *_commands(report.get("commands", [])),
-        *_failures(report["failures"]),
-        *_alarms(report["alarms"]),
+        *_command_lines(report.get("commands", [])),
+        *_failure_lines(report["failures"]),
+        *_alarm_lines(report["alarms"]),
     ]
 
 
-def _node(report: dict[str, Any], data: Path) -> list[tuple[str, str]]:
+def _node_rows(report: dict[str, Any], data: Path) -> list[tuple[str, str]]:
     return [
         *([("Name", printable(report["name"]))] if report.get("name") else []),
         ("ID", report["node_id"] or "not assigned yet"),
@@ -100,10 +100,10 @@ def _node(report: dict[str, Any], data: Path) -> list[tuple[str, str]]:
     ]
 
 
-def _cache(report: dict[str, Any]) -> list[tuple[str, str]]:
+def _cache_rows(report: dict[str, Any]) -> list[tuple[str, str]]:
     held = report["held"]
     rows = [
-        ("Modules", _modules(held)),
+        ("Modules", _modules_text(held)),
         ("Disk usage", _disk_usage(held)),
         ("Unverified files", _unproven_text(held["unproven"])),
     ]
@@ -114,7 +114,7 @@ def _cache(report: dict[str, Any]) -> list[tuple[str, str]]:
     return rows
 
 
-def _modules(held: dict[str, Any]) -> str:
+def _modules_text(held: dict[str, Any]) -> str:
     """Count all cached modules, and those that only Go's module cache has."""
     stored, in_module_cache = module_count(held), module_count(held.get("module_cache"))
     if not in_module_cache:
@@ -138,16 +138,16 @@ def _unproven_text(count: int | None) -> str:
     return f"{count:,} (not yet checked against the checksum database)" if count else "none"
 
 
-def _network(report: dict[str, Any]) -> list[tuple[str, str]]:
+def _network_rows(report: dict[str, Any]) -> list[tuple[str, str]]:
     return [
         *mesh_rows(report, report["peer"]),
-        ("Upstream", reached(report["upstream"])),
-        ("Checksum database", _sumdb(report.get("sumdb", {}))),
-        *_private(report.get("private")),
+        ("Upstream", upstream_text(report["upstream"])),
+        ("Checksum database", _sumdb_text(report.get("sumdb", {}))),
+        *_private_rows(report.get("private")),
     ]
 
 
-def _sumdb(sumdb: dict[str, Any]) -> str:
+def _sumdb_text(sumdb: dict[str, Any]) -> str:
     if not sumdb or sumdb.get("state") == "off":
         return "disabled"
     details = [_SUMDB_STATES[sumdb["state"]]] if sumdb["state"] in _SUMDB_STATES else []
@@ -158,7 +158,7 @@ def _sumdb(sumdb: dict[str, Any]) -> str:
     return printable(sumdb["name"]) + (f" ({', '.join(details)})" if details else "")
 
 
-def _private(private: dict[str, Any] | None) -> list[tuple[str, str]]:
+def _private_rows(private: dict[str, Any] | None) -> list[tuple[str, str]]:
     """Return the rows for the effective private patterns. Older nodes send None."""
     if private is None:
         return []
@@ -168,14 +168,19 @@ def _private(private: dict[str, Any] | None) -> list[tuple[str, str]]:
     return labeled("Private patterns", [*configured, *remembered] or ["none"])
 
 
-def _traffic(report: dict[str, Any]) -> list[tuple[str, str]]:
+def _traffic_rows(report: dict[str, Any]) -> list[tuple[str, str]]:
     served = [
-        f"{_amount(counts)} from {source_name(kind)}" for kind, counts in report["traffic"].items() if counts["files"]
+        f"{_traffic_text(counts)} from {source_name(kind)}"
+        for kind, counts in report["traffic"].items()
+        if counts["files"]
     ]
-    return [*labeled("Served to builds", served or ["nothing yet"]), ("Sent to peers", _amount(report["given"]))]
+    return [
+        *labeled("Served to builds", served or ["nothing yet"]),
+        ("Sent to peers", _traffic_text(report["given"])),
+    ]
 
 
-def _today(today: dict[str, Any] | None) -> list[tuple[str, str]]:
+def _today_rows(today: dict[str, Any] | None) -> list[tuple[str, str]]:
     """Return a row with the downloads that were saved since midnight. Older nodes send None."""
     if not today:
         return []
@@ -184,7 +189,7 @@ def _today(today: dict[str, Any] | None) -> list[tuple[str, str]]:
     return [("Downloads saved", saved)] if peers + local else []
 
 
-def _amount(traffic: dict[str, int]) -> str:
+def _traffic_text(traffic: dict[str, int]) -> str:
     return f"{size(traffic['bytes'])} ({plural(traffic['files'], 'file')})" if traffic["files"] else "none"
 
 
@@ -198,7 +203,7 @@ def _problems(report: dict[str, Any]) -> list[tuple[str, str]]:
     return [split_hint(text) for text in texts if text]
 
 
-def _commands(commands: list[dict[str, Any]]) -> list[str]:
+def _command_lines(commands: list[dict[str, Any]]) -> list[str]:
     """Tabulate the latest `go` commands, with what each was missing on a line below it."""
     # Path.expanduser fails if there is no home directory.
     rows, home = [], os.path.expanduser(f"~{os.sep}")  # noqa: PTH111
@@ -208,7 +213,7 @@ def _commands(commands: list[dict[str, Any]]) -> list[str]:
         name = printable(command["command"], 60) + f" ({command['count']:,} commands)" * (command["count"] > 1)
         directory = f"~{os.sep}{directory.removeprefix(home)}" if directory.startswith(home) else directory
         waited = "running" if command["running"] else duration(command["waited_s"])
-        rows.append((when, name, printable(directory), waited, origins(command)))
+        rows.append((when, name, printable(directory), waited, sources_text(command)))
     if not rows:
         return []
     head, *lines = table([("TIME", "COMMAND", "DIRECTORY", "WAITED", "DOWNLOADED"), *rows], indent="  ")
@@ -220,7 +225,7 @@ def _commands(commands: list[dict[str, Any]]) -> list[str]:
     return result
 
 
-def _failures(failures: list[dict[str, Any]]) -> list[str]:
+def _failure_lines(failures: list[dict[str, Any]]) -> list[str]:
     if not failures:
         return []
     newest: dict[str, dict[str, Any]] = {}  # One row per module version, however many of its files failed.
@@ -240,7 +245,7 @@ def _cause(failure: dict[str, Any]) -> str:
     return f"{printable(failure['verdict'])} ({printable(source)}: {split_hint(reason, 300)[0]})"
 
 
-def _alarms(alarms: list[dict[str, Any]]) -> list[str]:
+def _alarm_lines(alarms: list[dict[str, Any]]) -> list[str]:
     if not alarms:
         return []
     rows = [(ago(alarm["since"]), printable(alarm["text"], 500)) for alarm in alarms[-MAX_SHOWN:]]

@@ -12,26 +12,32 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
-from p2pmods.cli.client.connect import TooOld, node_of
+from p2pmods.cli.client.connect import NodeTooOld, connect_to_node
 from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.control_api import RunningNode
 from p2pmods.cli.client.version_check import restart_hint
-from p2pmods.cli.go.goprivate import add_to_go, is_strict, remove_from_go, route_private, shared_paths
-from p2pmods.cli.go.public_modules import refuse_public
+from p2pmods.cli.go.goprivate import add_to_go, is_strict, remove_from_go, route_private, team_patterns
+from p2pmods.cli.go.public_modules import reject_public_patterns
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
-from p2pmods.cli.terminal.output import HINT, hint_lines, plural, say, say_json, split_hint, table
+from p2pmods.cli.terminal.output import HINT, echo, echo_json, hint_lines, plural, split_hint, table
 from p2pmods.config.joined_swarms import (
     MAX_ADDRESSES,
-    MAX_PASTED,
-    OwnSwarm,
-    format_invitation,
+    MAX_INVITE_LENGTH,
+    PrivateSwarm,
+    format_invite,
     new_secret,
-    parse_invitation,
-    read_own_swarms,
+    parse_invite,
+    read_joined_swarms,
 )
-from p2pmods.config.machine_names import identified, read_names
+from p2pmods.config.machine_names import node_label, read_names
 from p2pmods.config.shared_paths import SharedPaths
-from p2pmods.config.swarm_patterns import MAX_PATTERNS, NO_PATTERNS, parse_shared, shared_by_go, without
+from p2pmods.config.swarm_patterns import (
+    MAX_PATTERNS_LENGTH,
+    NO_PATTERNS,
+    parse_team_patterns,
+    subtract_patterns,
+    team_patterns_from_goprivate,
+)
 from p2pmods.config.values import parse_peers
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import GoSettings
@@ -43,7 +49,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.patterns import Patterns
 
-MEETING_TIME: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
+JOIN_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
 
 
 def create(name: str, data: Path | None, private: str | None) -> None:
@@ -53,46 +59,46 @@ def create(name: str, data: Path | None, private: str | None) -> None:
     GOPRIVATE and an existing team keeps its own.
     """
     directory = data_directory(data)
-    existing = read_own_swarms(directory)
+    existing = read_joined_swarms(directory)
     swarm, notes = existing.get(name), list[str]()
     if swarm is None:
         try:
-            swarm = OwnSwarm(name, new_secret())
+            swarm = PrivateSwarm(name, new_secret())
         except ValueError as error:
             raise UsageError(
                 f"invalid team name {printable(name)!r}\n"
                 "hint: use up to 63 lowercase letters, digits and hyphens; the name `public` is reserved"
             ) from error
         if private is None:
-            patterns, notes = shared_by_go(GoSettings(os.environ).get("GOPRIVATE"))
+            patterns, notes = team_patterns_from_goprivate(GoSettings(os.environ).get("GOPRIVATE"))
             swarm = replace(swarm, patterns=patterns)
     if private is not None:
         try:
-            swarm = replace(swarm, patterns=parse_shared(private))
+            swarm = replace(swarm, patterns=parse_team_patterns(private))
         except ValueError as error:
             problem = HINT.join(filter(None, split_hint(str(error))))
             raise UsageError(f"invalid value for --private: {problem}") from error
-        refuse_public(directory, swarm.patterns, os.environ)
+        reject_public_patterns(directory, swarm.patterns, os.environ)
     if swarm != existing.get(name):
         others = [team for team in existing.values() if team.name != name]
         notes += SharedPaths(swarms=(*others, swarm)).notes(name)
         for other in others:
-            swarm = replace(swarm, patterns=without(swarm.patterns, other.patterns))
+            swarm = replace(swarm, patterns=subtract_patterns(swarm.patterns, other.patterns))
     joined = _join(directory, swarm)
     if name not in existing:
-        say(f"Created team {name}.")
+        echo(f"Created team {name}.")
     else:
-        say(f"Team {name} already exists." if swarm == existing[name] else f"Updated team {name}.")
-    _say_all(filter(None, [joined.problem]))
-    _say_shared(swarm, [*notes, *joined.notes])
+        echo(f"Team {name} already exists." if swarm == existing[name] else f"Updated team {name}.")
+    _print_lines(filter(None, [joined.problem]))
+    _print_shared_patterns(swarm, [*notes, *joined.notes])
     if private is not None:
-        _tell_go(directory, swarm.patterns)
-    _say_line(replace(swarm, peers=parse_peers(joined.addresses[:MAX_ADDRESSES])))
+        _update_go_settings(directory, swarm.patterns)
+    _print_invite(replace(swarm, peers=parse_peers(joined.addresses[:MAX_ADDRESSES])))
 
 
-def _say_line(swarm: OwnSwarm) -> None:
-    say("Teammates join with the command below. Anyone who has this invite can join, so keep it secret:")
-    print(f"p2pmods swarm join {format_invitation(swarm)}", flush=True)  # Never wrap the invite.
+def _print_invite(swarm: PrivateSwarm) -> None:
+    echo("Teammates join with the command below. Anyone who has this invite can join, so keep it secret:")
+    print(f"p2pmods swarm join {format_invite(swarm)}", flush=True)  # Never wrap the invite.
 
 
 def invite(name: str, data: Path | None) -> None:
@@ -104,21 +110,21 @@ def invite(name: str, data: Path | None) -> None:
             f"this node is not in a team named {printable(name)}\n"
             f"hint: list your teams with `{hint('swarm list')}`, or create one with `{hint('swarm create NAME')}`"
         )
-    _say_all(filter(None, [problem]))
-    _say_line(swarm)
+    _print_lines(filter(None, [problem]))
+    _print_invite(swarm)
 
 
-def _find(directory: Path, name: str) -> tuple[OwnSwarm | None, str | None]:
+def _find(directory: Path, name: str) -> tuple[PrivateSwarm | None, str | None]:
     """Return the team with this node's addresses, and a message if the node is not currently connected to it."""
-    with node_of(directory) as node:
+    with connect_to_node(directory) as node:
         response = node.get(f"swarms/{quote(name, safe='')}")
         if "swarm" not in response:
-            raise TooOld
-    swarm = None if response["swarm"] is None else OwnSwarm.from_json(response["swarm"])
-    return swarm, _why_not_in(response["problem"], node)
+            raise NodeTooOld
+    swarm = None if response["swarm"] is None else PrivateSwarm.from_json(response["swarm"])
+    return swarm, _not_connected_message(response["problem"], node)
 
 
-def _why_not_in(problem: str | None, node: object) -> str | None:
+def _not_connected_message(problem: str | None, node: object) -> str | None:
     is_running = isinstance(node, RunningNode)
     if problem is None:
         if is_running:
@@ -139,68 +145,68 @@ def rotate(name: str, data: Path | None, without: str | None) -> None:
             f"--without is empty\nhint: pass a node ID or a prefix of one, as shown by `{hint('swarm list')}`"
         )
     directory = data_directory(data)
-    with node_of(directory) as node:
+    with connect_to_node(directory) as node:
         if without and not isinstance(node, RunningNode):
             raise UserError(f"cannot send a new secret to your teammates: {NOT_RUNNING}{HINT}{start_hint()}")
         response = node.post(f"rotate/{quote(name, safe='')}", {"without": without and without.strip().lower()})
     names, outcomes = read_names(directory), response["told"]
     if response["out"] is not None:
-        say(f"Revoked {identified(response['out'], names)}.")
+        echo(f"Revoked {node_label(response['out'], names)}.")
     delivered = sum(problem is None for problem in outcomes.values())
-    say(f"Changed the secret of team {name} and sent it to {plural(delivered, 'online teammate')}.")
+    echo(f"Changed the secret of team {name} and sent it to {plural(delivered, 'online teammate')}.")
     for member, problem in outcomes.items():
         if problem is not None:
-            say(f"warning: {identified(member, names)} did not get the new secret: {printable(problem)}")
-    say("Teammates without the new secret cannot connect to this node until they join again with the new invite.")
+            echo(f"warning: {node_label(member, names)} did not get the new secret: {printable(problem)}")
+    echo("Teammates without the new secret cannot connect to this node until they join again with the new invite.")
     invite(name, data)
 
 
-def join(line: str, data: Path | None) -> None:
+def join(invite_text: str, data: Path | None) -> None:
     """Join the team of a pasted invite, and print whether any teammate is online."""
-    directory, swarm = data_directory(data), parse_invitation(line)
-    old = read_own_swarms(directory).get(swarm.name)
+    directory, swarm = data_directory(data), parse_invite(invite_text)
+    old = read_joined_swarms(directory).get(swarm.name)
     if old is not None and not swarm.patterns:  # The invite is from an older version, or is `NAME:SECRET`.
         swarm = replace(swarm, patterns=old.patterns)
     if old is None or swarm.patterns != old.patterns:
-        refuse_public(directory, swarm.patterns, os.environ)
+        reject_public_patterns(directory, swarm.patterns, os.environ)
     joined = _join(directory, swarm)
     members = 0 if joined.problem else _wait_for_members(directory, swarm.name)
     if joined.problem is not None:
         advice = ""
-        _say_all([f"Joined team {swarm.name}.", joined.problem])
+        _print_lines([f"Joined team {swarm.name}.", joined.problem])
     elif members:
         advice = f"build with `{hint('run -- go build ./...')}` to download modules from your teammates"
-        say(f"Joined team {swarm.name} ({plural(members, 'teammate')} online).")
+        echo(f"Joined team {swarm.name} ({plural(members, 'teammate')} online).")
     else:
         advice = "check that p2pmods is running on the machine that created the invite"
-        say(f"Joined team {swarm.name}, but no teammate is online yet.")
-    _say_shared(swarm, joined.notes)
-    _tell_go(directory, swarm.patterns)
-    _say_all(hint_lines(advice))
+        echo(f"Joined team {swarm.name}, but no teammate is online yet.")
+    _print_shared_patterns(swarm, joined.notes)
+    _update_go_settings(directory, swarm.patterns)
+    _print_lines(hint_lines(advice))
 
 
-def _tell_go(directory: Path, new: Patterns) -> None:
+def _update_go_settings(directory: Path, new: Patterns) -> None:
     """Add `new` to Go's private patterns, and remove those that were added for a team that no longer shares them."""
-    _say_all(remove_from_go(directory, shared_paths(directory), os.environ))
-    _say_all(route_private(directory, os.environ, is_alone=is_strict(directory, os.environ)))
-    _say_all(add_to_go(directory, new, os.environ))
+    _print_lines(remove_from_go(directory, team_patterns(directory), os.environ))
+    _print_lines(route_private(directory, os.environ, is_only_proxy=is_strict(directory, os.environ)))
+    _print_lines(add_to_go(directory, new, os.environ))
 
 
-def _say_shared(swarm: OwnSwarm, notes: list[str]) -> None:
+def _print_shared_patterns(swarm: PrivateSwarm, notes: list[str]) -> None:
     if swarm.patterns:
-        say(f"Private modules shared within the team only: {swarm.patterns}")
-    _say_all(dict.fromkeys(notes))
+        echo(f"Private modules shared within the team only: {swarm.patterns}")
+    _print_lines(dict.fromkeys(notes))
 
 
-def _say_all(lines: Iterable[str]) -> None:
+def _print_lines(lines: Iterable[str]) -> None:
     for line in lines:
-        text, advice = split_hint(line, MAX_PASTED)
+        text, advice = split_hint(line, MAX_INVITE_LENGTH)
         for part in (text, *hint_lines(advice)):
-            say(part)
+            echo(part)
 
 
 @dataclass(frozen=True, slots=True)
-class _Joined:
+class _JoinResult:
     """The node's response to joining a team.
 
     `addresses` are where teammates can reach this node. `problem` explains why it is not connected to the team yet,
@@ -212,17 +218,19 @@ class _Joined:
     notes: list[str]
 
 
-def _join(directory: Path, swarm: OwnSwarm) -> _Joined:
-    with node_of(directory) as node:
+def _join(directory: Path, swarm: PrivateSwarm) -> _JoinResult:
+    with connect_to_node(directory) as node:
         if swarm.patterns and "patterns" not in node.get("swarms"):
-            raise TooOld
+            raise NodeTooOld
         response = node.post("swarms", swarm.to_json())
-    return _Joined(response["addresses"], _why_not_in(response["problem"], node), response.get("notes", []))
+    return _JoinResult(
+        response["addresses"], _not_connected_message(response["problem"], node), response.get("notes", [])
+    )
 
 
 def _wait_for_members(directory: Path, name: str) -> int:
     """Wait for a teammate to connect and return how many are connected, or 0 after JOIN_TIMEOUT."""
-    deadline = time.monotonic() + MEETING_TIME
+    deadline = time.monotonic() + JOIN_TIMEOUT
     while True:
         members = next((entry["members"] for entry in _report(directory) if entry["name"] == name), 0)
         if members or time.monotonic() > deadline:
@@ -232,7 +240,7 @@ def _wait_for_members(directory: Path, name: str) -> int:
 
 def _report(directory: Path) -> list[dict[str, Any]]:
     """Return the `swarms` part of `status --json`."""
-    with node_of(directory) as node:
+    with connect_to_node(directory) as node:
         return list(node.get("swarms")["swarms"])
 
 
@@ -241,14 +249,14 @@ def show(data: Path | None, *, as_json: bool) -> None:
     directory = data_directory(data)
     found = _report(directory)
     if as_json:
-        say_json({"swarms": found})
+        echo_json({"swarms": found})
         return
     if not found:
-        say("This node is not in any swarm.")
-        say(f"hint: create a team with `{hint('swarm create NAME')}`")
+        echo("This node is not in any swarm.")
+        echo(f"hint: create a team with `{hint('swarm create NAME')}`")
         return
     for line in _listing(found, read_names(directory)):
-        say(line)
+        echo(line)
 
 
 def _listing(swarms: list[dict[str, Any]], names: Mapping[str, str]) -> list[str]:
@@ -259,12 +267,12 @@ def _listing(swarms: list[dict[str, Any]], names: Mapping[str, str]) -> list[str
             "public" if swarm["name"] == PUBLIC else "team",
             f"{swarm['members']:,}",
             printable(swarm["address"] or "not connected"),
-            printable(swarm.get("patterns") or "-", MAX_PATTERNS),
+            printable(swarm.get("patterns") or "-", MAX_PATTERNS_LENGTH),
         )
         for swarm in swarms
     ]
     online = [
-        (identified(node["node_id"], names), printable(swarm["name"]), printable(node["address"] or "-"))
+        (node_label(node["node_id"], names), printable(swarm["name"]), printable(node["address"] or "-"))
         for swarm in swarms
         for node in swarm.get("nodes", [])
     ]
@@ -275,15 +283,15 @@ def _listing(swarms: list[dict[str, Any]], names: Mapping[str, str]) -> list[str
 def leave(name: str, data: Path | None) -> None:
     """Leave a team. Raises UserError if the node has not joined it."""
     directory = data_directory(data)
-    if name not in read_own_swarms(directory):
+    if name not in read_joined_swarms(directory):
         raise UserError(
             f"cannot leave {printable(name)}: this node has not joined a team with that name\n"
             f"hint: list your teams with `{hint('swarm list')}`; if this one comes from the `swarm` setting, "
             "change the setting instead"
         )
-    with node_of(directory) as node:
+    with connect_to_node(directory) as node:
         node.delete(f"swarms/{name}")
-    say(f"Left team {name} and deleted its secret.")
-    _tell_go(directory, NO_PATTERNS)
+    echo(f"Left team {name} and deleted its secret.")
+    _update_go_settings(directory, NO_PATTERNS)
     if any(entry["name"] == name for entry in _report(directory)):
-        _say_all([f"warning: the running node stays in the team until it is restarted{HINT}{restart_hint()}"])
+        _print_lines([f"warning: the running node stays in the team until it is restarted{HINT}{restart_hint()}"])

@@ -15,24 +15,31 @@ from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.commands import build_cache, service
 from p2pmods.cli.commands import setup as setup_command
-from p2pmods.cli.service.systemd_unit import unit_of
-from p2pmods.cli.terminal.output import FailureLine, confirmed, note, plural, say, size, table
+from p2pmods.cli.service.systemd_unit import find_systemd_unit
+from p2pmods.cli.terminal.output import FailureLine, confirm, echo, echo_err, plural, size, table
 from p2pmods.config.build_cache import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.config.sources import default_data, user_config_file
-from p2pmods.errors import P2pmodsError, UsageError, UserError, printable, words
+from p2pmods.errors import P2pmodsError, UsageError, UserError, describe_error, printable
 from p2pmods.hints import command_line, hint
-from p2pmods.store.datadir.inventory import contents
-from p2pmods.store.datadir.prepare import delete, is_locked, why_not_own
-from p2pmods.system.onefile import one_file
+from p2pmods.store.datadir.inventory import read_inventory
+from p2pmods.store.datadir.prepare import delete, is_locked, reason_not_to_delete
+from p2pmods.system.onefile import standalone_binary
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
-    from p2pmods.store.datadir.inventory import Contents
+    from p2pmods.store.datadir.inventory import Inventory
 
 MAX_NAMED: Final = 5  # Maximum number of published modules named in the warning.
-START_UP: Final = (".profile", ".bashrc", ".bash_profile", ".zshrc", ".zprofile", ".config/fish/config.fish")
+SHELL_STARTUP_FILES: Final = (
+    ".profile",
+    ".bashrc",
+    ".bash_profile",
+    ".zshrc",
+    ".zprofile",
+    ".config/fish/config.fish",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +53,7 @@ class _Part:
     name: str
     text: str
     remove: Callable[[], object]
-    by_hand: str
+    manual_fix: str
     action: str = ""
 
 
@@ -55,56 +62,56 @@ def uninstall(data: Path | None, *, is_sure: bool) -> int:
 
     Return 1 if anything remains.
     """
-    service_settings = service.kept_settings()
+    service_settings = service.saved_settings()
     directories = list(dict.fromkeys([*([service_settings.data] if service_settings else []), data_directory(data)]))
     used = [directory for directory in directories if directory.is_dir() and any(directory.iterdir())]
-    foreign = {directory: reason for directory in used if (reason := why_not_own(directory)) is not None}
-    owned = {directory: contents(directory) for directory in used if directory not in foreign}
-    parts = [*_running(used), *_settings_of_go(directories), *_files(owned)]
+    foreign = {directory: reason for directory in used if (reason := reason_not_to_delete(directory)) is not None}
+    owned = {directory: read_inventory(directory) for directory in used if directory not in foreign}
+    parts = [*_running_parts(used), *_go_setting_parts(directories), *_file_parts(owned)]
     if parts:
-        say("This will remove or undo:")
+        echo("This will remove or undo:")
         for line in [
             *table([(part.name, part.text) for part in parts], indent="  "),
-            *map(FailureLine, _last(owned)),
+            *map(FailureLine, _data_loss_warnings(owned)),
         ]:
-            say(line)
+            echo(line)
         if not is_sure and not sys.stdin.isatty():
             raise UsageError(
                 "nothing was removed: cannot ask for confirmation without a terminal\n"
                 f"hint: run `{hint('uninstall --yes')}`"
             )
-        if not is_sure and not confirmed("Continue?"):
+        if not is_sure and not confirm("Continue?"):
             raise UserError("canceled: nothing was removed")
-    remaining = [part for part in parts if not _is_removed(part)]
+    remaining = [part for part in parts if not _try_remove(part)]
     if parts and not remaining:
-        say("Everything listed above was removed or undone.")
+        echo("Everything listed above was removed or undone.")
     for directory, reason in foreign.items():
         cause, _, advice = reason.partition("\nhint: ")
-        note(FailureLine(f"p2pmods: did not remove {_shown(directory)} {cause}"))
+        echo_err(FailureLine(f"p2pmods: did not remove {_printable_path(directory)} {cause}"))
         if advice:
-            note(f"hint: {advice}")
-    for line in _left_to_the_user(directories):
-        say(line)
+            echo_err(f"hint: {advice}")
+    for line in _manual_steps(directories):
+        echo(line)
     if not parts and not foreign:
-        say("Found no p2pmods service, settings or data to remove.")
-    say(f"hint: remove the program itself with `{removal_of_program()}`")
+        echo("Found no p2pmods service, settings or data to remove.")
+    echo(f"hint: remove the program itself with `{program_removal_command()}`")
     return int(bool(remaining or foreign))
 
 
-def _running(directories: Iterable[Path]) -> Iterator[_Part]:
-    if service.is_there():
-        yield _Part("Service", "starts the node at login", service.take_away, "try `p2pmods service remove`")
+def _running_parts(directories: Iterable[Path]) -> Iterator[_Part]:
+    if service.is_installed():
+        yield _Part("Service", "starts the node at login", service.remove_service, "try `p2pmods service remove`")
     for directory in directories:
         if is_locked(directory):
-            text = f"running on {_shown(directory)}"
+            text = f"running on {_printable_path(directory)}"
             yield _Part("Node", text, partial(_stop, directory), "terminate its process", "stop the node")
 
 
-def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
+def _go_setting_parts(directories: Iterable[Path]) -> Iterator[_Part]:
     for directory in directories:
         if setup_command.is_in_go_settings(directory):
             undo = partial(setup_command.undo, {"data": str(directory)}, everything=True)
-            record = _shown(directory / SETUP_RECORD_FILE)
+            record = _printable_path(directory / SETUP_RECORD_FILE)
             manual_fix = f"check `go env`; {record} is kept and may contain your old GOPROXY"
             text = "p2pmods's changes to GOPROXY and GOPRIVATE"
             yield _Part("Go settings", text, undo, manual_fix, "restore your Go settings")
@@ -113,18 +120,20 @@ def _settings_of_go(directories: Iterable[Path]) -> Iterator[_Part]:
             yield _Part("Shared build cache", text, partial(build_cache.undo, directory), "try `go clean -cache`")
 
 
-def _files(data: Mapping[Path, Contents]) -> Iterator[_Part]:
+def _file_parts(data: Mapping[Path, Inventory]) -> Iterator[_Part]:
     for directory, found in data.items():
         usage = "" if found.modules is None else f" ({plural(found.modules, 'module')}, {size(found.size)})"
         # If the setup record still exists, the Go settings were not restored, and it has their old values.
         remove = partial(delete, directory, keep=SETUP_RECORD_FILE)
-        yield _Part("Data directory", f"{_shown(directory)}{usage}", remove, "delete the directory manually")
+        yield _Part("Data directory", f"{_printable_path(directory)}{usage}", remove, "delete the directory manually")
     config = user_config_file()
     if config.is_file() and config.parent not in data:
-        yield _Part("Configuration file", _shown(config), partial(_delete_config, config), "delete the file manually")
+        yield _Part(
+            "Configuration file", _printable_path(config), partial(_delete_config, config), "delete the file manually"
+        )
 
 
-def _last(data: Mapping[Path, Contents]) -> Iterator[str]:
+def _data_loss_warnings(data: Mapping[Path, Inventory]) -> Iterator[str]:
     """Yield a warning for each kind of data that may exist nowhere else."""
     for directory, found in data.items():
         if found.published:
@@ -132,19 +141,19 @@ def _last(data: Mapping[Path, Contents]) -> Iterator[str]:
             names = ", ".join(found.published[:MAX_NAMED])
             yield f"warning: modules published on this machine may exist nowhere else: {names}{more}"
         if found.evidence:
-            yield f"warning: the only copy of the evidence for alarms is in {_shown(directory / 'evidence')}"
+            yield f"warning: the only copy of the evidence for alarms is in {_printable_path(directory / 'evidence')}"
 
 
-def _is_removed(part: _Part) -> bool:
+def _try_remove(part: _Part) -> bool:
     try:
         part.remove()
     except (P2pmodsError, OSError) as error:
-        prefix = f"{_shown(error.filename)}: " if isinstance(error, OSError) and error.filename else ""
-        reason = f"{prefix}{words(error)}" if isinstance(error, OSError) else str(error)
+        prefix = f"{_printable_path(error.filename)}: " if isinstance(error, OSError) and error.filename else ""
+        reason = f"{prefix}{describe_error(error)}" if isinstance(error, OSError) else str(error)
         cause, _, advice = reason.partition("\nhint: ")
         action = part.action or f"remove the {part.name.lower()}"
-        note(FailureLine(f"p2pmods: cannot {action}: {cause}"))
-        note(f"hint: {advice or part.by_hand}")
+        echo_err(FailureLine(f"p2pmods: cannot {action}: {cause}"))
+        echo_err(f"hint: {advice or part.manual_fix}")
         return False
     return True
 
@@ -155,10 +164,10 @@ def _stop(directory: Path) -> None:
         raise UserError("it is not responding")
     if node is None:  # It was the service's node, which has already been stopped.
         return
-    unit = unit_of(node.pid)
+    unit = find_systemd_unit(node.pid)
     if unit is not None and unit.restarts:
         raise UserError(f"systemd would restart it\nhint: run `{unit.control} disable --now {unit.name}`")
-    service.end(node, directory)
+    service.stop_node(node, directory)
 
 
 def _delete_config(file: Path) -> None:
@@ -167,22 +176,22 @@ def _delete_config(file: Path) -> None:
         file.parent.rmdir()
 
 
-def _left_to_the_user(removed: Iterable[Path]) -> Iterator[str]:
+def _manual_steps(removed: Iterable[Path]) -> Iterator[str]:
     """Yield hints on what the user must remove: another data directory, and lines in shell startup files."""
     if default_data() not in removed and default_data().is_dir():
         command = command_line("p2pmods", "uninstall", "--data", str(default_data()))
         yield f"hint: remove the default data directory too with `{command}`"
-    for name in START_UP:
+    for name in SHELL_STARTUP_FILES:
         with suppress(OSError, RuntimeError):  # RuntimeError means that there is no home directory.
             file = Path.home() / name
             for number, line in enumerate(file.read_text("utf-8", "replace").splitlines(), 1):
                 if "P2PMODS_" in line:
-                    yield f"hint: delete line {number} of {_shown(file)}, which mentions p2pmods"
+                    yield f"hint: delete line {number} of {_printable_path(file)}, which mentions p2pmods"
 
 
-def removal_of_program() -> str:
+def program_removal_command() -> str:
     """Return the command that removes the program, which depends on how it was installed."""
-    file, prefix = one_file(), Path(sys.prefix)
+    file, prefix = standalone_binary(), Path(sys.prefix)
     if file is not None:
         return command_line("del" if os.name == "nt" else "rm", str(file))
     if (prefix / "pipx_metadata.json").is_file():
@@ -197,5 +206,5 @@ def removal_of_program() -> str:
     return command_line(sys.executable, "-m", "pip", "uninstall", "p2pmods")
 
 
-def _shown(path: object) -> str:
+def _printable_path(path: object) -> str:
     return printable(str(path), 500)

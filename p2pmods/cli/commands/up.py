@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
-from p2pmods.cli.client.context import load
-from p2pmods.cli.client.node_lease import BUSY, READY
-from p2pmods.cli.client.port_holder import who_listens
-from p2pmods.cli.report.live_status import show_live
+from p2pmods.cli.client.context import load_settings
+from p2pmods.cli.client.node_lease import EXIT_BUSY, READY_PREFIX
+from p2pmods.cli.client.port_holder import describe_listener
+from p2pmods.cli.report.live_status import show_live_status
 from p2pmods.cli.report.mesh import swarm_text
 from p2pmods.cli.signals import cancel_on_signal
-from p2pmods.cli.terminal.output import hint_lines, labeled, module_count, plural, say, sections, size, split_hint
-from p2pmods.cli.terminal.streams import give_up_stderr, take_stdin
+from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size, split_hint
+from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.config.settings import LOG_VARIABLE
 from p2pmods.config.setup_record import read_setup_record
-from p2pmods.errors import StoreInUse, UserError, leaves, printable
+from p2pmods.errors import StoreInUse, UserError, leaf_exceptions, printable
 from p2pmods.hints import hint
 from p2pmods.httpd.listening import CannotListen
 from p2pmods.logs import configure_logs, may_rewrite_lines
@@ -38,8 +38,8 @@ if TYPE_CHECKING:
     from p2pmods.node import Node
 
 MAX_NAMED: Final = 4  # Maximum number of configured peers to print.
-COUNTED_WITHIN: Final = 0.5  # Seconds to wait for the module cache scan before printing the introduction.
-LEASE_POLL: Final = 0.5  # Seconds between checks for leases, once the parent command has exited.
+SCAN_TIMEOUT: Final = 0.5  # Seconds to wait for the module cache scan before printing the introduction.
+LEASE_POLL_INTERVAL: Final = 0.5  # Seconds between checks for leases, once the parent command has exited.
 
 
 def up(flags: Mapping[str, object], *, with_parent: bool) -> int:
@@ -47,29 +47,29 @@ def up(flags: Mapping[str, object], *, with_parent: bool) -> int:
 
     With `with_parent`, the node also stops once the command that started it has exited and no other is using it.
     """
-    config = load(flags)
+    config = load_settings(flags)
     configure_logs(verbose=os.environ.get(LOG_VARIABLE) == "debug")
     sys.setswitchinterval(SWITCH_INTERVAL)
     try:
         trio.run(_main, config, with_parent)
     except BaseExceptionGroup as group:
-        raise _explained(config, group, with_parent=with_parent) from group
+        raise _user_error(config, group, with_parent=with_parent) from group
     return 0
 
 
-class Busy(UserError):
+class DataDirectoryBusy(UserError):
     """Another node is using the data directory. The command that started this node will retry."""
 
-    exit_code = BUSY
+    exit_code = EXIT_BUSY
 
 
-def _explained(config: Config, group: BaseExceptionGroup, *, with_parent: bool) -> BaseException:
+def _user_error(config: Config, group: BaseExceptionGroup, *, with_parent: bool) -> BaseException:
     """Return the error in `group` that the user can act on, or else `group` itself."""
-    for error in leaves(group):
+    for error in leaf_exceptions(group):
         if isinstance(error, CannotListen):
             return UserError(_cannot_listen(config, error))
         if isinstance(error, StoreInUse) and with_parent:
-            return Busy(str(error))
+            return DataDirectoryBusy(str(error))
     return group
 
 
@@ -89,21 +89,21 @@ async def _main(config: Config, with_parent: bool) -> None:
         if with_parent:
             nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)
         else:
-            await _wait_counted(node)
+            await _wait_for_scan(node)
             await node.commands.count_held()
             for line in introduction(node):
-                say(line)
-        say(f"{READY.decode()}{node.url}")
+                echo(line)
+        echo(f"{READY_PREFIX.decode()}{node.url}")
         sys.stdout.flush()
         if with_parent:
-            give_up_stderr()  # The parent command has read all that it needs.
+            discard_stderr()  # The parent command has read all that it needs.
         elif may_rewrite_lines():
-            nursery.start_soon(supervised, "status line", show_live, node)
+            nursery.start_soon(supervised, "status line", show_live_status, node)
 
 
-async def _wait_counted(node: Node) -> None:
+async def _wait_for_scan(node: Node) -> None:
     """Wait for the scan of Go's module cache, but only briefly, since the node is already serving."""
-    with trio.move_on_after(COUNTED_WITHIN):
+    with trio.move_on_after(SCAN_TIMEOUT):
         while not node.commands.is_scanned():  # noqa: ASYNC110 - there is no event to wait for
             await trio.sleep(0.01)
 
@@ -111,7 +111,7 @@ async def _wait_counted(node: Node) -> None:
 async def _stop_with_parent(config: Config, scope: trio.CancelScope) -> None:
     """Stop the node once standard input is closed and no other command is using it."""
     ended = trio.Event()
-    token, pipe = trio.lowlevel.current_trio_token(), take_stdin()
+    token, pipe = trio.lowlevel.current_trio_token(), detach_stdin()
 
     def watch() -> None:
         with contextlib.suppress(OSError, ValueError):
@@ -137,7 +137,7 @@ async def _wait_unused(config: Config) -> None:
     while True:
         # Poll, because there is no event to wait for.
         while await trio.to_thread.run_sync(is_leased, config.data):  # noqa: ASYNC110
-            await trio.sleep(LEASE_POLL)
+            await trio.sleep(LEASE_POLL_INTERVAL)
         with contextlib.suppress(OSError):
             rename(node_file, hidden)
         if not await trio.to_thread.run_sync(is_leased, config.data):
@@ -161,7 +161,7 @@ def introduction(node: Node) -> list[str]:
             ("Checksum database", config.sumdb.name if config.sumdb else "disabled (modules cannot be verified)"),
             ("Private patterns", printable(str(config.private)) or "none"),
         ],
-        "Peers": _mesh(node, status),
+        "Peers": _mesh_rows(node, status),
         "Next steps": _next_steps(config, has_mesh=mesh["state"] != "off"),
     }
     advice = hint_lines(split_hint(mesh["problem"] or "")[1])
@@ -183,7 +183,7 @@ def _module_cache(config: Config, held: dict[str, Any]) -> str:
     return f"{config.module_cache} ({plural(module_count(cached), noun)}, {size(cached['bytes'])})"
 
 
-def _mesh(node: Node, status: dict[str, Any]) -> list[tuple[str, str]]:
+def _mesh_rows(node: Node, status: dict[str, Any]) -> list[tuple[str, str]]:
     config, mesh = node.config, status["mesh"]
     if mesh["state"] == "off":
         return [("Peer sharing", f"off: {split_hint(mesh['problem'])[0]}")]
@@ -217,7 +217,7 @@ def _discovery(config: Config, *, has_mdns: bool) -> str:
 def _seed(node: Node, mesh: dict[str, Any]) -> list[tuple[str, str]]:
     if mesh["seed"] is None or node.mesh is None:
         return []
-    advice = "" if InterfaceKind.WIRED in node.mesh.presence.kinds else " (a wired connection is recommended)"
+    advice = "" if InterfaceKind.WIRED in node.mesh.local_addresses.kinds else " (a wired connection is recommended)"
     return [("Seed", f"copies the modules that peers download{advice}")]
 
 
@@ -246,7 +246,7 @@ def _cannot_listen(config: Config, error: CannotListen) -> str:
     """Return the error message. For a port that is in use, add which program has it and what to do."""
     if error.errno != errno.EADDRINUSE:
         return str(error)
-    holder = who_listens(config.listen.host, config.listen.port)
+    holder = describe_listener(config.listen.host, config.listen.port)
     return (
         f"cannot listen on {error.address}: the port is in use by {holder}\n"
         "hint: stop that program, or use a free port with `--listen 127.0.0.1:0`"

@@ -6,12 +6,22 @@ import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.client.connect import node_of
+from p2pmods.cli.client.connect import connect_to_node
 from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.modules.targets import parse_module_version
-from p2pmods.cli.report.mesh import say_with_names, source_text
-from p2pmods.cli.terminal.output import FailureLine, date, hint_lines, labeled, say, say_json, size, split_hint, table
+from p2pmods.cli.report.mesh import echo_with_names, source_text
+from p2pmods.cli.terminal.output import (
+    FailureLine,
+    date,
+    echo,
+    echo_json,
+    hint_lines,
+    labeled,
+    size,
+    split_hint,
+    table,
+)
 from p2pmods.errors import UserError, printable
 from p2pmods.hints import hint
 
@@ -20,9 +30,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-_PART: Final = re.compile(r"[\w./~!+-]+")  # A module path or part of one, without a version.
-PINNED: Final = "only builds whose go.sum lists this hash"
-_FILES: Final = {"info": ".info file", "mod": "go.mod file", "zip": "module zip"}
+_PATH_FRAGMENT: Final = re.compile(r"[\w./~!+-]+")  # A module path or part of one, without a version.
+PINNED_USE: Final = "only builds whose go.sum lists this hash"
+_FILE_NAMES: Final = {"info": ".info file", "mod": "go.mod file", "zip": "module zip"}
 _MARKS: Final = {
     "removed": "Blocked by you",
     "poisoned": "Quarantined because of a checksum conflict",
@@ -37,11 +47,11 @@ def why(module: str, data: Path | None, *, as_json: bool) -> None:
     Raises UserError if the node knows nothing about it.
     """
     directory = data_directory(data)
-    if _PART.fullmatch(module):
+    if _PATH_FRAGMENT.fullmatch(module):
         _list_versions(module, directory, as_json=as_json)
         return
     wanted = parse_module_version(module)
-    with node_of(directory) as node:
+    with connect_to_node(directory) as node:
         try:
             report = node.get("why", {"module": wanted.path, "version": wanted.version})
         except NodeRefused as error:
@@ -51,9 +61,9 @@ def why(module: str, data: Path | None, *, as_json: bool) -> None:
                 f"no record of {wanted}: it is not in the cache\nhint: download it with `{hint(f'get {wanted}')}`"
             ) from error
     if as_json:
-        say_json(report)
+        echo_json(report)
         return
-    say_with_names(human(report), directory)
+    echo_with_names(format_why(report), directory)
 
 
 def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
@@ -61,10 +71,10 @@ def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
     exact = [entry for entry in _search(f"{name}@", directory)["modules"] if entry["module"] == name]
     found: dict[str, Any] = _search(name, directory) | ({"count": len(exact), "modules": exact} if exact else {})
     if as_json:
-        say_json(found)
+        echo_json(found)
         return
     if found.get("compiled"):
-        say_with_names(_compiled(found["compiled"]), directory)
+        echo_with_names(_compiled_table(found["compiled"]), directory)
         if not exact:
             return
     if not found["modules"]:
@@ -81,33 +91,37 @@ def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
         for entry in found["modules"]
     ]
     for line in table([("MODULE", "CACHED", "SIZE", "VERIFIED"), *rows]):
-        say(line)
+        echo(line)
     if (more := found["count"] - len(rows)) > 0:
-        say(f"… and {more:,} more")
-    say(f"hint: run `{hint('why MODULE@VERSION')}` to see where a version came from")
+        echo(f"… and {more:,} more")
+    echo(f"hint: run `{hint('why MODULE@VERSION')}` to see where a version came from")
 
 
 def _search(text: str, directory: Path) -> Any:
-    with node_of(directory) as node:
+    with connect_to_node(directory) as node:
         return node.get("held", {"text": text})
 
 
-def human(report: dict[str, Any]) -> list[str]:
+def format_why(report: dict[str, Any]) -> list[str]:
     """Format each file with its source, hashes and evidence, then pinned and rejected files, blocks and alarms."""
     name = f"{printable(report['module'])}@{printable(report['version'])}"
     lines, advice = [name], []
     if cooldown := report.get("cooldown"):
         rows = [
-            ("Age", _told(cooldown)),
+            ("Age", _age_text(cooldown)),
             ("Effect", "hidden from version lists and @latest, but served if requested by exact version"),
         ]
         lines += _block(f"Hidden by the {cooldown['days']}-day cooldown until {printable(cooldown['until'])}", rows)
     for file in report["files"]:
         lines += _block(_title(file), _file_rows(file, is_private=report.get("private", False)))
     for file in report.get("pinned", []):
-        rows = [("Source", source_text(file["source"])), ("go.sum hash", printable(file["h1"])), ("Used for", PINNED)]
+        rows = [
+            ("Source", source_text(file["source"])),
+            ("go.sum hash", printable(file["h1"])),
+            ("Used for", PINNED_USE),
+        ]
         lines += _block(_title(file), rows)
-    for refused, times in _counted(report.get("refused", [])):
+    for refused, times in _group_rejections(report.get("refused", [])):
         rows = [("Reason", split_hint(refused["reason"])[0]), ("Source", source_text(refused["source"]))]
         again = f" ({times:,} times, most recent shown)" if times > 1 else ""
         lines += _block(FailureLine(f"Rejected {_file_name(refused)}{again}"), rows)
@@ -124,7 +138,7 @@ def human(report: dict[str, Any]) -> list[str]:
             "Uploads", [("TIME", "TEAMMATE"), *((date(upload["at"]), printable(upload["to"])) for upload in uploads)]
         )
     if report.get("compiled"):
-        lines += ["", "Compiled packages", *_compiled(report["compiled"], "  ")]
+        lines += ["", "Compiled packages", *_compiled_table(report["compiled"], "  ")]
     if report["alarms"]:
         lines += ["", "Alarms", *(FailureLine(f"  {printable(alarm['text'], 500)}") for alarm in report["alarms"])]
         advice.append(f"run `{hint('alarms')}` to see what to do")
@@ -136,14 +150,14 @@ def _block(title: str, rows: Sequence[tuple[str, str]]) -> list[str]:
 
 
 def _file_name(file: dict[str, Any]) -> str:
-    return _FILES.get(file["name"], printable(file["name"]))
+    return _FILE_NAMES.get(file["name"], printable(file["name"]))
 
 
 def _title(file: dict[str, Any]) -> str:
     return f"{_file_name(file).replace('module', 'Module')} ({size(file['size'])})"
 
 
-def _compiled(packages: list[dict[str, Any]], indent: str = "") -> list[str]:
+def _compiled_table(packages: list[dict[str, Any]], indent: str = "") -> list[str]:
     """Tabulate who compiled each of these packages in Go's build cache."""
     rows = [
         (entry["package"], entry["module"], date(entry["at"]), ", ".join(entry["by"]) or "this machine")
@@ -153,14 +167,14 @@ def _compiled(packages: list[dict[str, Any]], indent: str = "") -> list[str]:
     return table([("PACKAGE", "MODULE", "TIME", "COMPILED BY"), *cells], indent=indent)
 
 
-def _told(held: dict[str, Any]) -> str:
+def _age_text(cooldown: dict[str, Any]) -> str:
     """Describe how the age of a version that the cooldown hides was determined."""
-    if held["record"] is None:
-        return f"published on {printable(held['since'])}, according to its .info file"
-    return f"first seen in the checksum database on {printable(held['since'])} (record {held['record']:,})"
+    if cooldown["record"] is None:
+        return f"published on {printable(cooldown['since'])}, according to its .info file"
+    return f"first seen in the checksum database on {printable(cooldown['since'])} (record {cooldown['record']:,})"
 
 
-def _counted(refused: list[dict[str, Any]]) -> list[tuple[dict[str, Any], int]]:
+def _group_rejections(refused: list[dict[str, Any]]) -> list[tuple[dict[str, Any], int]]:
     """Group rejections that differ only in time. Return the last of each group and the group's size."""
     groups: dict[tuple[str, ...], list[dict[str, Any]]] = {}
     for rejection in refused:

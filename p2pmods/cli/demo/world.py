@@ -7,7 +7,7 @@ import subprocess
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client.control_api import exchange
+from p2pmods.cli.client.control_api import http_request
 from p2pmods.errors import ZipRefused, printable
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
@@ -22,15 +22,15 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 DATABASE: Final = "sum.demo.example"
-DEADLINE: Final = 30.0  # Seconds for one download of all modules.
-LICENCE: Final = b"Do as you like with this example.\n"
+DOWNLOAD_TIMEOUT: Final = 30.0  # Seconds for one download of all modules.
+LICENSE: Final = b"Do as you like with this example.\n"
 
-HONEST: Final = (
+GOOD_MODULES: Final = (
     ModuleVersion("example.com/greet", "v1.0.0"),
     ModuleVersion("example.com/color/v2", "v2.3.1"),
     ModuleVersion("example.org/Clock", "v0.4.0"),
 )
-FORGED: Final = ModuleVersion("example.org/tampered", "v1.0.0")
+TAMPERED_MODULE: Final = ModuleVersion("example.org/tampered", "v1.0.0")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,20 +47,22 @@ class DemoWorld:
 def make_world() -> DemoWorld:
     """Create the modules, their checksum records, and an upstream that serves both."""
     log = ForkableLog(DATABASE, os.urandom(16))
-    upstream = FakeUpstream(sumdb=log.answer)
-    for module in (*HONEST, FORGED):
+    upstream = FakeUpstream(sumdb=log.respond)
+    for module in (*GOOD_MODULES, TAMPERED_MODULE):
         mod = f"module {module.path}\n\ngo 1.21\n".encode()
         original = _zip(module, mod, b"as its author wrote it")
         log.add(module, _h1(module, original), hash_go_mod(mod))
-        upstream.add(module, original if module is not FORGED else _zip(module, mod, b"with a backdoor"), mod=mod)
+        upstream.add(
+            module, original if module is not TAMPERED_MODULE else _zip(module, mod, b"with a backdoor"), mod=mod
+        )
     log.grow(5)
     return DemoWorld(upstream, log)
 
 
-def _zip(module: ModuleVersion, mod: bytes, word: bytes) -> bytes:
+def _zip(module: ModuleVersion, mod: bytes, description: bytes) -> bytes:
     package = module.path.removesuffix("/v2").rpartition("/")[2].lower().encode()
-    code = b"// Package %s is %s.\npackage %s\n" % (package, word, package)
-    return make_module_zip(module, {"go.mod": mod, "LICENSE": LICENCE, f"{package.decode()}.go": code})
+    code = b"// Package %s is %s.\npackage %s\n" % (package, description, package)
+    return make_module_zip(module, {"go.mod": mod, "LICENSE": LICENSE, f"{package.decode()}.go": code})
 
 
 def _h1(module: ModuleVersion, data: bytes) -> str:
@@ -90,7 +92,7 @@ def download_with_go(go: Path, url: str, log: ForkableLog, scratch: Path) -> str
         "GOWORK": "off",
         "GO111MODULE": "on",
     }
-    return _run([str(go), "mod", "download", *map(str, HONEST)], scratch, environ)
+    return _run([str(go), "mod", "download", *map(str, GOOD_MODULES)], scratch, environ)
 
 
 def _run(command: list[str], directory: Path, environ: Mapping[str, str]) -> str:
@@ -100,11 +102,11 @@ def _run(command: list[str], directory: Path, environ: Mapping[str, str]) -> str
             cwd=directory,
             env=dict(environ),
             capture_output=True,
-            timeout=DEADLINE,
+            timeout=DOWNLOAD_TIMEOUT,
             check=False,
         )
     except subprocess.TimeoutExpired:
-        return f"`go` timed out after {DEADLINE:.0f} s"
+        return f"`go` timed out after {DOWNLOAD_TIMEOUT:.0f} s"
     except OSError as error:
         return str(error)
     return printable(result.stderr.strip(), 500) or "`go` failed" if result.returncode else ""
@@ -112,12 +114,12 @@ def _run(command: list[str], directory: Path, environ: Mapping[str, str]) -> str
 
 def download_without_go(url: str) -> str:
     """Download with a built-in client, and compare each zip's hash with its record. Return an error message or ""."""
-    for module in HONEST:
+    for module in GOOD_MODULES:
         for kind in FileKind:
-            status, body = ask(url, FileKey(module, kind).url_path)
+            status, body = proxy_get(url, FileKey(module, kind).url_path)
             if status != 200:
                 return f"{module}.{kind.value}: {printable(body)}"
-        status, record = ask(
+        status, record = proxy_get(
             url, f"sumdb/{DATABASE}/lookup/{escape_path(module.path)}@{escape_version(module.version)}"
         )
         try:
@@ -129,13 +131,13 @@ def download_without_go(url: str) -> str:
     return ""
 
 
-def ask(url: str, path: str) -> tuple[int, bytes]:
+def proxy_get(url: str, path: str) -> tuple[int, bytes]:
     """GET `path` from the proxy at `url`.
 
     Return the status and the body, or 0 and the reason if there is no response.
     """
     try:
-        return exchange(url, "GET", f"/{path}", {}, None, DEADLINE)
+        return http_request(url, "GET", f"/{path}", {}, None, DOWNLOAD_TIMEOUT)
     except OSError as error:
         return 0, str(error.strerror or error).encode()
 

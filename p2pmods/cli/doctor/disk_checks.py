@@ -7,47 +7,49 @@ import tempfile
 import time
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.doctor.finding import Finding, fine, wrong
+from p2pmods.cli.doctor.finding import Finding, failed, passed
 from p2pmods.cli.terminal.output import size
 from p2pmods.errors import printable
 from p2pmods.hints import hint
-from p2pmods.system.files import remote_kind, sync
+from p2pmods.system.files import network_file_system_type, sync
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-LITTLE: Final = 1 << 30  # Free bytes below which the disk counts as full.
-SLOW: Final = 0.5  # Seconds allowed to write and sync a small file. A hard disk needs a few hundredths.
+MIN_FREE_BYTES: Final = 1 << 30  # Free bytes below which the disk counts as full.
+MAX_WRITE_DURATION: Final = 0.5  # Seconds allowed to write and sync a small file. A hard disk needs a few hundredths.
 DISK_HINT: Final = "free up disk space, or set P2PMODS_DATA to a directory on another disk"
 
 
-def check_disk(data: Path, trouble: str | None) -> Finding:
+def check_disk(data: Path, write_problem: str | None) -> Finding:
     """Check the disk of `data`. `write_problem` is the reason why the store cannot write, as `status` reports it."""
-    if trouble is not None:
-        return wrong("disk", printable(trouble, 500), DISK_HINT)
+    if write_problem is not None:
+        return failed("disk", printable(write_problem, 500), DISK_HINT)
     existing = next(path for path in (data, *data.parents) if path.is_dir())
-    if (kind := remote_kind(existing)) is not None:
+    if (kind := network_file_system_type(existing)) is not None:
         text = f"{data} is on a network file system ({kind}), which is slow and has unreliable locking"
-        return wrong("disk", text, _move())
+        return failed("disk", text, _move_hint())
     free = shutil.disk_usage(existing).free
-    if free < LITTLE:
-        return wrong("disk", f"only {size(free)} free in {data}", DISK_HINT)
+    if free < MIN_FREE_BYTES:
+        return failed("disk", f"only {size(free)} free in {data}", DISK_HINT)
     if existing == data:
         try:
-            elapsed = write_time(data)
+            elapsed = time_small_write(data)
         except OSError as error:
             advice = "fix the directory's permissions, or set P2PMODS_DATA to another directory"
-            return wrong("disk", f"cannot write to {data}: {error.strerror}", advice)
-        if elapsed > SLOW:
-            return wrong("disk", f"the disk is slow: writing a small file to {data} took {elapsed:.1f} s", _move())
-    return fine("disk", f"{size(free)} free in {data}")
+            return failed("disk", f"cannot write to {data}: {error.strerror}", advice)
+        if elapsed > MAX_WRITE_DURATION:
+            return failed(
+                "disk", f"the disk is slow: writing a small file to {data} took {elapsed:.1f} s", _move_hint()
+            )
+    return passed("disk", f"{size(free)} free in {data}")
 
 
-def _move() -> str:
+def _move_hint() -> str:
     return f"run `{hint('stop')}`, move the directory to a fast local disk, and set P2PMODS_DATA to its new path"
 
 
-def write_time(directory: Path) -> float:
+def time_small_write(directory: Path) -> float:
     """Return the seconds that it takes to write and sync a small file in `directory`. Raises OSError."""
     started_at = time.monotonic()
     with tempfile.TemporaryFile(dir=directory) as file:

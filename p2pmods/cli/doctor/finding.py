@@ -27,24 +27,24 @@ class Finding:
 
     name: str
     text: str
-    cure: str | None
+    remedy: str | None
     is_command: bool = False
 
     @property
     def advice(self) -> str | None:
         """The text of the `hint:` line."""
-        return f"run `{self.cure}`" if self.is_command else self.cure
+        return f"run `{self.remedy}`" if self.is_command else self.remedy
 
 
-def fine(name: str, text: str) -> Finding:
+def passed(name: str, text: str) -> Finding:
     """Return a check that passed."""
     return Finding(name, text, None)
 
 
-def wrong(name: str, text: str, cure: str) -> Finding:
+def failed(name: str, text: str, remedy: str) -> Finding:
     """Return a failed check. If `text` has a `hint:` line of its own, that replaces `remedy`."""
     problem, _, advice = text.partition(HINT)
-    return Finding(name, problem, advice or cure)
+    return Finding(name, problem, advice or remedy)
 
 
 def fixable(name: str, text: str, command: str) -> Finding:
@@ -52,14 +52,14 @@ def fixable(name: str, text: str, command: str) -> Finding:
     return Finding(name, text, command, is_command=True)
 
 
-def set_go(name: str, value: str) -> str:
+def go_set_command(name: str, value: str) -> str:
     """Return the shell command that sets a Go variable: `export` if `go env -w` would have no effect."""
     if os.environ.get(name) or os.environ.get("GOENV") == "off":
         return f"export {name}={quoted(value)}"
     return f"go env -w {name}={quoted(value)}"
 
 
-def reset_go(name: str, is_wrong: Callable[[str], object]) -> str:
+def go_reset_command(name: str, is_wrong: Callable[[str], object]) -> str:
     """Return the shell commands that clear a bad value of a Go variable, wherever the value comes from.
 
     The `go` command reads the environment first, then the user's go/env file, then GOROOT/go.env, which a
@@ -68,15 +68,15 @@ def reset_go(name: str, is_wrong: Callable[[str], object]) -> str:
     """
     steps = [f"unset {name}"] if os.environ.get(name) else []
     environ = {key: value for key, value in os.environ.items() if key != name}
-    if is_wrong(_go_says(name, environ)):
+    if is_wrong(_go_env_value(name, environ)):
         if environ.get("GOENV") == "off":
             steps.append("unset GOENV")
-        from_goroot = _go_says(name, {**environ, "GOENV": "off"})
+        from_goroot = _go_env_value(name, {**environ, "GOENV": "off"})
         steps.append(f"go env -w {name}={_DEFAULTS.get(name, '')}" if is_wrong(from_goroot) else f"go env -u {name}")
     return "; ".join(steps)
 
 
-def _go_says(name: str, environ: Mapping[str, str]) -> str:
+def _go_env_value(name: str, environ: Mapping[str, str]) -> str:
     try:
         return (go_env_reader([name], environ)() or {}).get(name, "")
     except UserError:  # For example, a version manager's `go` shim that fails outside a project.

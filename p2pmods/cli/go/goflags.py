@@ -10,25 +10,25 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.config.build_cache import GoflagsEdit
-from p2pmods.errors import UserError, words
+from p2pmods.errors import UserError, describe_error
 from p2pmods.gocmd.arguments import GOFLAGS_WORD
 from p2pmods.gocmd.env import find_go, read_go_env
 from p2pmods.gocmd.project import read_bounded
-from p2pmods.gocmd.settings import MAX_FILE
+from p2pmods.gocmd.settings import MAX_ENV_FILE_SIZE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
 _PREFIX: Final = "GOFLAGS="
 _FLAG: Final = "-trimpath"
-_ADD_BY_HAND: Final = "hint: add -trimpath to the GOFLAGS environment variable, then run this command again"
+_MANUAL_HINT: Final = "hint: add -trimpath to the GOFLAGS environment variable, then run this command again"
 
 
 def plan_trimpath(environ: Mapping[str, str]) -> GoflagsEdit:
     """Return the edit that appends `-trimpath`. Nothing is written. Raises UserError."""
     settings = _saved_settings(environ)
     if settings.get("GOENV", "") in ("", "off"):
-        raise UserError(f"cannot save -trimpath: `go` is not installed, or GOENV is off\n{_ADD_BY_HAND}")
+        raise UserError(f"cannot save -trimpath: `go` is not installed, or GOENV is off\n{_MANUAL_HINT}")
     file = Path(settings["GOENV"]).absolute()
     lines = _read_lines(file)
     if (index := _effective_line(lines)) is None:
@@ -96,7 +96,7 @@ def _effective_line(lines: list[str]) -> int | None:
 
 
 def _read_lines(file: Path) -> list[str]:
-    data = read_bounded(file, MAX_FILE) if file.exists() else b""
+    data = read_bounded(file, MAX_ENV_FILE_SIZE) if file.exists() else b""
     return data.decode("utf-8", "surrogateescape").split("\n")
 
 
@@ -111,4 +111,6 @@ def _write_lines(file: Path, lines: list[str]) -> None:
             opened.write("\n".join(lines).encode("utf-8", "surrogateescape"))
             opened.truncate()
     except OSError as error:
-        raise UserError(f"cannot write {file}: {words(error)}\nhint: make it writable, then try again") from error
+        raise UserError(
+            f"cannot write {file}: {describe_error(error)}\nhint: make it writable, then try again"
+        ) from error

@@ -12,31 +12,31 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.config.joined_swarms import read_own_swarms
+from p2pmods.config.joined_swarms import read_joined_swarms
 from p2pmods.config.private_lists import GO_NAMES
-from p2pmods.config.private_patterns import BY_NODE
-from p2pmods.config.secret_files import write_own
+from p2pmods.config.private_patterns import VIA_NODE
+from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.shared_paths import SharedPaths
-from p2pmods.config.swarm_patterns import without
-from p2pmods.errors import UserError, words
-from p2pmods.gocmd.env import find_go_itself, run_go
+from p2pmods.config.swarm_patterns import subtract_patterns
+from p2pmods.errors import UserError, describe_error
+from p2pmods.gocmd.env import find_real_go, run_go
 from p2pmods.gocmd.settings import GoSettings, env_file
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.hints import command_line, hint
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
 FILE_NAME: Final = "go-private.json"
-MAX_FILE: Final = 1 << 20
+MAX_FILE_SIZE: Final = 1 << 20
 
 
-def shared_paths(data: Path) -> Patterns:
+def team_patterns(data: Path) -> Patterns:
     """Return the private patterns of all joined teams."""
-    return Patterns(SharedPaths(swarms=tuple(read_own_swarms(data).values())).patterns())
+    return Patterns(SharedPaths(swarms=tuple(read_joined_swarms(data).values())).patterns())
 
 
 def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> list[str]:
@@ -45,13 +45,13 @@ def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> lis
     GONOPROXY and GONOSUMDB default to GOPRIVATE, so they are changed only if they are set. Nothing is done if there
     is no `go` command.
     """
-    go = find_go_itself(environ) if patterns else None
+    go = find_real_go(environ) if patterns else None
     if go is None:
         return []
     lines = [
         line
         for name in GO_NAMES
-        if environ.get(name) and (missing := without(patterns, Patterns(environ[name])))
+        if environ.get(name) and (missing := subtract_patterns(patterns, Patterns(environ[name])))
         for line in (
             f"warning: the {name} variable in this shell overrides Go's settings",
             f"hint: add {missing} to {name} in your shell",
@@ -62,12 +62,12 @@ def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> lis
             lines.append("warning: cannot update Go's settings because GOENV=off")
             lines.append(f"hint: set GOPRIVATE={patterns} in your environment")
         return lines
-    values, added = _values(environ), read_added(data)
+    values, added = _saved_values(environ), read_added(data)
     wanted = {}
     for name in GO_NAMES:
-        missing = without(patterns, Patterns(values[name]))
+        missing = subtract_patterns(patterns, Patterns(values[name]))
         if name == "GONOPROXY":  # Paths in GOPRIVATE that GONOPROXY omits are meant to come from a corporate proxy.
-            missing = without(missing, Patterns(values["GOPRIVATE"]))
+            missing = subtract_patterns(missing, Patterns(values["GOPRIVATE"]))
         if (
             not missing
             or (name != "GOPRIVATE" and not values[name])
@@ -80,29 +80,29 @@ def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> lis
         arguments = ["env", "-w", *(f"{name}={value}" for name, value in wanted.items())]
         command = command_line("go", *arguments)
         try:
-            write_own(data / FILE_NAME, added)
+            write_private_json(data / FILE_NAME, added)
             run_go(go, arguments, environ)
         except (UserError, OSError) as error:
             return [
                 *lines,
-                f"warning: failed to update Go's settings: {words(error)}",
+                f"warning: failed to update Go's settings: {describe_error(error)}",
                 f"hint: run `{command}` so that `go` does not send these paths to public servers",
             ]
         lines.append(f"Ran `{command}` so that `go` does not send these paths to public servers.")
     return lines
 
 
-def remove_from_go(data: Path, still: Patterns, environ: Mapping[str, str]) -> list[str]:
+def remove_from_go(data: Path, keep: Patterns, environ: Mapping[str, str]) -> list[str]:
     """Remove the patterns that `add_to_go` added, and return the messages to show to the user.
 
     Patterns that match `keep`, those of the remaining teams, are left in place.
     """
     added = read_added(data)
-    kept = {name: [pattern for pattern in patterns if still.matches(pattern)] for name, patterns in added.items()}
-    go = find_go_itself(environ) if added != kept else None
+    kept = {name: [pattern for pattern in patterns if keep.matches(pattern)] for name, patterns in added.items()}
+    go = find_real_go(environ) if added != kept else None
     if go is None or env_file(environ) is None:
         return []
-    values, lines = _values(environ), list[str]()
+    values, lines = _saved_values(environ), list[str]()
     for name, patterns in added.items():
         removed = set(patterns).difference(kept[name])
         value = ",".join(pattern for pattern in values[name].split(",") if pattern not in removed)
@@ -115,16 +115,16 @@ def remove_from_go(data: Path, still: Patterns, environ: Mapping[str, str]) -> l
         except UserError as error:
             return [
                 *lines,
-                f"warning: failed to update Go's settings: {words(error)}",
+                f"warning: failed to update Go's settings: {describe_error(error)}",
                 f"hint: run `{command}` to remove the team's private patterns",
             ]
         lines.append(f"Ran `{command}` to remove the team's private patterns.")
     with suppress(OSError):
-        write_own(data / FILE_NAME, kept)
+        write_private_json(data / FILE_NAME, kept)
     return lines
 
 
-def route_private(data: Path, environ: Mapping[str, str], *, is_alone: bool) -> list[str]:
+def route_private(data: Path, environ: Mapping[str, str], *, is_only_proxy: bool) -> list[str]:
     """Set or unset GONOPROXY so that `go` requests private modules from the node, as it does under `p2pmods run`.
 
     It is set only if the node is the only entry in GOPROXY (`is_only_proxy`), a team shares private modules, and the
@@ -133,9 +133,9 @@ def route_private(data: Path, environ: Mapping[str, str], *, is_alone: bool) -> 
 
     Returns the messages to show to the user. Raises UserError.
     """
-    current = _values(environ)["GONOPROXY"]
-    wanted = BY_NODE if is_alone and shared_paths(data) and sys.platform != "darwin" else ""
-    if current == wanted or current not in ("", BY_NODE) or (go := find_go_itself(environ)) is None:
+    current = _saved_values(environ)["GONOPROXY"]
+    wanted = VIA_NODE if is_only_proxy and team_patterns(data) and sys.platform != "darwin" else ""
+    if current == wanted or current not in ("", VIA_NODE) or (go := find_real_go(environ)) is None:
         return []
     if not wanted:
         run_go(go, ["env", "-u", "GONOPROXY"], environ)
@@ -145,9 +145,9 @@ def route_private(data: Path, environ: Mapping[str, str], *, is_alone: bool) -> 
             "warning: the running node is too old to serve private modules to the `go` command",
             f"hint: restart the node, then run `{hint('setup --strict')}`",
         ]
-    run_go(go, ["env", "-w", f"GONOPROXY={BY_NODE}"], environ)
+    run_go(go, ["env", "-w", f"GONOPROXY={VIA_NODE}"], environ)
     return [
-        f"Set GONOPROXY={BY_NODE}, so `go` also requests private modules from the node.",
+        f"Set GONOPROXY={VIA_NODE}, so `go` also requests private modules from the node.",
         (
             "hint: if you later change GOPROXY, first run `go env -u GONOPROXY`; "
             "otherwise `go` sends private module paths to the new proxy"
@@ -155,7 +155,7 @@ def route_private(data: Path, environ: Mapping[str, str], *, is_alone: bool) -> 
     ]
 
 
-def _values(environ: Mapping[str, str]) -> dict[str, str]:
+def _saved_values(environ: Mapping[str, str]) -> dict[str, str]:
     """Return GOPROXY and the three private pattern lists from Go's env files, ignoring environment variables."""
     names = ("GOPROXY", *GO_NAMES)
     settings = GoSettings({name: value for name, value in environ.items() if name not in names})
@@ -165,14 +165,14 @@ def _values(environ: Mapping[str, str]) -> dict[str, str]:
 def is_strict(data: Path, environ: Mapping[str, str]) -> bool:
     """Return whether GOPROXY lists only this node, which knows by itself which paths are private."""
     record = read_setup_record(data)
-    return record is not None and record.strict and _values(environ)["GOPROXY"] == record.written
+    return record is not None and record.strict and _saved_values(environ)["GOPROXY"] == record.written
 
 
 def read_added(data: Path) -> dict[str, list[str]]:
     """Return the patterns that were added to each Go variable, or nothing if the record is missing or damaged."""
     try:
-        with reading(data / FILE_NAME) as file:
-            record = json.loads(file.read(MAX_FILE))
+        with open_for_reading(data / FILE_NAME) as file:
+            record = json.loads(file.read(MAX_FILE_SIZE))
         return {name: [str(pattern) for pattern in record.get(name, [])] for name in GO_NAMES}
     except (OSError, ValueError, TypeError, AttributeError, RecursionError):
         return {}

@@ -25,8 +25,8 @@ from p2pmods.system.programs import invocation
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-OLDEST_MAIN: Final = "1.21"  # The lowest `go` directive for the go.mod of the scratch project.
-DEADLINE: Final = 1800.0  # Seconds. `go` may have to download and unpack hundreds of modules.
+MIN_GO_VERSION: Final = "1.21"  # The lowest `go` directive for the go.mod of the scratch project.
+GO_TIMEOUT: Final = 1800.0  # Seconds. `go` may have to download and unpack hundreds of modules.
 # A `go list` template that prints one line per package: `PATH VERSION` of its module, or `!PACKAGE "error"`.
 _MODULE: Final = "{{with .Replace}}{{.Path}} {{.Version}}{{else}}{{.Path}} {{.Version}}{{end}}"
 _FORMAT: Final = (
@@ -34,12 +34,19 @@ _FORMAT: Final = (
     + _MODULE
     + "{{end}}{{end}}{{end}}|"
 )
-_PROGRESS: Final = ("go: downloading ", "go: finding ", "go: found ", "go: added ", "go: upgraded ", "go: warning: ")
+_PROGRESS_PREFIXES: Final = (
+    "go: downloading ",
+    "go: finding ",
+    "go: found ",
+    "go: added ",
+    "go: upgraded ",
+    "go: warning: ",
+)
 _TOOLCHAINS: Final = "golang.org/toolchain@*"
 
 
 @dataclass(frozen=True, slots=True)
-class Loaded:
+class LoadResult:
     """The result of loading packages.
 
     `packages` is their number and `modules` are the module versions that contain them, except modules in a local
@@ -49,12 +56,12 @@ class Loaded:
 
     packages: int
     modules: tuple[ModuleVersion, ...]
-    complaints: tuple[str, ...]
-    errors: tuple[str, ...] = ()
+    go_errors: tuple[str, ...]
+    package_errors: tuple[str, ...] = ()
 
     @property
     def is_complete(self) -> bool:
-        return not self.complaints
+        return not self.go_errors
 
 
 class GoLoader:
@@ -100,7 +107,7 @@ class GoLoader:
             shutil.copyfile(source, copy)
             link.symlink_to((module_cache / unpacked).absolute(), target_is_directory=True)
 
-    def load_project(self, directory: Path, *, update: bool = False) -> Loaded:
+    def load_project(self, directory: Path, *, update: bool = False) -> LoadResult:
         """Load the packages in and below `directory`, their tests, and everything that they import.
 
         With `update`, `go` also downloads the modules that go.mod and go.sum lack, and everything that `go mod tidy`
@@ -117,7 +124,7 @@ class GoLoader:
             self._run(directory, ["mod", "tidy", "-e", *copied[1:]], {})
         return loaded
 
-    def load_module(self, module: ModuleVersion, package: str) -> Loaded:
+    def load_module(self, module: ModuleVersion, package: str) -> LoadResult:
         """Load the packages of `module` as a new project would, or only `package` if that is not the module's root.
 
         Only missing files and a missing `package` count as failures, since a third-party package may have errors.
@@ -131,8 +138,8 @@ class GoLoader:
         changes = {"GOWORK": "off", "GOFLAGS": " ".join(f"'{flag}'" if " " in flag else flag for flag in kept) or " "}
         result = self._run(project, ["list", "-m", "-f", "{{.GoVersion}}", str(module)], changes)
         if result.returncode != 0:
-            return Loaded(0, (), _complaints(result.stderr))
-        version = newest([OLDEST_MAIN, result.stdout.decode("utf-8", "replace").strip()])
+            return LoadResult(0, (), _error_lines(result.stderr))
+        version = newest([MIN_GO_VERSION, result.stdout.decode("utf-8", "replace").strip()])
         (project / "go.mod").write_text(
             f"module p2pmods.invalid/new\n\ngo {version}\n\nrequire {module.path} {module.version}\n"
         )
@@ -141,10 +148,10 @@ class GoLoader:
         loaded = self._list(project, ["-e", "-mod=mod", f"{package}/..." if is_whole else package], changes)
         relevant = [
             line
-            for line in loaded.errors
+            for line in loaded.package_errors
             if self._proxy in line or (not is_whole and line.startswith(f"{package}: "))
         ]
-        return replace(loaded, complaints=loaded.complaints + tuple(relevant))
+        return replace(loaded, go_errors=loaded.go_errors + tuple(relevant))
 
     def _workspace(self, work: Path, directory: Path) -> tuple[dict[str, str], list[str]]:
         """Return the environment changes and the package patterns for a workspace.
@@ -191,10 +198,10 @@ class GoLoader:
         except ValueError:
             settings = None
         if result.returncode != 0 or not isinstance(settings, dict):
-            raise UserError("; ".join(_complaints(result.stderr)))
+            raise UserError("; ".join(_error_lines(result.stderr)))
         return settings
 
-    def _list(self, directory: Path, arguments: Sequence[str], changes: Mapping[str, str]) -> Loaded:
+    def _list(self, directory: Path, arguments: Sequence[str], changes: Mapping[str, str]) -> LoadResult:
         result = self._run(directory, ["list", "-deps", "-f", _FORMAT, *arguments], changes)
         modules: dict[ModuleVersion, None] = {}
         package_errors = []
@@ -206,8 +213,8 @@ class GoLoader:
             elif rest:
                 with contextlib.suppress(InvalidPath, InvalidVersion):
                     modules[ModuleVersion(path, rest)] = None
-        go_errors = _complaints(result.stderr) if result.returncode else ()
-        return Loaded(len(lines), tuple(modules), go_errors, tuple(package_errors))
+        go_errors = _error_lines(result.stderr) if result.returncode else ()
+        return LoadResult(len(lines), tuple(modules), go_errors, tuple(package_errors))
 
     def _run(
         self, directory: Path, arguments: Sequence[str], changes: Mapping[str, str]
@@ -220,23 +227,23 @@ class GoLoader:
                 env=environ,
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
-                timeout=DEADLINE,
+                timeout=GO_TIMEOUT,
                 check=False,
             )
         except subprocess.TimeoutExpired as error:
-            raise UserError(f"`go {arguments[0]}` timed out after {DEADLINE:.0f} s") from error
+            raise UserError(f"`go {arguments[0]}` timed out after {GO_TIMEOUT:.0f} s") from error
         except OSError as error:
             raise UserError(f"cannot run {self._go}: {error.strerror or error}") from error
 
 
-def _complaints(stderr: bytes) -> tuple[str, ...]:
+def _error_lines(stderr: bytes) -> tuple[str, ...]:
     """Return the lines that `go` printed, without progress messages.
 
     An indented line is joined to the previous one.
     """
     found: list[str] = []
     for line in stderr.decode("utf-8", "replace").splitlines():
-        if line.startswith(_PROGRESS) or not line.strip():
+        if line.startswith(_PROGRESS_PREFIXES) or not line.strip():
             continue
         if line[0].isspace() and found:
             found[-1] = f"{found[-1]} {printable(line.strip(), 500)}"

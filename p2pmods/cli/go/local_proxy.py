@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
 from p2pmods.api.routes import BadRoute, FileRoute, parse_route
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -25,21 +25,21 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
 
-IDLE: Final = 60.0  # Seconds after which an idle connection is closed.
+IDLE_TIMEOUT: Final = 60.0  # Seconds after which an idle connection is closed.
 
 
-class LocalFiles:
+class LocalProxyFiles:
     """Finds requested files in `roots`, in order, and records the outcome of each request.
 
     `served` and `missing` are the module files that were and were not found. `missed_lookup` is whether a version
     list, a query or a checksum database file was missing.
     """
 
-    def __init__(self, places: Sequence[Path]) -> None:
-        self.places = tuple(places)
-        self.given: dict[FileKey, None] = {}
-        self.lacked: dict[FileKey, None] = {}
-        self.lacks_answers = False
+    def __init__(self, roots: Sequence[Path]) -> None:
+        self.roots = tuple(roots)
+        self.served: dict[FileKey, None] = {}
+        self.missing: dict[FileKey, None] = {}
+        self.missed_lookup = False
 
     def find(self, path: str) -> Path | None:
         """Return the file for a percent-decoded request path without its leading slash, or None."""
@@ -50,18 +50,18 @@ class LocalFiles:
         parts = path.split("/")
         if any(part in ("", ".", "..") or "\\" in part or "\0" in part for part in parts):
             return None
-        found = next((file for root in self.places if (file := root.joinpath(*parts)).is_file()), None)
+        found = next((file for root in self.roots if (file := root.joinpath(*parts)).is_file()), None)
         if isinstance(route, FileRoute):
-            (self.lacked if found is None else self.given)[route.key] = None
+            (self.missing if found is None else self.served)[route.key] = None
         elif found is None:
-            self.lacks_answers = True
+            self.missed_lookup = True
         return found
 
 
 @contextlib.contextmanager
-def local_proxy(places: Sequence[Path]) -> Iterator[tuple[str, LocalFiles]]:
+def local_proxy(roots: Sequence[Path]) -> Iterator[tuple[str, LocalProxyFiles]]:
     """Run the proxy during the block. Yield its URL, which contains a secret token, and the record of requests."""
-    files = LocalFiles(places)
+    files = LocalProxyFiles(roots)
     token = secrets.token_urlsafe(16)
     server = _Server(("127.0.0.1", 0), _Handler)
     server.files, server.token = files, token
@@ -81,7 +81,7 @@ class _Server(ThreadingHTTPServer):
     daemon_threads = True
     block_on_close = False
     request_queue_size = 128
-    files: LocalFiles
+    files: LocalProxyFiles
     token: str
 
     def handle_error(self, request: Any, client_address: Any) -> None:
@@ -93,31 +93,31 @@ class _Handler(BaseHTTPRequestHandler):
 
     server: _Server
     protocol_version = "HTTP/1.1"
-    timeout = IDLE
+    timeout = IDLE_TIMEOUT
     disable_nagle_algorithm = True
 
     def do_GET(self) -> None:
         token, _, path = unquote(self.path).removeprefix("/").partition("/")
         if not secrets.compare_digest(token.encode(), self.server.token.encode()):
-            self._answer(HTTPStatus.NOT_FOUND, b"")
+            self._respond(HTTPStatus.NOT_FOUND, b"")
         elif path.startswith("sumdb/") and path.endswith("/supported"):
-            self._answer(HTTPStatus.OK, b"")  # Otherwise `go` would contact the checksum database directly.
+            self._respond(HTTPStatus.OK, b"")  # Otherwise `go` would contact the checksum database directly.
         elif (found := self.server.files.find(path)) is None:
-            self._answer(HTTPStatus.NOT_FOUND, b"not on this machine\n")
+            self._respond(HTTPStatus.NOT_FOUND, b"not on this machine\n")
         else:
-            self._give(found)
+            self._send_file(found)
 
-    def _answer(self, status: HTTPStatus, body: bytes) -> None:
+    def _respond(self, status: HTTPStatus, body: bytes) -> None:
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
 
-    def _give(self, path: Path) -> None:
+    def _send_file(self, path: Path) -> None:
         try:
-            file = reading(path)
+            file = open_for_reading(path)
         except OSError:
-            self._answer(HTTPStatus.NOT_FOUND, b"cannot be read\n")
+            self._respond(HTTPStatus.NOT_FOUND, b"cannot be read\n")
             return
         with file:
             length = file.seek(0, 2)

@@ -22,16 +22,16 @@ if TYPE_CHECKING:
 MAX_RECORDS: Final = 200_000  # Maximum number of record files examined in one cache.
 
 
-def refuse_public(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> None:
+def reject_public_patterns(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> None:
     """Raise UserError if a pattern matches a known public module that Go's settings do not already treat as private.
 
     Members of a team with that pattern would get the module without verification against the checksum database.
     """
     go = GoSettings(environ)
     private = Patterns(go.get("GONOSUMDB") or go.get("GOPRIVATE"))
-    cache = go.like_go_env()["GOMODCACHE"]
+    cache = go.emulate_go_env()["GOMODCACHE"]
     for root in (data / "modules", Path(cache or "/nowhere", "cache", "download")):
-        for path in _recorded(root / "sumdb" / DEFAULT_SUMDB / "lookup"):
+        for path in _recorded_paths(root / "sumdb" / DEFAULT_SUMDB / "lookup"):
             if patterns.matches(path) and not private.matches(path):
                 pattern = next(part for part in str(patterns).split(",") if Patterns(part).matches(path))
                 raise UserError(
@@ -41,7 +41,7 @@ def refuse_public(data: Path, patterns: Patterns, environ: Mapping[str, str]) ->
                 )
 
 
-def _recorded(directory: Path) -> Iterator[str]:
+def _recorded_paths(directory: Path) -> Iterator[str]:
     """Yield the paths of the modules that have a record in `directory`."""
     files = (Path(parent, name) for parent, _, names in os.walk(directory) for name in names)
     for file in islice(files, MAX_RECORDS):

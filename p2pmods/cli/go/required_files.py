@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Needs:
+class RequiredFiles:
     """The files that a build needs.
 
     `files` are those in go.sum. `toolchain` is the name of a toolchain that `go` would have to download, if any, and
@@ -38,7 +38,7 @@ class Needs:
         return self.files if self.toolchain_file is None else (*self.files, self.toolchain_file)
 
 
-def no_project(directory: Path) -> UserError:
+def no_project_error(directory: Path) -> UserError:
     """Return the error for a directory that belongs to no Go project."""
     return UserError(
         f"no go.mod or go.sum found in {directory.absolute()} or any parent directory"
@@ -46,16 +46,16 @@ def no_project(directory: Path) -> UserError:
     )
 
 
-def needs_of(files: GoFiles, environ: Mapping[str, str]) -> Needs:
+def find_required_files(files: GoFiles, environ: Mapping[str, str]) -> RequiredFiles:
     """Return the files of every go.sum line and the toolchain, or only the toolchain if the modules are vendored.
 
     Raises UserError if a go.mod requires a module that no go.sum lists.
     """
     project = files.read()
     mods, sums, required = project.mods, project.sums, project.required
-    name, file = toolchain_of(files, mods, environ)
+    name, file = required_toolchain(files, mods, environ)
     if files.is_vendored:
-        return Needs((), name, file)
+        return RequiredFiles((), name, file)
     keys = listed_files(sums)
     if not keys and required:
         raise UserError(f"{files.root} has dependencies but no go.sum\nhint: run `go mod tidy` first")
@@ -63,7 +63,7 @@ def needs_of(files: GoFiles, environ: Mapping[str, str]) -> Needs:
     unlisted = next((f"{path}@{query}" for mod in mods for path, query in mod.queries), unlisted)
     if unlisted is not None:
         raise UserError(f"{files.root}: missing go.sum entry for {unlisted}\nhint: run `go mod tidy` first")
-    return Needs(tuple(keys), name, file)
+    return RequiredFiles(tuple(keys), name, file)
 
 
 def listed_files(sums: GoSum) -> list[FileKey]:
@@ -77,13 +77,13 @@ def listed_files(sums: GoSum) -> list[FileKey]:
     return keys
 
 
-def toolchain_of(
+def required_toolchain(
     files: GoFiles, mods: list[ModFile], environ: Mapping[str, str]
 ) -> tuple[str | None, FileKey | None]:
     """Return the name and zip of the toolchain that `go` would download for these main modules, if any."""
     if files.work is not None:  # In a workspace, only the toolchain line of go.work counts.
         mods = [load_go_mod(files.work), *(replace(mod, toolchain=None) for mod in mods)]
-    local = go_of_machine(environ)
+    local = installed_go(environ)
     name = needed_toolchain(mods, local, GoSettings(environ).get("GOTOOLCHAIN"))
     if name is None or look_path(name, environ):
         return None, None
@@ -93,7 +93,7 @@ def toolchain_of(
         raise UserError(f"invalid toolchain {name}: {error}") from error
 
 
-def go_of_machine(environ: Mapping[str, str]) -> LocalGo:
+def installed_go(environ: Mapping[str, str]) -> LocalGo:
     """Return the version and platform of the `go` command that `environ` finds, or `no_go()` if there is none."""
     from p2pmods.gocmd.env import find_go, read_go_env
 

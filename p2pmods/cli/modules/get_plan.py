@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.go.required_files import no_project, toolchain_of
+from p2pmods.cli.go.required_files import no_project_error, required_toolchain
 from p2pmods.cli.modules.targets import LATEST, split_target
 from p2pmods.errors import InvalidPath, InvalidVersion, UsageError, printable
 from p2pmods.gocmd.project import find_go_files, load_go_mod, read_sums
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.gomod.latest_version import is_of_list
+from p2pmods.gomod.latest_version import is_list_query
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
-from p2pmods.gomod.paths import check_path, paths_above, split_path_version
+from p2pmods.gomod.paths import check_path, module_path_prefixes, split_path_version
 from p2pmods.gomod.semver import canonical
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class Query:
 
     path: str
     query: str
-    is_typed: bool = True
+    is_from_user: bool = True
 
     def __str__(self) -> str:
         return f"{self.path}@{self.query}"
@@ -58,7 +58,7 @@ class Query:
 
     def parents(self) -> Iterator[Query]:
         """Yield the same query for each parent path, since `path` may be a package within a module."""
-        for path in paths_above(self.path) if self.is_typed else ():
+        for path in module_path_prefixes(self.path) if self.is_from_user else ():
             yield Query(path, self.query)
 
 
@@ -95,7 +95,7 @@ class GetPlan:
         self.files.update(dict.fromkeys(keys))
         return new
 
-    def name(self, module: ModuleVersion, path: str) -> list[FileKey]:
+    def add_named(self, module: ModuleVersion, path: str) -> list[FileKey]:
         """Add `module`, which contains the import path `path` from the command line, and return its new files."""
         self.named[module] = path
         return self.add(module)
@@ -121,8 +121,8 @@ def plan_targets(targets: Iterable[str]) -> GetPlan:
     plan = GetPlan()
     for target in targets:
         path = Path(target)
-        if target == "all" or (target.endswith("...") and _is_directory(_above(target))):
-            _add_directory(plan, _above(target), os.environ)
+        if target == "all" or (target.endswith("...") and _is_directory(_pattern_directory(target))):
+            _add_directory(plan, _pattern_directory(target), os.environ)
         elif _is_directory(path):
             _add_directory(plan, path, os.environ)
         elif path.name == "go.work":
@@ -143,7 +143,7 @@ def _is_directory(path: Path) -> bool:
         return False
 
 
-def _above(pattern: str) -> Path:
+def _pattern_directory(pattern: str) -> Path:
     """Return the directory of a package pattern such as `./...` or `all`."""
     return Path(pattern.removesuffix("...") if pattern != "all" else ".")
 
@@ -166,13 +166,13 @@ def _add_module(plan: GetPlan, target: str) -> None:
             raise UsageError(str(error)) from error
         _add_query(plan, Query(path, version))
     else:
-        plan.name(module, path)
+        plan.add_named(module, path)
 
 
 def _add_query(plan: GetPlan, query: Query) -> None:
     try:
         check_path(query.path)
-        _ = query.list_path if is_of_list(query.query) else query.url_path
+        _ = query.list_path if is_list_query(query.query) else query.url_path
     except (InvalidPath, InvalidVersion) as error:
         raise UsageError(str(error)) from error
     plan.queries.append(query)
@@ -182,7 +182,7 @@ def _add_directory(plan: GetPlan, directory: Path, environ: Mapping[str, str], *
     """Add the files in go.sum, the `.info` of every zip (`go mod download` requests it), and the toolchain."""
     files = find_go_files(directory, environ)
     if files is None:
-        raise no_project(directory)
+        raise no_project_error(directory)
     project = files.read()
     mods, sums, required = project.mods, project.sums, project.required
     if files.sums:
@@ -195,7 +195,7 @@ def _add_directory(plan: GetPlan, directory: Path, environ: Mapping[str, str], *
         # A project without requirements may be new, and only `go` can find what its code imports.
         is_listed = bool(required) and not has_modfile and all(sums.zip_h1(module) is not None for module in required)
         plan.projects[directory] = is_listed and not has_queries
-    _, toolchain = toolchain_of(files, mods, environ)
+    _, toolchain = required_toolchain(files, mods, environ)
     if toolchain is not None:
         plan.files[toolchain] = None
 
@@ -210,7 +210,7 @@ def _add_queries(plan: GetPlan, mods: Iterable[ModFile]) -> bool:
     """Add the requirements in `mods` that have a query instead of a version. Return whether there were any."""
     found = dict.fromkeys(named for mod in mods for named in mod.queries)
     for path, query in found:
-        _add_query(plan, Query(path, LATEST if query == "upgrade" else query, is_typed=False))
+        _add_query(plan, Query(path, LATEST if query == "upgrade" else query, is_from_user=False))
     return bool(found)
 
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.go.loader import GoLoader, Loaded
+from p2pmods.cli.go.loader import GoLoader, LoadResult
 from p2pmods.cli.report.failures import MAX_SOURCES
-from p2pmods.cli.report.session_progress import SessionText
+from p2pmods.cli.report.session_progress import SessionProgressText
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import warn
-from p2pmods.cli.terminal.progress import shown_while
+from p2pmods.cli.terminal.progress import live_text
 from p2pmods.errors import printable
-from p2pmods.gocmd.env import find_go_itself
+from p2pmods.gocmd.env import find_real_go
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.cli.modules.get_plan import GetPlan
 
-_NEEDED: Final = (".mod", ".zip")
+_REQUIRED_SUFFIXES: Final = (".mod", ".zip")
 _NO_PACKAGE: Final = "does not contain package"
 
 
@@ -44,28 +44,28 @@ def prefetch_with_go(
     projects = [directory for directory, is_listed in plan.projects.items() if has_optional_failure or not is_listed]
     if not named and not projects:
         return [], failed
-    go = find_go_itself(os.environ)
+    go = find_real_go(os.environ)
     if go is None:
         warn("`go` command not found, so only the modules listed in go.mod and go.sum were downloaded")
         return [], failed
-    with shown_while(SessionText("loading packages", session)):
+    with live_text(SessionProgressText("loading packages", session)):
         loaded = _load(go, named, projects, session)
     if all(result.is_complete and result.packages for result in loaded.values()):
         failed = {name: reason for name, reason in failed.items() if name not in optional}
     else:
         # If no file is missing, then `go` failed for lack of a version list or a query.
-        is_refused = any(session.url in line for result in loaded.values() for line in result.complaints)
-        needed = _missing(session, _NEEDED) or (_missing(session, ("",)) if is_refused else {})
+        is_refused = any(session.url in line for result in loaded.values() for line in result.go_errors)
+        needed = _missing(session, _REQUIRED_SUFFIXES) or (_missing(session, ("",)) if is_refused else {})
         missing = {name: reason for name, reason in needed.items() if name not in plan.dropped}
         failed = {**missing, **failed, **_unknown_packages(loaded)}
         if not failed:
-            _note_complaints(loaded)
+            _warn_of_go_errors(loaded)
     return [module for result in loaded.values() for module in result.modules], failed
 
 
 def _load(
     go: Path, named: dict[ModuleVersion, str], projects: list[Path], session: ProxySession
-) -> dict[str, Loaded]:
+) -> dict[str, LoadResult]:
     loaded = {}
     with scratch_directory("go") as scratch:
         loader = GoLoader(go, session.url, scratch, {**os.environ, **session.go_variables(os.environ)})
@@ -87,13 +87,13 @@ def _reason(item: dict[str, Any]) -> str:
     return printable("; ".join([item["reason"].removeprefix(f"{item['name']}: "), *tried]))
 
 
-def _unknown_packages(loaded: dict[str, Loaded]) -> dict[str, str]:
+def _unknown_packages(loaded: dict[str, LoadResult]) -> dict[str, str]:
     """Return the errors for import paths whose module version exists but has no such package."""
-    return {name: line for name, result in loaded.items() for line in result.complaints if _NO_PACKAGE in line}
+    return {name: line for name, result in loaded.items() for line in result.go_errors if _NO_PACKAGE in line}
 
 
-def _note_complaints(loaded: dict[str, Loaded]) -> None:
+def _warn_of_go_errors(loaded: dict[str, LoadResult]) -> None:
     """Print the errors from `go` as warnings. Every file was downloaded, so they are problems in the project."""
     for name, result in loaded.items():
-        if result.complaints:
-            warn(f"downloaded all modules for {printable(name, 500)}, but `go` reports: {result.complaints[0]}")
+        if result.go_errors:
+            warn(f"downloaded all modules for {printable(name, 500)}, but `go` reports: {result.go_errors[0]}")

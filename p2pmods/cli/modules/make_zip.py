@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.modules.source_tree import ModuleTree
     from p2pmods.gomod.zipfiles import SourceFile
 
-PIECE: Final = 256 << 10  # Bytes that are compressed at a time.
+CHUNK_SIZE: Final = 256 << 10  # Bytes that are compressed at a time.
 _GO_MOD: Final = b"go.mod"
 
 
@@ -32,7 +32,7 @@ def module_zip(tree: ModuleTree, version: str) -> Iterator[tuple[ModuleVersion, 
     text = _read_go_mod(tree)
     try:
         mod = parse_go_mod(text)
-        module = _name(mod, version)
+        module = _module_version(mod, version)
         if is_pseudo_version(version):
             tree.check_pseudo_version(module.path, version)
         chosen = choose_files(tree.files, mod.go)
@@ -55,7 +55,7 @@ def _read_go_mod(tree: ModuleTree) -> bytes:
     return tree.read_go_mod()
 
 
-def _name(mod: ModFile, version: str) -> ModuleVersion:
+def _module_version(mod: ModFile, version: str) -> ModuleVersion:
     try:
         return ModuleVersion(mod.module_path, version)
     except InvalidPath as error:
@@ -101,7 +101,7 @@ def _write(file: IO[bytes], module: ModuleVersion, tree: ModuleTree, chosen: lis
 
 
 def _copy(name: bytes, size: int, content: IO[bytes], packed: IO[bytes]) -> None:
-    while size and (data := content.read(min(size, PIECE))):
+    while size and (data := content.read(min(size, CHUNK_SIZE))):
         packed.write(data)
         size -= len(data)
     if size or content.read(1):

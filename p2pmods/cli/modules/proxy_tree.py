@@ -14,9 +14,9 @@ import shutil
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from p2pmods.errors import UserError, printable, words
+from p2pmods.errors import UserError, describe_error, printable
 from p2pmods.store.datadir import fs
-from p2pmods.store.datadir.layout import VERSIONS, parse_names
+from p2pmods.store.datadir.layout import VERSIONS_DIR, parse_names
 from p2pmods.system.files import open_file
 
 if TYPE_CHECKING:
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
 
 MAX_ENTRIES: Final = 3_000_000  # Maximum number of directory entries examined in the search for modules.
-PART: Final = ".part"  # Suffix of a file that is still being written.
-UNSYNCED: Final = 16 << 20  # Bytes that may be written before they are synced to the disk.
+PARTIAL_SUFFIX: Final = ".part"  # Suffix of a file that is still being written.
+MAX_UNSYNCED_BYTES: Final = 16 << 20  # Bytes that may be written before they are synced to the disk.
 T = TypeVar("T")
 _ELEMENT: Final = re.compile(r"[a-z0-9_~!-][a-z0-9._~!-]*")  # One element of an escaped module path.
 
@@ -51,26 +51,26 @@ class ProxyTree:
 
     def check_writable(self) -> None:
         """Raise UserError if no file can be created in the directory."""
-        name = f"p2pmods{PART}"
+        name = f"p2pmods{PARTIAL_SUFFIX}"
         try:
             os.close(self._create(self.root / name))
         except OSError as error:
-            raise UserError(f"cannot write to {self._shown}: {words(error)}") from error
+            raise UserError(f"cannot write to {self._printable_root}: {describe_error(error)}") from error
         fs.remove(self.root / name)
 
-    def check_room(self, files: Iterable[tuple[str, int]]) -> None:
+    def check_free_space(self, files: Iterable[tuple[str, int]]) -> None:
         """Raise UserError unless there is space for `files`, given as names and sizes.
 
         Files that already exist with the right size do not count.
         """
-        block = self._doing("", lambda: os.statvfs(self.root).f_frsize) if hasattr(os, "statvfs") else 4096
+        block = self._with_user_error("", lambda: os.statvfs(self.root).f_frsize) if hasattr(os, "statvfs") else 4096
         missing = sum(-(-length // block) * block for name, length in files if self._size(name) != length)
-        free = self._doing("", lambda: shutil.disk_usage(self.root).free)
+        free = self._with_user_error("", lambda: shutil.disk_usage(self.root).free)
         if missing > free:
             from p2pmods.cli.terminal.output import size
 
             raise UserError(
-                f"not enough space in {self._shown}: {size(missing)} needed, {size(free)} free"
+                f"not enough space in {self._printable_root}: {size(missing)} needed, {size(free)} free"
                 "\nhint: free up some space, or use a larger disk"
             )
 
@@ -86,7 +86,7 @@ class ProxyTree:
             return file.read(limit) if status.st_size <= limit else b""
         return b""
 
-    def has(self, name: str, pieces: Iterable[bytes]) -> bool:
+    def has(self, name: str, chunks: Iterable[bytes]) -> bool:
         """Return whether the file exists with exactly this content, and is not behind a link that leaves the tree."""
         if not fs.is_inside(self.root, self.root / name):
             return False
@@ -95,12 +95,12 @@ class ProxyTree:
         except OSError:
             return False
         with os.fdopen(descriptor, "rb") as file, suppress(OSError):
-            return all(file.read(len(chunk)) == chunk for chunk in pieces) and not file.read(1)
+            return all(file.read(len(chunk)) == chunk for chunk in chunks) and not file.read(1)
         return False
 
-    def write(self, name: str, pieces: Iterable[bytes]) -> None:
+    def write(self, name: str, chunks: Iterable[bytes]) -> None:
         """Write a file atomically. Raises UserError if that fails."""
-        self._doing(name, lambda: self._write(self.root / name, pieces))
+        self._with_user_error(name, lambda: self._write(self.root / name, chunks))
 
     def put(self, name: str, data: bytes) -> bool:
         """Write a small file unless it already exists with this content. Return whether it was written."""
@@ -114,9 +114,9 @@ class ProxyTree:
 
         Small files are synced in batches, because syncing each alone would take a USB drive about ten milliseconds.
         """
-        self._doing("", self._sync)
+        self._with_user_error("", self._sync)
 
-    def module_files(self, most: int = MAX_ENTRIES) -> list[FileKey]:
+    def module_files(self, max_entries: int = MAX_ENTRIES) -> list[FileKey]:
         """Return the module files in the tree. Links, and names that cannot belong to a module, are skipped.
 
         Raises UserError after examining more than `max_entries` names.
@@ -129,26 +129,26 @@ class ProxyTree:
             with suppress(OSError), os.scandir(self.root / path) as entries:  # Skip a damaged directory.
                 for entry in entries:
                     seen += 1
-                    if seen > most:
+                    if seen > max_entries:
                         raise UserError(
-                            f"cannot search {self._shown}: too many files"
+                            f"cannot search {self._printable_root}: too many files"
                             "\nhint: specify the directory that contains the modules"
                         )
-                    if path.endswith(f"/{VERSIONS}"):
+                    if path.endswith(f"/{VERSIONS_DIR}"):
                         names += [entry.name] if entry.is_file(follow_symlinks=False) else []
                     elif _may_lead_to_modules(path, entry.name) and entry.is_dir(follow_symlinks=False):
                         pending.append(f"{path}/{entry.name}".lstrip("/"))
-            found += [key for key, _ in parse_names(path.removesuffix(f"/{VERSIONS}"), names)]
+            found += [key for key, _ in parse_names(path.removesuffix(f"/{VERSIONS_DIR}"), names)]
         return sorted(found)
 
-    def is_there(self) -> bool:
+    def is_readable(self) -> bool:
         """Return whether the disk can still be read."""
         with suppress(OSError), os.scandir(self.root) as entries:
             return next(entries, None) is not None
         return False
 
     @property
-    def _shown(self) -> str:
+    def _printable_root(self) -> str:
         return printable(str(self.root), 500)
 
     def _size(self, name: str) -> int | None:
@@ -158,15 +158,15 @@ class ProxyTree:
             return None
         return status.st_size if fs.is_regular(status) else None
 
-    def _write(self, path: Path, pieces: Iterable[bytes]) -> None:
+    def _write(self, path: Path, chunks: Iterable[bytes]) -> None:
         if self.root.stat().st_dev != self._device:  # The drive is gone, and only its mount point is left.
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
         fs.make_directories(self.root, path.parent, mode=0o755, is_synced=False)
-        part = path.with_name(path.name + PART)
+        part = path.with_name(path.name + PARTIAL_SUFFIX)
         descriptor = self._create(part)
         try:
             try:
-                for chunk in pieces:
+                for chunk in chunks:
                     fs.write_all(descriptor, chunk)
                     self._unsynced_bytes += len(chunk)
             finally:
@@ -176,7 +176,7 @@ class ProxyTree:
             fs.remove(part)
             raise
         self._unsynced.append(path)
-        if self._unsynced_bytes > UNSYNCED:
+        if self._unsynced_bytes > MAX_UNSYNCED_BYTES:
             self._sync()
 
     def _sync(self) -> None:
@@ -196,22 +196,24 @@ class ProxyTree:
             part.chmod(0o644)
         return descriptor
 
-    def _doing(self, name: str, action: Callable[[], T]) -> T:
+    def _with_user_error(self, name: str, action: Callable[[], T]) -> T:
         """Call `action`, and turn an OSError into a UserError that explains why `name` could not be written."""
         try:
             return action()
         except OSError as error:
             # exFAT over FUSE also reports this for a name that it cannot store.
             is_missing = error.errno == errno.ENOENT
-            if ":" in name and (error.errno == errno.EINVAL or (is_missing and self.is_there())):
+            if ":" in name and (error.errno == errno.EINVAL or (is_missing and self.is_readable())):
                 why = f"FAT and exFAT do not allow the file name {printable(name)}"
                 advice = "use a disk with another file system"
             else:
-                why = "the disk was disconnected" if is_missing else words(error)
+                why = "the disk was disconnected" if is_missing else describe_error(error)
                 advice = "check the disk, then run the command again to resume the export"
-            raise UserError(f"cannot write to {self._shown}: {why}\nhint: {advice}") from error
+            raise UserError(f"cannot write to {self._printable_root}: {why}\nhint: {advice}") from error
 
 
 def _may_lead_to_modules(path: str, name: str) -> bool:
     """Return whether `name` in the directory `path` can be `@v` or part of a module path."""
-    return (path != "" and name == VERSIONS) or (_ELEMENT.fullmatch(name) is not None and (path != "" or "." in name))
+    return (path != "" and name == VERSIONS_DIR) or (
+        _ELEMENT.fullmatch(name) is not None and (path != "" or "." in name)
+    )

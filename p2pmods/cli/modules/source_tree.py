@@ -17,21 +17,23 @@ from p2pmods.errors import UserError, printable
 from p2pmods.gomod.paths import split_path_version
 from p2pmods.gomod.semver import pseudo_version_base
 from p2pmods.gomod.zipfiles import SourceFile
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 from p2pmods.system.programs import invocation
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-GIT_DEADLINE: Final = 120.0  # Seconds. `git status` is slow on a huge tree with a cold disk cache.
+GIT_TIMEOUT: Final = 120.0  # Seconds. `git status` is slow on a huge tree with a cold disk cache.
 _RFC3339: Final = "%Y-%m-%dT%H:%M:%SZ"
 _GO_MOD: Final = b"go.mod"
 _LICENSE: Final = b"LICENSE"
-_OTHER_SYSTEMS: Final = (".hg", ".svn", ".bzr", ".fslckout")
-_SKIPPED: Final = frozenset({".bzr", ".git", ".hg", ".svn"})
+_OTHER_VCS_MARKERS: Final = (".hg", ".svn", ".bzr", ".fslckout")
+_VCS_DIRECTORIES: Final = frozenset({".bzr", ".git", ".hg", ".svn"})
 # Variables that a Git hook sets for its own repository, which may not be the module's.
-_OF_A_HOOK: Final = frozenset({"GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_PREFIX", "GIT_OBJECT_DIRECTORY"})
+_HOOK_VARIABLES: Final = frozenset(
+    {"GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_PREFIX", "GIT_OBJECT_DIRECTORY"}
+)
 
 Content = tuple[bytes, int, IO[bytes]]  # A file's name, size and data.
 
@@ -67,7 +69,7 @@ def open_tree(directory: Path) -> ModuleTree:
     for ancestor in (directory, *directory.parents):
         if (ancestor / ".git").exists():
             return GitTree(directory)
-        other = next((name for name in _OTHER_SYSTEMS if (ancestor / name).exists()), None)
+        other = next((name for name in _OTHER_VCS_MARKERS if (ancestor / name).exists()), None)
         if other is not None:
             raise UserError(
                 f"cannot publish from {ancestor}: found {other}, but only Git repositories are supported"
@@ -97,7 +99,7 @@ class DirectoryTree:
             for entry in entries:
                 name = prefix + os.fsencode(entry.name)
                 if entry.is_dir(follow_symlinks=False):
-                    pending += [(directory / entry.name, name + b"/")] if entry.name not in _SKIPPED else []
+                    pending += [(directory / entry.name, name + b"/")] if entry.name not in _VCS_DIRECTORIES else []
                 elif entry.is_file(follow_symlinks=False):
                     yield SourceFile(name, entry.stat().st_size)
 
@@ -106,7 +108,7 @@ class DirectoryTree:
 
     def contents(self) -> Iterator[Content]:
         for file in self.files:
-            with reading(self._directory / os.fsdecode(file.name)) as opened:
+            with open_for_reading(self._directory / os.fsdecode(file.name)) as opened:
                 yield file.name, file.size, opened
 
     def check_pseudo_version(self, path: str, version: str) -> None:
@@ -122,12 +124,14 @@ class GitTree:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._commit, seconds = self._git("log", "-1", "--no-show-signature", "--format=%H %ct").decode().split()
-        self._at = time.gmtime(int(seconds))
-        self.time = time.strftime(_RFC3339, self._at)
+        self._commit_time = time.gmtime(int(seconds))
+        self.time = time.strftime(_RFC3339, self._commit_time)
         self._check_clean()
         self._prefix = self._git("rev-parse", "--show-prefix").removesuffix(b"\n")
         self.files = self._list(f"{self._commit}:{os.fsdecode(self._prefix.rstrip(b'/'))}")
-        self._license = [] if not self._prefix or any(file.name == _LICENSE for file in self.files) else self._above()
+        self._license = (
+            [] if not self._prefix or any(file.name == _LICENSE for file in self.files) else self._root_license()
+        )
         self.files += self._license
 
     def _check_clean(self) -> None:
@@ -150,7 +154,7 @@ class GitTree:
                     files.append(SourceFile(name, int(size), is_regular=mode != b"120000"))
         return files
 
-    def _above(self) -> list[SourceFile]:
+    def _root_license(self) -> list[SourceFile]:
         """Return the repository's LICENSE, for a module without one. If it is a link, `go` uses the link's text."""
         found = self._list(self._commit, os.fsdecode(_LICENSE))
         return [SourceFile(file.name, file.size) for file in found if file.name == _LICENSE]
@@ -211,7 +215,7 @@ class GitTree:
 
     def check_pseudo_version(self, path: str, version: str) -> None:
         """Validate a pseudo-version as modfetch.codeRepo.validatePseudoVersion does."""
-        stamp = f"{time.strftime('%Y%m%d%H%M%S', self._at)}-{self._commit[:12]}"
+        stamp = f"{time.strftime('%Y%m%d%H%M%S', self._commit_time)}-{self._commit[:12]}"
         if not version.endswith(stamp):
             raise UserError(
                 f"pseudo-version {version} does not match the last commit\nhint: use a version that ends in {stamp}"
@@ -247,7 +251,7 @@ class GitTree:
                 env=_environment(),
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
-                timeout=GIT_DEADLINE,
+                timeout=GIT_TIMEOUT,
                 check=False,
             )
         except FileNotFoundError as error:
@@ -256,7 +260,7 @@ class GitTree:
                 "\nhint: install Git, or add it to PATH"
             ) from error
         except subprocess.TimeoutExpired as error:
-            raise UserError(f"`git {arguments[0]}` timed out after {GIT_DEADLINE:.0f} s") from error
+            raise UserError(f"`git {arguments[0]}` timed out after {GIT_TIMEOUT:.0f} s") from error
         if result.returncode != 0:
             raise UserError(f"`git {arguments[0]}` failed: {_one_line(result.stderr)}")
         return result.stdout
@@ -267,9 +271,9 @@ def _environment() -> dict[str, str]:
 
     Without it, a user who has Git LFS would get different files than they do.
     """
-    inherited = {name: value for name, value in os.environ.items() if name not in _OF_A_HOOK}
+    inherited = {name: value for name, value in os.environ.items() if name not in _HOOK_VARIABLES}
     return {**inherited, "GIT_LFS_SKIP_SMUDGE": "1", "GIT_OPTIONAL_LOCKS": "0", "LC_ALL": "C"}
 
 
-def _one_line(complaint: bytes) -> str:
-    return printable(" ".join(complaint.decode("utf-8", "replace").split()).removeprefix("fatal: "), 500)
+def _one_line(stderr: bytes) -> str:
+    return printable(" ".join(stderr.decode("utf-8", "replace").split()).removeprefix("fatal: "), 500)

@@ -11,11 +11,15 @@ from p2pmods.gomod.semver import is_valid
 
 LATEST: Final = "latest"
 _SCHEME: Final = re.compile(r"[a-z][a-z0-9+.-]*://", re.IGNORECASE)
-_CLONE: Final = re.compile(r"[\w.-]+@(?P<host>[\w-]+(?:\.[\w-]+)+):(?P<path>[^:]+)")  # git@host:team/repo.git
+_SSH_CLONE_URL: Final = re.compile(r"[\w.-]+@(?P<host>[\w-]+(?:\.[\w-]+)+):(?P<path>[^:]+)")  # git@host:team/repo.git
 # Web pages of a repository: `/tree/REF/DIRECTORY`, `/-/tree/REF`, `/releases/tag/REF`, `/commit/REF`.
-_PAGE: Final = re.compile(r"/(?:-/)?(?:tree|releases/tag|releases|tags|commit)/(?P<ref>[^/]+)(?P<below>/.*)?\Z")
+_REPOSITORY_PAGE: Final = re.compile(
+    r"/(?:-/)?(?:tree|releases/tag|releases|tags|commit)/(?P<ref>[^/]+)(?P<below>/.*)?\Z"
+)
 _INNER_VERSION: Final = re.compile(r"@(?P<version>[^/@]+)(?P<below>/.*)\Z")  # `module@version/package`
-_DOCUMENTATION: Final = "pkg."  # Host prefix of documentation sites, whose URLs have the import path after the host.
+_DOCS_HOST_PREFIX: Final = (
+    "pkg."  # Host prefix of documentation sites, whose URLs have the import path after the host.
+)
 
 
 def parse_module_version(text: str) -> ModuleVersion:
@@ -36,7 +40,7 @@ def split_target(text: str) -> tuple[str, str]:
 
     The default query is `latest`, and `1.2.3` means `v1.2.3`.
     """
-    path, at, version = _plain(text).rpartition("@")
+    path, at, version = _url_to_target(text).rpartition("@")
     if not at:
         path, version = version, LATEST
     if version[:1].isdigit() and "." in version and is_valid(f"v{version}"):
@@ -46,9 +50,9 @@ def split_target(text: str) -> tuple[str, str]:
     return path.removesuffix("/..."), version
 
 
-def _plain(text: str) -> str:
+def _url_to_target(text: str) -> str:
     """Convert a URL to `path@version`. Any other text is returned unchanged."""
-    clone = _CLONE.fullmatch(text)
+    clone = _SSH_CLONE_URL.fullmatch(text)
     if clone is not None:
         return f"{clone['host']}/{clone['path'].strip('/').removesuffix('.git')}"
     scheme = _SCHEME.match(text)
@@ -58,9 +62,9 @@ def _plain(text: str) -> str:
     host = authority.rpartition("@")[2] if path else authority
     host = re.sub(r":[0-9]+\Z", "", host).lower()
     whole = (
-        path if host.startswith(_DOCUMENTATION) and "." in path.partition("/")[0] else f"{host}/{path}".rstrip("/")
+        path if host.startswith(_DOCS_HOST_PREFIX) and "." in path.partition("/")[0] else f"{host}/{path}".rstrip("/")
     )
-    for pattern, name in ((_INNER_VERSION, "version"), (_PAGE, "ref")):
+    for pattern, name in ((_INNER_VERSION, "version"), (_REPOSITORY_PAGE, "ref")):
         found = pattern.search(whole)
         if found is not None:
             return f"{whole[: found.start()]}{found['below'] or ''}@{found[name]}"

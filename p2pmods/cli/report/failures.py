@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 MAX_CAUSES: Final = 6  # Maximum number of distinct causes that a report explains.
 MAX_SOURCES: Final = 5  # Maximum number of sources listed for one cause.
 MAX_NAMES: Final = 5  # Maximum number of additional modules named for one cause.
-_FILES: Final = (".zip", ".mod", ".info")
-_LIST: Final = "/@v/list"
-_RECORD: Final = "sumdb lookup/"
+_FILE_SUFFIXES: Final = (".zip", ".mod", ".info")
+_LIST_SUFFIX: Final = "/@v/list"
+_RECORD_PREFIX: Final = "sumdb lookup/"
 _CACHE_MISSES: Final = ("not cached", "not there")  # The second comes from older nodes.
 _DURATION: Final = re.compile(r"\b[0-9.]+ (?:s|min)\b")  # Varies between equal failures: "next attempt in 4 s".
 _DENIED: Final = re.compile(r"\b(?:401|403|451) [A-Z]")  # An upstream's HTTP status that denies access.
@@ -34,11 +34,11 @@ def failure_lines(
     """Return the lines of the report. Modules that failed for the same cause share one entry."""
     groups: dict[tuple[str, ...], list[Failure]] = {}
     for failure in _one_per_module(failures):
-        key = tuple(_DURATION.sub("", text) for text in (_cause(failure), *_answers(failure)))
+        key = tuple(_DURATION.sub("", text) for text in (_cause(failure), *_source_responses(failure)))
         groups.setdefault(key, []).append(failure)
     lines: list[str] = []
     for first, *others in list(groups.values())[:limit]:
-        cause, responses = _cause(first), _answers(first)
+        cause, responses = _cause(first), _source_responses(first)
         verb = f"cannot {action} " if "@" in first["name"] or "verdict" in first else ""
         lines.append(FailureLine(f"p2pmods: {verb}{display_name(first['name'])}: {cause}"))
         lines += [f"  {response}" for response in responses[:MAX_SOURCES]]
@@ -63,11 +63,11 @@ def missing_text(failures: Sequence[Failure]) -> str:
 def display_name(name: str) -> str:
     """Return the name of a request in the form that users know. A go.mod file is spelled as in go.sum."""
     name = printable(name, 500)
-    if name.startswith(_RECORD):
-        return f"the checksum record of {name.removeprefix(_RECORD)}"
-    if name.endswith(_LIST):
-        return f"the version list of {name.removesuffix(_LIST)}"
-    return f"{_module_of(name)}/go.mod" if name.endswith(".mod") else _module_of(name)
+    if name.startswith(_RECORD_PREFIX):
+        return f"the checksum record of {name.removeprefix(_RECORD_PREFIX)}"
+    if name.endswith(_LIST_SUFFIX):
+        return f"the version list of {name.removesuffix(_LIST_SUFFIX)}"
+    return f"{_module_version(name)}/go.mod" if name.endswith(".mod") else _module_version(name)
 
 
 def _one_per_module(failures: Sequence[Failure]) -> list[Failure]:
@@ -83,14 +83,14 @@ def _one_per_module(failures: Sequence[Failure]) -> list[Failure]:
 
     chosen: dict[str, Failure] = {}
     for failure in sorted(failures, key=rank):
-        chosen.setdefault(_module_of(failure["name"]), failure)
+        chosen.setdefault(_module_version(failure["name"]), failure)
     return list(chosen.values())
 
 
-def _module_of(name: str) -> str:
+def _module_version(name: str) -> str:
     """Return the module version that a file or a checksum record belongs to."""
-    suffix = next((suffix for suffix in _FILES if name.endswith(suffix)), "")
-    return name.removesuffix(suffix).removeprefix(_RECORD)
+    suffix = next((suffix for suffix in _FILE_SUFFIXES if name.endswith(suffix)), "")
+    return name.removesuffix(suffix).removeprefix(_RECORD_PREFIX)
 
 
 def _cause(failure: Failure) -> str:
@@ -98,7 +98,7 @@ def _cause(failure: Failure) -> str:
     return printable(reason, 1000)
 
 
-def _answers(failure: Failure) -> list[str]:
+def _source_responses(failure: Failure) -> list[str]:
     """Return each source's response. A miss in Go's module cache is left out, because it is the normal case."""
     tried = failure.get("tried", ())
     return [
@@ -113,10 +113,10 @@ def _advice(failures: Sequence[Failure], *, is_offline: bool) -> list[str]:
     first = next((failure for failure in _one_per_module(failures) if "verdict" in failure), None)
     if specific or first is None:
         return list(specific)[:MAX_CAUSES]
-    if any(map(_DENIED.search, _answers(first))):
+    if any(map(_DENIED.search, _source_responses(first))):
         return ["check the module path and version, and that the upstream allows you to download it"]
-    if first["verdict"] == "refused" and first["name"].endswith(_FILES):
-        module = quoted(printable(_module_of(first["name"]), 500))
+    if first["verdict"] == "refused" and first["name"].endswith(_FILE_SUFFIXES):
+        module = quoted(printable(_module_version(first["name"]), 500))
         return [f"run `{hint(f'why {module}')}` for details"]
     if is_offline:
         return ["turn off offline mode (`--offline` or the `offline` setting) and try again"]

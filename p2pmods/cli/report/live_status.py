@@ -8,28 +8,28 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from p2pmods.cli.report.mesh import living, names_of, seed_text
-from p2pmods.cli.terminal.output import held_text, plural, reached, size
+from p2pmods.cli.report.mesh import online_peers, peer_names_text, seed_text
+from p2pmods.cli.terminal.output import cached_text, plural, size, upstream_text
 from p2pmods.hints import hint
-from p2pmods.logs import CLEAR_LINE, UnfailingStream
+from p2pmods.logs import CLEAR_LINE, BestEffortStream
 
 if TYPE_CHECKING:
     from p2pmods.node import Node
 
-EVERY: Final = 1.0  # Seconds between updates.
-COUNTING: Final = 0.1  # Largest fraction of the time that may be spent counting cached modules.
+UPDATE_INTERVAL: Final = 1.0  # Seconds between updates.
+MAX_COUNTING_SHARE: Final = 0.1  # Largest fraction of the time that may be spent counting cached modules.
 SEPARATOR: Final = " · "
 
 
-async def show_live(node: Node) -> None:
+async def show_live_status(node: Node) -> None:
     """Keep rewriting the last line of stderr until canceled, then clear it."""
     last = ""
-    stderr = UnfailingStream(sys.stderr)
+    stderr = BestEffortStream(sys.stderr)
     try:
         while True:
             started_at = trio.current_time()
             await node.commands.count_held()
-            pause = max(EVERY, (trio.current_time() - started_at) / COUNTING)
+            pause = max(UPDATE_INTERVAL, (trio.current_time() - started_at) / MAX_COUNTING_SHARE)
             line = status_line(node.commands.status(), shutil.get_terminal_size().columns - 1)
             if line != last:
                 stderr.write(f"{CLEAR_LINE}{line}")
@@ -52,17 +52,17 @@ def status_line(status: dict[str, Any], width: int | None = None) -> str:
     parts = []
     if status["alarms"]:
         parts.append(f"{plural(len(status['alarms']), 'ALARM', 'ALARMS')} (run `{hint('alarms')}`)")
-    parts.append("peer sharing off" if mesh["state"] == "off" else plural(len(living(status["peers"])), "peer"))
+    parts.append("peer sharing off" if mesh["state"] == "off" else plural(len(online_peers(status["peers"])), "peer"))
     if mesh["state"] == "paused":
         parts.append("uploads paused")
-    parts.append(held_text(held))
-    parts.append(f"upstream {reached(status['upstream'])}")
+    parts.append(cached_text(held))
+    parts.append(f"upstream {upstream_text(status['upstream'])}")
     parts.append(f"{size(served)} served ({size(from_upstream)} from upstream)")
     if seed := mesh.get("seed"):
         parts.append(f"seed: {seed_text(seed)}")
     if held["unproven"]:
         parts.append(plural(held["unproven"], "unverified file"))
-    if names := names_of(living(status["peers"])):
+    if names := peer_names_text(online_peers(status["peers"])):
         parts.append(f"online: {names}")
     line = parts[0]
     for part in parts[1:]:

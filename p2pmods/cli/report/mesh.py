@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.terminal.output import FailureLine, date, labeled, plural, say, split_hint
+from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural, split_hint
 from p2pmods.config.machine_names import read_names, short_id, with_names
 from p2pmods.errors import printable
 from p2pmods.hints import hint
@@ -13,14 +13,14 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-MAX_NAMED: Final = 4  # Maximum number of peers named in one line.
-LIVING: Final = ("alive", "suspect", "leaf", "linked")
+MAX_PEERS_NAMED: Final = 4  # Maximum number of peers named in one line.
+ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")
 PUBLIC: Final = "public"
 NOT_RUNNING: Final = "the node is not running"
-UNREACHED_HINT: Final = (
+UNREACHABLE_PEER_HINT: Final = (
     "check that `p2pmods status` on that machine shows this peer address, and that its firewall allows the port"
 )
-_SOURCES: Final = {
+_SOURCE_NAMES: Final = {
     "store": "the cache",
     "module-cache": "Go's module cache",
     "peer": "peers",
@@ -28,7 +28,7 @@ _SOURCES: Final = {
     "published": "local publishing",
     "import": "imports",
 }
-_ONE_SOURCE: Final = {"peer": "peer", "published": "published by", "import": "import of"}
+_SINGLE_SOURCE_NAMES: Final = {"peer": "peer", "published": "published by", "import": "import of"}
 
 
 def start_hint() -> str:
@@ -38,43 +38,43 @@ def start_hint() -> str:
 
 def source_name(kind: str) -> str:
     """Return the display name for a source kind in the JSON reports."""
-    return _SOURCES.get(kind, printable(kind))
+    return _SOURCE_NAMES.get(kind, printable(kind))
 
 
 def source_text(source: dict[str, Any]) -> str:
     """Describe where and when one file was obtained: `peer ID, 2026-11-25 16:02:07`."""
-    kind = _ONE_SOURCE.get(source["kind"]) or source_name(source["kind"])
+    kind = _SINGLE_SOURCE_NAMES.get(source["kind"]) or source_name(source["kind"])
     return f"{kind} {printable(source['id'], 500)}".rstrip() + f", {date(source['at'])}"
 
 
-def short(node_id: str) -> str:
+def short_node_id(node_id: str) -> str:
     """Return the abbreviated form of a node ID, for display."""
     return printable(short_id(node_id))
 
 
-def called(peer: dict[str, Any]) -> str:
+def peer_name(peer: dict[str, Any]) -> str:
     """Return the name of a peer in a report, or its short ID if it has no name."""
-    return printable(peer.get("name") or short(peer["node_id"]))
+    return printable(peer.get("name") or short_node_id(peer["node_id"]))
 
 
-def say_with_names(lines: Iterable[str], data: Path) -> None:
+def echo_with_names(lines: Iterable[str], data: Path) -> None:
     """Print `lines`, replacing the node IDs in them with machine names."""
     names = read_names(data)
     for line in lines:
         text = with_names(line, names)
-        say(FailureLine(text) if isinstance(line, FailureLine) else text)
+        echo(FailureLine(text) if isinstance(line, FailureLine) else text)
 
 
-def names_of(peers: list[dict[str, Any]]) -> str:
+def peer_names_text(peers: list[dict[str, Any]]) -> str:
     """Return the first few peer names, as in `ada-laptop, build-server and 3 more`, or "" if none has one."""
-    named = [called(peer) for peer in peers if peer.get("name")][:MAX_NAMED]
+    named = [peer_name(peer) for peer in peers if peer.get("name")][:MAX_PEERS_NAMED]
     more = len(peers) - len(named)
     return ", ".join(named) + f" and {more:,} more" * bool(more) if named else ""
 
 
-def living(peers: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def online_peers(peers: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the peers that are online."""
-    return [peer for peer in peers if peer["state"] in LIVING]
+    return [peer for peer in peers if peer["state"] in ONLINE_STATES]
 
 
 def mesh_rows(report: dict[str, Any], address: str | None) -> list[tuple[str, str]]:
@@ -84,9 +84,9 @@ def mesh_rows(report: dict[str, Any], address: str | None) -> list[tuple[str, st
         return [("Peer sharing", f"off: {split_hint(mesh['problem'] or '')[0]}")]
     return [
         ("Swarm", swarm_text(mesh["swarm"])),
-        *labeled("Teams", own_swarms(report)),
-        *labeled("Peers", [peers_text(report["peers"]), *unreached(mesh)]),
-        ("Peer address", f"{printable(address)} ({reach(mesh)})" if address else "none"),
+        *labeled("Teams", team_lines(report)),
+        *labeled("Peers", [peers_text(report["peers"]), *unreachable_lines(mesh)]),
+        ("Peer address", f"{printable(address)} ({reachability_text(mesh)})" if address else "none"),
         ("Uploads", uploads_text(mesh)),
         *([("Seed", seed_text(mesh["seed"]))] if mesh.get("seed") else []),
     ]
@@ -100,10 +100,10 @@ def mesh_advice(report: dict[str, Any]) -> list[str]:
     if mesh["state"] == "paused":
         advice.append(resume_hint())
     if mesh.get("unreached"):
-        advice.append(UNREACHED_HINT)
-    elif not living(report["peers"]) and mesh.get("mdns", True):
+        advice.append(UNREACHABLE_PEER_HINT)
+    elif not online_peers(report["peers"]) and mesh.get("mdns", True):
         advice.append("start p2pmods on another machine on this LAN, or connect to one elsewhere with `--peer HOST`")
-    elif not living(report["peers"]):
+    elif not online_peers(report["peers"]):
         advice.append("restart the node with `--peer HOST` to connect to a peer, since mDNS discovery is off")
     return advice
 
@@ -118,7 +118,7 @@ def swarm_text(name: str) -> str:
     return "public (open to any node that can reach this one)" if name == PUBLIC else f"{printable(name)} (team)"
 
 
-def own_swarms(report: dict[str, Any]) -> list[str]:
+def team_lines(report: dict[str, Any]) -> list[str]:
     """Describe the swarms other than the one in the `swarm` setting, each as `office (2 teammates online)`."""
     first_swarm = report["mesh"].get("swarm")
     # Older nodes omit the key.
@@ -143,12 +143,12 @@ def seed_text(seed: dict[str, Any]) -> str:
 
 def peers_text(peers: list[dict[str, Any]]) -> str:
     """Describe how many peers are online and offline."""
-    online = living(peers)
-    offline, names = len(peers) - len(online), names_of(online)
+    online = online_peers(peers)
+    offline, names = len(peers) - len(online), peer_names_text(online)
     return f"{len(online) or 'none'} online{f' ({names})' * bool(names)}{f', {offline} offline' * bool(offline)}"
 
 
-def unreached(mesh: dict[str, Any]) -> list[str]:
+def unreachable_lines(mesh: dict[str, Any]) -> list[str]:
     """Describe each configured peer address that the node cannot connect to, with the reason."""
     return [
         f"cannot connect to peer {printable(entry['address'])}: {split_hint(entry['reason'], 300)[0]}"
@@ -156,7 +156,7 @@ def unreached(mesh: dict[str, Any]) -> list[str]:
     ]
 
 
-def reach(mesh: dict[str, Any]) -> str:
+def reachability_text(mesh: dict[str, Any]) -> str:
     """Describe whether other nodes can connect to this node."""
     if mesh["role"] == "director":
         return "reachable by peers"

@@ -7,8 +7,8 @@ import sys
 import threading
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.terminal.output import note
-from p2pmods.cli.terminal.progress import EVERY
+from p2pmods.cli.terminal.output import echo_err
+from p2pmods.cli.terminal.progress import PROGRESS_INTERVAL
 from p2pmods.errors import UserError, printable
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 @contextlib.contextmanager
-def outage_noted(session: ProxySession) -> Iterator[None]:
+def reporting_outage(session: ProxySession) -> Iterator[None]:
     """Print the node's outage message as soon as it detects an outage during the block."""
     from p2pmods.logs import CLEAR_LINE, may_rewrite_lines
 
@@ -26,11 +26,11 @@ def outage_noted(session: ProxySession) -> Iterator[None]:
 
     def poll() -> None:
         with contextlib.suppress(UserError):  # The node has exited.
-            while not ended.wait(EVERY):
+            while not ended.wait(PROGRESS_INTERVAL):
                 if text := session.progress().get("outage"):  # Older nodes omit this key.
                     if may_rewrite_lines():
                         sys.stderr.write(CLEAR_LINE)
-                    note(f"p2pmods: {printable(text)}")
+                    echo_err(f"p2pmods: {printable(text)}")
                     return
 
     threading.Thread(target=poll, name="outage", daemon=True).start()

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any, Final
 
 from p2pmods.cli.report.failures import failure_lines, missing_text
-from p2pmods.cli.signals import ALL_END_SIGNALS
-from p2pmods.cli.terminal.module_counts import joined
+from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS
+from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import FailureLine, duration, plural, size
 from p2pmods.errors import printable
 
-__all__ = ["last_lines", "missing_text", "origins", "summary"]
+__all__ = ["missing_text", "sources_text", "summary", "summary_lines"]
 
 # The source kinds of a report and their names, in display order.
 _SOURCES: Final = (
@@ -20,11 +20,11 @@ _SOURCES: Final = (
     (("vcs",), "version control"),
 )
 # Exit statuses of a command that was terminated by a signal.
-_FROM_OUTSIDE: Final = tuple(128 + number for number in ALL_END_SIGNALS)
+_SIGNAL_STATUSES: Final = tuple(128 + number for number in ALL_TERMINATION_SIGNALS)
 MAX_HELD_BACK: Final = 5  # Maximum number of versions that are named as hidden by the cooldown.
 
 
-def last_lines(
+def summary_lines(
     report: dict[str, Any], status: int = 0, *, fresh: bool = False, is_offline: bool = False
 ) -> list[str]:
     """Return the lines to print after a command exits with `status`.
@@ -37,7 +37,7 @@ def last_lines(
     if status == 0:
         advice = "" if fresh else " (to ignore Go's module cache, add `--fresh`)"
         return [*lines, f"p2pmods: {downloads or f'no modules downloaded{advice}'}"]
-    if status in _FROM_OUTSIDE:
+    if status in _SIGNAL_STATUSES:
         text = f"interrupted after downloading {downloads}" if downloads else "interrupted, no modules downloaded"
     elif report["missing"]:
         return [*lines, *failure_lines(_missing(report), is_offline=is_offline)]
@@ -68,10 +68,10 @@ def summary(report: dict[str, Any], seconds: float | None = None) -> str:
     if not _counted(report)[0]["count"]:
         return ""
     elapsed = duration(report["elapsed_s"] if seconds is None else seconds)
-    return f"{origins(report)} ({size(report['bytes'])}, {elapsed}), {_proof(report)}"
+    return f"{sources_text(report)} ({size(report['bytes'])}, {elapsed}), {_verification_text(report)}"
 
 
-def origins(report: dict[str, Any]) -> str:
+def sources_text(report: dict[str, Any]) -> str:
     """Describe where the modules came from: `228 modules: 201 from 3 peers, 27 from upstream`."""
     counted, noun = _counted(report)
     if not counted["count"]:
@@ -79,7 +79,9 @@ def origins(report: dict[str, Any]) -> str:
     parts = []
     for kinds, name in _SOURCES:
         if count := sum(counted["sources"].get(kind, 0) for kind in kinds):
-            parts.append((count, _givers(report.get("givers"), counted.get("peers")) if name == "peers" else name))
+            parts.append(
+                (count, _providers_text(report.get("givers"), counted.get("peers")) if name == "peers" else name)
+            )
     text = plural(counted["count"], noun)
     if len(parts) == 1:
         text += f" from {parts[0][1]}"
@@ -99,22 +101,22 @@ def _counted(report: dict[str, Any]) -> tuple[dict[str, Any], str]:
     return (report["zips"], "module") if report["zips"]["count"] else (report["go_mods"], "go.mod file")
 
 
-def _givers(givers: dict[str, int] | None, count: int | None) -> str:
+def _providers_text(providers: dict[str, int] | None, count: int | None) -> str:
     """Describe the peers that sent files: `2 teammates and 1 peer`.
 
     Only `count` of the `providers` sent a file that the summary counts. Older nodes may omit either value.
     """
-    givers = givers or {}
-    teammates = givers.get("teammates", 0)
-    nearby = max(0, givers.get("colleagues", 0) - teammates)
-    kinds = {"teammate": teammates, "peer": nearby, "remote peer": givers.get("strangers", 0)}
+    providers = providers or {}
+    teammates = providers.get("teammates", 0)
+    nearby = max(0, providers.get("colleagues", 0) - teammates)
+    kinds = {"teammate": teammates, "peer": nearby, "remote peer": providers.get("strangers", 0)}
     kinds = {noun: number for noun, number in kinds.items() if number}
     if count and count != sum(kinds.values()):
         return plural(count, next(iter(kinds)) if len(kinds) == 1 else "peer")
-    return joined([plural(number, noun) for noun, number in kinds.items()]) or "peers"
+    return join_with_and([plural(number, noun) for noun, number in kinds.items()]) or "peers"
 
 
-def _proof(report: dict[str, Any]) -> str:
+def _verification_text(report: dict[str, Any]) -> str:
     """Describe how many modules are verified. The checksum database cannot verify a private module."""
     counted, _ = _counted(report)
     count, private, files = counted["count"], counted["private"], report["unproven"]

@@ -21,25 +21,25 @@ from p2pmods.cli.service.settings import LOG_FILE, settings_file
 from p2pmods.errors import UserError, printable
 from p2pmods.hints import hint
 from p2pmods.system import macos
-from p2pmods.system.onefile import one_file, own_arguments
-from p2pmods.system.programs import invocation, look_path, of_windows
+from p2pmods.system.onefile import p2pmods_arguments, standalone_binary
+from p2pmods.system.programs import invocation, look_path, windows_program
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 NAME: Final = "p2pmods"
-MARK: Final = "# written by p2pmods service install"
-DEADLINE: Final = 60.0  # Seconds for `systemctl` and similar commands.
-UNLOADING: Final = 20.0  # Seconds. `bootout` returns before launchd has released the agent (ExitTimeOut).
+UNIT_MARKER: Final = "# written by p2pmods service install"
+COMMAND_TIMEOUT: Final = 60.0  # Seconds for `systemctl` and similar commands.
+UNLOAD_TIMEOUT: Final = 20.0  # Seconds. `bootout` returns before launchd has released the agent (ExitTimeOut).
 # Characters that systemd rejects in a program's path: string_is_safe in its config_parse_exec.
-_NO_PROGRAM: Final = re.compile(r"""["'\\\x00-\x1f\x7f]""")
+_UNSAFE_IN_PROGRAM_PATH: Final = re.compile(r"""["'\\\x00-\x1f\x7f]""")
 DESCRIPTION: Final = "p2pmods: peer-to-peer Go module proxy"
 
 
 class ServiceManager(Protocol):
     """The operating system's manager for user services. `start_command` is what a user types to start the service."""
 
-    start: str
+    start_command: str
 
     def check(self) -> None:
         """Raise UserError, with advice on what to do instead, if no service can be installed."""
@@ -71,20 +71,20 @@ def service_manager(platform: str = sys.platform) -> ServiceManager:
 
 def node_arguments() -> list[str]:
     """Return the arguments with which `sys.executable` runs the service's node."""
-    return [*own_arguments(), "up", "--service", str(settings_file())]
+    return [*p2pmods_arguments(), "up", "--service", str(settings_file())]
 
 
 class Systemd:
     """A systemd user unit. See https://www.freedesktop.org/software/systemd/man/latest/systemd.service.html."""
 
-    start = f"systemctl --user start {NAME}"
+    start_command = f"systemctl --user start {NAME}"
 
     def __init__(self) -> None:
         home = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config")
         self._unit = home / "systemd" / "user" / f"{NAME}.service"
 
     def check(self) -> None:
-        if not self._answers():
+        if not self._is_running():
             in_wsl = ", or set systemd=true under [boot] in /etc/wsl.conf" * ("WSL_DISTRO_NAME" in os.environ)
             raise UserError(
                 "cannot install the service: systemd is not running for your user "
@@ -93,30 +93,30 @@ class Systemd:
             )
 
     def installed(self) -> str | None:
-        return str(self._unit) if self._is_ours() else None
+        return str(self._unit) if self._is_our_unit() else None
 
     def install(self, program: Path) -> str:
-        if self._unit.exists() and not self._is_ours():
+        if self._unit.exists() and not self._is_our_unit():
             raise UserError(
                 f"cannot install the service: {self._unit} was not created by p2pmods\n"
                 "hint: move that file, then run this command again"
             )
-        if _NO_PROGRAM.search(str(program)):
+        if _UNSAFE_IN_PROGRAM_PATH.search(str(program)):
             raise UserError(
                 "cannot install the service: systemd does not allow a quote, a backslash or a control character in "
                 f"a program's path\nhint: install p2pmods outside {printable(str(program.parent), 500)}"
             )
         self._unit.parent.mkdir(parents=True, exist_ok=True)
         self._unit.write_text(systemd_unit([str(program), *node_arguments()]), "utf-8")
-        _do("systemctl", "--user", "daemon-reload")
-        _do("systemctl", "--user", "enable", "--quiet", NAME)
-        _do("systemctl", "--user", "restart", NAME)
+        _run_checked("systemctl", "--user", "daemon-reload")
+        _run_checked("systemctl", "--user", "enable", "--quiet", NAME)
+        _run_checked("systemctl", "--user", "restart", NAME)
         return str(self._unit)
 
     def remove(self) -> None:
-        if not self._is_ours():
+        if not self._is_our_unit():
             return
-        is_running = self._answers()  # If systemd is not running, there are only files to remove.
+        is_running = self._is_running()  # If systemd is not running, there are only files to remove.
         if is_running:
             _run("systemctl", "--user", "disable", "--quiet", "--now", NAME)
         self._unit.unlink()
@@ -127,9 +127,9 @@ class Systemd:
             with suppress(OSError):  # The directory is not empty.
                 directory.rmdir()
         if is_running:
-            _do("systemctl", "--user", "daemon-reload")
+            _run_checked("systemctl", "--user", "daemon-reload")
 
-    def _answers(self) -> bool:
+    def _is_running(self) -> bool:
         """Return whether systemd is running for this user."""
         return (
             look_path("systemctl", os.environ) is not None
@@ -146,16 +146,16 @@ class Systemd:
             return []
         return ["run `loginctl enable-linger` to start the node at boot and keep it running after you log out"]
 
-    def _is_ours(self) -> bool:
+    def _is_our_unit(self) -> bool:
         try:
-            return self._unit.read_text("utf-8", "replace").startswith(MARK)
+            return self._unit.read_text("utf-8", "replace").startswith(UNIT_MARKER)
         except OSError:
             return False
 
 
 def systemd_unit(command: Sequence[str]) -> str:
     """Return the text of the unit file that runs `command`."""
-    return f"""{MARK}
+    return f"""{UNIT_MARKER}
 [Unit]
 Description={DESCRIPTION}
 
@@ -190,7 +190,7 @@ class Launchd:
     def __init__(self) -> None:
         self._plist = Path.home() / "Library" / "LaunchAgents" / f"{NAME}.plist"
         self._domain = f"gui/{os.getuid() if sys.platform != 'win32' else 0}"
-        self.start = f"launchctl kickstart {self._domain}/{NAME}"
+        self.start_command = f"launchctl kickstart {self._domain}/{NAME}"
 
     def check(self) -> None:
         """Do nothing, because launchd is available to every user."""
@@ -202,10 +202,10 @@ class Launchd:
         retry_timeout = 0.0
         if self._plist.exists():
             self._unload()
-            retry_timeout = UNLOADING
+            retry_timeout = UNLOAD_TIMEOUT
         self._plist.parent.mkdir(parents=True, exist_ok=True)
         self._plist.write_bytes(launchd_agent([str(program), *node_arguments()]))
-        _do("launchctl", "bootstrap", self._domain, str(self._plist), patience=retry_timeout)
+        _run_checked("launchctl", "bootstrap", self._domain, str(self._plist), retry_timeout=retry_timeout)
         return str(self._plist)
 
     def remove(self) -> None:
@@ -219,8 +219,8 @@ class Launchd:
         return str(data / LOG_FILE)
 
     def advice(self) -> list[str]:
-        text = f"if `{hint('doctor')}` reports that macOS blocks the LAN, {macos.ALLOW}"
-        return [text] if macos.guards_local_network() else []
+        text = f"if `{hint('doctor')}` reports that macOS blocks the LAN, {macos.ALLOW_HINT}"
+        return [text] if macos.restricts_local_network() else []
 
 
 def launchd_agent(command: Sequence[str]) -> bytes:
@@ -246,7 +246,7 @@ class TaskScheduler:
     does.
     """
 
-    start = f"schtasks /Run /TN {NAME}"
+    start_command = f"schtasks /Run /TN {NAME}"
 
     def check(self) -> None:
         """Do nothing, because Task Scheduler is available to every user."""
@@ -255,21 +255,21 @@ class TaskScheduler:
         return f"the task {NAME}" if _run("schtasks", "/Query", "/TN", NAME).returncode == 0 else None
 
     def install(self, program: Path) -> str:
-        starter, arguments = program.with_name("pythonw.exe"), [*own_arguments(), "service", "run"]
-        if one_file() is not None or not starter.exists():
-            starter, arguments = Path(of_windows("conhost")), ["--headless", str(program), *arguments]
+        starter, arguments = program.with_name("pythonw.exe"), [*p2pmods_arguments(), "service", "run"]
+        if standalone_binary() is not None or not starter.exists():
+            starter, arguments = Path(windows_program("conhost")), ["--headless", str(program), *arguments]
         text = logon_task(starter, arguments, os.environ)
         _run("schtasks", "/End", "/TN", NAME)  # End an earlier task, whose node has already stopped.
         with tempfile.TemporaryDirectory() as directory:
             file = Path(directory) / "task.xml"
             file.write_text(text, "utf-16")
-            _do("schtasks", "/Create", "/F", "/TN", NAME, "/XML", str(file))
-        _do("schtasks", "/Run", "/TN", NAME)
+            _run_checked("schtasks", "/Create", "/F", "/TN", NAME, "/XML", str(file))
+        _run_checked("schtasks", "/Run", "/TN", NAME)
         return f"the task {NAME}"
 
     def remove(self) -> None:
         if self.installed() is not None:
-            _do("schtasks", "/Delete", "/F", "/TN", NAME)
+            _run_checked("schtasks", "/Delete", "/F", "/TN", NAME)
 
     def log(self, data: Path) -> str:
         return str(data / LOG_FILE)
@@ -320,11 +320,11 @@ def logon_task(program: Path, arguments: Sequence[str], environ: Mapping[str, st
 """
 
 
-def _do(*command: str, patience: float = 0.0) -> None:
+def _run_checked(*command: str, retry_timeout: float = 0.0) -> None:
     """Run a command, retrying for `retry_timeout` seconds. Raises UserError with its output if it still fails."""
-    deadline = time.monotonic() + patience
+    deadline = time.monotonic() + retry_timeout
     while (result := _run(*command)).returncode and time.monotonic() < deadline:
-        time.sleep(patience / 100)
+        time.sleep(retry_timeout / 100)
     if result.returncode:
         output = printable(
             (result.stderr or result.stdout).decode("oem" if os.name == "nt" else "utf-8", "replace").strip(), 500
@@ -334,11 +334,13 @@ def _do(*command: str, patience: float = 0.0) -> None:
 
 def _run(*command: str) -> subprocess.CompletedProcess[bytes]:
     try:
-        return subprocess.run(invocation(command, os.environ), capture_output=True, check=False, timeout=DEADLINE)
+        return subprocess.run(
+            invocation(command, os.environ), capture_output=True, check=False, timeout=COMMAND_TIMEOUT
+        )
     except FileNotFoundError as error:
         raise UserError(
             f"cannot manage the service: {command[0]} was not found\n"
             f"hint: run `{hint('up')}` from your system's service manager"
         ) from error
     except subprocess.TimeoutExpired as error:
-        raise UserError(f"`{' '.join(command[:3])}` timed out after {DEADLINE:.0f} s") from error
+        raise UserError(f"`{' '.join(command[:3])}` timed out after {COMMAND_TIMEOUT:.0f} s") from error

@@ -16,18 +16,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
-from p2pmods.config.secret_files import make_data_directory, write_own
+from p2pmods.config.secret_files import make_data_directory, write_private_json
 from p2pmods.config.sources import user_config_file
 from p2pmods.errors import UserError
 from p2pmods.hints import hint
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
 LOG_FILE: Final = "service.log"  # In the data directory, on systems that keep no log for a service.
-MAX_LOG: Final = 1 << 20  # Bytes. The older half of a longer log is discarded.
-_KEPT: Final = re.compile(
+MAX_LOG_SIZE: Final = 1 << 20  # Bytes. The older half of a longer log is discarded.
+_SAVED_VARIABLES: Final = re.compile(
     # Go's variables have no underscore, unlike GOOGLE_APPLICATION_CREDENTIALS.
     r"P2PMODS_\w+|GO[A-Z0-9]+|PATH|NETRC|SSL_CERT_(FILE|DIR)|GIT_SSL_CAINFO|GIT_SSH(_COMMAND)?|XDG_(CONFIG|DATA)_HOME"
     r"|(?i:(HTTP|HTTPS|NO|ALL)_PROXY)"
@@ -55,16 +55,16 @@ def settings_file() -> Path:
     return user_config_file().with_name("service.json")
 
 
-def kept_environment(environ: Mapping[str, str]) -> dict[str, str]:
+def environment_to_save(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the variables in `environ` from which p2pmods, Go and Git read settings."""
-    return {name: text for name, text in environ.items() if _KEPT.fullmatch(name)}
+    return {name: text for name, text in environ.items() if _SAVED_VARIABLES.fullmatch(name)}
 
 
 def write_settings(settings: ServiceSettings) -> None:
     """Save the service's settings. Raises OSError."""
     path = settings_file()
     path.parent.mkdir(parents=True, exist_ok=True)
-    write_own(path, {"flags": settings.flags, "environ": settings.environ})
+    write_private_json(path, {"flags": settings.flags, "environ": settings.environ})
 
 
 def remove_settings() -> None:
@@ -118,15 +118,17 @@ class _BoundedLog(io.TextIOWrapper):
 
     def write(self, text: str) -> int:
         count = super().write(text)
-        if os.fstat(self.fileno()).st_size > MAX_LOG:
+        if os.fstat(self.fileno()).st_size > MAX_LOG_SIZE:
             self._drop_older_half()
         return count
 
     def _drop_older_half(self) -> None:
         self.flush()
-        with reading(self._log) as file:
-            file.seek(max(0, file.seek(0, os.SEEK_END) - MAX_LOG // 2))  # Another thread may just have truncated it.
-            _, _, tail = file.read(MAX_LOG).partition(b"\n")
+        with open_for_reading(self._log) as file:
+            file.seek(
+                max(0, file.seek(0, os.SEEK_END) - MAX_LOG_SIZE // 2)
+            )  # Another thread may just have truncated it.
+            _, _, tail = file.read(MAX_LOG_SIZE).partition(b"\n")
         self.buffer.truncate(0)
         self.buffer.write(tail)
         self.buffer.flush()

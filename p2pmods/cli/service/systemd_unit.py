@@ -6,11 +6,11 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from p2pmods.system.onefile import started_process
+from p2pmods.system.onefile import launcher_pid
 
 
 @dataclass(frozen=True, slots=True)
-class Unit:
+class SystemdUnit:
     """A systemd service unit.
 
     `control` is the command that manages it, `systemctl` or `systemctl --user`, and `restart` is its Restart=
@@ -27,7 +27,7 @@ class Unit:
         return self.restart in ("always", "on-success")
 
     @property
-    def what_follows(self) -> str:
+    def after_stop_message(self) -> str:
         """The message that tells the user what happens after the process has been stopped."""
         if self.restarts:
             return (
@@ -36,7 +36,7 @@ class Unit:
         return f"hint: start it again with `{self.control} start {self.name}`"
 
 
-def unit_of(pid: int, proc: Path = Path("/proc")) -> Unit | None:
+def find_systemd_unit(pid: int, proc: Path = Path("/proc")) -> SystemdUnit | None:
     """Return the service whose main process is `pid`, or None if there is none, as for a command in a terminal."""
     try:
         groups = (proc / str(pid) / "cgroup").read_text()
@@ -54,6 +54,6 @@ def unit_of(pid: int, proc: Path = Path("/proc")) -> Unit | None:
         except (OSError, subprocess.TimeoutExpired):
             return None
         properties = dict(line.split("=", 1) for line in output.splitlines() if "=" in line)
-        if properties.get("MainPID") == str(started_process(pid, proc)):
-            return Unit(parts[-1], " ".join(control), properties.get("Restart", "no"))
+        if properties.get("MainPID") == str(launcher_pid(pid, proc)):
+            return SystemdUnit(parts[-1], " ".join(control), properties.get("Restart", "no"))
     return None

@@ -35,9 +35,9 @@ def count_parts(files: Iterable[object]) -> list[str]:
 
 def count_text(files: Iterable[object]) -> str:
     """Return `3 modules and 2 go.mod files`, or `0 modules`."""
-    return joined(count_parts(files)) or "0 modules"
+    return join_with_and(count_parts(files)) or "0 modules"
 
 
-def joined(parts: Sequence[str]) -> str:
+def join_with_and(parts: Sequence[str]) -> str:
     """Return `a, b and c`."""
     return " and ".join([", ".join(parts[:-1]), parts[-1]] if len(parts) > 1 else parts)

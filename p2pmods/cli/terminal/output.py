@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from p2pmods.errors import printable
 from p2pmods.hints import hint
-from p2pmods.util.redact import without_secrets
+from p2pmods.util.redact import redact_urls
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
 HINT: Final = "\nhint: "  # Separates a message from its advice.
 _RED: Final = "\x1b[31m"
-_PLAIN: Final = "\x1b[0m"
+_RESET: Final = "\x1b[0m"
 _UPSTREAM_STATES: Final = {"offline": "unreachable", "off": "disabled"}
 _GAP: Final = re.compile(r"(?<=\S)  +(?=\S)")  # The gap between two columns of a table.
 
@@ -32,23 +32,23 @@ class FailureLine(str):
     __slots__ = ()
 
 
-def say(text: str = "") -> None:
+def echo(text: str = "") -> None:
     """Print a line on stdout."""
-    print(shown(text, sys.stdout))
+    print(render(text, sys.stdout))
 
 
-def note(text: str) -> None:
+def echo_err(text: str) -> None:
     """Print a line on stderr, after flushing stdout."""
     sys.stdout.flush()
-    print(shown(text, sys.stderr), file=sys.stderr, flush=True)
+    print(render(text, sys.stderr), file=sys.stderr, flush=True)
 
 
 def warn(text: str) -> None:
     """Print a warning on stderr, followed by its `hint:` line if it has one."""
     problem, _, advice = text.partition(HINT)
-    note(f"p2pmods: warning: {problem}")
+    echo_err(f"p2pmods: warning: {problem}")
     if advice:
-        note(f"hint: {advice}")
+        echo_err(f"hint: {advice}")
 
 
 def split_hint(text: str, limit: int = 500) -> tuple[str, str]:
@@ -67,7 +67,7 @@ def hint_lines(*advice: str) -> list[str]:
     return [f"hint: {text}" for text in dict.fromkeys(advice) if text]
 
 
-def say_json(data: Any) -> None:
+def echo_json(data: Any) -> None:
     """Print an indented JSON document on stdout."""
     print(json.dumps(_without_secrets(data), indent=2, ensure_ascii=True))
 
@@ -75,7 +75,7 @@ def say_json(data: Any) -> None:
 def _without_secrets(data: Any) -> Any:
     match data:
         case str():
-            return without_secrets(data)
+            return redact_urls(data)
         case dict():
             return {key: _without_secrets(value) for key, value in data.items()}
         case list() | tuple():
@@ -84,28 +84,28 @@ def _without_secrets(data: Any) -> Any:
             return data
 
 
-def shown(text: str, stream: TextIO) -> str:
+def render(text: str, stream: TextIO) -> str:
     """Return `text` as it should be written to `stream`.
 
     Secrets in URLs are redacted. On a terminal, lines are wrapped between words and failures are red.
     """
-    width, redacted = columns(stream), without_secrets(text)
+    width, redacted = terminal_width(stream), redact_urls(text)
     if width is None:
         return redacted
     lines = [part for line in redacted.split("\n") for part in wrapped(line, width)]
     has_color = os.environ.get("TERM") != "dumb" and not os.environ.get("NO_COLOR")
     if isinstance(text, FailureLine) and has_color:
-        lines = [f"{_RED}{line}{_PLAIN}" for line in lines]
+        lines = [f"{_RED}{line}{_RESET}" for line in lines]
     return "\n".join(lines)
 
 
-def confirmed(question: str) -> bool:
+def confirm(question: str) -> bool:
     """Ask a yes-or-no question on the terminal and return whether the answer is yes."""
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
-def columns(stream: TextIO) -> int | None:
+def terminal_width(stream: TextIO) -> int | None:
     """Return the width of the terminal in characters, or None if `stream` is not a terminal."""
     return shutil.get_terminal_size().columns if stream.isatty() else None
 
@@ -129,7 +129,7 @@ def wrapped(line: str, width: int) -> list[str]:
     return [*pieces, line]
 
 
-def reached(upstream: dict[str, Any]) -> str:
+def upstream_text(upstream: dict[str, Any]) -> str:
     """Describe the `upstream` part of a status.
 
     An older node does not report whether it has contacted the upstream.
@@ -182,17 +182,17 @@ def plural(count: int, noun: str, plural_form: str = "") -> str:
     return f"{count:,} {noun if count == 1 else plural_form or noun + 's'}"
 
 
-def module_count(amount: dict[str, Any] | None) -> int:
+def module_count(usage: dict[str, Any] | None) -> int:
     """Return the number of modules with a zip in the `held` or `held.module_cache` part of a status.
 
     Older nodes do not report that number, so their count includes versions that have only a go.mod file.
     """
-    if not amount:
+    if not usage:
         return 0
-    return int(amount["modules"] if amount.get("zips") is None else amount["zips"])
+    return int(usage["modules"] if usage.get("zips") is None else usage["zips"])
 
 
-def held_text(held: dict[str, Any]) -> str:
+def cached_text(held: dict[str, Any]) -> str:
     """Describe the `held` part of a status, including Go's module cache: `81 modules cached (300 MB)`."""
     cached = held.get("module_cache")
     count, total = module_count(held) + module_count(cached), held["bytes"] + (cached["bytes"] if cached else 0)

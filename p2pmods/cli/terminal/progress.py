@@ -10,18 +10,18 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final, Protocol
 
 from p2pmods.cli.terminal.module_counts import count_files, counted_files
-from p2pmods.cli.terminal.output import columns, duration, plural
+from p2pmods.cli.terminal.output import duration, plural, terminal_width
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from p2pmods.gomod.module import FileKey
 
-AFTER: Final = 0.5  # Seconds that a wait may last before progress is shown.
-EVERY: Final = 0.5  # Seconds between updates.
+PROGRESS_DELAY: Final = 0.5  # Seconds that a wait may last before progress is shown.
+PROGRESS_INTERVAL: Final = 0.5  # Seconds between updates.
 
 
-class Place(Protocol):
+class StatusLine(Protocol):
     """A line of the terminal whose text can be replaced."""
 
     def show(self, text: str) -> None: ...
@@ -29,18 +29,18 @@ class Place(Protocol):
     def clear(self) -> None: ...
 
 
-class OwnLine:
+class CursorLine:
     """A StatusLine on the cursor's line, for use while no other program writes to the terminal."""
 
     def __init__(self) -> None:
-        from p2pmods.logs import UnfailingStream
+        from p2pmods.logs import BestEffortStream
 
-        self._stderr = UnfailingStream(sys.stderr)
+        self._stderr = BestEffortStream(sys.stderr)
 
     def show(self, text: str) -> None:
         from p2pmods.logs import CLEAR_LINE
 
-        self._stderr.write(f"{CLEAR_LINE}{text[: (columns(sys.stderr) or 80) - 1]}")
+        self._stderr.write(f"{CLEAR_LINE}{text[: (terminal_width(sys.stderr) or 80) - 1]}")
         self._stderr.flush()
 
     def clear(self) -> None:
@@ -48,8 +48,8 @@ class OwnLine:
 
 
 @contextlib.contextmanager
-def shown_while(
-    text: Callable[[], str], place: Callable[[], Place] = OwnLine, *, after: float = AFTER
+def live_text(
+    text: Callable[[], str], make_line: Callable[[], StatusLine] = CursorLine, *, delay: float = PROGRESS_DELAY
 ) -> Iterator[None]:
     """Show the result of `text()` on a status line during the block, if stderr is a terminal.
 
@@ -61,14 +61,14 @@ def shown_while(
     if not may_rewrite_lines():
         yield
         return
-    line, ended, lock = place(), threading.Event(), threading.Lock()
+    line, ended, lock = make_line(), threading.Event(), threading.Lock()
     shown = ""
 
     def refresh() -> None:
         nonlocal shown
-        pause = after
+        pause = delay
         while not ended.wait(pause):
-            new, pause = text(), EVERY
+            new, pause = text(), PROGRESS_INTERVAL
             with lock:
                 if new != shown and not ended.is_set():
                     line.show(new) if new else line.clear()
@@ -84,14 +84,14 @@ def shown_while(
                 line.clear()
 
 
-def waiting(what: str) -> contextlib.AbstractContextManager[None]:
+def waiting(label: str) -> contextlib.AbstractContextManager[None]:
     """Show `label` and the elapsed time during the block, as in `starting the node, 3 s`."""
     started_at = time.monotonic()
-    return shown_while(lambda: f"{what}, {duration(time.monotonic() - started_at)}")
+    return live_text(lambda: f"{label}, {duration(time.monotonic() - started_at)}")
 
 
 @contextlib.contextmanager
-def progress(doing: str, files: Iterable[FileKey]) -> Iterator[Callable[[FileKey], None]]:
+def progress(label: str, files: Iterable[FileKey]) -> Iterator[Callable[[FileKey], None]]:
     """Show `LABEL: 12 of 90 modules, 30 of 200 go.mod files` during the block, if stderr is a terminal.
 
     Yields a function to call with each file that is done.
@@ -101,12 +101,12 @@ def progress(doing: str, files: Iterable[FileKey]) -> Iterator[Callable[[FileKey
     if not may_rewrite_lines():
         yield lambda _: None
         return
-    line, remaining = OwnLine(), set(counted_files(files))
+    line, remaining = CursorLine(), set(counted_files(files))
     totals, done = dict(zip(("module", "go.mod file"), count_files(remaining), strict=True)), Counter[str]()
 
     def show() -> None:
         parts = [f"{done[noun]:,} of {plural(total, noun)}" for noun, total in totals.items() if total]
-        line.show(f"{doing}: {', '.join(parts)}" if parts else doing)
+        line.show(f"{label}: {', '.join(parts)}" if parts else label)
 
     def step(key: FileKey) -> None:
         if (name := str(key)) in remaining:

@@ -12,11 +12,13 @@ import os
 import sys
 from typing import Final
 
-from p2pmods.logs import UnfailingStream
+from p2pmods.logs import BestEffortStream
 
-UNKNOWN: Final = os.terminal_size((80, 24))  # Assumed for a terminal that does not report its size.
-FEWEST_ROWS: Final = 5
-_MAKE_ROOM: Final = "\x1bD\x1bM"  # Move one row down and up again, which scrolls if the cursor is in the last row.
+DEFAULT_SIZE: Final = os.terminal_size((80, 24))  # Assumed for a terminal that does not report its size.
+MIN_ROWS: Final = 5
+_FREE_LAST_ROW: Final = (
+    "\x1bD\x1bM"  # Move one row down and up again, which scrolls if the cursor is in the last row.
+)
 _SAVE, _RESTORE, _ERASE = "\x1b7", "\x1b8", "\x1b[2K"
 
 
@@ -27,17 +29,17 @@ class BottomRow:
     """
 
     def __init__(self) -> None:
-        self._stderr = UnfailingStream(sys.stderr)
+        self._stderr = BestEffortStream(sys.stderr)
         self._size: os.terminal_size | None = None  # The terminal's size while its last row is reserved.
 
     def show(self, text: str) -> None:
         size = _size()
-        if size.lines < FEWEST_ROWS or not _is_free():
+        if size.lines < MIN_ROWS or not _is_terminal_available():
             self.clear()
             return
         reserve = ""
         if size != self._size:
-            reserve = f"{_MAKE_ROOM}{_SAVE}\x1b[1;{size.lines - 1}r{_RESTORE}"
+            reserve = f"{_FREE_LAST_ROW}{_SAVE}\x1b[1;{size.lines - 1}r{_RESTORE}"
             self._size = size
         self._write(f"{reserve}{_SAVE}\x1b[{size.lines};1H{_ERASE}{text[: size.columns - 1]}{_RESTORE}")
 
@@ -54,11 +56,11 @@ class BottomRow:
 def _size() -> os.terminal_size:
     with contextlib.suppress(OSError, ValueError):
         size = os.get_terminal_size(sys.stderr.fileno())
-        return size if size.lines and size.columns else UNKNOWN
-    return UNKNOWN
+        return size if size.lines and size.columns else DEFAULT_SIZE
+    return DEFAULT_SIZE
 
 
-def _is_free() -> bool:
+def _is_terminal_available() -> bool:
     """Return whether this process is in the foreground and no program has taken over the terminal."""
     if sys.platform == "win32":
         return False

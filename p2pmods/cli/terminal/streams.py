@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TextIO
 
 
-def prepare() -> None:
+def prepare_streams() -> None:
     """Make stdout and stderr accept any text, and redirect closed ones to the null device.
 
     Otherwise a character that the encoding lacks would crash a command that has done its work, and text meant for a
@@ -33,43 +33,43 @@ def prepare() -> None:
         colorama.just_fix_windows_console()
 
 
-def has_lost_reader(error: OSError) -> bool:
+def is_broken_pipe(error: OSError) -> bool:
     """Return whether `error` came from writing to a pipe that has no reader. Windows reports "Invalid argument"."""
     if sys.platform == "win32" and (error.errno, error.winerror, error.filename) == (errno.EINVAL, None, None):
         return stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode)
     return isinstance(error, BrokenPipeError)
 
 
-def take_stdin() -> int:
+def detach_stdin() -> int:
     """Return a duplicate of stdin's descriptor for a thread to block on, and redirect stdin to the null device.
 
     Otherwise, on Windows, anything else that touched stdin would block along with that thread.
     """
     descriptor = os.dup(sys.stdin.fileno())
-    _silence(sys.stdin)
+    _redirect_to_null(sys.stdin)
     return descriptor
 
 
-def give_up_stdout() -> None:
+def discard_stdout() -> None:
     """Redirect an unwritable stdout to the null device, so that Python does not report a second error at exit."""
-    _silence(sys.stdout)
+    _redirect_to_null(sys.stdout)
 
 
-def give_up_stderr() -> None:
+def discard_stderr() -> None:
     """Redirect stderr to the null device once nobody reads it, so that it cannot fill the disk."""
     sys.stderr.flush()
-    _silence(sys.stderr)
+    _redirect_to_null(sys.stderr)
 
 
-def _silence(stream: TextIO) -> None:
+def _redirect_to_null(stream: TextIO) -> None:
     descriptor = os.open(os.devnull, os.O_RDWR)
     os.dup2(descriptor, stream.fileno())
     os.close(descriptor)
 
 
-def flush_or_give_up() -> None:
+def flush_or_discard_stdout() -> None:
     """Flush stdout, and redirect it to the null device if that fails."""
     try:
         sys.stdout.flush()
     except OSError:
-        give_up_stdout()
+        discard_stdout()

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import border
-from p2pmods.concurrency.waiters import is_awaited
+from p2pmods.concurrency.supervision import error_boundary
+from p2pmods.concurrency.waiters import has_waiting_client
 from p2pmods.config.machine_names import short_id
 from p2pmods.errors import (
     InvalidPath,
@@ -28,11 +28,11 @@ from p2pmods.errors import (
     SumdbError,
     Unavailable,
 )
-from p2pmods.fetch.peers.by_hash import blame, receive_by_hash
+from p2pmods.fetch.peers.by_hash import ban_peer, receive_by_hash
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.ingester import Intake, take_peer_small, take_peer_zip
-from p2pmods.ingest.spool import IN_MEMORY, Spool
-from p2pmods.ingest.stream_prover import GateProofs, GiversRecord
+from p2pmods.ingest.ingester import Ingester, ingest_peer_metadata, ingest_peer_zip
+from p2pmods.ingest.spool import MAX_IN_MEMORY, Spool
+from p2pmods.ingest.stream_prover import ProviderRecordRequest, StreamProver
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
@@ -47,29 +47,29 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.ingest.limits import ProofLimits
-    from p2pmods.ingest.outcome import Served
-    from p2pmods.ingest.peer_prover import ChecksumsForPeers
-    from p2pmods.ingest.prover import Proofs
+    from p2pmods.ingest.outcome import FetchResult
+    from p2pmods.ingest.peer_prover import PeerSumdbClient
+    from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.maintenance.disk_limit import DiskLimiter
     from p2pmods.mesh.directory.zip_claim import ClaimDriver
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.transfer.relay import RelayJob
-    from p2pmods.protocol.directory.claimant import HeldLease, Relay
-    from p2pmods.protocol.directory.messages import BeingFetched, Holder
-    from p2pmods.protocol.transfer.messages import SmallFilesBody
+    from p2pmods.protocol.directory.claimant import OwnedLease, StreamFromFetcher
+    from p2pmods.protocol.directory.messages import ActiveDownload, Holder
+    from p2pmods.protocol.transfer.messages import MetadataBody
     from p2pmods.store.store import Store
-    from p2pmods.sumdb_client.interface import Checksums
+    from p2pmods.sumdb_client.interface import SumdbClient
     from p2pmods.trust.evidence import Source
 
 
 PEERS: Final = "peers"
-NAMED: Final = 3  # The maximum number of peers that an error message names.
+MAX_NODES_IN_ERROR: Final = 3  # The maximum number of peers that an error message names.
 
 log = structlog.get_logger()
 
 
-class RelayFetching:
+class RelayFetcher:
     """Downloads files on behalf of peers that cannot reach the provider themselves.
 
     Peers choose these files, so `peer_sumdb` looks up their records anonymously.
@@ -78,7 +78,7 @@ class RelayFetching:
     def __init__(
         self,
         store: Store,
-        checksums: ChecksumsForPeers,
+        peer_sumdb: PeerSumdbClient,
         alarms: Alarms,
         disk_limiter: DiskLimiter,
         write_behind: WriteBehind,
@@ -86,54 +86,54 @@ class RelayFetching:
         limits: ProofLimits,
     ) -> None:
         self._store = store
-        self._intake = Intake(store, checksums, alarms, write_behind)
-        self._gate_proofs = GateProofs(checksums, nursery, limits=limits)
+        self._ingester = Ingester(store, peer_sumdb, alarms, write_behind)
+        self._stream_prover = StreamProver(peer_sumdb, nursery, limits=limits)
         self._disk_limiter = disk_limiter
         self._write_behind = write_behind
-        self._allowance = TokenBucket(*checksums.limits.relayed)
+        self._rate_limit = TokenBucket(*peer_sumdb.limits.relay_rate_limit)
 
     def serve(self, mesh: Mesh) -> None:
         """Offer relaying to the peers in `mesh`."""
-        mesh.relay.bring = partial(self._bring, mesh)
-        mesh.relay.find = partial(self._find, mesh)
+        mesh.relay.download = partial(self._relay, mesh)
+        mesh.relay.download_by_hash = partial(self._find, mesh)
 
     async def _find(self, mesh: Mesh, key: FileKey, h1: str) -> None:
         """Fetch a file by hash for a teammate. It is evicted before the files that this machine's builds use."""
-        if self._disk_limiter.why_full() is not None or not self._allowance.is_left(now=trio.current_time()):
+        if self._disk_limiter.full_reason() is not None or not self._rate_limit.has_token(now=trio.current_time()):
             return
-        accept = partial(self._take_pinned, key, h1)
-        if await receive_by_hash(self._intake, mesh, key, h1, accept, through_others=False) is not None:
-            self._allowance.take(now=trio.current_time())
+        accept = partial(self._ingest_pinned, key, h1)
+        if await receive_by_hash(self._ingester, mesh, key, h1, accept, allow_relay=False) is not None:
+            self._rate_limit.take(now=trio.current_time())
 
-    async def _take_pinned(self, key: FileKey, h1: str, spool: Spool, source: Source) -> Served:
-        result = await self._intake.take_pinned(key, spool.content(), source, h1)
-        self._store.pinned.give_way(key, h1)
+    async def _ingest_pinned(self, key: FileKey, h1: str, spool: Spool, source: Source) -> FetchResult:
+        result = await self._ingester.ingest_pinned(key, spool.content(), source, h1)
+        self._store.pinned.mark_expendable(key, h1)
         return result
 
-    async def _bring(self, mesh: Mesh, key: FileKey, source: Holder | BeingFetched, job: RelayJob) -> None:
+    async def _relay(self, mesh: Mesh, key: FileKey, source: Holder | ActiveDownload, job: RelayJob) -> None:
         """Download a zip and stream it to the requesting peer. Raises PeerError, SourceError and StoreError."""
-        if self._disk_limiter.why_full() is not None or not self._allowance.take(now=trio.current_time()):
+        if self._disk_limiter.full_reason() is not None or not self._rate_limit.take(now=trio.current_time()):
             raise PeerError(mesh.node_id, "this node has reached its limit for relayed downloads")
-        await self._disk_limiter.make_room_for_peers()
-        is_new = not self._store.held(key)
+        await self._disk_limiter.evict_peer_only()
+        is_new = not self._store.indexed_copies(key)
         sink = Spool(self._store.temp)
-        with self._gate_proofs.from_peers(mesh, key) as gate:
+        with self._stream_prover.gate_for_peers(mesh, key) as gate:
             incoming = IncomingFile(sink, gate)
             try:
                 with mesh.incoming_files.share(key, job.token, incoming):
-                    job.begun.set()
-                    node = await mesh.receiving.whole(key, source, incoming)
+                    job.started.set()
+                    node = await mesh.receiver.download_whole(key, source, incoming)
                     incoming.finish()
                     content, at = sink.content(), time.time()
-                    await take_peer_zip(self._intake, mesh.blame, key, content, giver=node, culprit=node, at=at)
+                    await ingest_peer_zip(self._ingester, mesh.bans, key, content, provider=node, culprit=node, at=at)
                 if is_new:
-                    self._write_behind.after_commit(key, partial(self._disk_limiter.note_for_peers, key))
+                    self._write_behind.after_commit(key, partial(self._disk_limiter.mark_peer_only, key))
             except BaseException:
                 sink.discard()
                 raise
 
 
-class PeerFetching:
+class PeerFetcher:
     """Downloads files and version lists from the peers in the node's swarms.
 
     `meshes` is a function because a mesh is replaced after an internal error or a change of the node key.
@@ -141,10 +141,10 @@ class PeerFetching:
 
     def __init__(
         self,
-        intake: Intake,
-        checksums: Checksums,
-        proofs: Proofs,
-        gate_proofs: GateProofs,
+        ingester: Ingester,
+        sumdb: SumdbClient,
+        prover: Prover,
+        stream_prover: StreamProver,
         meshes: Callable[[], Sequence[Mesh]],
         *,
         clock: Callable[[], float],
@@ -152,11 +152,11 @@ class PeerFetching:
     ) -> None:
         self._limits = limits
         self._meshes = meshes
-        self._intake = intake
-        self._checksums = checksums
-        self._proofs = proofs
+        self._ingester = ingester
+        self._sumdb = sumdb
+        self._prover = prover
         self._clock = clock
-        self._gate_proofs = gate_proofs
+        self._stream_prover = stream_prover
 
     @property
     def mesh(self) -> Mesh:
@@ -168,7 +168,7 @@ class PeerFetching:
 
         A private path never may, even if the mesh's own members share it.
         """
-        return not self.mesh.peers.is_alone and self.mesh.policy.may_look_up(key.module.path)
+        return not self.mesh.lookups.is_alone and self.mesh.policy.may_look_up(key.module.path)
 
     def meshes(self) -> list[Mesh]:
         """Return all meshes with the public one last, so that teammates are asked before public peers."""
@@ -180,17 +180,17 @@ class PeerFetching:
         A node that has just started first waits to discover its peers.
         """
         for mesh in self.meshes():
-            await mesh.zip_claims.settled()
+            await mesh.zip_claims.wait_warmed_up()
         return any(_may_ask(mesh, path) for mesh in self.meshes())
 
-    def lacks_colleagues(self, key: FileKey) -> bool:
+    def has_only_public_peers(self, key: FileKey) -> bool:
         """Return whether the node is in no team, but has public peers that could be asked for `key` in one."""
         meshes = self.meshes()
         return all(mesh.policy.is_public for mesh in meshes) and any(
             _may_ask(mesh, key.module.path) for mesh in meshes
         )
 
-    def has_colleagues(self, key: FileKey) -> bool:
+    def has_private_peers(self, key: FileKey) -> bool:
         """Return whether there is a teammate that may be asked for `key`."""
         return any(not mesh.policy.is_public and _may_ask(mesh, key.module.path) for mesh in self.meshes())
 
@@ -200,52 +200,52 @@ class PeerFetching:
         if not asked:
             return Unavailable(PEERS, "skipped because the module is private")
         kind = FileKind.MOD if key.kind is FileKind.INFO else key.kind
-        seen = self.mesh.peers.last_seen.last(FileKey(key.module, kind))
-        linked = (mesh.peers.known if mesh is self.mesh else mesh.links.linked() for mesh in asked)
+        seen = self.mesh.lookups.last_seen.last(FileKey(key.module, kind))
+        linked = (mesh.lookups.other_directors if mesh is self.mesh else mesh.links.linked() for mesh in asked)
         known = sorted(frozenset[str]().union(*linked))
-        names = self.mesh.context.names.shown([*known, *([seen.node] if seen else [])])
-        shown = [names.get(node, short_id(node)) for node in known[:NAMED]] + [f"and {len(known) - NAMED} more"] * (
-            len(known) > NAMED
-        )
+        names = self.mesh.context.names.display_names([*known, *([seen.node] if seen else [])])
+        shown = [names.get(node, short_id(node)) for node in known[:MAX_NODES_IN_ERROR]] + [
+            f"and {len(known) - MAX_NODES_IN_ERROR} more"
+        ] * (len(known) > MAX_NODES_IN_ERROR)
         summary = f"not available from {', '.join(shown)}" if known else "none online"
         if seen is None:
             return Unavailable(PEERS, summary)
         at = time.strftime("%Y-%m-%d %H:%M", time.localtime(seen.at))
         return Unavailable(PEERS, f"{summary} (last seen on {names.get(seen.node, short_id(seen.node))} at {at})")
 
-    async def small(self, key: FileKey, elsewhere: float) -> Served | None:
+    async def metadata(self, key: FileKey, upstream_latency: float) -> FetchResult | None:
         """Request an `.info` or `.mod` file from the version's home.
 
         Returns None if the caller should try the upstream. `upstream_latency` is the number of seconds that this
         node's upstream usually takes for such a file.
         """
         timeout = (
-            min(max(self._limits.home, elsewhere), self._limits.home_at_most)
-            if is_awaited()
-            else self._limits.home_unhurried
+            min(max(self._limits.min_home_timeout, upstream_latency), self._limits.max_home_timeout)
+            if has_waiting_client()
+            else self._limits.prefetch_home_timeout
         )
-        found = await self.mesh.peers.small(key, timeout)
-        return None if found is None else await self._take_small(key, *found)
+        found = await self.mesh.lookups.metadata(key, timeout)
+        return None if found is None else await self._ingest_metadata(key, *found)
 
-    def blame(self, node: str, reason: str) -> None:
+    def ban(self, node: str, reason: str) -> None:
         """Log and ban a peer in the first swarm that sent wrong data."""
-        blame(self.mesh, node, reason)
+        ban_peer(self.mesh, node, reason)
 
-    async def small_from_anyone(self, key: FileKey) -> Served:
+    async def metadata_from_any_peer(self, key: FileKey) -> FetchResult:
         """Request an `.info` or `.mod` file from any peer that has it or can fetch it. Raises SourceError."""
-        found = await self.mesh.peers.small_from_anyone(key)
-        result = None if found is None else await self._take_small(key, *found)
+        found = await self.mesh.lookups.metadata_from_anyone(key)
+        result = None if found is None else await self._ingest_metadata(key, *found)
         if result is None:
             raise Unavailable(PEERS, "no reachable peer has a verified copy")
         return result
 
-    async def by_hash(self, key: FileKey, h1: str, *, is_offline: bool) -> Served | None:
+    async def by_hash(self, key: FileKey, h1: str, *, is_offline: bool) -> FetchResult | None:
         """Request the `.mod` file or zip with the go.sum hash `h1` from neighbors in all swarms, or return None.
 
         With `is_offline`, a teammate's file is accepted without looking up its checksum record. Public peers are
         asked only if a checksum record, which they may supply, has the same hash, because anybody can write a go.sum.
         """
-        if any(expected.h1 != h1 for expected in self._proofs.known(key)):
+        if any(expected.h1 != h1 for expected in self._prover.cached_hashes(key)):
             return None
         asked: list[Mesh] = []
         # Read the list again each time: if a team is rotating its secret, a new mesh exists by the time the old one
@@ -254,31 +254,33 @@ class PeerFetching:
             asked.append(mesh)
             if not _may_ask(mesh, key.module.path):
                 continue
-            accept = partial(self._take_by_hash, key, h1, is_offline)
+            accept = partial(self._ingest_by_hash, key, h1, is_offline)
             if mesh.policy.is_public:
-                if h1 not in [expected.h1 for expected in await self._proofs.statements(key, is_needed=True)]:
+                if h1 not in [expected.h1 for expected in await self._prover.expected_hashes(key, is_required=True)]:
                     continue
-                accept = partial(self._take_proven, key)
-            found = await receive_by_hash(self._intake, mesh, key, h1, accept)
+                accept = partial(self._ingest_proven, key)
+            found = await receive_by_hash(self._ingester, mesh, key, h1, accept)
             if found is not None:
                 return found
         return None
 
-    async def _take_by_hash(self, key: FileKey, h1: str, is_offline: bool, spool: Spool, source: Source) -> Served:
-        if not self._proofs.known(key) and (is_offline or not await self._proofs.statements(key)):
-            return await self._intake.take_pinned(key, spool.content(), source, h1)
-        return await self._take_proven(key, spool, source)
+    async def _ingest_by_hash(
+        self, key: FileKey, h1: str, is_offline: bool, spool: Spool, source: Source
+    ) -> FetchResult:
+        if not self._prover.cached_hashes(key) and (is_offline or not await self._prover.expected_hashes(key)):
+            return await self._ingester.ingest_pinned(key, spool.content(), source, h1)
+        return await self._ingest_proven(key, spool, source)
 
-    async def _take_proven(self, key: FileKey, spool: Spool, source: Source) -> Served:
+    async def _ingest_proven(self, key: FileKey, spool: Spool, source: Source) -> FetchResult:
         if key.kind is FileKind.ZIP:
-            return await self._intake.take_zip(key, spool.content(), source)
-        result = await self._intake.take_small(key, spool.read(0, spool.size), source)
+            return await self._ingester.ingest_zip(key, spool.content(), source)
+        result = await self._ingester.ingest_metadata(key, spool.read(0, spool.size), source)
         spool.discard()
         return result
 
     async def versions(self, path: str) -> list[str]:
         """Return the versions of a module that neighbors can deliver and that are in the checksum database."""
-        if self.mesh.peers.is_alone or not self.mesh.policy.may_look_up(path):
+        if self.mesh.lookups.is_alone or not self.mesh.policy.may_look_up(path):
             return []
         listed = []
         for version in await self.mesh.version_lists.ask(path):
@@ -288,62 +290,62 @@ class PeerFetching:
 
         async def prove(module: ModuleVersion) -> None:
             with suppress(SourceError, SumdbError, StoreError):
-                proof = await self._proofs.start(module).wait()
+                proof = await self._prover.start(module).wait()
                 if proof.zip_h1 is not None and proof.mod_h1 is not None:
                     proven.append(module.version)
 
-        with trio.move_on_after(self._limits.listing):
+        with trio.move_on_after(self._limits.version_list_timeout):
             async with trio.open_nursery() as nursery:
-                for module in listed[: self._limits.listed]:
+                for module in listed[: self._limits.max_listed_versions]:
                     nursery.start_soon(prove, module)
         return proven
 
-    async def _take_small(self, key: FileKey, node: str, small: SmallFilesBody) -> Served | None:
+    async def _ingest_metadata(self, key: FileKey, node: str, body: MetadataBody) -> FetchResult | None:
         try:
-            return await take_peer_small(
-                self._intake, self._checksums, self.mesh.blame, key, node, small, at=self._clock()
+            return await ingest_peer_metadata(
+                self._ingester, self._sumdb, self.mesh.bans, key, node, body, at=self._clock()
             )
         except PeerError:
-            self.mesh.peers.forget_brought(key.module)
+            self.mesh.lookups.forget_response(key.module)
             return None
 
     def new_buffer(self, key: FileKey, spool: Spool) -> PieceBuffer:
         """Return a buffer for `receive_zip`. If a source fails, `spool` keeps its pieces for the next attempt."""
-        return PieceBuffer(spool, self._gate_proofs.shut(self.mesh, key))
+        return PieceBuffer(spool, self._stream_prover.new_gate(self.mesh, key))
 
     async def receive_zip(
-        self, key: FileKey, source: FetchFrom | Relay, claim: ClaimDriver, buffer: PieceBuffer
-    ) -> Served:
+        self, key: FileKey, source: FetchFrom | StreamFromFetcher, claim: ClaimDriver, buffer: PieceBuffer
+    ) -> FetchResult:
         """Download a zip from peers and verify it. On success, `buffer` is consumed. Raises PeerError."""
-        receiving = self.mesh.receiving
-        provider = source.holders[0].node if isinstance(source, FetchFrom) else source.growing.fetcher
-        record = GiversRecord(self._checksums, self.mesh, key.module, provider)
+        receiving = self.mesh.receiver
+        provider = source.holders[0].node if isinstance(source, FetchFrom) else source.download.fetcher
+        record = ProviderRecordRequest(self._sumdb, self.mesh, key.module, provider)
 
         def received(count: int) -> None:
-            record.given()
+            record.on_transfer_started()
             claim.received(count)
 
         try:
-            with self._gate_proofs.from_peers(self.mesh, key, record) as buffer.gate:
+            with self._stream_prover.gate_for_peers(self.mesh, key, record) as buffer.gate:
                 if isinstance(source, FetchFrom):
-                    self.mesh.know(source.records)
-                    self.mesh.peers.last_seen.note(key, source.holders)
-                    holders = [holder for holder in source.holders if not self.mesh.blame.is_struck(holder.node)]
+                    self.mesh.learn_records(source.records)
+                    self.mesh.lookups.last_seen.record(key, source.holders)
+                    holders = [holder for holder in source.holders if not self.mesh.bans.is_banned(holder.node)]
                     # Prefer nearby peers, to save bandwidth between sites.
-                    holders.sort(key=lambda holder: not self.mesh.is_near(holder.node))
+                    holders.sort(key=lambda holder: not self.mesh.is_on_local_subnet(holder.node))
                     providers = await receiving.from_holders(key, holders, buffer, received)
                 else:
-                    self.mesh.know([source.record] if source.record is not None else [])
-                    providers = await receiving.from_fetcher(key, source.growing, buffer, received)
+                    self.mesh.learn_records([source.record] if source.record is not None else [])
+                    providers = await receiving.from_fetcher(key, source.download, buffer, received)
                 claim.complete()
                 await record.wait()
-                return await self._take_zip(key, buffer, providers)
+                return await self._ingest_zip(key, buffer, providers)
         except StoreError as error:
             raise PeerError("", f"cannot store the download: {error}") from error
         finally:
-            record.given()
+            record.on_transfer_started()
 
-    async def _take_zip(self, key: FileKey, buffer: PieceBuffer, givers: list[str]) -> Served:
+    async def _ingest_zip(self, key: FileKey, buffer: PieceBuffer, providers: list[str]) -> FetchResult:
         """Verify and store a downloaded zip.
 
         On a mismatch, the first of several providers is banned. Otherwise a peer could get another one banned by
@@ -351,65 +353,65 @@ class PeerFetching:
         """
         content, at = buffer.storage.content(), self._clock()
         try:
-            return await take_peer_zip(
-                self._intake, self.mesh.blame, key, content, giver=givers[-1], culprit=givers[0], at=at
+            return await ingest_peer_zip(
+                self._ingester, self.mesh.bans, key, content, provider=providers[-1], culprit=providers[0], at=at
             )
         except PeerError:
             buffer.restart()
             raise
         except SourceError as error:
-            raise PeerError(givers[0], error.reason) from error
+            raise PeerError(providers[0], error.reason) from error
 
     @contextmanager
-    def sharing(
-        self, key: FileKey, held_lease: HeldLease | None, claim: ClaimDriver, spool: Spool
+    def stream_to_peers(
+        self, key: FileKey, lease: OwnedLease | None, claim: ClaimDriver, spool: Spool
     ) -> Iterator[IncomingFile | None]:
         """Let peers stream a zip while this node downloads it from the upstream, until the block exits.
 
         The block must write the zip to the IncomingFile, which passes it on to `spool`. Peers can read as much as its
         gate allows. Yields None if the node has no lease.
         """
-        if held_lease is None:
+        if lease is None:
             yield None
             return
-        gate = self._gate_proofs.begin(self.mesh, key)
+        gate = self._stream_prover.gate_for_upstream(self.mesh, key)
         incoming = IncomingFile(spool, gate, claim.progress)
-        claim.release_if_shut(held_lease, gate)
+        claim.release_if_gate_closes(lease, gate)
         try:
-            with self.mesh.incoming_files.share(key, held_lease.terms.token, incoming):
+            with self.mesh.incoming_files.share(key, lease.terms.token, incoming):
                 yield incoming
         finally:
             if not gate.is_open or not gate.is_verified:
                 gate.close("the download failed or could not be verified")
 
-    async def advertise(self, served: Served, incoming: IncomingFile, claim: ClaimDriver) -> None:
+    async def advertise(self, result: FetchResult, incoming: IncomingFile, claim: ClaimDriver) -> None:
         """Advertise a zip that was downloaded under a lease, once it is verified. The lease is held until then.
 
         Verification of a small zip waits for the current burst of downloads to end. That of a large zip does not,
         because until it is verified, peers can get it only under the lease.
         """
         gate, holding = incoming.gate, None
-        gate.verified(served.h1)
-        if served.size <= IN_MEMORY:
-            await self._proofs.wait_calm()
-        with trio.move_on_after(self._limits.lease_proof):
-            gate.want()
+        gate.set_computed_hash(result.h1)
+        if result.size <= MAX_IN_MEMORY:
+            await self._prover.wait_idle()
+        with trio.move_on_after(self._limits.lease_proof_timeout):
+            gate.note_waiter()
             if await gate.wait_decided():
-                key = key_of_file(self.mesh.swarm, served.key)
-                holding = Holding(key, bytes.fromhex(served.sha256), served.size)
+                key = key_of_file(self.mesh.swarm, result.key)
+                holding = Holding(key, bytes.fromhex(result.sha256), result.size)
         claim.finished(holding)
 
 
 def _may_ask(mesh: Mesh, path: str) -> bool:
-    return not mesh.peers.is_alone and mesh.policy.may_ask(path)
+    return not mesh.lookups.is_alone and mesh.policy.may_ask(path)
 
 
-async def unharmed(call: Awaitable[Served | None]) -> Served | None:
+async def none_on_internal_error(call: Awaitable[FetchResult | None]) -> FetchResult | None:
     """Await a fetch from peers; log an unexpected exception and return None.
 
     A peer's input may trigger a bug here, and that must not fail the build: the caller tries the next source.
     P2pmodsError propagates.
     """
-    with border("a download from peers", expected=P2pmodsError):
+    with error_boundary("a download from peers", expected=P2pmodsError):
         return await call
     return None

@@ -22,33 +22,33 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.fetch.limits import SearchLimits
-    from p2pmods.ingest.ingester import Intake
-    from p2pmods.ingest.manifests import Manifests
-    from p2pmods.ingest.outcome import Served
+    from p2pmods.ingest.ingester import Ingester
+    from p2pmods.ingest.manifests import ManifestVerifier
+    from p2pmods.ingest.outcome import FetchResult
     from p2pmods.ingest.spool import Spool
     from p2pmods.mesh.mesh import Mesh
 
 
-class Colleagues:
+class PrivateModuleFetcher:
     """Downloads private modules and their version lists from teammates."""
 
     def __init__(
         self,
-        intake: Intake,
-        manifests: Manifests,
+        ingester: Ingester,
+        manifests: ManifestVerifier,
         meshes: Callable[[], Sequence[Mesh]],
         limits: SearchLimits,
     ) -> None:
         self._limits = limits
-        self._intake = intake
+        self._ingester = ingester
         self._manifests = manifests
         self._meshes = meshes
 
     def mesh_for(self, path: str) -> Mesh | None:
         """Return the mesh of the team that shares this private module path, or None."""
-        return next((mesh for mesh in self._meshes() if mesh.policy.owns(path)), None)
+        return next((mesh for mesh in self._meshes() if mesh.policy.is_team_module(path)), None)
 
-    async def fetch(self, mesh: Mesh, key: FileKey, h1: str | None) -> Served | None:
+    async def fetch(self, mesh: Mesh, key: FileKey, h1: str | None) -> FetchResult | None:
         """Return the file from a member of `mesh`, or None if no member delivers it.
 
         `h1` is the hash in the client's go.sum, if that is known. Raises Refused if the manifests rule the file out.
@@ -59,52 +59,52 @@ class Colleagues:
             others = (
                 candidate
                 for candidate in self._meshes()
-                if candidate not in asked and candidate.policy.owns(key.module.path)
+                if candidate not in asked and candidate.policy.is_team_module(key.module.path)
             )
             if (other := next(others, None)) is None:
                 break
             asked.append(other)
         return found
 
-    async def _fetch(self, mesh: Mesh, key: FileKey, h1: str | None) -> Served | None:
-        await mesh.zip_claims.settled()  # a node that has just started must discover its teammates first
+    async def _fetch(self, mesh: Mesh, key: FileKey, h1: str | None) -> FetchResult | None:
+        await mesh.zip_claims.wait_warmed_up()  # a node that has just started must discover its teammates first
         if key.kind is FileKind.INFO:
-            return await self._info(mesh, key)
+            return await self._fetch_info(mesh, key)
         expected = None
         try:
-            expected = await self._manifests.statement(mesh, key)
+            expected = await self._manifests.expected_hash(mesh, key)
         except Refused:
             if h1 is None:
                 raise
         signed = expected if expected is not None and h1 in (None, expected.h1) else None
         wanted = h1 if signed is None else signed.h1
 
-        async def accept(spool: Spool, source: Source) -> Served:
+        async def accept(spool: Spool, source: Source) -> FetchResult:
             if signed is None:
-                return await self._intake.take_pinned(key, spool.content(), source, wanted)
-            return await self._intake.take_signed(key, spool.content(), source, signed)
+                return await self._ingester.ingest_pinned(key, spool.content(), source, wanted)
+            return await self._ingester.ingest_signed(key, spool.content(), source, signed)
 
-        found = None if wanted is None else await receive_by_hash(self._intake, mesh, key, wanted, accept)
+        found = None if wanted is None else await receive_by_hash(self._ingester, mesh, key, wanted, accept)
         if found is not None and signed is not None:
-            await self._manifests.took(key, signed.h1)
+            await self._manifests.record_from_teammate(key, signed.h1)
         return found
 
-    def took_from_origin(self, key: FileKey) -> None:
+    def record_origin_download(self, key: FileKey) -> None:
         """Record that a file of a shared module was downloaded from its origin, because no teammate had it."""
         if key.kind is not FileKind.INFO:
-            self._manifests.took_from_origin(key.module)
+            self._manifests.start_signing(key.module)
 
-    async def _info(self, mesh: Mesh, key: FileKey) -> Served | None:
+    async def _fetch_info(self, mesh: Mesh, key: FileKey) -> FetchResult | None:
         mod = FileKey(key.module, FileKind.MOD)
-        if (expected := await self._manifests.statement(mesh, mod)) is None:
+        if (expected := await self._manifests.expected_hash(mesh, mod)) is None:
             return None
         node, data = await self._manifests.info(mesh, key.module)
         try:
             body = format_info(version_and_time(parse_info(data)))
-            result = await self._intake.take_small(key, body, Source(SourceKind.PEER, node, time.time()))
+            result = await self._ingester.ingest_metadata(key, body, Source(SourceKind.PEER, node, time.time()))
         except (MalformedData, SourceError):
             return None
-        await self._manifests.took(mod, expected.h1)
+        await self._manifests.record_from_teammate(mod, expected.h1)
         return result
 
     async def versions(self, path: str) -> list[str] | None:
@@ -121,11 +121,11 @@ class Colleagues:
         async def check_signed(version: str) -> None:
             with suppress(Refused):
                 key = FileKey(ModuleVersion(path, version), FileKind.ZIP)
-                if await self._manifests.statement(mesh, key, is_wanted=False) is not None:
+                if await self._manifests.expected_hash(mesh, key, is_requested=False) is not None:
                     signed.append(version)
 
-        with trio.move_on_after(self._limits.listing):
+        with trio.move_on_after(self._limits.version_list_timeout):
             async with trio.open_nursery() as nursery:
-                for version in listed[: self._limits.listed]:
+                for version in listed[: self._limits.max_listed_versions]:
                     nursery.start_soon(check_signed, version)
         return signed

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import border, call_soon
+from p2pmods.concurrency.supervision import call_soon, error_boundary
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh.directory.keys import key_of_file
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile
 
-BATCH_TIME: Final = 0.05  # seconds for which changes are collected into one batch
+BATCH_DELAY: Final = 0.05  # seconds for which changes are collected into one batch
 _UPSTREAM_KINDS: Final = (SourceKind.UPSTREAM, SourceKind.VCS)
-KEYS_PER_TURN: Final = 16  # keys handled between checkpoints
-MOST_COMING: Final = 4096  # files that homes downloaded for this node and that are not stored yet
+KEYS_PER_CHECKPOINT: Final = 16  # keys handled between checkpoints
+MAX_EXPECTED_FILES: Final = 4096  # files that homes downloaded for this node and that are not stored yet
 
 log = structlog.get_logger()
 
@@ -44,22 +44,22 @@ class StoreAdvertiser:
         policy: SharingPolicy,
         advertiser: Advertiser,
         swarm: Swarm,
-        nudge: Callable[[], None],
+        wake: Callable[[], None],
         limits: SeedLimits | None = None,
     ) -> None:
         self._store = store
         self._policy = policy
         self._advertiser = advertiser
         self._swarm = swarm
-        self._nudge = nudge
+        self._wake = wake
         self._offered: dict[FileKey, Holding] = {}
         self._dirty: dict[FileKey, object] = {}
         self._woken = trio.Event()
-        self._is_all_due = True
-        self._recent = time.time() - (limits or SeedLimits()).recent
+        self._needs_full_scan = True
+        self._recent_cutoff = time.time() - (limits or SeedLimits()).max_backlog_age
         # Called for each file that recently came from an upstream or from version control.
         self.on_fetched: Callable[[FileKey], None] = lambda _key: None
-        self._fetched_for_us: BoundedDict[FileKey, None] = BoundedDict(MOST_COMING)
+        self._fetched_for_us: BoundedDict[FileKey, None] = BoundedDict(MAX_EXPECTED_FILES)
 
     def offered(self) -> dict[FileKey, Holding]:
         """Return the files that peers can download from this node."""
@@ -74,22 +74,22 @@ class StoreAdvertiser:
         token = trio.lowlevel.current_trio_token()
 
         def changed(keys: Iterable[FileKey]) -> None:
-            call_soon(token, self._mark, tuple(keys))
+            call_soon(token, self._mark_dirty, tuple(keys))
 
         self._store.watch(changed)
         try:
             task_status.started()
             while True:
-                if self._is_all_due:
-                    self._is_all_due = False
+                if self._needs_full_scan:
+                    self._needs_full_scan = False
                     await self._offer_all()
                 await self._woken.wait()
                 self._woken = trio.Event()
-                await trio.sleep(BATCH_TIME)
+                await trio.sleep(BATCH_DELAY)
                 await self._offer_changed()
         finally:
             self._store.watch(None)
-            self._is_all_due = True  # Changes go unreported until the next run, so that run must start over.
+            self._needs_full_scan = True  # Changes go unreported until the next run, so that run must start over.
 
     def fetched_for_us(self, key: FileKey) -> None:
         """Treat a file as downloaded by this node, because the home that downloaded it for us does not store it."""
@@ -97,11 +97,11 @@ class StoreAdvertiser:
 
     def reconsider(self) -> None:
         """Check every file again, because the sharing policy has changed."""
-        self._is_all_due = True
+        self._needs_full_scan = True
         self._dirty.update(self._offered)  # Updating from a dict reuses the keys' hashes.
         self._woken.set()
 
-    def _mark(self, keys: Iterable[FileKey]) -> None:
+    def _mark_dirty(self, keys: Iterable[FileKey]) -> None:
         self._dirty.update(dict.fromkeys(key for key in keys if key.kind is not FileKind.INFO))
         self._woken.set()
 
@@ -115,13 +115,13 @@ class StoreAdvertiser:
                     log.warning("failed to advertise cached modules", error=str(error))
                     return
                 for count, stored in enumerate(page, 1):
-                    with border("file advertisement", file=str(stored.key)):
+                    with error_boundary("file advertisement", file=str(stored.key)):
                         self._offer(stored)
-                    if count % KEYS_PER_TURN == 0:
+                    if count % KEYS_PER_CHECKPOINT == 0:
                         await trio.lowlevel.checkpoint()
                 # These objects are many and long-lived. Scanning them in every collection would stall the node.
                 gc.freeze()
-                self._nudge()
+                self._wake()
                 if after is None:
                     break
 
@@ -130,32 +130,32 @@ class StoreAdvertiser:
 
     async def _offer_changed(self) -> None:
         while self._dirty:
-            for _ in range(min(KEYS_PER_TURN, len(self._dirty))):
+            for _ in range(min(KEYS_PER_CHECKPOINT, len(self._dirty))):
                 key = self._dirty.popitem()[0]
-                with border("file advertisement", file=str(key)):
+                with error_boundary("file advertisement", file=str(key)):
                     self._reconsider_one(key)
-            self._nudge()
+            self._wake()
             await trio.lowlevel.checkpoint()
 
     def _reconsider_one(self, key: FileKey) -> None:
         try:
-            files = self._store.held(key) if self._policy.gives else []
+            files = self._store.indexed_copies(key) if self._policy.is_uploading else []
         except StoreError:
             return
-        shareable = next(filter(self._policy.may_give, files), None)
+        shareable = next(filter(self._policy.may_upload, files), None)
         if shareable is not None:
             self._offer(shareable)
         elif self._offered.pop(key, None) is not None:
             self._advertiser.withdraw(key_of_file(self._swarm, key))
 
     def _offer(self, stored: StoredFile) -> None:
-        if not self._policy.may_give(stored) or not stored.sha256:
+        if not self._policy.may_upload(stored) or not stored.sha256:
             return
         holding = Holding(key_of_file(self._swarm, stored.key), bytes.fromhex(stored.sha256), stored.size)
         if self._offered.get(stored.key) != holding:
             self._offered[stored.key] = holding
-            self._advertiser.hold(holding)
+            self._advertiser.advertise(holding)
             is_new = stored.key in self._fetched_for_us or stored.source.kind in _UPSTREAM_KINDS
             self._fetched_for_us.pop(stored.key, None)
-            if is_new and stored.source.at >= self._recent:
+            if is_new and stored.source.at >= self._recent_cutoff:
                 self.on_fetched(stored.key)

@@ -13,17 +13,17 @@ if TYPE_CHECKING:
 _MOD_SUFFIX: Final = "/go.mod"  # the same suffix as in the checksum database
 
 
-def name_of(key: FileKey) -> str:
+def directory_name(key: FileKey) -> str:
     """Return `path@version` for a zip, or `path@version/go.mod` for metadata."""
     return f"{key.module}" if key.kind is FileKind.ZIP else f"{key.module}{_MOD_SUFFIX}"
 
 
 def key_of_file(swarm: Swarm, key: FileKey) -> bytes:
     """Return the key under which `swarm`'s directory indexes a file."""
-    return swarm.key_of(name_of(key))
+    return swarm.directory_key(directory_name(key))
 
 
-def file_of_name(name: str) -> FileKey:
+def parse_directory_name(name: str) -> FileKey:
     """Return the zip or `.mod` file with this name. Raise InvalidPath or InvalidVersion."""
     stem = name.removesuffix(_MOD_SUFFIX)
     path, at, version = stem.rpartition("@")
@@ -34,5 +34,5 @@ def file_of_name(name: str) -> FileKey:
 
 def key_of_name(swarm: Swarm, name: str) -> bytes:
     """Validate a name that a peer sent, and return its key. Raise InvalidPath or InvalidVersion."""
-    file_of_name(name)
-    return swarm.key_of(name)
+    parse_directory_name(name)
+    return swarm.directory_key(name)

@@ -9,25 +9,25 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.lag_timeout import waiting
-from p2pmods.concurrency.race import ROUND_TRIP
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.concurrency.race import DEFAULT_HEAD_START
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.mesh.directory.keys import key_of_file, name_of
+from p2pmods.mesh.directory.keys import directory_name, key_of_file
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
-from p2pmods.mesh.transfer.receiver import read_small
+from p2pmods.mesh.transfer.receiver import read_metadata
 from p2pmods.protocol.directory.lookup import LookupRound
-from p2pmods.protocol.directory.messages import Found, Holder, Location
+from p2pmods.protocol.directory.messages import Holder, Location, LookupReply
 from p2pmods.protocol.transfer.messages import (
+    FETCH_YOURSELF,
     FETCHING,
     KINDS,
-    YOURSELF,
-    GetSmall,
-    SmallFilesBody,
-    SmallHead,
-    unpack_small,
+    GetMetadata,
+    MetadataBody,
+    MetadataHead,
+    unpack_metadata,
 )
 from p2pmods.util.bounded_dict import BoundedDict
 
@@ -40,10 +40,10 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.actions import Ask
     from p2pmods.protocol.directory.home_query import ClaimContext
     from p2pmods.protocol.identity.swarm import Swarm
-    from p2pmods.protocol.transfer.limits import ReceivingLimits
+    from p2pmods.protocol.transfer.limits import DownloadLimits
 
 
-MAX_FILES: Final = 8192  # files for which `LastSeen` remembers a provider
+MAX_SIGHTINGS: Final = 8192  # files for which `LastSeen` remembers a provider
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,9 +59,9 @@ class LastSeen:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._last: BoundedDict[FileKey, Sighting] = BoundedDict(MAX_FILES)
+        self._last: BoundedDict[FileKey, Sighting] = BoundedDict(MAX_SIGHTINGS)
 
-    def note(self, file: FileKey, holders: Iterable[Holder]) -> None:
+    def record(self, file: FileKey, holders: Iterable[Holder]) -> None:
         """Record the first of these providers of `file`, if there are any."""
         for holder in holders:
             self._last[file] = Sighting(holder.node, self._clock())
@@ -71,11 +71,11 @@ class LastSeen:
         return self._last.get(file)
 
 
-NEAR: Final = 0.02  # seconds; a home is asked before the upstream only if its round trip is shorter
+MAX_HOME_ROUND_TRIP: Final = 0.02  # seconds; a home is asked before the upstream only if its round trip is shorter
 FILES_PER_ROUND: Final = 512  # files looked up in one round; about 10 ms of work
 SLOW_HOME_FACTOR: Final = 4  # A home may take this many times as long as a concurrent request that succeeded.
 # module versions whose metadata responses are kept for a second request
-_REMEMBERED: Final = 256
+_MAX_CACHED_RESPONSES: Final = 256
 
 
 class LookupClient:
@@ -91,19 +91,21 @@ class LookupClient:
         links: Links,
         directory: DirectoryClient,
         claim_context: ClaimContext,
-        tree: Callable[[], tuple[int, int]],
-        limits: ReceivingLimits,
+        tree_state: Callable[[], tuple[int, int]],
+        limits: DownloadLimits,
     ) -> None:
         self._limits = limits
         self._swarm = swarm
         self._links = links
         self._directory = directory
         self._context = claim_context
-        self._tree = tree
+        self._tree_state = tree_state
         self._turns = itertools.count()
         self._timeouts: dict[trio.CancelScope, float] = {}  # the start time of each metadata request in flight
-        self._extra: BoundedDict[ModuleVersion, tuple[str, SmallFilesBody]] = BoundedDict(_REMEMBERED)
-        self.small_by_peer = ByteCounts()
+        self._cached_responses: BoundedDict[ModuleVersion, tuple[str, MetadataBody]] = BoundedDict(
+            _MAX_CACHED_RESPONSES
+        )
+        self.metadata_by_peer = ByteCounts()
         self.last_seen = LastSeen(time.time)
         # Called for each `.mod` file that a home downloaded for this node and does not store.
         self.on_fetched: Callable[[FileKey], None] = lambda _key: None
@@ -111,88 +113,96 @@ class LookupClient:
     @property
     def is_alone(self) -> bool:
         """Whether there is no peer to ask. The only director of a swarm can still ask its leaves."""
-        return not self.known and not self._links.linked()
+        return not self.other_directors and not self._links.linked()
 
     @property
-    def known(self) -> frozenset[str]:
+    def other_directors(self) -> frozenset[str]:
         """The known directors, excluding this node."""
         return frozenset(self._context.rendezvous.directors - {self._context.node})
 
     def record_home(self, module: ModuleVersion) -> str | None:
         """Return the home that nodes ask first for `module`'s checksum record, if it is a nearby linked peer."""
-        banned = self._context.strikes.struck(now=trio.current_time())
+        banned = self._context.home_bans.avoided(now=trio.current_time())
         for home in self._context.rendezvous.homes(self._mod_key(module), banned)[:1]:
-            if home in self._links.linked() and self._links.round_trip(home) < NEAR:
+            if home in self._links.linked() and self._links.round_trip(home) < MAX_HOME_ROUND_TRIP:
                 return home
         return None
 
     # Metadata
 
-    async def small(self, key: FileKey, patience: float) -> tuple[str, SmallFilesBody] | None:
+    async def metadata(self, key: FileKey, first_response_timeout: float) -> tuple[str, MetadataBody] | None:
         """Return the ID of a version's home and the metadata that it sent, or None to use the upstream instead.
 
         If an earlier response for the same version included the file, use that. `first_response_timeout` is how many
         seconds the home has to start responding.
         """
-        if (cached := self._take_extra(key)) is not None:
+        if (cached := self._cached_response(key)) is not None:
             return cached
-        banned = self._context.strikes.struck(now=trio.current_time())
+        banned = self._context.home_bans.avoided(now=trio.current_time())
         homes = self._context.rendezvous.homes(self._mod_key(key.module), banned)
         if not homes:
             return None
         if homes[0] == self._context.node:
-            return await self.small_of_own_key(key)
+            return await self.metadata_as_home(key)
         try:
-            metadata = await self._ask_small(homes[0], key, held_only=False, patience=patience)
+            metadata = await self._ask_metadata(
+                homes[0], key, held_only=False, first_response_timeout=first_response_timeout
+            )
         except PeerError:
             return None
-        return self._note(key, homes[0], metadata)
+        return self._cache_response(key, homes[0], metadata)
 
-    async def small_of_own_key(self, key: FileKey) -> tuple[str, SmallFilesBody] | None:
+    async def metadata_as_home(self, key: FileKey) -> tuple[str, MetadataBody] | None:
         """Get metadata whose home is this node from one known provider. Return None unless that works promptly."""
         holders = [
             holder.node
             for holder in self._directory.server.holders(self._mod_key(key.module))
             if holder.node != self._context.node
         ]
-        return await self.first_small(key, holders[:1], held_only=True, patience=ROUND_TRIP)
+        return await self.first_metadata(key, holders[:1], held_only=True, first_response_timeout=DEFAULT_HEAD_START)
 
-    async def small_from_anyone(self, key: FileKey) -> tuple[str, SmallFilesBody] | None:
+    async def metadata_from_anyone(self, key: FileKey) -> tuple[str, MetadataBody] | None:
         """Get metadata after the upstream has failed: from providers of the `.mod`, or from a home's upstream."""
         holders = [holder.node for holder in await self.locate(FileKey(key.module, FileKind.MOD))]
-        found = await self.first_small(key, holders[: self._limits.holders], held_only=True)
+        found = await self.first_metadata(key, holders[: self._limits.max_providers], held_only=True)
         if found is None:
-            excluded = self._context.strikes.struck(now=trio.current_time()) | {self._context.node}
+            excluded = self._context.home_bans.avoided(now=trio.current_time()) | {self._context.node}
             homes = self._context.rendezvous.homes(self._mod_key(key.module), excluded)
-            with trio.move_on_after(self._limits.small_of_homes):
-                found = await self.first_small(key, homes, held_only=False)
+            with trio.move_on_after(self._limits.all_homes_metadata_timeout):
+                found = await self.first_metadata(key, homes, held_only=False)
         return found
 
-    async def first_small(
-        self, key: FileKey, nodes: Sequence[str], *, held_only: bool, patience: float | None = None
-    ) -> tuple[str, SmallFilesBody] | None:
+    async def first_metadata(
+        self, key: FileKey, nodes: Sequence[str], *, held_only: bool, first_response_timeout: float | None = None
+    ) -> tuple[str, MetadataBody] | None:
         """Get metadata from the first of `nodes` that has it or, unless `held_only` is set, can download it."""
-        patience = patience or self._limits.small_held
+        first_response_timeout = first_response_timeout or self._limits.provider_metadata_timeout
         for node in nodes:
             try:
-                metadata = await self._ask_small(node, key, held_only=held_only, patience=patience)
+                metadata = await self._ask_metadata(
+                    node, key, held_only=held_only, first_response_timeout=first_response_timeout
+                )
             except PeerError:
                 continue
             if metadata is not None:
-                return self._note(key, node, metadata)
+                return self._cache_response(key, node, metadata)
         return None
 
-    async def _ask_small(self, node: str, key: FileKey, *, held_only: bool, patience: float) -> SmallFilesBody | None:
+    async def _ask_metadata(
+        self, node: str, key: FileKey, *, held_only: bool, first_response_timeout: float
+    ) -> MetadataBody | None:
         """Request metadata from one node. On failure, raise PeerError and ban the node, unless it merely refused.
 
         The timeout grows when other requests are slow too. The homes are then queueing on a busy uplink, and avoiding
         one would only send the same files over that uplink again.
         """
-        started, timeout = trio.current_time(), trio.move_on_after(self._limits.small)
+        started, timeout = trio.current_time(), trio.move_on_after(self._limits.metadata_timeout)
         self._timeouts[timeout] = started
         try:
             with timeout:
-                metadata = await self._request_small(node, key, held_only=held_only, patience=patience)
+                metadata = await self._request_metadata(
+                    node, key, held_only=held_only, first_response_timeout=first_response_timeout
+                )
                 if metadata is not None:
                     self._extend_timeouts(SLOW_HOME_FACTOR * (trio.current_time() - started))
                 return metadata
@@ -200,25 +210,28 @@ class LookupClient:
         except PeerRefused:
             raise
         except PeerError:
-            self._context.strikes.strike(node, now=trio.current_time(), is_silence=True)
+            self._context.home_bans.ban(node, now=trio.current_time(), timed_out=True)
             raise
         finally:
             del self._timeouts[timeout]
 
     def _extend_timeouts(self, seconds: float) -> None:
         """Extend the timeout of each metadata request in progress to at least `seconds` from its start."""
-        if seconds > self._limits.small:
+        if seconds > self._limits.metadata_timeout:
             for timeout, started in self._timeouts.items():
                 timeout.deadline = max(timeout.deadline, started + seconds)
 
-    async def _request_small(
-        self, node: str, key: FileKey, *, held_only: bool, patience: float
-    ) -> SmallFilesBody | None:
-        tree, levels = self._tree()
+    async def _request_metadata(
+        self, node: str, key: FileKey, *, held_only: bool, first_response_timeout: float
+    ) -> MetadataBody | None:
+        tree, levels = self._tree_state()
         module = key.module
-        request = GetSmall(module.path, module.version, KINDS.index(key.kind), held_only, tree, levels)
-        deadline = trio.current_time() + self._limits.small_at_most
-        with waiting(patience) as scope, self._directory.through.way(node, request, next(self._turns)) as route:
+        request = GetMetadata(module.path, module.version, KINDS.index(key.kind), held_only, tree, levels)
+        deadline = trio.current_time() + self._limits.max_metadata_timeout
+        with (
+            lag_tolerant_timeout(first_response_timeout) as scope,
+            self._directory.forwarding.route(node, request, next(self._turns)) as route,
+        ):
             response = await self._links.request(*route, deadline=deadline)
         if scope.cancelled_caught:
             return None
@@ -227,39 +240,41 @@ class LookupClient:
             self.on_fetched(FileKey(module, FileKind.MOD))
         return metadata
 
-    async def _read(self, answer: PeerResponse) -> SmallFilesBody | None:
-        head = answer.message
-        if not isinstance(head, SmallHead):
-            await answer.discard()
-            raise PeerError(answer.node_id, f"unexpected {type(head).__name__} response to a metadata request")
-        if head.state == YOURSELF:
-            await answer.discard()
+    async def _read(self, response: PeerResponse) -> MetadataBody | None:
+        head = response.message
+        if not isinstance(head, MetadataHead):
+            await response.discard()
+            raise PeerError(response.node_id, f"unexpected {type(head).__name__} response to a metadata request")
+        if head.state == FETCH_YOURSELF:
+            await response.discard()
             return None
         try:
-            metadata = unpack_small(await read_small(answer))
+            metadata = unpack_metadata(await read_metadata(response))
         except MalformedData as error:
-            raise PeerError(answer.node_id, str(error)) from error
+            raise PeerError(response.node_id, str(error)) from error
         for data in (metadata.files.info, metadata.files.mod):
             if data is not None:
-                self.small_by_peer.add(answer.node_id, len(data), files=1)
+                self.metadata_by_peer.add(response.node_id, len(data), files=1)
         return metadata
 
-    def _note(self, key: FileKey, node: str, small: SmallFilesBody | None) -> tuple[str, SmallFilesBody] | None:
-        if small is None:
+    def _cache_response(
+        self, key: FileKey, node: str, metadata: MetadataBody | None
+    ) -> tuple[str, MetadataBody] | None:
+        if metadata is None:
             return None
-        self._extra[key.module] = (node, small)
-        return node, small
+        self._cached_responses[key.module] = (node, metadata)
+        return node, metadata
 
-    def _take_extra(self, key: FileKey) -> tuple[str, SmallFilesBody] | None:
-        found = self._extra.get(key.module)
+    def _cached_response(self, key: FileKey) -> tuple[str, MetadataBody] | None:
+        found = self._cached_responses.get(key.module)
         if found is None:
             return None
         files = found[1].files
         return found if (files.info if key.kind is FileKind.INFO else files.mod) is not None else None
 
-    def forget_brought(self, module: ModuleVersion) -> None:
+    def forget_response(self, module: ModuleVersion) -> None:
         """Drop the files that came with an earlier response, because they have been used or were wrong."""
-        self._extra.pop(module, None)
+        self._cached_responses.pop(module, None)
 
     # Providers
 
@@ -272,26 +287,26 @@ class LookupClient:
         found: dict[FileKey, tuple[Holder, ...]] = {}
         for start in range(0, len(files), FILES_PER_ROUND):
             keys = {key_of_file(self._swarm, file): file for file in files[start : start + FILES_PER_ROUND]}
-            locations = await self._look_up({key: name_of(file) for key, file in keys.items()})
+            locations = await self._look_up({key: directory_name(file) for key, file in keys.items()})
             for key, location in locations.items():
                 if location.holders:
                     found[keys[key]] = location.holders
-                    self.last_seen.note(keys[key], location.holders)
+                    self.last_seen.record(keys[key], location.holders)
         return found
 
     async def _look_up(self, names: dict[bytes, str]) -> dict[bytes, Location]:
         now = trio.current_time()
-        timeout_factor = self._links.pace.stretch(now=now)
-        search = LookupRound(names, self._context.rendezvous, self._context.strikes, timeout_factor, now=now)
+        timeout_factor = self._links.adaptive_timeout.factor(now=now)
+        search = LookupRound(names, self._context.rendezvous, self._context.home_bans, timeout_factor, now=now)
         async with open_tasks() as nursery:
 
-            async def ask(one: Ask) -> None:
-                response = await self._directory.ask(one)
+            async def ask(request: Ask) -> None:
+                response = await self._directory.ask(request)
                 now = trio.current_time()
-                if isinstance(response, Found):
-                    start_requests(search.answered(one.ask, response, now=now))
+                if isinstance(response, LookupReply):
+                    start_requests(search.answered(request.ask_id, response, now=now))
                 else:
-                    start_requests(search.unanswered(one.ask, now=now))
+                    start_requests(search.unanswered(request.ask_id, now=now))
                 changed.unpark_all()
 
             def start_requests(asks: list[Ask]) -> None:
@@ -307,7 +322,7 @@ class LookupClient:
             nursery.cancel_scope.cancel()
         return search.found
 
-    async def likely(self, module: ModuleVersion) -> list[str]:
+    async def likely_peers(self, module: ModuleVersion) -> list[str]:
         """Return the nodes that probably know a module version: the providers and homes of its metadata."""
         holders = await self.locate(FileKey(module, FileKind.MOD)) if not self.is_alone else ()
         homes = self._context.rendezvous.homes(self._mod_key(module))

@@ -9,17 +9,17 @@ import trio
 
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, PeerRefused
-from p2pmods.gomod.listing import in_order
+from p2pmods.gomod.listing import sort_versions
 from p2pmods.gomod.paths import check_path
-from p2pmods.mesh.membership.neighbors import neighbours
+from p2pmods.mesh.membership.neighbors import neighbors
 from p2pmods.protocol.transfer.messages import (
     MAX_VERSIONS,
     NOT_HELD,
     GetManifest,
     GetVersions,
-    ManifestsDiffer,
+    ManifestConflict,
+    ManifestReply,
     Versions,
-    Vouched,
 )
 
 if TYPE_CHECKING:
@@ -28,15 +28,15 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
-    from p2pmods.mesh.membership.bans import Penalties
+    from p2pmods.mesh.membership.bans import PeerBans
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.sender import FilesForPeers
 
 
-LIST_TIME: Final = 2.0  # seconds that neighbors have to respond
+QUERY_TIMEOUT: Final = 2.0  # seconds that neighbors have to respond
 
 
-class NeighbourVersions:
+class NeighborVersions:
     """Exchanges version lists with neighbors, for use when the upstream does not respond.
 
     `shareable_versions(path)` returns the versions of a module that this node can upload.
@@ -46,14 +46,14 @@ class NeighbourVersions:
         self,
         links: Links,
         directors: Callable[[], Iterable[str]],
-        deliverable: Callable[[str], list[str]],
+        shareable_versions: Callable[[str], list[str]],
         policy: SharingPolicy,
     ) -> None:
         self._links = links
         self._directors = directors
-        self._deliverable = deliverable
+        self._shareable_versions = shareable_versions
         self._policy = policy
-        links.on(GetVersions, self._answer)
+        links.on(GetVersions, self._handle_request)
 
     async def ask(self, path: str) -> list[str]:
         """Return the versions of a module that neighbors claim to have, as unvalidated strings.
@@ -61,12 +61,12 @@ class NeighbourVersions:
         The lists are interleaved, starting with each neighbor's highest version, so that a peer that invents many
         versions cannot crowd out those of another.
         """
-        nodes = neighbours(self._links, self._directors())
+        nodes = neighbors(self._links, self._directors())
         found: list[tuple[str, ...]] = []
 
         async def ask_one(node: str) -> None:
             try:
-                response = await self._links.ask(node, GetVersions(path), LIST_TIME)
+                response = await self._links.ask(node, GetVersions(path), QUERY_TIMEOUT)
             except PeerError:
                 return
             if isinstance(response, Versions):
@@ -78,7 +78,7 @@ class NeighbourVersions:
         interleaved = chain.from_iterable(zip_longest(*map(reversed, found)))
         return [version for version in dict.fromkeys(interleaved) if version is not None]
 
-    async def _answer(self, call: PeerRequest) -> None:
+    async def _handle_request(self, call: PeerRequest) -> None:
         path = call.message.path
         try:
             check_path(path)
@@ -86,16 +86,18 @@ class NeighbourVersions:
             await call.refuse(NOT_HELD, str(error))
             return
         versions: list[str] = []
-        if self._policy.gives_over(call.here):
-            versions = await trio.to_thread.run_sync(self._deliverable, path)  # slow if there are many versions
-        await call.reply(Versions(tuple(in_order(versions)[-MAX_VERSIONS:])))
+        if self._policy.is_uploading_over(call.local_host):
+            versions = await trio.to_thread.run_sync(
+                self._shareable_versions, path
+            )  # slow if there are many versions
+        await call.reply(Versions(tuple(sort_versions(versions)[-MAX_VERSIONS:])))
 
 
-VOUCH_TIME: Final = 10.0  # seconds for the first response; a teammate may have to hash a zip before it responds
-MORE_VOUCHERS: Final = 0.25  # seconds for the remaining responses once enough manifests have arrived
+MANIFEST_TIMEOUT: Final = 10.0  # seconds for the first response; a teammate may have to hash a zip before it responds
+EXTRA_MANIFESTS_TIMEOUT: Final = 0.25  # seconds for the remaining responses once enough manifests have arrived
 
 
-class MemberManifests:
+class TeamManifests:
     """Exchanges the signed manifests of private modules with teammates. `peer_files` supplies this node's own."""
 
     def __init__(
@@ -104,17 +106,17 @@ class MemberManifests:
         directors: Callable[[], Iterable[str]],
         policy: SharingPolicy,
         peer_files: FilesForPeers,
-        blame: Penalties,
+        bans: PeerBans,
     ) -> None:
         self._links = links
         self._directors = directors
         self._policy = policy
         self._peer_files = peer_files
-        self._blame = blame
-        links.on(GetManifest, self._answer)
-        links.on(ManifestsDiffer, self._warned)
+        self._bans = bans
+        links.on(GetManifest, self._handle_request)
+        links.on(ManifestConflict, self._handle_conflict)
 
-    async def ask(self, module: ModuleVersion, take: Callable[[str, Vouched], bool]) -> None:
+    async def ask(self, module: ModuleVersion, on_reply: Callable[[str, ManifestReply], bool]) -> None:
         """Request a manifest from all neighbors, and pass each sender's ID and unverified response to `on_reply`.
 
         `on_reply` returns whether enough manifests have arrived, in which case the remaining neighbors get less time.
@@ -125,51 +127,55 @@ class MemberManifests:
             try:
                 response = await self._links.request(node, request, deadline=deadline)
                 await response.discard()
-                if isinstance(response.message, Vouched):
-                    remaining = MORE_VOUCHERS if take(node, response.message) else LIST_TIME
+                if isinstance(response.message, ManifestReply):
+                    remaining = EXTRA_MANIFESTS_TIMEOUT if on_reply(node, response.message) else QUERY_TIMEOUT
                     scope.deadline = min(scope.deadline, trio.current_time() + remaining)
             except PeerRefused:
                 pass
             except PeerError:
-                self._blame.unreached.strike(node, now=trio.current_time())
+                self._bans.unreachable.ban(node, now=trio.current_time())
 
-        deadline = trio.current_time() + VOUCH_TIME
+        deadline = trio.current_time() + MANIFEST_TIMEOUT
         async with open_tasks() as nursery:
             scope = nursery.cancel_scope
-            for node in self._asked():
+            for node in self._candidates():
                 nursery.start_soon(ask_one, node)
 
-    def _asked(self) -> list[str]:
-        unreachable = self._blame.absent()
-        known = neighbours(self._links, self._directors())
+    def _candidates(self) -> list[str]:
+        unreachable = self._bans.unreachable_nodes()
+        known = neighbors(self._links, self._directors())
         return [node for node in known if node not in unreachable]
 
-    async def warn(self, module: ModuleVersion, first: bytes, second: bytes) -> None:
+    async def report_conflict(self, module: ModuleVersion, first: bytes, second: bytes) -> None:
         """Send two conflicting signed manifests to all neighbors."""
-        notice = ManifestsDiffer(module.path, module.version, first, second)
+        notice = ManifestConflict(module.path, module.version, first, second)
         async with open_tasks() as nursery:
-            for node in neighbours(self._links, self._directors()):
+            for node in neighbors(self._links, self._directors()):
                 nursery.start_soon(self._links.notify, node, notice)
 
-    async def _answer(self, call: PeerRequest) -> None:
+    async def _handle_request(self, call: PeerRequest) -> None:
         found = None
         try:
             module = call.message.module
         except (InvalidPath, InvalidVersion):
             module = None
-        if module is not None and self._policy.owns(module.path) and self._policy.gives_over(call.here):
-            found = await self._peer_files.vouch(module)
+        if (
+            module is not None
+            and self._policy.is_team_module(module.path)
+            and self._policy.is_uploading_over(call.local_host)
+        ):
+            found = await self._peer_files.signed_manifest(module)
         if found is None:
             await call.refuse(NOT_HELD, "no signed manifest for this module")
         else:
             await call.reply(found)
 
-    async def _warned(self, call: PeerRequest) -> None:
+    async def _handle_conflict(self, call: PeerRequest) -> None:
         notice = call.message
         try:
             module = notice.module
         except (InvalidPath, InvalidVersion):
             return
         conflict = module, notice.first, notice.second
-        if self._policy.owns(module.path) and await self._peer_files.warned(call.peer, *conflict):
-            await self.warn(*conflict)
+        if self._policy.is_team_module(module.path) and await self._peer_files.handle_conflict(call.peer, *conflict):
+            await self.report_conflict(*conflict)

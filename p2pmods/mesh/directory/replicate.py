@@ -16,9 +16,9 @@ import trio
 from p2pmods.concurrency.backoff import Backoff, FailureLog
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import PeerError
-from p2pmods.mesh.directory.keys import key_of_file, name_of
+from p2pmods.mesh.directory.keys import directory_name, key_of_file
 from p2pmods.protocol.directory.limits import SeedLimits
-from p2pmods.protocol.directory.messages import MAX_ENTRUSTED, MAX_NAME, Entrust, Entrusted
+from p2pmods.protocol.directory.messages import MAX_NAME, MAX_REPLICATE_FILES, Replicate, ReplicateAck
 from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
 
 if TYPE_CHECKING:
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.membership.own_record import OwnRecord
+    from p2pmods.mesh.membership.own_record import NodeRecords
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.identity.swarm import Swarm
 
-SEEDS: Final = 2
-EVERY: Final = 5.0  # seconds between checks for new seeds
-BATCH_TIME: Final = 0.1  # seconds for which files are collected into one batch
-AGAIN: Final = 30.0  # seconds until the first retry of a seed that did not respond or was full
-ASK_TIME: Final = 5.0  # seconds
+SEEDS_PER_FILE: Final = 2
+POLL_INTERVAL: Final = 5.0  # seconds between checks for new seeds
+BATCH_DELAY: Final = 0.1  # seconds for which files are collected into one batch
+RETRY_DELAY: Final = 30.0  # seconds until the first retry of a seed that did not respond or was full
+REQUEST_TIMEOUT: Final = 5.0  # seconds
 
 
 class Replication:
@@ -48,24 +48,24 @@ class Replication:
         self,
         swarm: Swarm,
         links: Links,
-        own_record: OwnRecord,
+        records: NodeRecords,
         rendezvous: Rendezvous,
-        is_within: Callable[[str], bool],
+        is_local_or_internal: Callable[[str], bool],
         policy: SharingPolicy,
         limits: SeedLimits | None = None,
     ) -> None:
         self._limits = limits or SeedLimits()
         self._swarm = swarm
         self._links = links
-        self._own_record = own_record
+        self._records = records
         self._rendezvous = rendezvous
-        self._is_within = is_within
+        self._is_local_or_internal = is_local_or_internal
         self._policy = policy
         self._files: deque[FileKey] = deque()
         self._known: set[FileKey] = set()
         self._count = 0  # the number of files ever added, including those dropped from `_files`
         # for each seed, the position in that sequence up to which it has been offered files
-        self._told: dict[str, int] = {}
+        self._offered_up_to: dict[str, int] = {}
         self._failures: dict[str, int] = {}  # consecutive failures of each seed
         self._failure_log = FailureLog("failed to offer new files to a seed; will retry")
         self._not_before: dict[str, float] = {}
@@ -75,9 +75,9 @@ class Replication:
 
     def fetched(self, key: FileKey) -> None:
         """Queue a file that this node has downloaded and shares."""
-        if key in self._known or len(name_of(key)) > MAX_NAME:
+        if key in self._known or len(directory_name(key)) > MAX_NAME:
             return
-        if len(self._files) >= self._limits.named:
+        if len(self._files) >= self._limits.max_remembered_files:
             self._known.discard(self._files.popleft())
         self._files.append(key)
         self._known.add(key)
@@ -87,38 +87,38 @@ class Replication:
     def seeds(self) -> list[str]:
         """Return the known seeds that are directors, excluding this node."""
         own_id = self._links.node_id
-        return sorted(node for node in self._own_record.seeds & self._rendezvous.directors if node != own_id)
+        return sorted(node for node in self._records.seeds & self._rendezvous.directors if node != own_id)
 
     async def run(self) -> None:
         async with open_tasks() as nursery:
             while True:
                 self._woken = trio.Event()
-                self._told = {
-                    node: position for node, position in self._told.items() if node in self._own_record.seeds
+                self._offered_up_to = {
+                    node: position for node, position in self._offered_up_to.items() if node in self._records.seeds
                 }
-                self._private_seeds &= self._own_record.seeds
-                self._failures = {node: n for node, n in self._failures.items() if node in self._own_record.seeds}
+                self._private_seeds &= self._records.seeds
+                self._failures = {node: n for node, n in self._failures.items() if node in self._records.seeds}
                 for node in self.seeds():
                     is_due = self._not_before.get(node, -math.inf) <= trio.current_time()
                     if is_due and node not in self._being_served:
                         self._being_served.add(node)
                         nursery.start_soon(self._serve_seed, node)
-                with trio.move_on_after(EVERY):
+                with trio.move_on_after(POLL_INTERVAL):
                     await self._woken.wait()
-                await trio.sleep(BATCH_TIME)
+                await trio.sleep(BATCH_DELAY)
 
     async def _serve_seed(self, node: str) -> None:
         """Offer all new files to a seed. Each seed has its own task, so that a slow one does not delay the others."""
         self._not_before.pop(node, None)
         try:
             if not self._policy.is_public or await self._was_private(node):
-                while self._told.get(node, 0) < self._count:
-                    await self._tell_some(node)
+                while self._offered_up_to.get(node, 0) < self._count:
+                    await self._offer_batch(node)
         except PeerError as error:
             self._failures[node] = self._failures.get(node, 0) + 1
-            delay = Backoff(AGAIN).delay(self._failures[node])
+            delay = Backoff(RETRY_DELAY).delay(self._failures[node])
             self._not_before[node] = trio.current_time() + delay
-            if node in self._ranked():  # It is normal that a seed outside the LAN is not used.
+            if node in self._eligible_seeds():  # It is normal that a seed outside the LAN is not used.
                 self._failure_log.failed(error.reason, seed=node, retry_in_s=delay)
         else:
             self._failures.pop(node, None)
@@ -137,47 +137,47 @@ class Replication:
         self._woken.set()
         return False
 
-    def _ranked(self) -> list[str]:
+    def _eligible_seeds(self) -> list[str]:
         """Return the seeds among which files are distributed.
 
         In the public swarm, they must be on a private network.
         """
         return [node for node in self.seeds() if not self._policy.is_public or node in self._private_seeds]
 
-    async def _tell_some(self, node: str) -> None:
-        seeds = self._ranked()
-        position = max(self._told.get(node, 0), self._count - len(self._files))
+    async def _offer_batch(self, node: str) -> None:
+        seeds = self._eligible_seeds()
+        position = max(self._offered_up_to.get(node, 0), self._count - len(self._files))
         names: list[str] = []
         ends: list[int] = []  # the position in the sequence of all files that follows each name
         end = position
         for key in list(self._files)[position - self._count + len(self._files) :]:
             end += 1
-            if node in homes(key_of_file(self._swarm, key), seeds, SEEDS):
-                names.append(name_of(key))
+            if node in homes(key_of_file(self._swarm, key), seeds, SEEDS_PER_FILE):
+                names.append(directory_name(key))
                 ends.append(end)
-            if len(names) == MAX_ENTRUSTED:
+            if len(names) == MAX_REPLICATE_FILES:
                 break
-        accepted = await self._ask(node, names) if names else 0
+        accepted = await self._offer(node, names) if names else 0
         if accepted == len(names):
-            self._told[node] = end
+            self._offered_up_to[node] = end
             return
-        self._told[node] = ends[accepted - 1] if accepted else position
+        self._offered_up_to[node] = ends[accepted - 1] if accepted else position
         raise PeerError(node, "the seed's copy queue is full")
 
-    async def _ask(self, node: str, names: list[str]) -> int:
+    async def _offer(self, node: str, names: list[str]) -> int:
         """Offer files to a seed, and return how many it accepted. Raise PeerError on failure."""
-        deadline = trio.current_time() + ASK_TIME
-        request = Entrust(tuple(names))
-        response = await self._links.request(node, request, deadline=deadline, not_at=self._policy.tunnels)
+        deadline = trio.current_time() + REQUEST_TIMEOUT
+        request = Replicate(tuple(names))
+        response = await self._links.request(node, request, deadline=deadline, not_over=self._policy.vpn_addresses)
         await response.discard()
-        if not isinstance(response.message, Entrusted) or response.message.taken > len(names):
+        if not isinstance(response.message, ReplicateAck) or response.message.accepted > len(names):
             raise PeerError(node, "unexpected response")
-        return response.message.taken
+        return response.message.accepted
 
     async def _check_private(self, node: str) -> None:
         """Raise PeerError unless the link shows that the seed has a private address."""
         if self._links.host(node) is None:
-            await self._ask(node, [])  # Open a link without revealing any file name.
-        if not self._is_within(self._links.host(node) or ""):
+            await self._offer(node, [])  # Open a link without revealing any file name.
+        if not self._is_local_or_internal(self._links.host(node) or ""):
             self._private_seeds.discard(node)
             raise PeerError(node, "the seed is not on a private network")

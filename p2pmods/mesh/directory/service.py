@@ -9,52 +9,52 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.lag_timeout import waiting
-from p2pmods.concurrency.supervision import border, open_tasks
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import MalformedData, P2pmodsError, PeerError
 from p2pmods.protocol.directory.actions import Ask, Refuse, Reply, Tell
-from p2pmods.protocol.directory.home_query import LINK_UP
+from p2pmods.protocol.directory.home_query import LINK_SETUP_TIMEOUT
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
-    MAX_FOUND,
-    MAX_FOUND_RECORDS,
+    MAX_LOOKUP_HOLDERS,
+    MAX_LOOKUP_RECORDS,
+    ActiveDownload,
     Advert,
-    AdvertFor,
-    Advertised,
-    AdvertThrough,
-    Alone,
-    BeingFetched,
+    AdvertAck,
     Claim,
-    Found,
+    DirectorAdvert,
+    FetchYourself,
+    GrantIntent,
+    GrantIntentReply,
     Holder,
-    Intend,
-    Intended,
+    LeafAdvert,
     Location,
     Lookup,
+    LookupReply,
     Providers,
     Release,
     Renew,
     Stop,
 )
-from p2pmods.protocol.wire.events import FIRST_OWN_CODE
+from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from p2pmods.concurrency.supervision import Tasks
-    from p2pmods.mesh.directory.forwarding import Through
+    from p2pmods.mesh.directory.forwarding import DirectorForwarding
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.directory.adverts import Advertiser
     from p2pmods.protocol.directory.home import LeaseHome
-    from p2pmods.protocol.directory.leaves import LeafHoldings
+    from p2pmods.protocol.directory.leaves import LeafIndex
     from p2pmods.protocol.directory.providers import ProviderRecords
     from p2pmods.protocol.directory.rendezvous import Rendezvous
 
 
-REFUSED: Final = FIRST_OWN_CODE  # refusal code for a claim or advert that this home cannot handle
+REFUSED: Final = FIRST_MESSAGE_CODE  # refusal code for a claim or advert that this home cannot handle
 
 
 class _PendingReply:
@@ -77,26 +77,30 @@ class DirectoryServer:
         node: str,
         links: Links,
         home: LeaseHome,
-        holdings: ProviderRecords,
+        provider_records: ProviderRecords,
         key_of: Callable[[str], bytes],
         policy: SharingPolicy,
-        leaves: LeafHoldings,
+        leaves: LeafIndex,
         limits: DirectoryLimits | None = None,
     ) -> None:
         self._leaves = leaves
         self._limits = limits or DirectoryLimits()
         self._node = node
         self._home = home
-        self._holdings = holdings
+        self._provider_records = provider_records
         self._key_of = key_of
         self._policy = policy
         self._numbers = itertools.count(1)
         self._pending: dict[int, _PendingReply] = {}
         self._changed = trio.Event()
         self._client: DirectoryClient | None = None
-        for message_class, handler in ((Claim, self._on_claim), (Intend, _agree), (Lookup, self._on_lookup)):
+        for message_class, handler in (
+            (Claim, self._on_claim),
+            (GrantIntent, _handle_legacy_intend),
+            (Lookup, self._on_lookup),
+        ):
             links.on(message_class, handler)
-        for advert in (Advert, AdvertFor, AdvertThrough):
+        for advert in (Advert, DirectorAdvert, LeafAdvert):
             links.on(advert, self._on_advert)
         for notice in (Renew, Release):
             links.on(notice, self._on_notice)
@@ -110,34 +114,34 @@ class DirectoryServer:
                 self._changed = trio.Event()
                 now = trio.current_time()
                 self._carry_out(self._home.handle_timer(now=now))
-                self._holdings.table.handle_timer(now=now)
-                soonest = min(self._home.next_timer(), self._holdings.table.next_timer())
+                self._provider_records.table.handle_timer(now=now)
+                soonest = min(self._home.next_timer(), self._provider_records.table.next_timer())
                 with trio.move_on_after(seconds_until(soonest)):
                     await self._changed.wait()
         finally:
             self._client = None
 
-    def nudge(self) -> None:
+    def wake(self) -> None:
         """Recheck the timers after a change of state."""
         self._changed.set()
 
-    def wake(self) -> None:
+    def on_resume(self) -> None:
         """Handle a resume from sleep."""
         self._carry_out(self._home.wake())
 
     def holders(self, key: bytes) -> tuple[Holder, ...]:
         """Return at most MAX_FOUND providers of this key, in random order."""
-        return self._holdings.table.holders(key, MAX_FOUND, now=trio.current_time())
+        return self._provider_records.table.holders(key, MAX_LOOKUP_HOLDERS, now=trio.current_time())
 
     async def answer_self(self, message: Any) -> Any:
         """Answer a request from this node itself. Return None for a refusal."""
         if isinstance(message, Lookup):
             return self._find(message)
         if isinstance(message, Advert):
-            return self._holdings.intake.receive(self._node, message, now=trio.current_time())
+            return self._provider_records.receiver.receive(self._node, message, now=trio.current_time())
         return (await self._decide(self._node, message)).reply
 
-    def take_notice(self, peer: str, message: Renew | Release) -> None:
+    def handle_notice(self, peer: str, message: Renew | Release) -> None:
         """Handle a fetcher's renewal or release of its lease."""
         now = trio.current_time()
         with suppress(P2pmodsError):  # The record is invalid, or the lease belongs to another node.
@@ -145,19 +149,19 @@ class DirectoryServer:
                 self._carry_out(self._home.renew(peer, message, now=now))
             else:
                 self._carry_out(self._home.release(peer, message, now=now))
-            self.nudge()
+            self.wake()
 
     async def _decide(self, peer: str, claim: Claim) -> _PendingReply:
         """Pass a peer's claim to the `LeaseHome` machine, and wait for its decision."""
         pending = _PendingReply()
-        if len(self._pending) >= self._limits.claims:
+        if len(self._pending) >= self._limits.max_pending_claims:
             pending.reason = "too many concurrent claims"
             return pending
         number = next(self._numbers)
         self._pending[number] = pending
         try:
             self._carry_out(self._home.claim(number, peer, claim, now=trio.current_time()))
-            self.nudge()
+            self.wake()
             await pending.done.wait()
         finally:
             self._pending.pop(number, None)
@@ -173,24 +177,24 @@ class DirectoryServer:
     async def _on_lookup(self, call: PeerRequest) -> None:
         await call.reply(self._filter_for(call, self._find(call.message)))
 
-    def _filter_for(self, call: PeerRequest, answer: Any) -> Any:
+    def _filter_for(self, call: PeerRequest, response: Any) -> Any:
         """Remove this node from the providers in `response` if it is not uploading over the requester's link."""
-        if self._policy.gives_over(call.here):
-            return answer
-        if isinstance(answer, Providers):
-            others = self._without_self(answer.holders)
-            return Providers(others, answer.records) if others else Alone(0)
-        if isinstance(answer, Found):
+        if self._policy.is_uploading_over(call.local_host):
+            return response
+        if isinstance(response, Providers):
+            others = self._without_self(response.holders)
+            return Providers(others, response.records) if others else FetchYourself(0)
+        if isinstance(response, LookupReply):
             locations = [
-                Location(self._without_self(location.holders), location.growing) for location in answer.locations
+                Location(self._without_self(location.holders), location.download) for location in response.locations
             ]
-            return Found(tuple(locations), answer.records)
-        return answer
+            return LookupReply(tuple(locations), response.records)
+        return response
 
     def _without_self(self, holders: tuple[Holder, ...]) -> tuple[Holder, ...]:
         return tuple([holder for holder in holders if holder.node != self._node])
 
-    def _find(self, lookup: Lookup) -> Found:
+    def _find(self, lookup: Lookup) -> LookupReply:
         now = trio.current_time()
         locations: list[Location] = []
         all_holders: list[Holder] = []
@@ -201,29 +205,29 @@ class DirectoryServer:
                 locations.append(Location((), None))
                 continue
             holders = self.holders(key)
-            lease = self._home.lease_of(key)
-            growing: BeingFetched | None = lease.growing if lease is not None and lease.expires > now else None
+            lease = self._home.find_lease(key)
+            growing: ActiveDownload | None = lease.download if lease is not None and lease.expires_at > now else None
             locations.append(Location(holders, growing))
             all_holders += holders
-        return Found(tuple(locations), self._holdings.records(all_holders, MAX_FOUND_RECORDS))
+        return LookupReply(tuple(locations), self._provider_records.records(all_holders, MAX_LOOKUP_RECORDS))
 
     async def _on_advert(self, call: PeerRequest) -> None:
-        is_from_leaf = isinstance(call.message, AdvertThrough)
+        is_from_leaf = isinstance(call.message, LeafAdvert)
         if is_from_leaf and (self._client is None or not self._client.is_director):
             await call.refuse(REFUSED, "not a director")
             return
-        intake = self._leaves if is_from_leaf else self._holdings.intake
+        intake = self._leaves if is_from_leaf else self._provider_records.receiver
         try:
             response = intake.receive(call.peer, call.message, now=trio.current_time())
         except MalformedData as error:
             await call.refuse(REFUSED, str(error))
             return
         if is_from_leaf and self._client is not None:
-            self._client.nudge()
+            self._client.wake()
         await call.reply(response)
 
     async def _on_notice(self, call: PeerRequest) -> None:
-        self.take_notice(call.peer, call.message)
+        self.handle_notice(call.peer, call.message)
         await trio.lowlevel.checkpoint()
 
     def _carry_out(self, actions: Sequence[Ask | Tell | Reply | Refuse]) -> None:
@@ -247,8 +251,8 @@ class DirectoryServer:
 
     async def _ask_other_home(self, client: DirectoryClient, ask: Ask) -> None:
         response = await client.ask(ask)
-        self._carry_out(self._home.answered(ask.ask, response, now=trio.current_time()))
-        self.nudge()
+        self._carry_out(self._home.answered(ask.ask_id, response, now=trio.current_time()))
+        self.wake()
 
 
 log = structlog.get_logger()
@@ -269,10 +273,10 @@ class DirectoryClient:
         advertiser: Advertiser,
         policy: SharingPolicy,
         on_stop: Callable[[str, Stop], None],
-        through: Through,
+        forwarding: DirectorForwarding,
     ) -> None:
-        self.through = through
-        self.on_tell: Callable[[object], None] = lambda _notice: None
+        self.forwarding = forwarding
+        self.on_notice: Callable[[object], None] = lambda _notice: None
         self.server = server
         self.advertiser = advertiser
         self._node = node
@@ -300,7 +304,7 @@ class DirectoryClient:
             finally:
                 self._nursery = None
 
-    def nudge(self) -> None:
+    def wake(self) -> None:
         """Check whether the advertiser has something to send."""
         self._changed.set()
 
@@ -310,20 +314,20 @@ class DirectoryClient:
 
     async def ask(self, ask: Ask) -> Any:
         """Send a request and return the response, or None if it fails or times out."""
-        with border("directory request", message=type(ask.message).__name__):
+        with error_boundary("directory request", message=type(ask.message).__name__):
             return await self._ask(ask)
         return None
 
     async def _ask(self, ask: Ask) -> Any:
-        seconds = ask.timeout + LINK_UP
+        seconds = ask.timeout + LINK_SETUP_TIMEOUT
         if ask.node == self._node:
-            with waiting(seconds * self._links.pace.stretch(now=trio.current_time())):
+            with lag_tolerant_timeout(seconds * self._links.adaptive_timeout.factor(now=trio.current_time())):
                 return await self.server.answer_self(ask.message)
             return None
         try:
             if isinstance(ask.message, Advert):
-                return await self._links.ask(ask.node, ask.message, seconds, not_at=self._policy.tunnels)
-            with self.through.way(ask.node, ask.message, ask.ask) as route:
+                return await self._links.ask(ask.node, ask.message, seconds, not_over=self._policy.vpn_addresses)
+            with self.forwarding.route(ask.node, ask.message, ask.ask_id) as route:
                 return await self._links.ask(*route, seconds)
         except PeerError as error:
             log.debug("directory request failed", message=type(ask.message).__name__, reason=str(error))
@@ -332,15 +336,15 @@ class DirectoryClient:
     async def tell(self, tell: Tell) -> None:
         """Send a notice, or handle it locally if it is addressed to this node."""
         message = tell.message
-        self.on_tell(message)
+        self.on_notice(message)
         if tell.node != self._node:
-            if isinstance(message, Release) and not self._policy.gives_over(self._links.here(tell.node)):
-                message = Release(message.key, message.token, message.how)
+            if isinstance(message, Release) and not self._policy.is_uploading_over(self._links.local_host(tell.node)):
+                message = Release(message.key, message.token, message.reason)
             await self._links.notify(tell.node, message)
         elif isinstance(message, Stop):
             self._on_stop(self._node, message)
         else:
-            self.server.take_notice(self._node, message)
+            self.server.handle_notice(self._node, message)
 
     def tell_soon(self, actions: Iterable[object]) -> None:
         """Send the notices among `actions` in the background."""
@@ -360,13 +364,13 @@ class DirectoryClient:
     async def _advertise(self, ask: Ask) -> None:
         response = await self.ask(ask)
         now = trio.current_time()
-        if isinstance(response, Advertised):
-            self.advertiser.answered(ask.ask, response, now=now)
+        if isinstance(response, AdvertAck):
+            self.advertiser.answered(ask.ask_id, response, now=now)
         else:
-            self.advertiser.unanswered(ask.ask, now=now)
-        self.nudge()
+            self.advertiser.unanswered(ask.ask_id, now=now)
+        self.wake()
 
 
-async def _agree(call: PeerRequest) -> None:
+async def _handle_legacy_intend(call: PeerRequest) -> None:
     """Answer a home that runs an older version, which consults the other homes before it grants a lease."""
-    await call.reply(Intended(None, (), ()))
+    await call.reply(GrantIntentReply(None, (), ()))

@@ -21,10 +21,18 @@ import trio
 from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import PeerError
 from p2pmods.protocol.directory.actions import Ask, Tell
-from p2pmods.protocol.directory.claimant import ClaimAction, Claimant, FetchFrom, GoUpstream, HeldLease, Relay, Settle
+from p2pmods.protocol.directory.claimant import (
+    CancelTransfers,
+    ClaimAction,
+    Claimant,
+    FetchFrom,
+    GoUpstream,
+    OwnedLease,
+    StreamFromFetcher,
+)
 from p2pmods.protocol.directory.home_query import ClaimContext, WantedZip
 from p2pmods.protocol.directory.messages import FAILED as GIVEN_UP
-from p2pmods.protocol.directory.messages import NO_UPSTREAM, Ability, Holding, Stop
+from p2pmods.protocol.directory.messages import NO_UPSTREAM, Capabilities, Holding, Stop
 from p2pmods.upstream.errors import Unreachable
 
 if TYPE_CHECKING:
@@ -32,21 +40,21 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.directory.service import DirectoryClient
-    from p2pmods.mesh.transfer.streaming_gate import Gate
+    from p2pmods.mesh.transfer.streaming_gate import StreamingGate
     from p2pmods.protocol.identity.swarm import Swarm
 
-ZipSource = FetchFrom | Relay | GoUpstream
+ZipSource = FetchFrom | StreamFromFetcher | GoUpstream
 
-LOOK: Final = 0.1  # seconds between checks in `wait_warmed_up`
+WARM_UP_POLL_INTERVAL: Final = 0.1  # seconds between checks in `wait_warmed_up`
 
 # The outcomes of a claim. The zip came from a peer that had it, from a peer that was downloading it, from the
 # upstream with a lease or without one, or not at all.
 HOLDER: Final = "holder"
 FETCHER: Final = "fetcher"
-FOR_ALL: Final = "upstream-for-all"
-ALONE: Final = "upstream-alone"
+UPSTREAM_FOR_ALL: Final = "upstream-for-all"
+UPSTREAM_ALONE: Final = "upstream-alone"
 FAILED: Final = "failed"
-OUTCOMES: Final = (HOLDER, FETCHER, FOR_ALL, ALONE, FAILED)
+OUTCOMES: Final = (HOLDER, FETCHER, UPSTREAM_FOR_ALL, UPSTREAM_ALONE, FAILED)
 
 log = structlog.get_logger()
 
@@ -110,20 +118,20 @@ class ClaimDriver:
         """Record that the last byte has arrived from a peer, and that the zip is being verified."""
         self._machine.complete(now=trio.current_time())
 
-    def progress(self, size: int, shown: int, limited: float) -> None:
+    def progress(self, size: int, visible_size: int, pause: float) -> None:
         """Record that the upstream has sent `size` bytes so far.
 
         `visible_size` and `pause` are reported to the homes; see `OwnedLease.progress`.
         """
-        self._machine.progress(size, shown, limited, now=trio.current_time())
+        self._machine.progress(size, visible_size, pause, now=trio.current_time())
 
-    def release_if_shut(self, held_lease: HeldLease, gate: Gate) -> None:
+    def release_if_gate_closes(self, lease: OwnedLease, gate: StreamingGate) -> None:
         """Release the lease as soon as it is clear that peers may not read the zip. The download itself continues."""
-        self._nursery.start_soon(self._release_if_shut, held_lease, gate)
+        self._nursery.start_soon(self._release_if_gate_closes, lease, gate)
 
-    async def _release_if_shut(self, held_lease: HeldLease, gate: Gate) -> None:
+    async def _release_if_gate_closes(self, lease: OwnedLease, gate: StreamingGate) -> None:
         if not await gate.wait_decided():
-            self._directory.tell_soon(held_lease.release(GIVEN_UP))
+            self._directory.tell_soon(lease.release(GIVEN_UP))
 
     def finished(self, holding: Holding | None) -> None:
         """End the claim successfully. `holding` is the advert if peers can download the zip from here, or None."""
@@ -139,10 +147,10 @@ class ClaimDriver:
             self._is_over = True
             machine = self._machine
             self._directory.tell_soon(
-                machine.finished() if self._is_obtained else machine.failed(out_of_reach=out_of_reach)
+                machine.finished() if self._is_obtained else machine.failed(unreachable=out_of_reach)
             )
 
-    async def node_leaves(self) -> None:
+    async def release_at_shutdown(self) -> None:
         """Release the lease at the homes, because the node is shutting down."""
         if not self._is_over:
             self._is_over = True
@@ -151,21 +159,21 @@ class ClaimDriver:
                     if isinstance(action, Tell):
                         nursery.start_soon(self._directory.tell, action)
 
-    def stopped(self, home: str, stop: Stop) -> None:
+    def on_stop(self, home: str, stop: Stop) -> None:
         """Handle a home's notice that another fetcher has taken over. Ignore it if the zip has already arrived."""
         if not self._is_obtained:
             self._carry_out(self._machine.stopped(home, stop, now=trio.current_time()))
 
-    def wake(self) -> None:
+    def on_resume(self) -> None:
         """Handle a resume from sleep."""
         self._carry_out(self._machine.wake(now=trio.current_time()))
 
-    def moved(self) -> None:
+    def on_network_changed(self) -> None:
         """Handle a network change."""
         if not self._is_obtained:
-            self._carry_out(self._machine.moved(now=trio.current_time()))
+            self._carry_out(self._machine.network_changed(now=trio.current_time()))
 
-    def look(self) -> None:
+    def wake(self) -> None:
         """Recheck the machine's timers, because the event that it is waiting for may have happened."""
         self._changes.unpark_all()
 
@@ -173,10 +181,10 @@ class ClaimDriver:
         response = await self._directory.ask(ask)
         now = trio.current_time()
         if response is None:
-            self._carry_out(self._machine.unanswered(ask.ask, now=now))
+            self._carry_out(self._machine.unanswered(ask.ask_id, now=now))
         else:
-            self._carry_out(self._machine.answered(ask.ask, response, now=now))
-        self.look()
+            self._carry_out(self._machine.answered(ask.ask_id, response, now=now))
+        self.wake()
 
     def _carry_out(self, actions: Sequence[ClaimAction]) -> None:
         if self._is_over:
@@ -185,8 +193,8 @@ class ClaimDriver:
         for action in actions:
             if isinstance(action, Ask):
                 self._nursery.start_soon(self._ask, action)
-            elif isinstance(action, ZipSource | Settle):
-                self._next = None if isinstance(action, Settle) else action
+            elif isinstance(action, ZipSource | CancelTransfers):
+                self._next = None if isinstance(action, CancelTransfers) else action
                 self._scope.cancel()
         if actions:
             self._changes.unpark_all()
@@ -203,23 +211,23 @@ class OpenClaims:
         swarm: Swarm,
         directory: DirectoryClient,
         claim_context: ClaimContext,
-        ability: Callable[[], Ability],
+        capabilities: Callable[[], Capabilities],
         record: Callable[[], bytes],
     ) -> None:
         self._swarm = swarm
         self._directory = directory
         self._context = claim_context
-        self._ability = ability
+        self._capabilities = capabilities
         self._record = record
         self._claims: dict[bytes, ClaimDriver] = {}
         self.outcomes = dict.fromkeys(OUTCOMES, 0)  # claims that have ended since the start, by outcome
 
-    async def settled(self) -> None:
+    async def wait_warmed_up(self) -> None:
         """Wait until the node has had time to discover peers after a start or a network change."""
-        warm_at = self._context.cold_start.settled_at
+        warm_at = self._context.cold_start.warmed_up_at
         # each newly discovered peer moves the deadline
         while (remaining := warm_at() - trio.current_time()) > 0:  # noqa: ASYNC110
-            await trio.sleep(min(remaining, LOOK))
+            await trio.sleep(min(remaining, WARM_UP_POLL_INTERVAL))
 
     @asynccontextmanager
     async def claim(self, module: ModuleVersion, *, is_failing: bool = False) -> AsyncIterator[ClaimDriver]:
@@ -228,9 +236,9 @@ class OpenClaims:
         `is_failing` means this node's upstream has failed.
         """
         key = self._swarm.object_key(module)
-        capabilities = self._ability()
+        capabilities = self._capabilities()
         if is_failing:
-            capabilities = Ability(NO_UPSTREAM, capabilities.flags, capabilities.success)
+            capabilities = Capabilities(NO_UPSTREAM, capabilities.flags, capabilities.last_success_age)
         wanted = WantedZip(key, str(module), capabilities, self._record())
         machine = Claimant(wanted, self._context, now=trio.current_time())
         failure: Exception | None = None
@@ -251,50 +259,50 @@ class OpenClaims:
         if failure is not None:
             raise failure
 
-    def stopped(self, home: str, stop: Stop) -> None:
+    def on_stop(self, home: str, stop: Stop) -> None:
         """Handle a home's notice that another node is downloading a zip that this node is downloading too."""
         claim = self._claims.get(stop.key)
         if claim is not None:
-            claim.stopped(home, stop)
+            claim.on_stop(home, stop)
 
-    async def leave(self) -> None:
+    async def release_all(self) -> None:
         """Release all leases at shutdown, so that other nodes can take over the downloads."""
         async with trio.open_nursery() as nursery:
             for claim in self._claims.values():
-                nursery.start_soon(claim.node_leaves)
+                nursery.start_soon(claim.release_at_shutdown)
 
-    def wake(self) -> None:
+    def on_resume(self) -> None:
         """Handle a resume from sleep."""
         for claim in list(self._claims.values()):
-            claim.wake()
+            claim.on_resume()
 
-    def linked(self) -> None:
+    def on_linked(self) -> None:
         """Wake the claims that were waiting for a new link."""
         for claim in self._claims.values():
-            claim.look()
+            claim.wake()
 
-    def moved(self, *, was_alone: bool) -> None:
+    def on_network_changed(self, *, was_alone: bool) -> None:
         """Handle a network change."""
-        self._context.cold_start.moved(now=trio.current_time(), was_alone=was_alone)
+        self._context.cold_start.network_changed(now=trio.current_time(), was_alone=was_alone)
         for claim in list(self._claims.values()):
-            claim.moved()
+            claim.on_network_changed()
 
 
 def _outcome(source: ZipSource) -> str:
     match source:
         case FetchFrom():
             return HOLDER
-        case Relay():
+        case StreamFromFetcher():
             return FETCHER
         case GoUpstream(lease):
-            return ALONE if lease is None else FOR_ALL
+            return UPSTREAM_ALONE if lease is None else UPSTREAM_FOR_ALL
 
 
 def _detail(source: ZipSource) -> str:
     match source:
         case FetchFrom(holders):
             return f"{len(holders)} providers"
-        case Relay(growing):
+        case StreamFromFetcher(growing):
             return f"fetcher {growing.fetcher[:8]}"
         case GoUpstream(lease):
             return "without a lease" if lease is None else f"lease granted by {lease.terms.home[:8]}"

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.protocol.roles.discovery_effort import EAGER, Looking
+from p2pmods.protocol.roles.discovery_effort import FAST_DIAL_INTERVAL, DiscoveryEffort
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -24,17 +24,17 @@ if TYPE_CHECKING:
 # concurrent dials
 MAX_DIALING: Final = 8
 HEAD_START: Final = 0.25  # seconds until a node's next address is tried in parallel (RFC 8305)
-FIRST_RETRY: Final = 1.0  # seconds; doubles after each failure
+FIRST_RETRY_DELAY: Final = 1.0  # seconds; doubles after each failure
 # seconds
-LAST_RETRY: Final = 60.0
-SILENT_AFTER: Final = 3  # consecutive failures after which an address counts as unresponsive
+MAX_RETRY_DELAY: Final = 60.0
+UNRESPONSIVE_THRESHOLD: Final = 3  # consecutive failures after which an address counts as unresponsive
 # Failures after which an address is dropped, unless it was configured. The retry delay has reached its maximum by
 # then.
 MAX_TRIES: Final = 8
-LOOK_AGAIN: Final = 10.0  # seconds until an address that needs no dial now is considered again
+RECHECK_DELAY: Final = 10.0  # seconds until an address that needs no dial now is considered again
 # Seconds for which an mDNS hint stays valid once the node has enough links. Nodes that are still running are
 # announced more often than that.
-FRESH_FOR: Final = 60.0
+HINT_TTL: Final = 60.0
 MAX_PER_HOST: Final = 32  # ports on one host, so that hints cannot turn this node into a port scanner
 # addresses of one node
 MAX_PER_NODE: Final = 8
@@ -49,7 +49,7 @@ class AddressSource(IntEnum):
     REMEMBERED = 3
 
 
-_ROOM: Final = {
+_QUOTAS: Final = {
     AddressSource.CONFIGURED: 1000,
     AddressSource.MDNS: 512,
     AddressSource.DNS: 16,
@@ -76,12 +76,12 @@ class _Entry:
     address: Address
     source: AddressSource
     node_id: str | None
-    is_near: bool
+    is_on_local_subnet: bool
     order: float
     due: float
-    heard: float
+    announced_at: float
     failures: int = 0
-    began: float | None = None
+    dialing_since: float | None = None
 
     def is_same_node_as(self, other: _Entry) -> bool:
         """Return whether both entries are known to lead to the same node."""
@@ -90,7 +90,13 @@ class _Entry:
     @property
     def rank(self) -> tuple[bool, bool, bool, AddressSource, float]:
         fresh = self.failures == 0
-        return (self.source is not AddressSource.CONFIGURED, not fresh, not self.is_near, self.source, self.order)
+        return (
+            self.source is not AddressSource.CONFIGURED,
+            not fresh,
+            not self.is_on_local_subnet,
+            self.source,
+            self.order,
+        )
 
 
 class Candidates:
@@ -105,29 +111,33 @@ class Candidates:
         self._is_member = is_member
         self._entropy = entropy
         self._entries: dict[DialAttempt, _Entry] = {}
-        self._own: set[Address] = set()
-        self._is_near: Callable[[str], bool] = lambda _: False
+        self._own_addresses: set[Address] = set()
+        self._is_on_local_subnet: Callable[[str], bool] = lambda _: False
         self._last_start = -math.inf
-        self.looking = Looking()
+        self.effort = DiscoveryEffort()
         self._count = 0
-        self._moved_at = 0.0
-        self._reachable: BoundedDict[str, None] = BoundedDict(_ROOM[AddressSource.MDNS])
+        self._network_changed_at = 0.0
+        self._reachable: BoundedDict[str, None] = BoundedDict(_QUOTAS[AddressSource.MDNS])
 
     def __len__(self) -> int:
         return len(self._entries)
 
     @property
     def dialing(self) -> int:
-        return sum(entry.began is not None for entry in self._entries.values())
+        return sum(entry.dialing_since is not None for entry in self._entries.values())
 
     @property
-    def silent(self) -> int:
+    def unresponsive_count(self) -> int:
         """The number of nodes that announce themselves on this network but have never been reachable on it.
 
         A node that was reachable, or that no longer announces itself, has stopped. That is not a network problem.
         """
-        found = [e for e in self._entries.values() if e.source is AddressSource.MDNS and e.heard >= self._moved_at]
-        answering = {entry.node_id for entry in found if entry.failures < SILENT_AFTER}
+        found = [
+            e
+            for e in self._entries.values()
+            if e.source is AddressSource.MDNS and e.announced_at >= self._network_changed_at
+        ]
+        answering = {entry.node_id for entry in found if entry.failures < UNRESPONSIVE_THRESHOLD}
         failing = {entry.node_id for entry in found if entry.node_id} - answering
         return sum(node not in self._reachable and not self._is_member(node) for node in failing)
 
@@ -139,7 +149,7 @@ class Candidates:
         """Record that a node no longer announces itself. Its addresses stay, because anyone can forge a goodbye."""
         for entry in self._entries.values():
             if entry.node_id == node_id:
-                entry.heard = -math.inf
+                entry.announced_at = -math.inf
 
     def leads_to_member(self, address: Address) -> bool:
         """Return whether the node that last answered at this configured address is connected."""
@@ -153,79 +163,91 @@ class Candidates:
         """
         if (
             node_id == self._own_id
-            or address in self._own
-            or (source is AddressSource.MDNS and self.looking.pause == math.inf)
+            or address in self._own_addresses
+            or (source is AddressSource.MDNS and self.effort.dial_interval == math.inf)
         ):
             return
         # Each node at an address has its own entry, so that a false hint cannot replace a true one.
         key = DialAttempt(address, None if source is AddressSource.CONFIGURED else node_id)
         if key in self._entries:
-            self._entries[key].source, self._entries[key].heard = min(self._entries[key].source, source), now
-        elif self._make_room(address.host, source, node_id):
+            self._entries[key].source, self._entries[key].announced_at = min(self._entries[key].source, source), now
+        elif self._evict_to_fit(address.host, source, node_id):
             self._count += 1
             # Remembered addresses arrive newest first. The others are shuffled, so that nodes do not all dial the
             # same peer.
             order = float(self._count) if source is AddressSource.REMEMBERED else self._entropy.random()
-            self._entries[key] = _Entry(address, source, node_id, self._is_near(address.host), order, now, now)
+            self._entries[key] = _Entry(
+                address, source, node_id, self._is_on_local_subnet(address.host), order, now, now
+            )
 
-    def _make_room(self, host: str, source: AddressSource, node_id: str | None) -> bool:
+    def _evict_to_fit(self, host: str, source: AddressSource, node_id: str | None) -> bool:
         """Return whether the quotas allow another address, dropping a failing one of the same source if necessary."""
         if source is AddressSource.CONFIGURED:
-            return self._held(source) < _ROOM[source]
+            return self._count_from(source) < _QUOTAS[source]
         others = [entry for entry in self._entries.values() if entry.source is not AddressSource.CONFIGURED]
         if Counter(entry.address.host for entry in others)[host] >= MAX_PER_HOST:
             return False
         if sum(entry.node_id == node_id for entry in others) >= MAX_PER_NODE:
             return False
-        if self._held(source) < _ROOM[source]:
+        if self._count_from(source) < _QUOTAS[source]:
             return True
-        failing = [e for e in others if e.source is source and e.failures and e.began is None]
+        failing = [e for e in others if e.source is source and e.failures and e.dialing_since is None]
         if failing:
             worst = max(failing, key=lambda entry: entry.failures)
             del self._entries[DialAttempt(worst.address, worst.node_id)]
         return bool(failing)
 
-    def _held(self, source: AddressSource) -> int:
+    def _count_from(self, source: AddressSource) -> int:
         return sum(entry.source is source for entry in self._entries.values())
 
-    def move(self, own: frozenset[Address], is_near: Callable[[str], bool], *, now: float) -> None:
+    def on_network_changed(
+        self, own: frozenset[Address], is_on_local_subnet: Callable[[str], bool], *, now: float
+    ) -> None:
         """Reset all failures after a network change or a resume from sleep.
 
         `own` has this machine's new addresses.
         """
-        self._own = set(own)
-        self._is_near = is_near
-        self._moved_at = now
+        self._own_addresses = set(own)
+        self._is_on_local_subnet = is_on_local_subnet
+        self._network_changed_at = now
         self._reachable.clear()
         for entry in self._entries.values():
-            entry.is_near = is_near(entry.address.host)
+            entry.is_on_local_subnet = is_on_local_subnet(entry.address.host)
             entry.failures = 0
             entry.due = min(entry.due, now)
 
     def next_attempt(self, *, now: float) -> DialAttempt | None:
         """Return the address to dial now, or None if none is due. Report the result with `failed` or `succeeded`."""
-        if now < self._last_start + EAGER or self.dialing >= MAX_DIALING:
+        if now < self._last_start + FAST_DIAL_INTERVAL or self.dialing >= MAX_DIALING:
             return None
         due = [(key, entry) for key, entry in self._waiting() if self._due(entry) <= now]
         for key, entry in sorted(due, key=lambda item: item[1].rank):
-            if self.looking.pause > EAGER and entry.source is AddressSource.MDNS and now > entry.heard + FRESH_FOR:
+            if (
+                self.effort.dial_interval > FAST_DIAL_INTERVAL
+                and entry.source is AddressSource.MDNS
+                and now > entry.announced_at + HINT_TTL
+            ):
                 del self._entries[key]
                 continue
             later = self._not_before(entry, now)
             if later > now:
                 entry.due = later
                 continue
-            entry.began = now
+            entry.dialing_since = now
             self._last_start = now
             return key
         return None
 
     def _not_before(self, entry: _Entry, now: float) -> float:
-        if entry.address in self._own:
-            return now + LOOK_AGAIN
+        if entry.address in self._own_addresses:
+            return now + RECHECK_DELAY
         if entry.node_id is not None and self._is_member(entry.node_id):
-            return now + LOOK_AGAIN
-        dialing_since = [e.began for e in self._entries.values() if e.began is not None and e.is_same_node_as(entry)]
+            return now + RECHECK_DELAY
+        dialing_since = [
+            e.dialing_since
+            for e in self._entries.values()
+            if e.dialing_since is not None and e.is_same_node_as(entry)
+        ]
         return max(dialing_since, default=-math.inf) + HEAD_START
 
     def next_time(self) -> float:
@@ -236,12 +258,12 @@ class Candidates:
 
     def _waiting(self) -> list[tuple[DialAttempt, _Entry]]:
         """Return the entries that can be dialed as soon as they are due."""
-        announced = sum(e.source is AddressSource.MDNS for e in self._entries.values() if e.began is not None)
-        skipped = AddressSource.MDNS if announced >= self.looking.at_once else None
-        return [(key, e) for key, e in self._entries.items() if e.began is None and e.source is not skipped]
+        announced = sum(e.source is AddressSource.MDNS for e in self._entries.values() if e.dialing_since is not None)
+        skipped = AddressSource.MDNS if announced >= self.effort.max_concurrent_dials else None
+        return [(key, e) for key, e in self._entries.items() if e.dialing_since is None and e.source is not skipped]
 
     def _due(self, entry: _Entry) -> float:
-        pause = EAGER if entry.source is AddressSource.CONFIGURED else self.looking.pause
+        pause = FAST_DIAL_INTERVAL if entry.source is AddressSource.CONFIGURED else self.effort.dial_interval
         return math.inf if pause == math.inf else max(entry.due, self._last_start + pause)
 
     def failed(self, attempt: DialAttempt, *, now: float) -> None:
@@ -249,19 +271,19 @@ class Candidates:
         entry = self._entries.get(attempt)
         if entry is None:
             return
-        entry.began = None
+        entry.dialing_since = None
         entry.failures += 1
         if entry.source is not AddressSource.CONFIGURED and entry.failures >= MAX_TRIES:
             del self._entries[attempt]
             return
-        pause = min(LAST_RETRY, FIRST_RETRY * 2 ** min(entry.failures - 1, 10))
+        pause = min(MAX_RETRY_DELAY, FIRST_RETRY_DELAY * 2 ** min(entry.failures - 1, 10))
         entry.due = now + pause * (0.75 + self._entropy.random() / 2)
 
     def succeeded(self, attempt: DialAttempt, node_id: str, *, now: float) -> None:
         """Record that `node_id` responded at the address."""
         if node_id == self._own_id:
-            self._own.add(attempt.address)
+            self._own_addresses.add(attempt.address)
         entry = self._entries.get(attempt)
         if entry is not None:
-            entry.began, entry.failures, entry.node_id = None, 0, node_id
-            entry.due = now + LOOK_AGAIN
+            entry.dialing_since, entry.failures, entry.node_id = None, 0, node_id
+            entry.due = now + RECHECK_DELAY

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final, Protocol
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import border
+from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.config.values import Address
 from p2pmods.errors import P2pmodsError, PeerError
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates, DialAttempt
-from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, keep
+from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, save_or_log
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.upstream.net.dial import NameResolver
 from p2pmods.util.bounded_dict import BoundedDict
@@ -21,18 +21,18 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
-    from p2pmods.mesh.discovery.interfaces import Presence
+    from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.mesh.discovery.mdns import Hint
-    from p2pmods.protocol.roles.discovery_effort import Looking
+    from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
     from p2pmods.protocol.wire.entropy import Entropy
 
-DIAL_TIME: Final = 5.0  # seconds for a connection and its handshake
-RESOLVE_TIME: Final = 10.0  # seconds
+DIAL_TIMEOUT: Final = 5.0  # seconds for a connection and its handshake
+RESOLVE_TIMEOUT: Final = 10.0  # seconds
 MAX_RESOLVED: Final = 4  # IP addresses of one host name that are tried in turn
-WARN_AFTER: Final = 2.0  # seconds after the start; machines that are switched on together need a moment
-SAVE_SOON: Final = 1.0  # seconds between the first two saves of known peers; doubles after each save
+WARNING_DELAY: Final = 2.0  # seconds after the start; machines that are switched on together need a moment
+MIN_SAVE_INTERVAL: Final = 1.0  # seconds between the first two saves of known peers; doubles after each save
 # seconds
-SAVE_EVERY: Final = 30.0
+MAX_SAVE_INTERVAL: Final = 30.0
 
 log = structlog.get_logger()
 
@@ -55,7 +55,7 @@ class AddressSources:
     peers: tuple[Address, ...] = ()
     remembered: KnownPeers | None = None
     hints: trio.MemoryReceiveChannel[Hint] | None = None
-    service: Callable[[Presence], Awaitable[tuple[Address, ...]]] | None = None
+    dns_lookup: Callable[[LocalAddresses], Awaitable[tuple[Address, ...]]] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,8 +70,8 @@ class DiscoveryStatistics:
     candidates: int
     met: int
     failures: int
-    unreached: tuple[tuple[Address, str], ...]
-    silent: int
+    unreachable: tuple[tuple[Address, str], ...]
+    unresponsive_count: int
 
 
 class Discovery:
@@ -96,25 +96,27 @@ class Discovery:
         self._is_member = is_member
         self._sources = sources
         self._candidates = Candidates(node_id, is_member=is_member, entropy=entropy)
-        self._names = NameResolver()
+        self._resolver = NameResolver()
         self._wake = trio.Event()
-        self._moved = trio.Event()
-        self._presence: Presence | None = None
+        self._network_changed = trio.Event()
+        self._local_addresses: LocalAddresses | None = None
         remembered = sources.remembered.read() if sources.remembered else ()
         self._remembered = {member.node_id: member for member in remembered}
         self._met: BoundedDict[str, tuple[Endpoint, ...]] = BoundedDict(MAX_MEMBERS)  # oldest first
         self._is_saved = True
         self._unsaved = trio.Event()
         self._failures = 0
-        self._unreached: dict[Address, str] = {}  # configured addresses whose last dial failed, with the reason
+        self._unreachable: dict[Address, str] = {}  # configured addresses whose last dial failed, with the reason
         self._resolved: dict[Address, tuple[str, ...]] = {}  # the IP addresses of each configured address
         self._warned: set[Address] = set()
-        self._began = trio.current_time()
+        self._started_at = trio.current_time()
 
     def statistics(self) -> DiscoveryStatistics:
         candidates = self._candidates
-        unreachable = tuple(item for item in self._unreached.items() if not self._is_connected(item[0]))
-        return DiscoveryStatistics(len(candidates), len(self._met), self._failures, unreachable, candidates.silent)
+        unreachable = tuple(item for item in self._unreachable.items() if not self._is_connected(item[0]))
+        return DiscoveryStatistics(
+            len(candidates), len(self._met), self._failures, unreachable, candidates.unresponsive_count
+        )
 
     def _is_connected(self, address: Address) -> bool:
         """Return whether the node at a configured address is connected, whichever side dialed."""
@@ -126,22 +128,22 @@ class Discovery:
         )
         return self._candidates.leads_to_member(address) or any(map(self._is_member, nodes))
 
-    def move(self, presence: Presence) -> None:
+    def on_network_changed(self, local_addresses: LocalAddresses) -> None:
         """Adopt this node's new addresses, and retry every candidate. Call this after a resume from sleep too."""
-        own = frozenset(Address(host, presence.port) for host in presence.announced)
+        own = frozenset(Address(host, local_addresses.port) for host in local_addresses.announced)
         now = trio.current_time()
-        self._candidates.move(own, presence.is_near, now=now)
+        self._candidates.on_network_changed(own, local_addresses.is_on_local_subnet, now=now)
         self._add_permanent(now)
         self._wake.set()
-        self._presence = presence
-        self._moved.set()
+        self._local_addresses = local_addresses
+        self._network_changed.set()
 
     def withdrawn(self, node_id: str) -> None:
         """Record that a node has withdrawn its mDNS announcement."""
         self._candidates.withdraw(node_id)
 
-    def look(self, looking: Looking) -> None:
-        self._candidates.looking = looking
+    def set_effort(self, effort: DiscoveryEffort) -> None:
+        self._candidates.effort = effort
         self._wake.set()
 
     def _add_permanent(self, now: float) -> None:
@@ -164,35 +166,35 @@ class Discovery:
             self._is_saved = False
             self._unsaved.set()
 
-    async def run(self, presence: Presence) -> None:
+    async def run(self, local_addresses: LocalAddresses) -> None:
         """Discover and dial peers until canceled, then save the known peers."""
-        self.move(presence)
+        self.on_network_changed(local_addresses)
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._save_regularly)
                 if self._sources.hints is not None:
-                    nursery.start_soon(self._take_hints, self._sources.hints)
-                if self._sources.service is not None:
-                    nursery.start_soon(self._ask_service, self._sources.service)
+                    nursery.start_soon(self._receive_hints, self._sources.hints)
+                if self._sources.dns_lookup is not None:
+                    nursery.start_soon(self._query_dns, self._sources.dns_lookup)
                 await self._dial_all(nursery)
         finally:
             self._save()
 
-    async def _take_hints(self, hints: trio.MemoryReceiveChannel[Hint]) -> None:
+    async def _receive_hints(self, hints: trio.MemoryReceiveChannel[Hint]) -> None:
         async for hint in hints:
-            with border("mDNS announcement handler"):
+            with error_boundary("mDNS announcement handler"):
                 for address in hint.addresses:
                     self._candidates.add(address, AddressSource.MDNS, hint.node_id, now=trio.current_time())
                 self._on_hint(hint.node_id)
             self._wake.set()
 
-    async def _ask_service(self, ask: Callable[[Presence], Awaitable[tuple[Address, ...]]]) -> None:
+    async def _query_dns(self, lookup: Callable[[LocalAddresses], Awaitable[tuple[Address, ...]]]) -> None:
         """Query DNS once after each network change."""
         while True:
-            await self._moved.wait()
-            self._moved = trio.Event()
-            assert self._presence is not None
-            for address in await ask(self._presence):
+            await self._network_changed.wait()
+            self._network_changed = trio.Event()
+            assert self._local_addresses is not None
+            for address in await lookup(self._local_addresses):
                 self._candidates.add(address, AddressSource.DNS, None, now=trio.current_time())
             self._wake.set()
 
@@ -207,31 +209,31 @@ class Discovery:
                 await self._wake.wait()
 
     async def _try(self, attempt: DialAttempt) -> None:
-        with border("peer discovery", address=str(attempt.address)) as boundary:
+        with error_boundary("peer discovery", address=str(attempt.address)) as boundary:
             try:
-                node_id, address = await self._reach(attempt)
+                node_id, address = await self._resolve_and_dial(attempt)
             except (OSError, P2pmodsError, trio.TooSlowError) as error:
                 self._failures += 1
                 if attempt.expect is not None and _is_refusal(error):
                     self._candidates.note_reachable(attempt.expect)
                 self._candidates.failed(attempt, now=trio.current_time())
-                self._note_unreached(attempt.address, _reason_of(error))
+                self._note_unreachable(attempt.address, _describe_dial_error(error))
             else:
                 self._candidates.succeeded(attempt, node_id, now=trio.current_time())
-                self._unreached.pop(attempt.address, None)
+                self._unreachable.pop(attempt.address, None)
                 self._warned.discard(attempt.address)
                 self.met(node_id, _as_endpoints(address))
-        if boundary.fault is not None:
+        if boundary.internal_error is not None:
             self._candidates.failed(attempt, now=trio.current_time())
         self._wake.set()
 
-    def _note_unreached(self, address: Address, reason: str) -> None:
+    def _note_unreachable(self, address: Address, reason: str) -> None:
         """Log a failed dial, and warn once if the address was configured."""
         log.debug("dial failed", address=str(address), reason=reason)
         if address not in self._sources.peers:
             return
-        self._unreached[address] = reason
-        is_due = address not in self._warned and trio.current_time() >= self._began + WARN_AFTER
+        self._unreachable[address] = reason
+        is_due = address not in self._warned and trio.current_time() >= self._started_at + WARNING_DELAY
         if is_due and not self._is_connected(address):
             self._warned.add(address)
             log.warning(
@@ -240,7 +242,7 @@ class Discovery:
                 reason=reason,
             )
 
-    async def _reach(self, attempt: DialAttempt) -> tuple[str, Address]:
+    async def _resolve_and_dial(self, attempt: DialAttempt) -> tuple[str, Address]:
         """Dial a candidate, and return the node's ID and resolved address. Raise the dial's error or TooSlowError."""
         hosts = await self._resolve(attempt.address.host)
         if attempt.address in self._sources.peers:
@@ -249,7 +251,7 @@ class Discovery:
         for host in hosts[:MAX_RESOLVED]:
             address = Address(host, attempt.address.port)
             try:
-                with trio.fail_after(DIAL_TIME):
+                with trio.fail_after(DIAL_TIMEOUT):
                     return await self._dial(address, attempt.expect), address
             except (OSError, P2pmodsError, trio.TooSlowError) as error:
                 failure = error
@@ -259,17 +261,17 @@ class Discovery:
         try:
             return (str(ipaddress.ip_address(host)),)
         except ValueError:
-            with trio.fail_after(RESOLVE_TIME):
-                return await self._names.resolve(host)
+            with trio.fail_after(RESOLVE_TIMEOUT):
+                return await self._resolver.resolve(host)
 
     async def _save_regularly(self) -> None:
         """Save new peers. The first is saved immediately, so that a node that is killed early can find it again."""
-        pause = SAVE_SOON
+        pause = MIN_SAVE_INTERVAL
         while True:
             await self._unsaved.wait()
             self._save()
             await trio.sleep(pause)
-            pause = min(pause * 2, SAVE_EVERY)
+            pause = min(pause * 2, MAX_SAVE_INTERVAL)
 
     def _save(self) -> None:
         """Save the peers met in this run, newest first, followed by those from earlier runs."""
@@ -277,7 +279,7 @@ class Discovery:
             return
         met = [KnownPeer(node_id, endpoints) for node_id, endpoints in reversed(self._met.items()) if endpoints]
         others = [member for node_id, member in self._remembered.items() if node_id not in self._met]
-        keep(self._sources.remembered, [*met, *others])
+        save_or_log(self._sources.remembered, [*met, *others])
         self._is_saved = True
         self._unsaved = trio.Event()
 
@@ -287,10 +289,10 @@ def _is_refusal(error: Exception) -> bool:
     return isinstance(error.__cause__ or error, ConnectionRefusedError)
 
 
-def _reason_of(error: Exception) -> str:
+def _describe_dial_error(error: Exception) -> str:
     if isinstance(error, PeerError):
         return error.reason
-    return str(error) or f"timed out after {DIAL_TIME:.0f} s"
+    return str(error) or f"timed out after {DIAL_TIMEOUT:.0f} s"
 
 
 def _as_endpoints(address: Address) -> tuple[Endpoint, ...]:

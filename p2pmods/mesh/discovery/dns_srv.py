@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
     from dns.resolver import Resolver
 
-    from p2pmods.mesh.discovery.interfaces import Presence
+    from p2pmods.mesh.discovery.interfaces import LocalAddresses
 
 SERVICE: Final = "_p2pmods._tcp"
-LIFETIME: Final = 3.0  # seconds for the query in one domain, including retries
-RESOLVE_TIME: Final = 5.0  # seconds to resolve one target's addresses
+QUERY_TIMEOUT: Final = 3.0  # seconds for the query in one domain, including retries
+RESOLVE_TIMEOUT: Final = 5.0  # seconds to resolve one target's addresses
 MAX_DOMAINS: Final = 3  # search domains that are queried
 MAX_TARGETS: Final = 8
 MAX_ADDRESSES: Final = 4  # addresses used for each target
@@ -39,7 +39,7 @@ class Target:
     """One SRV record. Records sort by priority and then by weight, as in RFC 2782 but without its random choice."""
 
     priority: int
-    lightness: int  # negated, so that heavier records sort first
+    negative_weight: int  # negated, so that heavier records sort first
     host: str
     port: int
 
@@ -51,8 +51,10 @@ def system_resolver() -> Resolver:
     return Resolver()
 
 
-async def named_nodes(
-    here: Presence, resolver: Callable[[], Resolver] = system_resolver, lifetime: float = LIFETIME
+async def lookup_srv_peers(
+    local_addresses: LocalAddresses,
+    resolver: Callable[[], Resolver] = system_resolver,
+    lifetime: float = QUERY_TIMEOUT,
 ) -> tuple[Address, ...]:
     """Return the addresses that DNS lists, or nothing if there are no records or the query fails."""
     query = partial(_targets, resolver, lifetime)
@@ -62,11 +64,11 @@ async def named_nodes(
     for target in sorted(found)[:MAX_TARGETS]:
         hosts: tuple[str, ...] = ()
         try:
-            with trio.move_on_after(RESOLVE_TIME):
+            with trio.move_on_after(RESOLVE_TIMEOUT):
                 hosts = await names.resolve(target.host)
         except (OSError, UnicodeError) as error:
             log.debug("failed to resolve DNS SRV target", host=target.host, reason=str(error))
-        allowed = [host for host in hosts if _may_be_dialled(host, here)]
+        allowed = [host for host in hosts if _may_be_dialed(host, local_addresses)]
         addresses.update(dict.fromkeys(Address(host, target.port) for host in allowed[:MAX_ADDRESSES]))
     return tuple(addresses)
 
@@ -81,14 +83,14 @@ def _targets(resolver: Callable[[], Resolver], lifetime: float) -> list[Target]:
         return [
             target
             for domain in domains[:MAX_DOMAINS]
-            for target in _answers(dns_resolver, from_text(SERVICE, origin=domain).to_text(), lifetime)
+            for target in _query_domain(dns_resolver, from_text(SERVICE, origin=domain).to_text(), lifetime)
         ]
     except Exception as error:  # The library parses untrusted datagrams, and no bug in it may stop the node.
         log.debug("DNS SRV lookup found no peers", reason=str(error))
         return []
 
 
-def _answers(resolver: Resolver, name: str, lifetime: float) -> Iterable[Target]:
+def _query_domain(resolver: Resolver, name: str, lifetime: float) -> Iterable[Target]:
     from dns.exception import DNSException
 
     try:
@@ -100,9 +102,9 @@ def _answers(resolver: Resolver, name: str, lifetime: float) -> Iterable[Target]
     return [Target(*record) for record in records if record[2] not in ("", "@", ".") and record[3]]
 
 
-def _may_be_dialled(host: str, here: Presence) -> bool:
+def _may_be_dialed(host: str, local_addresses: LocalAddresses) -> bool:
     """Return whether the address can belong to another node. Allow loopback only if this machine has no network."""
     address = ipaddress.ip_address(host.partition("%")[0])
     if address.is_loopback:
-        return here.is_loopback_only
+        return local_addresses.is_loopback_only
     return not (address.is_unspecified or address.is_multicast or address.is_link_local or address.is_reserved)

@@ -16,13 +16,13 @@ import psutil
 from p2pmods.config.values import Address
 from p2pmods.mesh.discovery.adapters import Adapter, macos_functional_type, windows_adapters
 from p2pmods.protocol.identity.records import MAINS, MAX_ENDPOINTS, WIRED, Endpoint
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
 
-_MAX_FILE: Final = 4096  # bytes; a file in /sys is at most one page
+_MAX_SYSFS_FILE_SIZE: Final = 4096  # bytes; a file in /sys is at most one page
 _LOOPBACK_FLAG: Final = 0x8  # IFF_* of linux/if.h
 _POINT_TO_POINT_FLAG: Final = 0x10
 _NO_ARP_FLAG: Final = 0x80
@@ -48,7 +48,7 @@ class InterfaceKind(StrEnum):
     VIRTUAL = "virtual"
 
     @property
-    def is_ordinary(self) -> bool:
+    def is_lan(self) -> bool:
         """Whether the mesh uses this kind by default. VPNs, bridges and containers are used only on request."""
         return self in (InterfaceKind.WIRED, InterfaceKind.WIFI, InterfaceKind.LAN)
 
@@ -84,7 +84,7 @@ _IF_TYPES: Final = {
 _FUNCTIONAL_TYPES: Final = {2: InterfaceKind.WIRED, 3: InterfaceKind.WIFI}
 
 # The first matching pattern wins. Unix has short interface names; Windows has the driver's description.
-_NAMES: Final = (
+_NAME_PATTERNS: Final = (
     (r"lo[0-9]*|.*\bloopback\b.*", InterfaceKind.LOOPBACK),
     (r"(tun|tap|utun|wg|ppp|ipsec|gif|stf|zt|tailscale|nordlynx|proton)[0-9a-z]*", InterfaceKind.VPN),
     (
@@ -100,7 +100,7 @@ _NAMES: Final = (
     (r"(wwan|rmnet)[0-9a-z_]*|.*\bmobile broadband\b.*", InterfaceKind.MOBILE),
     (r"(wl|wifi)[0-9a-z]*|.*\b(wi-?fi|wireless|wlan|802\.11[a-z]*)\b.*", InterfaceKind.WIFI),
 )
-_BY_NAME: Final = tuple((re.compile(pattern, re.IGNORECASE), kind) for pattern, kind in _NAMES)
+_BY_NAME: Final = tuple((re.compile(pattern, re.IGNORECASE), kind) for pattern, kind in _NAME_PATTERNS)
 
 
 def kind_by_name(name: str) -> InterfaceKind:
@@ -108,7 +108,7 @@ def kind_by_name(name: str) -> InterfaceKind:
     return next((kind for pattern, kind in _BY_NAME if pattern.fullmatch(name)), InterfaceKind.LAN)
 
 
-def kind_on_windows(description: str, adapter: Adapter, machine: Iterable[Adapter]) -> InterfaceKind:
+def kind_on_windows(description: str, adapter: Adapter, all_adapters: Iterable[Adapter]) -> InterfaceKind:
     """Return the kind of a Windows adapter, given all adapters of the machine.
 
     A software adapter that claims to be Ethernet leads to the LAN if it has the MAC address of a physical card, as a
@@ -116,11 +116,11 @@ def kind_on_windows(description: str, adapter: Adapter, machine: Iterable[Adapte
     else.
     """
     guessed = kind_by_name(description)
-    if not guessed.is_ordinary and guessed is not InterfaceKind.BRIDGE:
+    if not guessed.is_lan and guessed is not InterfaceKind.BRIDGE:
         return guessed
     if adapter.if_type in _IF_TYPES:
         return _IF_TYPES[adapter.if_type]
-    cards = {card.mac: card for card in machine if card.is_hardware}
+    cards = {card.mac: card for card in all_adapters if card.is_hardware}
     if not cards:  # This is a container or a virtual machine.
         return InterfaceKind.LAN
     if guessed is InterfaceKind.BRIDGE and (adapter.is_hardware or adapter.mac not in cards):
@@ -135,9 +135,9 @@ def kind_on_windows(description: str, adapter: Adapter, machine: Iterable[Adapte
 def kind_by_sysfs(root: Path, name: str, index: int) -> InterfaceKind | None:
     """Return the kind according to `root` (/sys/class/net), or None if it has no such interface with this index."""
     directory = root / name
-    if "/" in name or _number(directory / "ifindex") != index:
+    if "/" in name or _read_number(directory / "ifindex") != index:
         return None
-    flags = _number(directory / "flags") or 0
+    flags = _read_number(directory / "flags") or 0
     if flags & _LOOPBACK_FLAG:
         return InterfaceKind.LOOPBACK
     if (directory / "bridge").is_dir():
@@ -147,22 +147,22 @@ def kind_by_sysfs(root: Path, name: str, index: int) -> InterfaceKind | None:
     if (directory / "phy80211").exists() or (directory / "wireless").exists():
         return InterfaceKind.WIFI
     kind = _DEVTYPES.get(_devtype(directory))
-    return kind or _kind_of_plain(root, directory, flags)
+    return kind or _kind_without_devtype(root, directory, flags)
 
 
-def _kind_of_plain(root: Path, place: Path, flags: int) -> InterfaceKind:
+def _kind_without_devtype(root: Path, directory: Path, flags: int) -> InterfaceKind:
     """Return the kind of an interface without a device type: hardware, a veth pair, a tunnel or a dummy."""
     if flags & _POINT_TO_POINT_FLAG:
         return InterfaceKind.VPN
-    if flags & _NO_ARP_FLAG or _number(place / "type") not in (_ETHERNET, _INFINIBAND):
+    if flags & _NO_ARP_FLAG or _read_number(directory / "type") not in (_ETHERNET, _INFINIBAND):
         return InterfaceKind.VIRTUAL
-    if (place / "device").exists():
+    if (directory / "device").exists():
         return InterfaceKind.WIRED
-    if _number(place / "iflink") == _number(place / "ifindex"):
+    if _read_number(directory / "iflink") == _read_number(directory / "ifindex"):
         return InterfaceKind.WIRED
     # This is one end of a veth pair. It leads to a container if it is in a bridge or the machine has hardware
     # interfaces. In a network namespace without hardware, it is the uplink.
-    if (place / "master").exists() or _has_hardware(root):
+    if (directory / "master").exists() or _has_hardware(root):
         return InterfaceKind.CONTAINER
     return InterfaceKind.WIRED
 
@@ -176,22 +176,22 @@ def _has_hardware_port(root: Path, bridge: Path) -> bool:
     return any((root / port.name / "device").exists() for port in (bridge / "brif").glob("*"))
 
 
-def _devtype(place: Path) -> str:
-    lines = _text(place / "uevent").splitlines()
+def _devtype(directory: Path) -> str:
+    lines = _read_text(directory / "uevent").splitlines()
     return next((line.removeprefix("DEVTYPE=") for line in lines if line.startswith("DEVTYPE=")), "")
 
 
-def _number(path: Path) -> int | None:
+def _read_number(path: Path) -> int | None:
     try:
-        return int(_text(path), 0)
+        return int(_read_text(path), 0)
     except ValueError:
         return None
 
 
-def _text(path: Path) -> str:
+def _read_text(path: Path) -> str:
     try:
-        with reading(path) as file:
-            return file.read(_MAX_FILE).decode("utf-8", "replace").strip()
+        with open_for_reading(path) as file:
+            return file.read(_MAX_SYSFS_FILE_SIZE).decode("utf-8", "replace").strip()
     except OSError:
         return ""
 
@@ -202,8 +202,8 @@ IPInterface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 
 MAX_INTERFACES: Final = 256  # A container host may have thousands, which the mesh does not use.
 _SYSFS: Final = Path("/sys/class/net")
-POWER: Final = Path("/sys/class/power_supply")
-_ORDER: Final = (InterfaceKind.WIRED, InterfaceKind.LAN, InterfaceKind.WIFI)
+POWER_SUPPLY_DIR: Final = Path("/sys/class/power_supply")
+_PREFERENCE: Final = (InterfaceKind.WIRED, InterfaceKind.LAN, InterfaceKind.WIFI)
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,7 +218,7 @@ class Interface:
 
 
 @dataclass(frozen=True, slots=True)
-class Presence:
+class LocalAddresses:
     """This node's own addresses.
 
     - `endpoints` go into its signed record.
@@ -236,7 +236,7 @@ class Presence:
     subnets: tuple[IPNetwork, ...]
     kinds: frozenset[InterfaceKind]
     port: int
-    tunnels: frozenset[str] = frozenset()
+    vpn_addresses: frozenset[str] = frozenset()
     interfaces: tuple[Interface, ...] = field(default=(), compare=False)
 
     @property
@@ -248,7 +248,7 @@ class Presence:
         """Whether only this machine can reach the node."""
         return all(ipaddress.ip_address(host).is_loopback for host in self.announced)
 
-    def is_near(self, host: str) -> bool:
+    def is_on_local_subnet(self, host: str) -> bool:
         """Return whether `host` is an IP address that is in one of `subnets` or is link-local."""
         try:
             address = ipaddress.ip_address(host)
@@ -256,19 +256,19 @@ class Presence:
             return False
         return address.is_link_local or any(address in subnet for subnet in self.subnets)
 
-    def is_same_at(self, host: str, before: Presence) -> bool:
+    def is_interface_unchanged(self, host: str, before: LocalAddresses) -> bool:
         """Return whether the interface with the address `host` (scope allowed) is unchanged since `before`."""
-        interface = self._interface_of(host)
-        return interface is not None and interface == before._interface_of(host)
+        interface = self._find_interface(host)
+        return interface is not None and interface == before._find_interface(host)
 
-    def _interface_of(self, host: str) -> Interface | None:
+    def _find_interface(self, host: str) -> Interface | None:
         bare = host.partition("%")[0]
         return next((i for i in self.interfaces if any(str(ip.ip) == bare for ip in i.addresses)), None)
 
-    def is_within(self, host: str) -> bool:
+    def is_local_or_internal(self, host: str) -> bool:
         """Return whether `host` is on a local subnet or any private network, and so is not on the internet."""
         try:
-            return self.is_near(host) or ipaddress.ip_address(host).is_private
+            return self.is_on_local_subnet(host) or ipaddress.ip_address(host).is_private
         except ValueError:
             return False
 
@@ -289,7 +289,7 @@ def read_interfaces(only: frozenset[str] | None = None, *, sysfs: Path = _SYSFS)
         kind = kind or kind_by_name(adapter.nice_name)
         if kind is InterfaceKind.LAN:
             kind = _FUNCTIONAL_TYPES.get(macos_functional_type(name) or 0, kind)
-        used = kind.is_ordinary if only is None else name in only or adapter.nice_name in only
+        used = kind.is_lan if only is None else name in only or adapter.nice_name in only
         addresses = tuple(sorted(map(_ip_interface, adapter.ips), key=lambda ip: (ip.version, ip)))
         found.append(Interface(name, index, kind, addresses, used))
     # Put the interfaces in use first, so that MAX_INTERFACES never cuts them off.
@@ -302,7 +302,7 @@ def _ip_interface(ip: ifaddr.IP) -> IPInterface:
     return ipaddress.ip_interface(f"{host}/{ip.network_prefix}")
 
 
-def presence(interfaces: Iterable[Interface], listen_host: str, port: int) -> Presence:
+def select_addresses(interfaces: Iterable[Interface], listen_host: str, port: int) -> LocalAddresses:
     """Return the addresses of a node that listens on `listen_host`.
 
     `listen_host` is an IP address, "" for all addresses, or 0.0.0.0 or :: for all addresses of one family. The result
@@ -313,14 +313,14 @@ def presence(interfaces: Iterable[Interface], listen_host: str, port: int) -> Pr
     if listening is None or listening.is_unspecified:
         used = [interface for interface in interfaces if interface.is_used]
         version = listening.version if listening else None
-        selected = _parts(used, version) or _parts(
+        selected = _addresses_by_interface(used, version) or _addresses_by_interface(
             [i for i in interfaces if i.kind is InterfaceKind.LOOPBACK], version
         )
     else:  # The user chose this address, so the interface's kind does not matter.
         selected = [(i, [ip for ip in i.addresses if ip.ip == listening]) for i in interfaces]
     addresses = [ip for _, ips in selected for ip in ips]
-    hosts = [str(ip.ip) for ip in addresses if _can_be_dialled(ip.ip)][:MAX_ENDPOINTS]
-    return Presence(
+    hosts = [str(ip.ip) for ip in addresses if _can_be_dialed(ip.ip)][:MAX_ENDPOINTS]
+    return LocalAddresses(
         endpoints=tuple(Endpoint(host, port) for host in hosts),
         # Fall back to link-local addresses, which work in mDNS because the receiver knows which link the response
         # came from.
@@ -329,41 +329,43 @@ def presence(interfaces: Iterable[Interface], listen_host: str, port: int) -> Pr
         subnets=tuple(dict.fromkeys(ip.network for ip in addresses)),
         kinds=frozenset(interface.kind for interface, ips in selected if ips),
         port=port,
-        tunnels=frozenset(str(ip.ip) for i in interfaces if i.kind is InterfaceKind.VPN for ip in i.addresses)
+        vpn_addresses=frozenset(str(ip.ip) for i in interfaces if i.kind is InterfaceKind.VPN for ip in i.addresses)
         - {str(listening)},
         interfaces=tuple(interfaces),
     )
 
 
-def current_presence(listen: Address | None, port: int) -> tuple[Presence, int]:
+def read_local_addresses(listen: Address | None, port: int) -> tuple[LocalAddresses, int]:
     """Return the current addresses and record flags of a node that listens on `listen` (None for all) and `port`."""
     interfaces = read_interfaces()
     host = listen.host if listen is not None else ""
-    return presence(interfaces, host, port), record_flags(interfaces, mains=on_mains())
+    return select_addresses(interfaces, host, port), record_flags(interfaces, mains=on_mains())
 
 
 def _rank(kind: InterfaceKind) -> int:
-    return _ORDER.index(kind) if kind in _ORDER else len(_ORDER)
+    return _PREFERENCE.index(kind) if kind in _PREFERENCE else len(_PREFERENCE)
 
 
-def _parts(interfaces: list[Interface], version: int | None) -> list[tuple[Interface, list[IPInterface]]]:
+def _addresses_by_interface(
+    interfaces: list[Interface], version: int | None
+) -> list[tuple[Interface, list[IPInterface]]]:
     """Pair each interface with its addresses of this IP version (None for any), omitting interfaces with none."""
     selected = [(i, [ip for ip in i.addresses if version in (None, ip.version)]) for i in interfaces]
     return [(interface, ips) for interface, ips in selected if ips]
 
 
-def _can_be_dialled(address: IPAddress) -> bool:
+def _can_be_dialed(address: IPAddress) -> bool:
     """Exclude link-local IPv6, which needs a scope. Link-local IPv4 is allowed for networks without DHCP."""
     return not (address.is_unspecified or address.is_multicast or (address.version == 6 and address.is_link_local))
 
 
-def on_mains(power: Path = POWER) -> bool | None:
+def on_mains(power: Path = POWER_SUPPLY_DIR) -> bool | None:
     """Return whether this machine runs on mains power, or return None if that is unknown."""
     found = batteries(power)
     if found is None:
         state = system_battery()
         return None if state is None else state[0]
-    return not any(read_word(battery / "status") == "Discharging" for battery in found)
+    return not any(read_sysfs_value(battery / "status") == "Discharging" for battery in found)
 
 
 def system_battery() -> tuple[bool, int] | None:
@@ -380,19 +382,19 @@ def system_battery() -> tuple[bool, int] | None:
     return bool(state.power_plugged), round(state.percent)
 
 
-def batteries(power: Path = POWER) -> list[Path] | None:
+def batteries(power: Path = POWER_SUPPLY_DIR) -> list[Path] | None:
     """Return the machine's batteries in /sys, or None on systems other than Linux."""
     if sys.platform != "linux":
         return None
     try:
         # The scope "Device" marks the battery of a peripheral, such as a mouse.
-        supplies = [directory for directory in power.iterdir() if read_word(directory / "scope") != "Device"]
+        supplies = [directory for directory in power.iterdir() if read_sysfs_value(directory / "scope") != "Device"]
     except OSError:
         return []
-    return [directory for directory in supplies if read_word(directory / "type") == "Battery"]
+    return [directory for directory in supplies if read_sysfs_value(directory / "type") == "Battery"]
 
 
-def read_word(path: Path) -> str:
+def read_sysfs_value(path: Path) -> str:
     """Return the first 64 characters of a small file, stripped, or "" if it cannot be read."""
     try:
         return path.read_text("ascii", "replace")[:64].strip()

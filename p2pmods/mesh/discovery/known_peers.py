@@ -9,12 +9,12 @@ import attrs
 import structlog
 
 from p2pmods.errors import MalformedData, StoreError
-from p2pmods.protocol.identity.key import public_of_id
+from p2pmods.protocol.identity.key import public_key_from_id
 from p2pmods.protocol.identity.records import MAX_ENDPOINTS, Endpoint
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, at_most, decode_part, encode_part, part
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -29,7 +29,7 @@ log = structlog.get_logger()
 
 def _check_id(_: object, __: object, node_id: str) -> None:
     try:
-        public_of_id(node_id)
+        public_key_from_id(node_id)
     except MalformedData as error:
         raise ValueError(error.reason) from error
 
@@ -68,7 +68,7 @@ class KnownPeers:
     def read(self) -> tuple[KnownPeer, ...]:
         """Return the saved peers, newest first, or nothing if the file is missing or damaged."""
         try:
-            with reading(self.path) as file:
+            with open_for_reading(self.path) as file:
                 return decode_part(_KnownPeersFile, file.read(MAX_MESSAGE + 1)).members
         except FileNotFoundError:
             return ()
@@ -81,12 +81,12 @@ class KnownPeers:
         data = encode_part(_KnownPeersFile(tuple(members)[:MAX_MEMBERS]))
         try:
             fs.make_directories(self._layout.data, self.path.parent)
-            fs.write_whole(self.path, data, scratch=self._layout.tmp, is_synced=False)
+            fs.write_atomic(self.path, data, scratch=self._layout.tmp, is_synced=False)
         except OSError as error:
             raise fs.store_error("write", self.path, error) from error
 
 
-def keep(remembered: KnownPeers, members: Iterable[KnownPeer]) -> None:
+def save_or_log(remembered: KnownPeers, members: Iterable[KnownPeer]) -> None:
     """Save `members`. Only log a failure, because the node works without the file."""
     try:
         remembered.write(members)

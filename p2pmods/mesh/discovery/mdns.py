@@ -20,12 +20,12 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import border, call_soon
+from p2pmods.concurrency.supervision import call_soon, error_boundary
 from p2pmods.config.values import Address
-from p2pmods.errors import MalformedData, words
+from p2pmods.errors import MalformedData, describe_error
 from p2pmods.mesh.limits import DiscoveryLimits
-from p2pmods.protocol.identity.key import public_of_id
-from p2pmods.protocol.roles.discovery_effort import Looking
+from p2pmods.protocol.identity.key import public_key_from_id
+from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
 from p2pmods.system import macos
 from p2pmods.util.token_bucket import TokenBucket
 
@@ -35,12 +35,12 @@ if TYPE_CHECKING:
     from zeroconf import ServiceStateChange, Zeroconf
     from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
-    from p2pmods.mesh.discovery.interfaces import Presence
+    from p2pmods.mesh.discovery.interfaces import LocalAddresses
 
 
 SERVICE: Final = "_p2pmods._tcp.local."
 VERSION: Final = b"1"
-MAX_TEXT: Final = 256  # bytes in a TXT record; ours has 23
+MAX_TXT_SIZE: Final = 256  # bytes in a TXT record; ours has 23
 MAX_ADDRESSES: Final = 8  # addresses used from one response
 
 
@@ -60,37 +60,37 @@ def instance_name(node_id: str) -> str:
     return f"{node_id}.{SERVICE}"
 
 
-def node_id_of(name: str) -> str | None:
+def parse_instance_name(name: str) -> str | None:
     """Return the node ID in a service instance name, or None if the name does not belong to this service."""
     label, dot, rest = name.partition(".")
     if not dot or rest.lower() != SERVICE:
         return None
     try:
-        public_of_id(label.lower())
+        public_key_from_id(label.lower())
     except MalformedData:
         return None
     return label.lower()
 
 
-def text_of(tag: str) -> dict[str, bytes]:
+def txt_record(tag: str) -> dict[str, bytes]:
     """Return the TXT record of a node in the swarm with this `discovery_tag`."""
     return {"v": VERSION, "s": tag.encode("ascii")}
 
 
-def says_swarm(text: Mapping[bytes, bytes | None], tag: str) -> bool:
+def matches_swarm(text: Mapping[bytes, bytes | None], tag: str) -> bool:
     """Return whether a TXT record has this protocol version and the swarm's `discovery_tag`."""
     return text.get(b"v") == VERSION and text.get(b"s") == tag.encode("ascii")
 
 
-def hint_of(node_id: str, hosts: Iterable[str], port: int, here: Presence) -> Hint | None:
+def make_hint(node_id: str, hosts: Iterable[str], port: int, local_addresses: LocalAddresses) -> Hint | None:
     """Return a hint with the addresses from a response that this machine may dial, or None if there are none."""
     if not 1 <= port <= 65535:
         return None
-    allowed = [host for host in dict.fromkeys(hosts) if _is_believed(host, here)]
+    allowed = [host for host in dict.fromkeys(hosts) if _may_be_dialed(host, local_addresses)]
     return Hint(node_id, tuple(Address(host, port) for host in allowed[:MAX_ADDRESSES])) if allowed else None
 
 
-def _is_believed(host: str, here: Presence) -> bool:
+def _may_be_dialed(host: str, local_addresses: LocalAddresses) -> bool:
     """Return whether the address is on a local subnet or a private network.
 
     Without this check, one forged response could make every node on a LAN dial a host on the internet.
@@ -101,15 +101,15 @@ def _is_believed(host: str, here: Presence) -> bool:
         return False
     if address.is_loopback:
         # Another machine's loopback address would lead to an arbitrary service on this one.
-        return here.is_loopback_only
+        return local_addresses.is_loopback_only
     if address.is_unspecified or address.is_multicast:
         return False
     if address.version == 6 and address.is_link_local:
         return address.scope_id is not None
-    return here.is_near(host) or (address.is_private and not address.is_reserved)
+    return local_addresses.is_on_local_subnet(host) or (address.is_private and not address.is_reserved)
 
 
-ASKING_TIME: Final = 2000  # milliseconds
+QUERY_TIMEOUT_MS: Final = 2000  # milliseconds
 
 log = structlog.get_logger()
 
@@ -125,7 +125,7 @@ class MdnsSession:
         self,
         node_id: str,
         tag: str,
-        presence: Presence,
+        local_addresses: LocalAddresses,
         listener: ThreadBridge,
         limits: DiscoveryLimits,
         *,
@@ -134,17 +134,17 @@ class MdnsSession:
         self._limits = limits
         self._node_id = node_id
         self._tag = tag
-        self._presence = presence
+        self._local_addresses = local_addresses
         self._listener = listener
-        self._rate = TokenBucket(self._limits.looks_per_second, self._limits.looks_burst)
+        self._rate = TokenBucket(self._limits.announcements_per_second, self._limits.announcements_burst)
         self._requests: set[asyncio.Task[None]] = set()
         self._woken = asyncio.Event()
-        self._stopped = self._has_moved = False
+        self._stopped = self._network_changed = False
         self._announces = announces
         # Windows' default loop leaks a socket that is closed while the goodbye is being sent.
         self._runner = asyncio.Runner(loop_factory=asyncio.SelectorEventLoop)
         self._loop = self._runner.get_loop()
-        self._loop.set_exception_handler(_note)
+        self._loop.set_exception_handler(_log_loop_error)
 
     def run(self) -> str:
         """Block until the session ends. Return the reason if it failed, or "" if it was stopped."""
@@ -152,7 +152,7 @@ class MdnsSession:
             try:
                 self._runner.run(self._main())
             except Exception as error:  # No bug in the library may stop the node.
-                return words(error)
+                return describe_error(error)
         return ""
 
     def stop(self) -> None:
@@ -160,9 +160,9 @@ class MdnsSession:
         self._stopped = True
         self._wake()
 
-    def move(self, presence: Presence) -> None:
+    def on_network_changed(self, local_addresses: LocalAddresses) -> None:
         """Announce and browse again, because the node has new addresses or new neighbors."""
-        self._presence, self._has_moved = presence, True
+        self._local_addresses, self._network_changed = local_addresses, True
         self._wake()
 
     def announce(self, announces: bool) -> None:
@@ -177,10 +177,10 @@ class MdnsSession:
     async def _main(self) -> None:
         from zeroconf.asyncio import AsyncZeroconf
 
-        zeroconf = AsyncZeroconf(interfaces=list(self._presence.multicast))
+        zeroconf = AsyncZeroconf(interfaces=list(self._local_addresses.multicast))
         try:
             await zeroconf.zeroconf.async_wait_for_start()
-            _check_senders(zeroconf.zeroconf, self._presence)
+            _check_senders(zeroconf.zeroconf, self._local_addresses)
             await self._serve(zeroconf)
         finally:
             await zeroconf.async_close()
@@ -188,25 +188,25 @@ class MdnsSession:
     async def _serve(self, zeroconf: AsyncZeroconf) -> None:
         browser = self._browse(zeroconf.zeroconf)
         is_announced = await self._register(zeroconf, is_announced=False)
-        self._listener.began()
+        self._listener.report_started()
         while not self._stopped:
             try:
-                await asyncio.wait_for(self._woken.wait(), self._limits.second_look)
+                await asyncio.wait_for(self._woken.wait(), self._limits.recheck_interval)
             except TimeoutError:
                 self._resolve_again(zeroconf.zeroconf)
                 continue
             self._woken.clear()
-            if self._has_moved and not self._stopped:
-                self._has_moved = False
+            if self._network_changed and not self._stopped:
+                self._network_changed = False
                 await browser.async_cancel()
-                await zeroconf.async_update_interfaces(list(self._presence.multicast))
-                _check_senders(zeroconf.zeroconf, self._presence)
+                await zeroconf.async_update_interfaces(list(self._local_addresses.multicast))
+                _check_senders(zeroconf.zeroconf, self._local_addresses)
                 if is_announced:
                     await zeroconf.async_update_service(self._info())
                 browser = self._browse(zeroconf.zeroconf)
             is_announced = await self._register(zeroconf, is_announced=is_announced)
         await browser.async_cancel()
-        self._say_goodbye(zeroconf.zeroconf)
+        self._send_goodbye(zeroconf.zeroconf)
 
     async def _register(self, zeroconf: AsyncZeroconf, *, is_announced: bool) -> bool:
         """Start or withdraw the announcement as requested, and return whether the node is now announced."""
@@ -215,7 +215,7 @@ class MdnsSession:
             # The name is derived from a key and so is unique. Skip the slow probe for name conflicts.
             await zeroconf.async_register_service(self._info(), cooperating_responders=True, strict=False)
         elif is_announced and not announces:
-            self._say_goodbye(zeroconf.zeroconf)
+            self._send_goodbye(zeroconf.zeroconf)
         return announces
 
     def _browse(self, zeroconf: Zeroconf) -> AsyncServiceBrowser:
@@ -229,13 +229,13 @@ class MdnsSession:
         return AsyncServiceInfo(
             SERVICE,
             instance_name(self._node_id),
-            port=self._presence.port,
+            port=self._local_addresses.port,
             server=instance_name(self._node_id),  # This avoids revealing the machine's host name.
-            parsed_addresses=list(self._presence.announced),
-            properties=text_of(self._tag),
+            parsed_addresses=list(self._local_addresses.announced),
+            properties=txt_record(self._tag),
         )
 
-    def _say_goodbye(self, zeroconf: Zeroconf) -> None:
+    def _send_goodbye(self, zeroconf: Zeroconf) -> None:
         """Send the goodbye once, not three times as the library does. A node that misses it only wastes a dial."""
         goodbye = zeroconf.generate_unregister_all_services()
         if goodbye:
@@ -245,55 +245,59 @@ class MdnsSession:
         """Handle a browser event. zeroconf passes the arguments by these names."""
         if state_change.name != "Removed":
             self._resolve(zeroconf, name)
-        elif (node_id := node_id_of(name)) and node_id != self._node_id and self._rate.take(now=time.monotonic()):
-            self._listener.heard(Hint(node_id, ()))
+        elif (
+            (node_id := parse_instance_name(name))
+            and node_id != self._node_id
+            and self._rate.take(now=time.monotonic())
+        ):
+            self._listener.report_hint(Hint(node_id, ()))
 
     def _resolve(self, zeroconf: Zeroconf, name: str) -> None:
         from zeroconf.asyncio import AsyncServiceInfo
 
-        node_id = node_id_of(name)
+        node_id = parse_instance_name(name)
         if node_id is None or node_id == self._node_id or not self._rate.take(now=time.monotonic()):
             return
         info = AsyncServiceInfo(SERVICE, name)
         if info.load_from_cache(zeroconf):
-            self._hand_out(node_id, info)
-        elif len(self._requests) < self._limits.asking:
-            task = self._loop.create_task(self._ask(zeroconf, node_id, info))
+            self._emit_hint(node_id, info)
+        elif len(self._requests) < self._limits.max_queries:
+            task = self._loop.create_task(self._query(zeroconf, node_id, info))
             self._requests.add(task)
             task.add_done_callback(self._requests.discard)
 
-    async def _ask(self, zeroconf: Zeroconf, node_id: str, info: AsyncServiceInfo) -> None:
-        if await info.async_request(zeroconf, ASKING_TIME):
-            self._hand_out(node_id, info)
+    async def _query(self, zeroconf: Zeroconf, node_id: str, info: AsyncServiceInfo) -> None:
+        if await info.async_request(zeroconf, QUERY_TIMEOUT_MS):
+            self._emit_hint(node_id, info)
 
-    def _hand_out(self, node_id: str, info: AsyncServiceInfo) -> None:
-        if len(info.text or b"") > MAX_TEXT or not says_swarm(info.properties, self._tag):
+    def _emit_hint(self, node_id: str, info: AsyncServiceInfo) -> None:
+        if len(info.text or b"") > MAX_TXT_SIZE or not matches_swarm(info.properties, self._tag):
             return
-        hint = hint_of(node_id, info.parsed_scoped_addresses(), info.port or 0, self._presence)
+        hint = make_hint(node_id, info.parsed_scoped_addresses(), info.port or 0, self._local_addresses)
         if hint is not None:
-            self._listener.heard(hint)
+            self._listener.report_hint(hint)
 
     def _resolve_again(self, zeroconf: Zeroconf) -> None:
         """Repeat a random sample of the cached hints, in case the rate limit dropped them or their dials failed."""
-        cached = [name for name in zeroconf.cache.names() if node_id_of(name)]
-        for name in random.sample(cached, min(len(cached), self._limits.second_looks)):
+        cached = [name for name in zeroconf.cache.names() if parse_instance_name(name)]
+        for name in random.sample(cached, min(len(cached), self._limits.max_rechecks)):
             self._resolve(zeroconf, name)
 
 
-def _check_senders(zeroconf: Zeroconf, presence: Presence) -> None:
+def _check_senders(zeroconf: Zeroconf, local_addresses: LocalAddresses) -> None:
     if not zeroconf.engine.senders:
         raise OSError("no network interface supports multicast")
-    ipv4 = [address for address in presence.multicast if ":" not in address]
-    if ipv4 and all(map(macos.is_kept_from, ipv4)):  # zeroconf would only log this problem.
+    ipv4 = [address for address in local_addresses.multicast if ":" not in address]
+    if ipv4 and all(map(macos.is_local_network_blocked, ipv4)):  # zeroconf would only log this problem.
         raise OSError(macos.NO_ROUTE)
 
 
-def _note(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+def _log_loop_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Log errors in zeroconf's background tasks, such as an interface that went away."""
     log.debug("mdns", problem=str(context.get("exception") or context.get("message")))
 
 
-MAX_WAITING: Final = 64  # queued hints; further ones are dropped
+MAX_QUEUED_HINTS: Final = 64  # queued hints; further ones are dropped
 
 
 @dataclass(frozen=True, slots=True)
@@ -316,63 +320,65 @@ class Mdns:
         self._limits = limits or DiscoveryLimits()
         self._node_id = node_id
         self._tag = tag
-        self._send, self.hints = trio.open_memory_channel["Hint"](MAX_WAITING)
-        self._moved = trio.Event()
-        self._presence: Presence | None = None
+        self._send, self.hints = trio.open_memory_channel["Hint"](MAX_QUEUED_HINTS)
+        self._wake = trio.Event()
+        self._local_addresses: LocalAddresses | None = None
         self._session: MdnsSession | None = None
         self._hints = 0
         self._dropped = 0
         self.on_goodbye: Callable[[str], None] = lambda _node: None  # Called when a node withdraws its announcement.
         self._problem = ""
-        self._looking = Looking()
+        self._effort = DiscoveryEffort()
 
-    def look(self, looking: Looking) -> None:
+    def set_effort(self, effort: DiscoveryEffort) -> None:
         """Apply a new discovery effort. A node that does not listen runs no session at all."""
-        before, self._looking = self._looking, looking
-        if looking.listens and not before.listens:
-            self._moved.set()
-        if self._session is not None and not looking.listens:
+        before, self._effort = self._effort, effort
+        if effort.listens and not before.listens:
+            self._wake.set()
+        if self._session is not None and not effort.listens:
             self._session.stop()
-        elif self._session is not None and looking.announces != before.announces:
-            self._session.announce(looking.announces)
+        elif self._session is not None and effort.announces != before.announces:
+            self._session.announce(effort.announces)
 
-    def move(self, presence: Presence) -> None:
+    def on_network_changed(self, local_addresses: LocalAddresses) -> None:
         """Adopt this node's new addresses.
 
         Call this after a resume from sleep too, when there may be new neighbors.
         """
-        self._presence = presence
+        self._local_addresses = local_addresses
         if self._session is not None:
-            self._session.move(presence)
-        self._moved.set()
+            self._session.on_network_changed(local_addresses)
+        self._wake.set()
 
     def statistics(self) -> MdnsStatistics:
         return MdnsStatistics(self._hints, self._dropped, self._problem)
 
-    async def run(self, presence: Presence) -> None:
+    async def run(self, local_addresses: LocalAddresses) -> None:
         """Run until canceled, then withdraw the announcement."""
-        self._presence = presence
+        self._local_addresses = local_addresses
         while True:
-            self._moved = trio.Event()
+            self._wake = trio.Event()
             problem = "internal error"
-            with border("mDNS"):
-                problem = await self._run_session(self._presence)
+            with error_boundary("mDNS"):
+                problem = await self._run_session(self._local_addresses)
             if problem and problem != self._problem:
                 log.warning("mDNS is unavailable; using other discovery methods only", reason=problem)
             self._problem = problem
-            with trio.move_on_after(self._limits.try_again):
-                await self._moved.wait()
+            with trio.move_on_after(self._limits.retry_delay):
+                await self._wake.wait()
 
-    async def _run_session(self, presence: Presence) -> str:
+    async def _run_session(self, local_addresses: LocalAddresses) -> str:
         """Run one session. Return the reason if it failed, or "" if it was stopped."""
-        if not self._looking.listens:
+        if not self._effort.listens:
             return ""
-        if not presence.multicast:
+        if not local_addresses.multicast:
             return "no network interface is connected to a LAN"
-        bridge = ThreadBridge(trio.lowlevel.current_trio_token(), self._began, self._pass_on, self._count_dropped)
+        bridge = ThreadBridge(
+            trio.lowlevel.current_trio_token(), self._on_started, self._on_hint, self._count_dropped
+        )
         try:
             session = self._session = MdnsSession(
-                self._node_id, self._tag, presence, bridge, self._limits, announces=self._looking.announces
+                self._node_id, self._tag, local_addresses, bridge, self._limits, announces=self._effort.announces
             )
         except OSError as error:
             return str(error)
@@ -386,12 +392,12 @@ class Mdns:
             self._session = None
         return problem
 
-    def _began(self) -> None:
+    def _on_started(self) -> None:
         if self._problem:
             log.info("mDNS recovered")
         self._problem = ""
 
-    def _pass_on(self, hint: Hint) -> None:
+    def _on_hint(self, hint: Hint) -> None:
         if not hint.addresses:
             self.on_goodbye(hint.node_id)
             return
@@ -411,30 +417,30 @@ class ThreadBridge:
     def __init__(
         self,
         token: trio.lowlevel.TrioToken,
-        began: Callable[[], None],
-        take: Callable[[Hint], None],
-        lost: Callable[[], None],
+        on_started: Callable[[], None],
+        on_hint: Callable[[Hint], None],
+        on_dropped: Callable[[], None],
     ) -> None:
         self._token = token
-        self._began = began
-        self._pass_on = take
-        self._lost = lost
+        self._on_started = on_started
+        self._on_hint = on_hint
+        self._on_dropped = on_dropped
         self._hints: deque[Hint] = deque()
 
-    def began(self) -> None:
+    def report_started(self) -> None:
         """Report that multicast works and that this node is announced."""
-        call_soon(self._token, self._began)
+        call_soon(self._token, self._on_started)
 
-    def heard(self, hint: Hint) -> None:
-        if len(self._hints) < MAX_WAITING:
+    def report_hint(self, hint: Hint) -> None:
+        if len(self._hints) < MAX_QUEUED_HINTS:
             self._hints.append(hint)
-            call_soon(self._token, self._arrive, idempotent=True)
+            call_soon(self._token, self._deliver, idempotent=True)
         else:
-            call_soon(self._token, self._lost, idempotent=True)
+            call_soon(self._token, self._on_dropped, idempotent=True)
 
-    def _arrive(self) -> None:
+    def _deliver(self) -> None:
         while self._hints:
-            self._pass_on(self._hints.popleft())
+            self._on_hint(self._hints.popleft())
 
 
 async def _stop_when_cancelled(session: MdnsSession) -> None:

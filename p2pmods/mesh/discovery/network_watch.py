@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
     Clock = Callable[[], float]
 
-TICK: Final = 1.0  # seconds
-SLEPT: Final = 5.0  # seconds; a smaller gap between the clocks is treated as drift or a clock adjustment
+POLL_INTERVAL: Final = 1.0  # seconds
+MIN_SLEEP_DURATION: Final = 5.0  # seconds; a smaller gap between the clocks is treated as drift or a clock adjustment
 
 log = structlog.get_logger()
 
@@ -41,20 +41,20 @@ class SleepDetector:
         difference = self._running() - self._awake()
         slept = difference - self._difference
         self._difference = difference
-        return slept if slept > SLEPT else 0.0
+        return slept if slept > MIN_SLEEP_DURATION else 0.0
 
 
 def sleep_detector() -> SleepDetector:
     """Return a detector that uses the best clocks on this system."""
     if sys.platform == "win32":
-        return SleepDetector(time.time, _unbiased)
+        return SleepDetector(time.time, _windows_awake_time)
     boot_time: int | None = getattr(time, "CLOCK_BOOTTIME", None)
     if boot_time is not None:
         return SleepDetector(lambda: time.clock_gettime(boot_time), time.monotonic)
     return SleepDetector(time.time, time.monotonic)
 
 
-def _unbiased() -> float:
+def _windows_awake_time() -> float:
     """Return the seconds that Windows has been awake. There, Python's monotonic clock keeps running during sleep."""
     import ctypes
 
@@ -82,21 +82,21 @@ class MachineWatch:
         on_wake: Callable[[], None],
         on_change: Callable[[], None],
         detector: SleepDetector | None = None,
-        look: Callable[[], object] = fingerprint,
+        read_fingerprint: Callable[[], object] = fingerprint,
     ) -> None:
         self._on_wake = on_wake
         self._on_change = on_change
         self._detector = detector or sleep_detector()
-        self._look = look
-        self._seen: object = None
+        self._read_fingerprint = read_fingerprint
+        self._fingerprint: object = None
         with suppress(OSError):
-            self._seen = look()
+            self._fingerprint = read_fingerprint()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Watch until canceled."""
         task_status.started()
         while True:
-            await trio.sleep(TICK)
+            await trio.sleep(POLL_INTERVAL)
             slept = self._detector.slept()
             if slept:
                 log.info("resumed from sleep", seconds=round(slept))
@@ -107,8 +107,8 @@ class MachineWatch:
                 log.debug("failed to list network interfaces", reason=str(error))
 
     def _check_interfaces(self) -> None:
-        current = self._look()
-        if current != self._seen:
+        current = self._read_fingerprint()
+        if current != self._fingerprint:
             log.debug("network interfaces changed")
             self._on_change()
-            self._seen = current
+            self._fingerprint = current

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 PORT_FILE: Final = "peer.port"  # in the data directory
 BACKLOG: Final = 1024
-TRIES: Final = 16  # free TCP ports tried in search of one whose UDP port is free too
+MAX_BIND_ATTEMPTS: Final = 16  # free TCP ports tried in search of one whose UDP port is free too
 
 
 class CannotListenForPeers(UserError):
@@ -57,11 +57,11 @@ def open_sockets(listen: Address | None, data: Path, ports: Sequence[int] = (PEE
             sockets = _open(host, port)
             _save_port(data, sockets.port)
             return sockets
-    for attempt in range(TRIES):
+    for attempt in range(MAX_BIND_ATTEMPTS):
         try:
             sockets = _open(host, 0)
         except CannotListenForPeers:
-            if attempt == TRIES - 1:
+            if attempt == MAX_BIND_ATTEMPTS - 1:
                 raise
         else:
             _save_port(data, sockets.port)
@@ -78,9 +78,9 @@ def _open(host: str, port: int) -> Sockets:
     for bind_host in hosts:
         try:
             with contextlib.ExitStack() as stack:
-                stream = stack.enter_context(_bound(bind_host, port, socket.SOCK_STREAM))
+                stream = stack.enter_context(_bind(bind_host, port, socket.SOCK_STREAM))
                 port = stream.getsockname()[1]
-                datagram = stack.enter_context(_bound(bind_host, port, socket.SOCK_DGRAM))
+                datagram = stack.enter_context(_bind(bind_host, port, socket.SOCK_DGRAM))
                 stream.listen(BACKLOG)
                 stack.pop_all()
         except OSError as error:
@@ -96,7 +96,7 @@ def _open(host: str, port: int) -> Sockets:
     return Sockets(port, tuple(tcp), tuple(udp))
 
 
-def _bound(host: str, port: int, kind: socket.SocketKind) -> socket.socket:
+def _bind(host: str, port: int, kind: socket.SocketKind) -> socket.socket:
     address = str(ipaddress.ip_address(socket.gethostbyname(host) if not _is_literal(host) else host))
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     sock = socket.socket(family, kind)
@@ -129,4 +129,4 @@ def _is_literal(host: str) -> bool:
 
 def _save_port(data: Path, port: int) -> None:
     with contextlib.suppress(OSError):  # The next run may then get a different port.
-        fs.write_whole(data / PORT_FILE, f"{port}\n".encode(), scratch=data / "tmp", is_synced=False)
+        fs.write_atomic(data / PORT_FILE, f"{port}\n".encode(), scratch=data / "tmp", is_synced=False)

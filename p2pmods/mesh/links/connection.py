@@ -7,22 +7,22 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from p2pmods.concurrency.lag_timeout import waiting
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.errors import PeerError
 from p2pmods.mesh.links.dispatch import Dispatcher
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
-from p2pmods.mesh.links.sockets import SecureSocket, peer_of, reason_of
+from p2pmods.mesh.links.sockets import SecureSocket, describe_connection_error, peer_node_id
 from p2pmods.protocol.wire.events import Broken, Event
 from p2pmods.protocol.wire.mux import Mux
 
 if TYPE_CHECKING:
-    from p2pmods.mesh.links.adaptive_timeout import Pace
+    from p2pmods.mesh.links.adaptive_timeout import AdaptiveTimeout
     from p2pmods.mesh.links.limits import LinkLimits
     from p2pmods.mesh.links.request import Handler
     from p2pmods.protocol.wire.outgoing import Budget
 
-_WRITE: Final = 64 << 10  # bytes passed to TLS at once; after that, no control frame can overtake them
-_WORTHWHILE: Final = 64 << 10  # bytes of flow-control window that are worth waking a blocked sender for
+_WRITE_SIZE: Final = 64 << 10  # bytes passed to TLS at once; after that, no control frame can overtake them
+_MIN_WAKE_WINDOW: Final = 64 << 10  # bytes of flow-control window that are worth waking a blocked sender for
 
 
 class LinkOwner(Protocol):
@@ -35,7 +35,7 @@ class LinkOwner(Protocol):
     @property
     def budget(self) -> Budget: ...
     @property
-    def pace(self) -> Pace: ...
+    def adaptive_timeout(self) -> AdaptiveTimeout: ...
     def admit(self, link: Link) -> None:
         """Accept or reject a link whose peer has just been authenticated as `link.peer`.
 
@@ -56,25 +56,23 @@ class Link:
     """
 
     def __init__(
-        self, owner: LinkOwner, socket: SecureSocket, host: str, *, is_dialler: bool, expect: str | None
+        self, owner: LinkOwner, socket: SecureSocket, host: str, *, is_dialer: bool, expect: str | None
     ) -> None:
         self.host = host
-        self.is_dialler = is_dialler
+        self.is_dialer = is_dialer
         self.peer = expect or ""
         self.socket = socket
-        self.mux = Mux(
-            is_dialler=is_dialler, budget=owner.budget, now=trio.current_time(), on_output=self._write_later
-        )
-        self.began = trio.current_time()
+        self.mux = Mux(is_dialer=is_dialer, budget=owner.budget, now=trio.current_time(), on_output=self._write_later)
+        self.created_at = trio.current_time()
         self.reason = ""  # why the link ended; empty while it is open
         self.opened = trio.Event()  # also set if the link ends before it opens
         self.ended = trio.Event()
         self._owner = owner
-        self._traffic = Dispatcher(self, owner.handler_for, owner.limits.handlers)
+        self._dispatcher = Dispatcher(self, owner.handler_for, owner.limits.max_handlers)
         self._expect = expect
         self._is_secure = False
         self._is_blocked = False
-        self._is_finishing = False
+        self._is_half_closed = False
         self._scope = trio.CancelScope()
         self._timer = trio.CancelScope()
         self._nursery: trio.Nursery | None = None
@@ -86,21 +84,21 @@ class Link:
     @property
     def requests_handled(self) -> int:
         """The number of the peer's requests and notices that were passed to a handler."""
-        return self._traffic.answered
+        return self._dispatcher.requests_handled
 
     @property
-    def here(self) -> str:
+    def local_host(self) -> str:
         """The local IP address, or "" once the socket is closed."""
-        return self.socket.here
+        return self.socket.local_host
 
     @property
     def is_usable(self) -> bool:
         """Whether the link accepts new requests."""
-        return self._is_secure and not self.mux.is_going and not self.reason
+        return self._is_secure and not self.mux.is_going_away and not self.reason
 
     @property
     def idle_since(self) -> float:
-        return self.mux.last_used if self.mux.is_quiet else math.inf
+        return self.mux.last_used if self.mux.is_idle else math.inf
 
     # Lifetime
 
@@ -111,7 +109,7 @@ class Link:
                 async with trio.open_nursery() as self._nursery:
                     await self._open()
                     self._nursery.start_soon(self._write)
-                    self._nursery.start_soon(self._keep_time)
+                    self._nursery.start_soon(self._run_timers)
                     while await self._read():
                         pass
                     self.end("connection closed by peer")
@@ -131,7 +129,9 @@ class Link:
         self._slots.unpark_all()
 
     async def _open(self) -> None:
-        with waiting(self._owner.limits.handshake * self._owner.pace.stretch(now=self.began)) as scope:
+        with lag_tolerant_timeout(
+            self._owner.limits.handshake_timeout * self._owner.adaptive_timeout.factor(now=self.created_at)
+        ) as scope:
             try:
                 await self.socket.handshake()
                 self._identify()
@@ -140,7 +140,7 @@ class Link:
                 while not self.mux.is_open and await self._read():
                     pass
             except OSError as error:
-                self.end(reason_of(error))
+                self.end(describe_connection_error(error))
             except PeerError as error:
                 self.end(error.reason)
         if scope.cancelled_caught:
@@ -152,7 +152,7 @@ class Link:
             self.opened.set()
 
     def _identify(self) -> None:
-        self.peer = peer_of(self.socket.tls, self.host)
+        self.peer = peer_node_id(self.socket.tls, self.host)
         if self.peer == self._owner.node_id:
             raise PeerError(self.peer, "this is the node's own address")
         if self._expect not in (None, self.peer):
@@ -170,19 +170,19 @@ class Link:
 
     async def request(self, message: bytes, *, deadline: float) -> PeerResponse:
         """Send a request and return when the response head has arrived. Raise PeerError or RetryOnNewLink."""
-        if not self.mux.is_free:
+        if not self.mux.can_request:
             await self._wait_free(deadline)
         if not self.is_usable:
             raise RetryOnNewLink
         request = self.mux.request(message, now=trio.current_time(), deadline=deadline)
-        response = self._traffic.expect(request)
+        response = self._dispatcher.expect(request)
         self.flush()
         await response.wait_head()
         return response
 
     async def _wait_free(self, deadline: float) -> None:
         with trio.move_on_at(deadline):
-            while self.is_usable and not self.mux.is_free:
+            while self.is_usable and not self.mux.can_request:
                 await self._slots.park()
             return
         raise PeerError(self.peer, "too many requests in progress")
@@ -190,12 +190,12 @@ class Link:
     def consumed(self, request: int, amount: int) -> None:
         """Return flow-control credit for `amount` bytes of a response body that the caller has read."""
         self.mux.consumed(request, amount)
-        self._traffic.tidy(request)
+        self._dispatcher.forget_if_consumed(request)
         if self.mux.has_output:
             self.flush()
 
     def cancel(self, request: int) -> None:
-        self._traffic.forget(request)
+        self._dispatcher.forget(request)
         self.mux.cancel(request, now=trio.current_time())
         self.flush()
 
@@ -207,7 +207,7 @@ class Link:
 
     # Requests from the peer
 
-    async def wait_room(self, request: int) -> None:
+    async def wait_window(self, request: int) -> None:
         """Wait until flow control allows more of the response body to be sent."""
         await self._blocked_senders.setdefault(request, trio.lowlevel.ParkingLot()).park()
 
@@ -219,34 +219,34 @@ class Link:
             return
         try:
             while self.socket.send():
-                data = self.mux.data_to_send(_WRITE)
+                data = self.mux.data_to_send(_WRITE_SIZE)
                 if not data:
                     break
                 self.socket.encrypt(data)
             else:
                 self._write_later()
         except OSError as error:
-            self.end(reason_of(error))
+            self.end(describe_connection_error(error))
         self._after_sending()
 
     def _after_sending(self) -> None:
-        for request in [r for r in self._blocked_senders if self.mux.room(r) >= _WORTHWHILE]:
+        for request in [r for r in self._blocked_senders if self.mux.send_capacity(r) >= _MIN_WAKE_WINDOW]:
             self._blocked_senders.pop(request).unpark_all()
         due = self.mux.next_timer()
         if due < self._timer.deadline:
             self._timer.deadline = due
-        if self.mux.is_going and self.mux.is_quiet and not (self.mux.has_output or self.socket.has_unsent):
-            self._finish()
+        if self.mux.is_going_away and self.mux.is_idle and not (self.mux.has_output or self.socket.has_unsent):
+            self._half_close()
 
-    def _finish(self) -> None:
+    def _half_close(self) -> None:
         """Shut down the sending side and wait for the peer to close.
 
         Closing now could discard data it has not read.
         """
-        if not self._is_finishing:
-            self._is_finishing = True
-            self.socket.end()
-            self._scope.deadline = trio.current_time() + self._owner.limits.linger
+        if not self._is_half_closed:
+            self._is_half_closed = True
+            self.socket.shutdown()
+            self._scope.deadline = trio.current_time() + self._owner.limits.linger_timeout
 
     def _write_later(self) -> None:
         self._is_blocked = True
@@ -256,7 +256,7 @@ class Link:
         while True:
             await self._wake_writer.wait()
             self._wake_writer = trio.Event()
-            with trio.move_on_after(self._owner.limits.stall) as scope:
+            with trio.move_on_after(self._owner.limits.write_timeout) as scope:
                 await self.socket.wait_writable()
             if scope.cancelled_caught:
                 self.end("write timed out")
@@ -268,18 +268,18 @@ class Link:
         try:
             data = await self.socket.receive()
         except OSError as error:
-            self.end(reason_of(error))
+            self.end(describe_connection_error(error))
             return False
         if data:
             self._dispatch(self.mux.receive_data(data, now=trio.current_time()))
             self.flush()
         return bool(data)
 
-    async def _keep_time(self) -> None:
+    async def _run_timers(self) -> None:
         while True:
             with trio.CancelScope(deadline=self.mux.next_timer()) as self._timer:
                 await trio.sleep(math.inf)
-            self.mux.be_patient(self._owner.pace.stretch(now=trio.current_time()))
+            self.mux.set_timeout_scale(self._owner.adaptive_timeout.factor(now=trio.current_time()))
             self._dispatch(self.mux.handle_timer(trio.current_time()))
             self.flush()
 
@@ -290,6 +290,6 @@ class Link:
                 self.flush()
                 self.end(event.reason)
             else:
-                self._traffic.take(event, nursery)
+                self._dispatcher.dispatch(event, nursery)
         if events:
             self._slots.unpark_all()

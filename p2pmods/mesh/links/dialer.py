@@ -10,23 +10,25 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.lag_timeout import waiting
-from p2pmods.concurrency.race import ROUND_TRIP, Attempt, race
-from p2pmods.concurrency.supervision import border
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, race
+from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.errors import PeerError, PeerNotReached
 
 if TYPE_CHECKING:
-    from p2pmods.mesh.links.adaptive_timeout import Pace
+    from p2pmods.mesh.links.adaptive_timeout import AdaptiveTimeout
     from p2pmods.mesh.links.connection import Link
     from p2pmods.protocol.identity.records import Endpoint
 
 log = structlog.get_logger()
 
-Open = Callable[["Endpoint", "str | None"], "Awaitable[Link]"]
+OpenLink = Callable[["Endpoint", "str | None"], "Awaitable[Link]"]
 
 
 HEAD_START: Final = 0.3  # seconds of dialing a node's addresses before a director is asked for an introduction
-STEPS: Final = 4  # round trips in a dial (datagram, TCP, TLS, preface), each of which extends the head start
+DIAL_ROUND_TRIPS: Final = (
+    4  # round trips in a dial (datagram, TCP, TLS, preface), each of which extends the head start
+)
 
 
 @dataclass(slots=True)
@@ -38,7 +40,7 @@ class _Dial:
     error: PeerError | None = None
 
 
-class Dialler:
+class Dialer:
     """Opens links to nodes, either by dialing them or by asking them to dial back.
 
     `addresses` returns a node's known addresses, `open_link` dials one address, and `introduce` asks a node to dial
@@ -48,26 +50,26 @@ class Dialler:
     def __init__(
         self,
         addresses: Callable[[str], list[Endpoint]],
-        open_link: Open,
+        open_link: OpenLink,
         introduce: Callable[[str], Awaitable[None]],
         timeout: float,
-        pace: Pace,
+        adaptive_timeout: AdaptiveTimeout,
     ) -> None:
         self._addresses = addresses
         self._open_link = open_link
         self._introduce = introduce
         self._timeout = timeout
-        self._pace = pace
-        self._under_way: dict[str, _Dial] = {}
+        self._adaptive_timeout = adaptive_timeout
+        self._in_flight: dict[str, _Dial] = {}
 
-    async def reach(self, node_id: str, deadline: float, nursery: trio.Nursery) -> Link:
+    async def connect(self, node_id: str, deadline: float, nursery: trio.Nursery) -> Link:
         """Return a new link to the node.
 
         Raise PeerNotReached if neither node can dial the other, and PeerError for other failures.
         """
-        dial = self._under_way.get(node_id)
+        dial = self._in_flight.get(node_id)
         if dial is None:
-            dial = self._under_way[node_id] = _Dial()
+            dial = self._in_flight[node_id] = _Dial()
             # The dial runs in its own task, because others may still be waiting after the first caller is canceled.
             nursery.start_soon(self._dial, node_id, dial)
         with trio.move_on_at(deadline):
@@ -76,27 +78,27 @@ class Dialler:
             return dial.link
         raise dial.error or PeerError(node_id, "connection timed out")
 
-    def arrived(self, node_id: str, link: Link) -> None:
+    def on_inbound_link(self, node_id: str, link: Link) -> None:
         """Wake the callers waiting for a node that has just dialed this one.
 
         The outgoing dial continues. If it succeeds too, LinkTable drops one of the two links.
         """
-        dial = self._under_way.pop(node_id, None)
+        dial = self._in_flight.pop(node_id, None)
         if dial is not None:
             dial.link = link
             dial.done.set()
 
     async def _dial(self, node_id: str, dial: _Dial) -> None:
-        seconds = self._timeout * self._pace.stretch(now=trio.current_time())
+        seconds = self._timeout * self._adaptive_timeout.factor(now=trio.current_time())
         try:
-            with border("peer dial", peer=node_id), waiting(seconds):
-                await self._both_ways(node_id, dial)
+            with error_boundary("peer dial", peer=node_id), lag_tolerant_timeout(seconds):
+                await self._dial_or_introduce(node_id, dial)
         finally:
-            if self._under_way.get(node_id) is dial:
-                del self._under_way[node_id]
+            if self._in_flight.get(node_id) is dial:
+                del self._in_flight[node_id]
             dial.done.set()
 
-    async def _both_ways(self, node_id: str, dial: _Dial) -> None:
+    async def _dial_or_introduce(self, node_id: str, dial: _Dial) -> None:
         direct_done = trio.Event()
 
         async def dial_directly() -> None:
@@ -110,7 +112,9 @@ class Dialler:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(dial_directly)
-            with waiting(HEAD_START + STEPS * self._pace.usual(now=trio.current_time())):
+            with lag_tolerant_timeout(
+                HEAD_START + DIAL_ROUND_TRIPS * self._adaptive_timeout.median_latency(now=trio.current_time())
+            ):
                 await direct_done.wait()
             if not dial.done.is_set():
                 try:
@@ -126,7 +130,9 @@ class Dialler:
         endpoints = self._addresses(node_id)
         if not endpoints:
             raise PeerError(node_id, "no known address")
-        attempts = [Attempt(partial(self._open_link, endpoint, node_id), ROUND_TRIP) for endpoint in endpoints]
+        attempts = [
+            Attempt(partial(self._open_link, endpoint, node_id), DEFAULT_HEAD_START) for endpoint in endpoints
+        ]
         return await race(
-            attempts, losing=PeerError, close=lambda link: link.retire("connected through a faster address")
+            attempts, recoverable=PeerError, close=lambda link: link.retire("connected through a faster address")
         )

@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.lag_timeout import waiting
-from p2pmods.concurrency.supervision import border
-from p2pmods.errors import PeerError, PeerRefused, PeerSilent
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.concurrency.supervision import error_boundary
+from p2pmods.errors import PeerError, PeerRefused, PeerTimeout
 from p2pmods.httpd.listening import accept_from
-from p2pmods.mesh.links.adaptive_timeout import LATE, Pace
+from p2pmods.mesh.links.adaptive_timeout import LATE_RESPONSE_TIMEOUT, AdaptiveTimeout
 from p2pmods.mesh.links.connection import Link
-from p2pmods.mesh.links.dialer import Dialler
+from p2pmods.mesh.links.dialer import Dialer
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
-from p2pmods.mesh.links.sockets import READ_SIZE, SecureSocket, connect, contexts, reason_of
+from p2pmods.mesh.links.sockets import READ_SIZE, SecureSocket, connect, describe_connection_error, tls_contexts
 from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
 from p2pmods.mesh.links.table import Admission, LinkTable
 from p2pmods.protocol.identity.key import node_id as id_of_key
@@ -47,7 +47,7 @@ _MAX_RETRIES: Final = 4  # attempts at a request whose link closes before the pe
 
 
 @dataclass(slots=True)
-class _Pending:
+class _PendingResponse:
     """The outcome of a request that `Links.ask` runs in the background."""
 
     outcome: object  # the response message, or a PeerError
@@ -78,33 +78,33 @@ class Links:
         self.budget = budget or Budget()
         self.addresses = addresses
         self._listeners = tuple(listeners)
-        self._contexts = contexts(swarm, key, directory)
+        self._contexts = tls_contexts(swarm, key, directory)
         self._buffer = bytearray(READ_SIZE)
         self._handlers: dict[type, Handler] = {}
         self.table = LinkTable[Link](self.node_id, self.limits)
         self._admission = Admission(self.limits, self.table)
-        self.pace = Pace()
+        self.adaptive_timeout = AdaptiveTimeout()
         # Asks a director to make an unreachable node dial this one. Raises PeerError.
         self.introduce: Callable[[str], Awaitable[None]] = self._no_introductions
-        self._dialler = Dialler(
+        self._dialer = Dialer(
             lambda node_id: self.addresses(node_id),
-            self._open_named,
+            self._open_untrusted,
             lambda node_id: self.introduce(node_id),
-            self.limits.dial,
-            self.pace,
+            self.limits.dial_timeout,
+            self.adaptive_timeout,
         )
         # Decides whether an address that another node supplied may be dialed.
         self.may_dial: Callable[[Endpoint], Awaitable[bool]] = self._allow_any
         self.outdated: BoundedDict[str, None] = BoundedDict(MAX_OUTDATED)  # nodes that refused a message as unknown
         # the only nodes that may have links, or None for all; see `keep_only`
-        self._only: frozenset[str] | None = None
+        self._allowed_nodes: frozenset[str] | None = None
         self._nursery: trio.Nursery | None = None
         self._context = contextvars.copy_context()
         # Called for every new link, whichever side dialed.
         self.on_linked: Callable[[str], None] = lambda _node_id: None
         # Called when the last link to a node has ended.
         self.on_unlinked: Callable[[str], None] = lambda _node_id: None
-        self._dialled = self._accepted = self._turned_away = self._failed = 0
+        self._dialed = self._accepted = self._rejected = self._failed = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run until canceled. The task counts as started once it accepts connections and can send requests."""
@@ -114,7 +114,7 @@ class Links:
                     self._nursery.start_soon(self._accept, listener)
                 task_status.started()
                 try:
-                    await self._tidy_regularly()
+                    await self._close_idle_periodically()
                 finally:
                     self._nursery = None  # Open no new links while the existing ones are closing.
         finally:
@@ -130,7 +130,7 @@ class Links:
         self._handlers[message_class] = handler
 
     async def request(
-        self, node_id: str, message: object, *, deadline: float, not_at: frozenset[str] = frozenset()
+        self, node_id: str, message: object, *, deadline: float, not_over: frozenset[str] = frozenset()
     ) -> PeerResponse:
         """Send a request, opening a link if necessary, and return when the response head has arrived.
 
@@ -141,8 +141,8 @@ class Links:
         """
         data = encode(message)
         for _ in range(_MAX_RETRIES):
-            link = self.table.find(node_id) or await self._reach(node_id, deadline)
-            if link.here in not_at:
+            link = self.table.find(node_id) or await self._connect(node_id, deadline)
+            if link.local_host in not_over:
                 raise PeerError(node_id, "this request is not sent over a VPN")
             try:
                 return await link.request(data, deadline=deadline)
@@ -155,14 +155,14 @@ class Links:
         raise PeerError(node_id, "connection keeps closing")
 
     async def ask(
-        self, node_id: str, message: object, seconds: float, *, not_at: frozenset[str] = frozenset()
+        self, node_id: str, message: object, seconds: float, *, not_over: frozenset[str] = frozenset()
     ) -> Any:
         """Send a request that the peer answers immediately and without a body, and return the response message.
 
         The timeout is `seconds`, extended while peers are slow and while this node's own event loop lags. Raise
         PeerTimeout when it expires. Otherwise, this behaves like `request`.
         """
-        sent_at, pending = trio.current_time(), _Pending(PeerSilent(node_id, "timed out"))
+        sent_at, pending = trio.current_time(), _PendingResponse(PeerTimeout(node_id, "timed out"))
 
         async def request() -> None:
             """Send the request, and keep waiting after the caller has given up.
@@ -170,22 +170,24 @@ class Links:
             Only a late response can distinguish a slow network from a dead node.
             """
             try:
-                with border("peer request", expected=PeerError, peer=node_id):
-                    response = await self.request(node_id, message, deadline=sent_at + seconds + LATE, not_at=not_at)
-                    self.pace.answered(asked=sent_at, now=trio.current_time())
-                    response.give_up()
+                with error_boundary("peer request", expected=PeerError, peer=node_id):
+                    response = await self.request(
+                        node_id, message, deadline=sent_at + seconds + LATE_RESPONSE_TIMEOUT, not_over=not_over
+                    )
+                    self.adaptive_timeout.record_response(sent_at=sent_at, now=trio.current_time())
+                    response.discard_nowait()
                     pending.outcome = response.message
             except PeerError as error:
                 pending.outcome = error
             finally:
                 pending.done.set()
 
-        self._running().start_soon(request)
+        self._require_nursery().start_soon(request)
         while not pending.done.is_set():
             now = trio.current_time()
-            if (remaining := sent_at + seconds * self.pace.stretch(now=now) - now) <= 0:
+            if (remaining := sent_at + seconds * self.adaptive_timeout.factor(now=now) - now) <= 0:
                 break
-            with waiting(remaining):
+            with lag_tolerant_timeout(remaining):
                 await pending.done.wait()
         if isinstance(pending.outcome, PeerError):
             raise pending.outcome
@@ -195,7 +197,9 @@ class Links:
         """Send a notice, which has no response. Drop it if the node is unreachable."""
         data = encode(message)
         try:
-            link = self.table.find(node_id) or await self._reach(node_id, trio.current_time() + self.limits.dial)
+            link = self.table.find(node_id) or await self._connect(
+                node_id, trio.current_time() + self.limits.dial_timeout
+            )
         except PeerError:
             return
         link.notify(data)
@@ -217,10 +221,10 @@ class Links:
             return (await self._open(endpoint, expect)).peer
         raise PeerError(expect or str(endpoint), "connection timed out")
 
-    async def dial_named(self, endpoint: Endpoint, *, expect: str | None = None, deadline: float) -> str:
+    async def dial_untrusted(self, endpoint: Endpoint, *, expect: str | None = None, deadline: float) -> str:
         """Like `dial`, but for an address that a peer supplied: first check that a node is listening there."""
         with trio.move_on_at(deadline):
-            return (await self._open_named(endpoint, expect)).peer
+            return (await self._open_untrusted(endpoint, expect)).peer
         raise PeerError(expect or str(endpoint), "connection timed out")
 
     def linked(self) -> frozenset[str]:
@@ -235,31 +239,31 @@ class Links:
         link = self.table.find(node_id)
         return None if link is None else link.host.removeprefix("::ffff:")
 
-    def here(self, node_id: str) -> str:
+    def local_host(self, node_id: str) -> str:
         """Return the local IP address of the link to this node, or "" if there is no link."""
         link = self.table.find(node_id)
-        return "" if link is None else link.here
+        return "" if link is None else link.local_host
 
-    def reset(self, reason: str, *, stays: Callable[[str], bool] = lambda _here: False) -> None:
+    def reset(self, reason: str, *, keep: Callable[[str], bool] = lambda _here: False) -> None:
         """Close every link unless `keep(its local address)` is true.
 
         Call this after a sleep or a network change, when links may have died without notice.
         """
         log.info("closing peer connections", reason=reason)
         for link in self.table:
-            if not stays(link.here):
+            if not keep(link.local_host):
                 link.end(reason)
 
     def keep_only(self, nodes: frozenset[str], reason: str) -> None:
         """Allow links only to `nodes` from now on, and close all others."""
-        self._only = nodes if self._only is None else self._only & nodes
+        self._allowed_nodes = nodes if self._allowed_nodes is None else self._allowed_nodes & nodes
         for link in self.table:
             if link.peer not in nodes:
                 link.end(reason)
 
-    async def finish(self, reason: str) -> None:
+    async def drain(self, reason: str) -> None:
         """Stop opening links and accepting requests, and return when the requests in flight have finished."""
-        self._only = frozenset()
+        self._allowed_nodes = frozenset()
         links = list(self.table)
         for link in links:
             link.retire(reason)
@@ -271,12 +275,12 @@ class Links:
         return LinksStatistics(
             links=sum(link.is_usable for link in links),
             half_open=self._admission.half_open,
-            dialled=self._dialled,
+            dialed=self._dialed,
             accepted=self._accepted,
-            turned_away=self._turned_away,
+            rejected=self._rejected,
             failed=self._failed,
-            held=self.budget.total - self.budget.free,
-            peers=tuple(PeerStatistics.of(link) for link in links if link.is_usable),
+            reserved_bytes=self.budget.total - self.budget.free,
+            peers=tuple(PeerStatistics.from_link(link) for link in links if link.is_usable),
         )
 
     def round_trip(self, node_id: str) -> float:
@@ -287,7 +291,7 @@ class Links:
     # Interface for links (LinkOwner)
 
     def admit(self, link: Link) -> None:
-        if self._only is not None and link.peer not in self._only:
+        if self._allowed_nodes is not None and link.peer not in self._allowed_nodes:
             raise PeerError(link.peer, "the team's secret was rotated")
         loser = self.table.admit(link)
         if loser is not None:
@@ -295,8 +299,8 @@ class Links:
 
     def opened(self, link: Link) -> None:
         self._admission.opened(link)
-        if not link.is_dialler:
-            self._dialler.arrived(link.peer, link)
+        if not link.is_dialer:
+            self._dialer.on_inbound_link(link.peer, link)
         self.on_linked(link.peer)
 
     def handler_for(self, message_class: type) -> Handler | None:
@@ -304,10 +308,10 @@ class Links:
 
     # Connections
 
-    async def _reach(self, node_id: str, deadline: float) -> Link:
+    async def _connect(self, node_id: str, deadline: float) -> Link:
         if node_id == self.node_id:
             raise PeerError(node_id, "this is the node's own address")
-        return await self._dialler.reach(node_id, deadline, self._running())
+        return await self._dialer.connect(node_id, deadline, self._require_nursery())
 
     async def _allow_any(self, _endpoint: Endpoint) -> bool:
         await trio.lowlevel.checkpoint()
@@ -316,23 +320,23 @@ class Links:
     async def _no_introductions(self, node_id: str) -> None:
         raise PeerError(node_id, "unreachable, and no peer can broker a connection")
 
-    async def _open_named(self, endpoint: Endpoint, expect: str | None) -> Link:
+    async def _open_untrusted(self, endpoint: Endpoint, expect: str | None) -> Link:
         if not await self.may_dial(endpoint):
             raise PeerError(expect or str(endpoint), f"no response at its advertised address {endpoint}")
         return await self._open(endpoint, expect)
 
     async def _open(self, endpoint: Endpoint | Address, expect: str | None) -> Link:
         """Open a link to the node at `endpoint`, which must be `expect` unless that is None. Raise PeerError."""
-        nursery = self._running()
-        if not self.table.has_room():
+        nursery = self._require_nursery()
+        if not self.table.has_capacity():
             raise PeerError(expect or str(endpoint), "this node has reached its connection limit")
         try:
             sock = await connect(endpoint)
         except OSError as error:
-            raise PeerError(expect or str(endpoint), reason_of(error)) from error
-        self._dialled += 1
+            raise PeerError(expect or str(endpoint), describe_connection_error(error)) from error
+        self._dialed += 1
         secure = SecureSocket(sock, self._contexts.client, server_side=False, buffer=self._buffer)
-        link = Link(self, secure, endpoint.host, is_dialler=True, expect=expect)
+        link = Link(self, secure, endpoint.host, is_dialer=True, expect=expect)
         self.table.add(link)
         # Start the link in the pool's own context. Otherwise, the peer's requests would inherit the context variables
         # of the request that dialed, such as fail-fast.
@@ -347,48 +351,53 @@ class Links:
         return link
 
     async def _accept(self, listener: socket.socket) -> None:
-        await accept_from(listener, self._welcome, make_room=self.table.make_room, pause=self.limits.accept_pause)
+        await accept_from(
+            listener,
+            self._on_accepted,
+            free_resources=self.table.evict_idle,
+            retry_delay=self.limits.accept_retry_delay,
+        )
 
-    def _welcome(self, sock: socket.socket, host: str) -> None:
+    def _on_accepted(self, sock: socket.socket, host: str) -> None:
         self._accepted += 1
-        if not self._admission.has_room(host):
-            self._turned_away += 1
+        if not self._admission.has_capacity(host):
+            self._rejected += 1
             sock.close()
             return
         secure = SecureSocket(sock, self._contexts.server, server_side=True, buffer=self._buffer)
-        link = Link(self, secure, host, is_dialler=False, expect=None)
+        link = Link(self, secure, host, is_dialer=False, expect=None)
         self.table.add(link)
-        self._admission.enter(link)
-        self._running().start_soon(self._run_link, link)
+        self._admission.add(link)
+        self._require_nursery().start_soon(self._run_link, link)
 
     async def _run_link(self, link: Link) -> None:
         try:
-            with border("peer connection", peer=link.peer or link.host):
+            with error_boundary("peer connection", peer=link.peer or link.host):
                 await link.run()
         finally:
             self._failed += not link.mux.is_open
             self.table.remove(link)
-            if not link.is_dialler:
-                self._admission.left(link)
+            if not link.is_dialer:
+                self._admission.remove(link)
             log.debug("peer connection closed", peer=link.peer or link.host, reason=link.reason)
             if link.mux.is_open and self._nursery is not None and self.table.find(link.peer) is None:
-                with border("peer disconnect handler", peer=link.peer):
+                with error_boundary("peer disconnect handler", peer=link.peer):
                     self.on_unlinked(link.peer)
 
-    def _running(self) -> trio.Nursery:
+    def _require_nursery(self) -> trio.Nursery:
         if self._nursery is None:
             raise PeerError(self.node_id, "this node is not running")
         return self._nursery
 
     # Idle links
 
-    async def _tidy_regularly(self) -> None:
+    async def _close_idle_periodically(self) -> None:
         while True:
-            await trio.sleep(self.limits.tick)
-            self.tidy()
+            await trio.sleep(self.limits.idle_check_interval)
+            self.close_idle()
 
-    def tidy(self) -> None:
+    def close_idle(self) -> None:
         """Close idle links, and apply the current ping interval to the rest."""
-        self.table.tidy(now=trio.current_time())
+        self.table.close_idle(now=trio.current_time())
         for link in self.table:
-            link.mux.ping_after(self.table.silence)
+            link.mux.set_ping_interval(self.table.ping_interval)

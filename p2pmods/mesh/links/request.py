@@ -21,13 +21,13 @@ class RequestLink(Protocol):
     @property
     def host(self) -> str: ...
     @property
-    def here(self) -> str: ...
+    def local_host(self) -> str: ...
     @property
     def mux(self) -> Mux: ...
     def flush(self) -> None: ...
     def consumed(self, request: int, amount: int) -> None: ...
     def cancel(self, request: int) -> None: ...
-    async def wait_room(self, request: int) -> None: ...
+    async def wait_window(self, request: int) -> None: ...
 
 
 class PeerRequest:
@@ -56,9 +56,9 @@ class PeerRequest:
         return self._link.host.removeprefix("::ffff:")
 
     @property
-    def here(self) -> str:
+    def local_host(self) -> str:
         """The link's local IP address, or "" once the link is closed."""
-        return self._link.here
+        return self._link.local_host
 
     async def reply(self, message: object) -> None:
         """Send a complete response. Raise ValueError if it is too long."""
@@ -78,13 +78,13 @@ class PeerRequest:
         """
         remaining = memoryview(data)
         while remaining:
-            window = self._link.mux.room(self._request)
+            window = self._link.mux.send_capacity(self._request)
             if window:
                 self._link.mux.send(self._request, remaining[:window])
                 remaining = remaining[window:]
                 self._link.flush()
             else:
-                await self._link.wait_room(self._request)
+                await self._link.wait_window(self._request)
         await trio.lowlevel.checkpoint()
 
     async def end(self) -> None:

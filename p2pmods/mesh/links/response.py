@@ -9,7 +9,7 @@ import trio
 
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.protocol.wire.codec import decode
-from p2pmods.protocol.wire.events import FIRST_OWN_CODE, AnswerArrived, Code, RequestFailed
+from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE, AnswerArrived, Code, RequestFailed
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -37,7 +37,7 @@ class PeerResponse:
         self._link = link
         self._request = request
         self._head: AnswerArrived | None = None
-        self._pieces: deque[bytes] = deque()
+        self._chunks: deque[bytes] = deque()
         self._error: PeerError | RetryOnNewLink | None = None
         self._is_complete = False
         self._arrival = trio.lowlevel.ParkingLot()
@@ -52,28 +52,28 @@ class PeerResponse:
     async def __anext__(self) -> bytes:
         try:
             await trio.lowlevel.checkpoint()
-            while not (self._pieces or self._is_complete or self._error):
+            while not (self._chunks or self._is_complete or self._error):
                 await self._arrival.park()
         except trio.Cancelled:
-            self.give_up()
+            self.discard_nowait()
             raise
-        if not self._pieces:
+        if not self._chunks:
             if self._error is not None:
                 raise self._error
             raise StopAsyncIteration
-        data = self._pieces[0] if len(self._pieces) == 1 else b"".join(self._pieces)
-        self._pieces.clear()
+        data = self._chunks[0] if len(self._chunks) == 1 else b"".join(self._chunks)
+        self._chunks.clear()
         self._link.consumed(self._request, len(data))
         return data
 
     async def discard(self) -> None:
         """Cancel the rest of the body. This may be called at any time."""
-        self.give_up()
+        self.discard_nowait()
         await trio.lowlevel.checkpoint()
 
     @property
-    def is_used_up(self) -> bool:
-        return self._is_complete and not self._pieces
+    def is_consumed(self) -> bool:
+        return self._is_complete and not self._chunks
 
     async def wait_head(self) -> None:
         """Wait until `message` has arrived. Raise PeerError or RetryOnNewLink."""
@@ -81,7 +81,7 @@ class PeerResponse:
             while self._head is None and self._error is None:
                 await self._arrival.park()
         except trio.Cancelled:
-            self.give_up()
+            self.discard_nowait()
             raise
         if self._head is None:
             assert self._error is not None
@@ -89,48 +89,48 @@ class PeerResponse:
         try:
             self.message = decode(self._head.message)
         except MalformedData as error:
-            self.give_up()
+            self.discard_nowait()
             raise PeerError(self.node_id, str(error)) from error
 
     # Interface for the dispatcher
 
-    def begun(self, head: AnswerArrived) -> None:
+    def on_head(self, head: AnswerArrived) -> None:
         self._head = head
         self.length = head.length if head.has_body else 0
         self._is_complete = not head.has_body
         self._arrival.unpark_all()
 
-    def arrived(self, data: bytes) -> None:
-        self._pieces.append(data)
+    def on_data(self, data: bytes) -> None:
+        self._chunks.append(data)
         self._arrival.unpark_all()
 
-    def completed(self) -> None:
+    def on_end(self) -> None:
         self._is_complete = True
         self._arrival.unpark_all()
 
-    def failed(self, failure: RequestFailed) -> None:
+    def on_failure(self, failure: RequestFailed) -> None:
         """Record a failure. Data that has already arrived stays readable, unless the reader was too slow."""
-        self._error = _error_of(self.node_id, failure)
+        self._error = _to_error(self.node_id, failure)
         if self._head is not None and isinstance(self._error, RetryOnNewLink):
             self._error = PeerError(self.node_id, "connection closed in the middle of the response")
         if failure.code == Code.TOO_SLOW:
-            self._pieces.clear()
+            self._chunks.clear()
         self._arrival.unpark_all()
 
-    def give_up(self) -> None:
+    def discard_nowait(self) -> None:
         """Like `discard`, but without a checkpoint."""
-        self._pieces.clear()
+        self._chunks.clear()
         self._error = self._error or PeerError(self.node_id, "response discarded")
         self._link.cancel(self._request)
 
 
-def _error_of(peer: str, failure: RequestFailed) -> PeerError | RetryOnNewLink:
+def _to_error(peer: str, failure: RequestFailed) -> PeerError | RetryOnNewLink:
     if failure.code == Code.MOVED:
         return RetryOnNewLink()
     if failure.code in (Code.LOST, Code.TOO_SLOW):
         return PeerError(peer, failure.text)
-    name = failure.text if failure.code >= FIRST_OWN_CODE or failure.text else _NAMES.get(failure.code, "")
+    name = failure.text if failure.code >= FIRST_MESSAGE_CODE or failure.text else _CODE_NAMES.get(failure.code, "")
     return PeerRefused(peer, failure.code, name)
 
 
-_NAMES = {code.value: code.name.lower().replace("_", " ") for code in Code}
+_CODE_NAMES = {code.value: code.name.lower().replace("_", " ") for code in Code}

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.errors import MalformedData, PeerError, printable
-from p2pmods.protocol.identity.certificate import Certificate, mint, node_id_of
-from p2pmods.protocol.wire.tls import TlsMachine, refuse_cuts
+from p2pmods.protocol.identity.certificate import Certificate, issue_certificate, node_id_from_certificate
+from p2pmods.protocol.wire.tls import TlsMachine, reject_truncation
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -35,20 +35,20 @@ _SUFFIX: Final = ".pem"
 
 
 @dataclass(frozen=True, slots=True)
-class Contexts:
+class TlsContexts:
     """The TLS contexts for accepted (`server`) and dialed (`client`) connections."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
 
 
-def contexts(swarm: Swarm, key: Ed25519PrivateKey, directory: Path) -> Contexts:
+def tls_contexts(swarm: Swarm, key: Ed25519PrivateKey, directory: Path) -> TlsContexts:
     """Create the TLS contexts of the node with this `key` in `swarm`.
 
     OpenSSL reads keys only from files, so the key is briefly written to `directory` with mode 0600. Raise OSError if
     that fails.
     """
-    certificate = mint(swarm, key)
+    certificate = issue_certificate(swarm, key)
     for left_over in directory.glob(f"{_PREFIX}*{_SUFFIX}"):  # left by a process that was killed in this function
         left_over.unlink(missing_ok=True)
     descriptor, name = tempfile.mkstemp(_SUFFIX, _PREFIX, directory)  # mode 0600
@@ -61,12 +61,12 @@ def contexts(swarm: Swarm, key: Ed25519PrivateKey, directory: Path) -> Contexts:
         with contextlib.suppress(FileNotFoundError):
             Path(name).unlink()
     server.num_tickets = 0  # Disable session resumption, so that every link authenticates both keys.
-    return Contexts(server, client)
+    return TlsContexts(server, client)
 
 
 def _context(protocol: ssl._SSLMethod, certificate: Certificate, file: str) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)  # Unlike create_default_context, this trusts no CA.
-    refuse_cuts(context)
+    reject_truncation(context)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # Peers are identified by the certificate's key, not by a name.
     context.verify_mode = ssl.CERT_REQUIRED
@@ -76,17 +76,17 @@ def _context(protocol: ssl._SSLMethod, certificate: Certificate, file: str) -> s
     return context
 
 
-def peer_of(tls: ssl.SSLObject, address: str) -> str:
+def peer_node_id(tls: ssl.SSLObject, address: str) -> str:
     """Return the peer's node ID after the handshake. Raise PeerError, naming `address`, if it is not a valid peer."""
     if tls.selected_alpn_protocol() != ALPN:
         raise PeerError(address, "it is in this swarm but uses an incompatible protocol")
     try:
-        return node_id_of(tls.getpeercert(binary_form=True) or b"")
+        return node_id_from_certificate(tls.getpeercert(binary_form=True) or b"")
     except MalformedData as error:
         raise PeerError(address, str(error)) from error
 
 
-def reason_of(error: OSError) -> str:
+def describe_connection_error(error: OSError) -> str:
     """Return a description of a connection error for the user."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"TLS certificate verification failed: the peer is not in this swarm ({error.verify_message})"
@@ -102,10 +102,10 @@ def reason_of(error: OSError) -> str:
 
 
 READ_SIZE: Final = 256 << 10
-_UNSENT: Final = 64 << 10  # bytes that the kernel may queue beyond those in flight
+_MAX_UNSENT: Final = 64 << 10  # bytes that the kernel may queue beyond those in flight
 # The size in bytes of the whole send buffer on Windows, which lacks TCP_NOTSENT_LOWAT. It is also the most that a
 # link can send per round trip.
-_SEND_BUFFER: Final = 128 << 10
+_SEND_BUFFER_SIZE: Final = 128 << 10
 
 
 async def connect(endpoint: Endpoint | Address) -> socket.socket:
@@ -124,9 +124,9 @@ def keep_queue_short(sock: socket.socket) -> None:
     """Limit the data that the kernel queues ahead of a control frame to 64 KiB instead of megabytes."""
     with contextlib.suppress(OSError):
         if hasattr(socket, "TCP_NOTSENT_LOWAT"):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _UNSENT)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _MAX_UNSENT)
         else:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_SIZE)
 
 
 class SecureSocket:
@@ -148,7 +148,7 @@ class SecureSocket:
         return self._tls.object
 
     @property
-    def here(self) -> str:
+    def local_host(self) -> str:
         """The local IP address, or "" once the socket is closed."""
         try:
             return str(self._sock.getsockname()[0]).removeprefix("::ffff:")
@@ -162,9 +162,9 @@ class SecureSocket:
     async def handshake(self) -> None:
         """Perform the TLS handshake. Raise OSError, which includes ssl.SSLError, on failure."""
         while not self._tls.handshake():
-            await self._send_waiting()
+            await self._send_all()
             await self._receive_some()
-        await self._send_waiting()
+        await self._send_all()
 
     async def receive(self) -> bytes:
         """Return up to 256 KiB of plaintext, or b"" at the end of the stream, clean or not. Raise OSError."""
@@ -178,9 +178,9 @@ class SecureSocket:
                 return bytes(plaintext[:count])
             await self._receive_some()
 
-    def encrypt(self, text: bytes) -> None:
+    def encrypt(self, plaintext: bytes) -> None:
         """Encrypt `plaintext` and queue it for `send`. Raise ssl.SSLError on failure."""
-        self._tls.write(text)
+        self._tls.write(plaintext)
 
     def send(self) -> bool:
         """Send as much as the kernel accepts, and return whether everything was sent. Raise OSError on failure."""
@@ -197,7 +197,7 @@ class SecureSocket:
     async def wait_writable(self) -> None:
         await trio.lowlevel.wait_writable(self._sock)
 
-    def end(self) -> None:
+    def shutdown(self) -> None:
         """Shut down the sending side."""
         with contextlib.suppress(OSError):
             self._sock.shutdown(socket.SHUT_WR)
@@ -217,6 +217,6 @@ class SecureSocket:
         self.received += size
         self._tls.receive(memoryview(self._buffer)[:size])
 
-    async def _send_waiting(self) -> None:
+    async def _send_all(self) -> None:
         while not self.send():
             await self.wait_writable()

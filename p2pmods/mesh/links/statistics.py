@@ -18,20 +18,20 @@ class PeerStatistics:
 
     node_id: str
     host: str
-    is_dialler: bool  # whether this node dialed
+    is_dialer: bool  # whether this node dialed
     round_trip: float | None
     received: int  # bytes on the wire
-    answered: int  # requests and notices received from the peer
+    requests_handled: int  # requests and notices received from the peer
 
     @classmethod
-    def of(cls, link: Link) -> PeerStatistics:
+    def from_link(cls, link: Link) -> PeerStatistics:
         return cls(
             node_id=link.peer,
             host=link.host,
-            is_dialler=link.is_dialler,
+            is_dialer=link.is_dialer,
             round_trip=link.mux.round_trip,
             received=link.socket.received,
-            answered=link.requests_handled,
+            requests_handled=link.requests_handled,
         )
 
 
@@ -44,9 +44,9 @@ class LinksStatistics:
 
     links: int
     half_open: int  # accepted, but not authenticated yet
-    dialled: int
+    dialed: int
     accepted: int
-    turned_away: int  # inbound connections closed because of a connection limit
+    rejected: int  # inbound connections closed because of a connection limit
     failed: int  # links that ended before they were ready
-    held: int  # the part of the memory budget that response bodies use or have been promised
+    reserved_bytes: int  # the part of the memory budget that response bodies use or have been promised
     peers: tuple[PeerStatistics, ...]

@@ -7,7 +7,7 @@ import sys
 from collections import Counter
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
-from p2pmods.protocol.wire.mux import IDLE
+from p2pmods.protocol.wire.mux import IDLE_PING_INTERVAL
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.limits import LinkLimits
 
 
-class InTable(Protocol):
+class TableLink(Protocol):
     """The interface that the table needs from a link."""
 
     peer: str
-    is_dialler: bool
-    began: float
+    is_dialer: bool
+    created_at: float
 
     @property
     def is_usable(self) -> bool: ...
@@ -33,7 +33,7 @@ class InTable(Protocol):
     def retire(self, reason: str) -> None: ...
 
 
-L = TypeVar("L", bound=InTable)
+L = TypeVar("L", bound=TableLink)
 
 
 class LinkTable(Generic[L]):
@@ -41,8 +41,8 @@ class LinkTable(Generic[L]):
 
     def __init__(self, node_id: str, limits: LinkLimits) -> None:
         self.pinned: frozenset[str] = frozenset()  # peers whose links stay open when idle
-        self.silence = IDLE  # seconds of silence after which a link is pinged
-        self._idle_after = limits.idle
+        self.ping_interval = IDLE_PING_INTERVAL  # seconds of silence after which a link is pinged
+        self._idle_timeout = limits.idle_timeout
         self._limits = limits
         self._node_id = node_id
         self._all: dict[L, None] = {}
@@ -55,7 +55,7 @@ class LinkTable(Generic[L]):
         return len(self._all)
 
     @property
-    def peers(self) -> int:
+    def peer_count(self) -> int:
         """The number of nodes that have a link."""
         return len(self._current)
 
@@ -92,31 +92,31 @@ class LinkTable(Generic[L]):
         self._current[link.peer] = survivor
         # If one side dialed both links, only that side closes one, because the other may have seen them in a
         # different order.
-        return loser if loser.is_dialler or survivor.is_dialler else None
+        return loser if loser.is_dialer or survivor.is_dialer else None
 
     def remove(self, link: L) -> None:
         self._all.pop(link, None)
         if self._current.get(link.peer) is link:
             self.find(link.peer)
 
-    def be_frugal(self, *, is_crowded: bool, is_leaf: bool) -> None:
+    def adapt_timeouts(self, *, is_crowded: bool, is_leaf: bool) -> None:
         """Adapt the timeouts to the cluster size.
 
         In a large cluster, pings are rare and a leaf closes idle links soon.
         """
-        self._idle_after = self._limits.idle_of_leaf if is_crowded and is_leaf else self._limits.idle
-        self.silence = self._limits.silence_in_crowd if is_crowded else IDLE
+        self._idle_timeout = self._limits.leaf_idle_timeout if is_crowded and is_leaf else self._limits.idle_timeout
+        self.ping_interval = self._limits.crowded_ping_interval if is_crowded else IDLE_PING_INTERVAL
 
-    def tidy(self, seconds: float | None = None, *, now: float) -> None:
+    def close_idle(self, seconds: float | None = None, *, now: float) -> None:
         """Close the links that have been idle for `seconds`, which defaults to the current idle timeout."""
-        for link in self._idle(now - (self._idle_after if seconds is None else seconds)):
+        for link in self._idle(now - (self._idle_timeout if seconds is None else seconds)):
             link.retire("idle")
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Return whether another link fits, evicting an idle one if necessary."""
-        return len(self._all) < self._limits.links or self.make_room()
+        return len(self._all) < self._limits.max_links or self.evict_idle()
 
-    def make_room(self) -> bool:
+    def evict_idle(self) -> bool:
         """Close the link that has been idle longest. Return False if none is idle."""
         oldest = min(self._idle(sys.float_info.max), key=lambda link: link.idle_since, default=None)
         if oldest is not None:
@@ -129,12 +129,15 @@ class LinkTable(Generic[L]):
         ]
 
     def _survivor(self, older: L, newer: L) -> L:
-        if older.is_dialler is newer.is_dialler or newer.began - older.began > self._limits.same_moment:
+        if (
+            older.is_dialer is newer.is_dialer
+            or newer.created_at - older.created_at > self._limits.simultaneous_dial_window
+        ):
             return newer  # A node dials again only if it has lost the older link or is about to.
-        return min(older, newer, key=self._dialler_of)
+        return min(older, newer, key=self._dialer_id)
 
-    def _dialler_of(self, link: L) -> str:
-        return self._node_id if link.is_dialler else link.peer
+    def _dialer_id(self, link: L) -> str:
+        return self._node_id if link.is_dialer else link.peer
 
 
 class Admission:
@@ -151,22 +154,22 @@ class Admission:
     def half_open(self) -> int:
         return len(self._half_open)
 
-    def has_room(self, host: str) -> bool:
+    def has_capacity(self, host: str) -> bool:
         """Return whether to accept another connection from `host`."""
-        block = block_of(host)
-        if self._links_by_block[block] >= self._limits.links_per_address:
+        block = address_block(host)
+        if self._links_by_block[block] >= self._limits.max_links_per_address:
             return False
-        if self._half_open_by_block[block] >= self._limits.half_open_per_address:
+        if self._half_open_by_block[block] >= self._limits.max_half_open_per_address:
             return False
-        return self._table.has_room()
+        return self._table.has_capacity()
 
-    def enter(self, link: Link) -> None:
+    def add(self, link: Link) -> None:
         """Count an accepted connection. If too many are half-open, close the oldest of those."""
-        block = block_of(link.host)
+        block = address_block(link.host)
         self._links_by_block[block] += 1
         self._half_open_by_block[block] += 1
         self._half_open[link] = block
-        if len(self._half_open) > self._limits.half_open:
+        if len(self._half_open) > self._limits.max_half_open:
             oldest = next(iter(self._half_open))
             self.opened(oldest)
             oldest.end("too many incomplete handshakes")
@@ -177,10 +180,10 @@ class Admission:
         if block is not None:
             _decrement(self._half_open_by_block, block)
 
-    def left(self, link: Link) -> None:
+    def remove(self, link: Link) -> None:
         """Record that an accepted link has ended."""
         self.opened(link)
-        _decrement(self._links_by_block, block_of(link.host))
+        _decrement(self._links_by_block, address_block(link.host))
 
 
 def _decrement(counter: Counter[str], block: str) -> None:
@@ -189,7 +192,7 @@ def _decrement(counter: Counter[str], block: str) -> None:
         del counter[block]
 
 
-def block_of(host: str) -> str:
+def address_block(host: str) -> str:
     """Return the address block that one party is assumed to control: an IPv4 address or an IPv6 /64."""
     address = ipaddress.ip_address(host.partition("%")[0])
     if isinstance(address, ipaddress.IPv6Address):

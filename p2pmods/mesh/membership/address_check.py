@@ -20,67 +20,69 @@ from p2pmods.util.token_bucket import TokenBucket
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from p2pmods.mesh.discovery.interfaces import Presence
+    from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.mesh.membership.swim_driver import SwimDriver
     from p2pmods.protocol.identity.records import Endpoint
 
-PINGS: Final = (0.1, 0.2, 0.4)  # seconds to wait for the reply to each successive ping
-SILENT_FOR: Final = 3.0  # seconds until an unresponsive address is probed again
-MAX_KNOWN: Final = 2048  # addresses in each of the two tables
-SILENT_RATE: Final = 0.1  # unchecked dials per second, on a network where no datagram is ever answered
-SILENT_BURST: Final = 32.0  # unchecked dials at once; enough for a LAN full of nodes
+PING_TIMEOUTS: Final = (0.1, 0.2, 0.4)  # seconds to wait for the reply to each successive ping
+REPROBE_DELAY: Final = 3.0  # seconds until an unresponsive address is probed again
+MAX_REMEMBERED_ADDRESSES: Final = 2048  # addresses in each of the two tables
+UNCHECKED_DIAL_RATE: Final = 0.1  # unchecked dials per second, on a network where no datagram is ever answered
+UNCHECKED_DIAL_BURST: Final = 32.0  # unchecked dials at once; enough for a LAN full of nodes
 
 
 class AddressCheck:
     """Decides whether an untrusted address may be dialed. `local_addresses` returns this node's current addresses."""
 
-    def __init__(self, members: SwimDriver, presence: Callable[[], Presence]) -> None:
+    def __init__(self, members: SwimDriver, local_addresses: Callable[[], LocalAddresses]) -> None:
         self._members = members
-        self._presence = presence
-        self._reached: OrderedDict[Endpoint, float] = OrderedDict()  # when each address last had a link, oldest first
+        self._local_addresses = local_addresses
+        self._confirmed: OrderedDict[Endpoint, float] = (
+            OrderedDict()
+        )  # when each address last had a link, oldest first
         # when each address last failed a probe, oldest first
-        self._silent: OrderedDict[Endpoint, float] = OrderedDict()
-        self._unanswered_dials = TokenBucket(SILENT_RATE, SILENT_BURST)
+        self._unresponsive: OrderedDict[Endpoint, float] = OrderedDict()
+        self._unchecked_dials = TokenBucket(UNCHECKED_DIAL_RATE, UNCHECKED_DIAL_BURST)
 
-    def linked(self, host: str, endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
+    def confirm(self, host: str, endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
         """Record a link to a node at `host` whose record lists `endpoints`. Return the endpoints that it confirms."""
         confirmed = tuple(endpoint for endpoint in endpoints if endpoint.host == host)
         for endpoint in confirmed:
-            _note(self._reached, endpoint)
-            self._silent.pop(endpoint, None)
+            _record_time(self._confirmed, endpoint)
+            self._unresponsive.pop(endpoint, None)
         return confirmed
 
     def forget(self) -> None:
         """Forget all results, because the network has changed."""
-        self._reached.clear()
-        self._silent.clear()
+        self._confirmed.clear()
+        self._unresponsive.clear()
         self._members.machine.forget_addresses()
 
     async def may_dial(self, endpoint: Endpoint) -> bool:
         """Return whether a node is known to listen at `endpoint`, or answers a ping there within a second."""
-        if endpoint in self._reached:
+        if endpoint in self._confirmed:
             return True
-        if not self._can_be_neighbour(endpoint.host):
+        if not self._is_plausible(endpoint.host):
             return False
-        if trio.current_time() >= self._silent.get(endpoint, -math.inf) + SILENT_FOR:
-            for timeout in PINGS:
-                if await self._members.answers_at(endpoint, timeout):
+        if trio.current_time() >= self._unresponsive.get(endpoint, -math.inf) + REPROBE_DELAY:
+            for timeout in PING_TIMEOUTS:
+                if await self._members.responds_at(endpoint, timeout):
                     return True
-            _note(self._silent, endpoint)
-        if self._members.machine.is_answered or ipaddress.ip_address(endpoint.host).is_loopback:
+            _record_time(self._unresponsive, endpoint)
+        if self._members.machine.datagrams_work or ipaddress.ip_address(endpoint.host).is_loopback:
             return False
-        return self._unanswered_dials.take(now=trio.current_time())
+        return self._unchecked_dials.take(now=trio.current_time())
 
-    def _can_be_neighbour(self, host: str) -> bool:
+    def _is_plausible(self, host: str) -> bool:
         """Return False for a loopback or link-local address, unless this machine is in the same subnet."""
         address = ipaddress.ip_address(host)
         if not (address.is_loopback or address.is_link_local):
             return True
-        return any(address in subnet for subnet in self._presence().subnets)
+        return any(address in subnet for subnet in self._local_addresses().subnets)
 
 
-def _note(table: OrderedDict[Endpoint, float], endpoint: Endpoint) -> None:
+def _record_time(table: OrderedDict[Endpoint, float], endpoint: Endpoint) -> None:
     table[endpoint] = trio.current_time()
     table.move_to_end(endpoint)
-    if len(table) > MAX_KNOWN:
+    if len(table) > MAX_REMEMBERED_ADDRESSES:
         table.popitem(last=False)

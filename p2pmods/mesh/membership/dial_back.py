@@ -15,33 +15,33 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.race import ROUND_TRIP, Attempt, race
+from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, race
 from p2pmods.errors import MalformedData, PeerError, PeerNotReached
 from p2pmods.mesh.limits import MemberLimits
-from p2pmods.mesh.messages import LINKED, NOT_HERE, UNREACHED, DialFor, Introduce, Introduced
+from p2pmods.mesh.messages import LINKED, NOT_CONNECTED, UNREACHABLE, DialFor, Introduce, Introduced
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import Endpoint, open_record
-from p2pmods.protocol.wire.events import FIRST_OWN_CODE
-from p2pmods.util.token_bucket import PeerLimits
+from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
+from p2pmods.util.token_bucket import PeerRateLimiter
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
-    from p2pmods.mesh.membership.bans import Penalties
+    from p2pmods.mesh.membership.bans import PeerBans
     from p2pmods.protocol.identity.records import NodeRecord
 
 
-REFUSED: Final = FIRST_OWN_CODE  # refusal code for a request that is not allowed or is rate limited
-DIAL_TIME: Final = 2.0  # seconds that a node spends dialing back
-PASS_ON_TIME: Final = 2.5  # seconds that a director waits for the dial-back
-ASK_TIME: Final = 3.0  # seconds that the requester waits for the director
-MOST_TRIED: Final = 6  # directors asked; the target keeps links to three of them if it can reach them
-MOST_DIALLED: Final = 4  # addresses dialed for one node
+REFUSED: Final = FIRST_MESSAGE_CODE  # refusal code for a request that is not allowed or is rate limited
+DIAL_TIMEOUT: Final = 2.0  # seconds that a node spends dialing back
+FORWARD_TIMEOUT: Final = 2.5  # seconds that a director waits for the dial-back
+INTRODUCTION_TIMEOUT: Final = 3.0  # seconds that the requester waits for the director
+MAX_DIRECTORS_TRIED: Final = 6  # directors asked; the target keeps links to three of them if it can reach them
+MAX_ADDRESSES_DIALED: Final = 4  # addresses dialed for one node
 
 
-def dialable(record: NodeRecord, host: str) -> tuple[Endpoint, ...]:
+def dialable_endpoints(record: NodeRecord, host: str) -> tuple[Endpoint, ...]:
     """Return the endpoints in `record` that others may be asked to dial, given that its node is seen at `host`.
 
     These are private addresses and `host` itself. A loopback address is allowed only if the node is seen there.
@@ -51,14 +51,14 @@ def dialable(record: NodeRecord, host: str) -> tuple[Endpoint, ...]:
         address = ipaddress.ip_address(endpoint.host)
         if endpoint.host == host or (not address.is_global and not address.is_loopback):
             allowed.append(endpoint)
-    return tuple(allowed[:MOST_DIALLED])
+    return tuple(allowed[:MAX_ADDRESSES_DIALED])
 
 
-class IntroductionLimits(PeerLimits):
+class IntroductionLimits(PeerRateLimiter):
     """The rate limits on introductions, per peer and in total."""
 
     def __init__(self, limits: MemberLimits) -> None:
-        per_peer = limits.dials_per_second_of_peer, limits.dials_burst_of_peer
+        per_peer = limits.dials_per_second_per_peer, limits.dials_burst_per_peer
         super().__init__(per_peer, (limits.dials_per_second, limits.dials_burst))
 
 
@@ -71,7 +71,7 @@ class Introductions:
     def __init__(
         self,
         links: Links,
-        blame: Penalties,
+        bans: PeerBans,
         *,
         directors: Callable[[], frozenset[str]],
         record: Callable[[], bytes],
@@ -80,58 +80,61 @@ class Introductions:
         self._links = links
         self._directors = directors
         self._record = record
-        self._blame = blame
-        self.unreachable = blame.out_of_reach
+        self._bans = bans
+        self.relay_only_nodes = bans.relay_only_nodes
         self._limits = IntroductionLimits(limits or MemberLimits())
-        links.on(Introduce, self._introduce)
-        links.on(DialFor, self._dial_for)
+        links.on(Introduce, self._handle_introduce)
+        links.on(DialFor, self._handle_dial_for)
 
-    def directors_near(self, node: str) -> tuple[str, ...]:
+    def directors_for(self, node: str) -> tuple[str, ...]:
         """Return the directors that probably have a link to `node`, most likely first."""
-        return homes(node.encode(), self._directors() - {self._links.node_id, node}, MOST_TRIED)
+        return homes(node.encode(), self._directors() - {self._links.node_id, node}, MAX_DIRECTORS_TRIED)
 
     async def ask(self, node: str) -> None:
         """Ask `node` to dial this one.
 
         Raise PeerNotReached if it tried and could not connect, and PeerError for other failures.
         """
-        if any(ban_list.has(node, now=trio.current_time()) for ban_list in (self._blame.apart, self._blame.unknown)):
+        if any(
+            ban_list.is_banned(node, now=trio.current_time())
+            for ban_list in (self._bans.needs_relay, self._bans.unknown)
+        ):
             raise PeerError(node, "unreachable on a recent attempt")
-        for director in self.directors_near(node):
-            outcome = await self._ask(director, node)
+        for director in self.directors_for(node):
+            outcome = await self._ask_director(director, node)
             if outcome == LINKED or node in self._links.linked():
                 return
-            if outcome == UNREACHED:
-                self._blame.apart.strike(node, now=trio.current_time())
+            if outcome == UNREACHABLE:
+                self._bans.needs_relay.ban(node, now=trio.current_time())
                 raise PeerNotReached(node, "unreachable in both directions")
-        self._blame.unknown.strike(node, now=trio.current_time())
+        self._bans.unknown.ban(node, now=trio.current_time())
         raise PeerError(node, "unreachable, and no peer can broker a connection")
 
-    async def _ask(self, director: str, node: str) -> int:
+    async def _ask_director(self, director: str, node: str) -> int:
         """Ask one director for an introduction. Return the outcome, or NOT_CONNECTED if the request fails."""
-        deadline = trio.current_time() + ASK_TIME
+        deadline = trio.current_time() + INTRODUCTION_TIMEOUT
         try:
             # Dial the director's addresses rather than its ID, which could start another introduction.
             if director not in self._links.linked():
                 await self._dial(director, self._links.addresses(director), deadline)
             response = await self._links.request(director, Introduce(node, self._record()), deadline=deadline)
         except PeerError:
-            return NOT_HERE
+            return NOT_CONNECTED
         await response.discard()
-        return response.message.outcome if isinstance(response.message, Introduced) else NOT_HERE
+        return response.message.outcome if isinstance(response.message, Introduced) else NOT_CONNECTED
 
     async def _dial(self, node: str, endpoints: tuple[Endpoint, ...] | list[Endpoint], deadline: float) -> None:
         if not endpoints:
             raise PeerError(node, "no known address")
         attempts = [
-            Attempt(partial(self._links.dial_named, endpoint, expect=node, deadline=deadline), ROUND_TRIP)
-            for endpoint in endpoints[:MOST_DIALLED]
+            Attempt(partial(self._links.dial_untrusted, endpoint, expect=node, deadline=deadline), DEFAULT_HEAD_START)
+            for endpoint in endpoints[:MAX_ADDRESSES_DIALED]
         ]
-        await race(attempts, losing=PeerError)  # LinkTable drops duplicate links.
+        await race(attempts, recoverable=PeerError)  # LinkTable drops duplicate links.
 
     # Handlers for peers' requests
 
-    async def _introduce(self, call: PeerRequest) -> None:
+    async def _handle_introduce(self, call: PeerRequest) -> None:
         """Forward an introduction as a director, using only an existing link."""
         request: Introduce = call.message
         try:
@@ -139,28 +142,28 @@ class Introductions:
         except MalformedData as error:
             await call.refuse(REFUSED, str(error))
             return
-        endpoints = dialable(record, call.host)
+        endpoints = dialable_endpoints(record, call.host)
         if record.node_id != call.peer:
             await call.refuse(REFUSED, "node record does not belong to the requester")
-        elif not self._limits.admits(call.peer, now=trio.current_time()):
+        elif not self._limits.allow(call.peer, now=trio.current_time()):
             await call.refuse(REFUSED, "rate limited")
         elif request.node == call.peer or request.node not in self._links.linked():
-            await call.reply(Introduced(NOT_HERE))
+            await call.reply(Introduced(NOT_CONNECTED))
         elif not endpoints:
-            await call.reply(Introduced(UNREACHED))
+            await call.reply(Introduced(UNREACHABLE))
         else:
-            await call.reply(Introduced(await self._pass_on(request, endpoints)))
+            await call.reply(Introduced(await self._forward(request, endpoints)))
 
-    async def _pass_on(self, asked: Introduce, endpoints: tuple[Endpoint, ...]) -> int:
-        deadline = trio.current_time() + PASS_ON_TIME
+    async def _forward(self, request: Introduce, endpoints: tuple[Endpoint, ...]) -> int:
+        deadline = trio.current_time() + FORWARD_TIMEOUT
         try:
-            response = await self._links.request(asked.node, DialFor(asked.record, endpoints), deadline=deadline)
+            response = await self._links.request(request.node, DialFor(request.record, endpoints), deadline=deadline)
         except PeerError:
-            return NOT_HERE
+            return NOT_CONNECTED
         await response.discard()
-        return response.message.outcome if isinstance(response.message, Introduced) else NOT_HERE
+        return response.message.outcome if isinstance(response.message, Introduced) else NOT_CONNECTED
 
-    async def _dial_for(self, call: PeerRequest) -> None:
+    async def _handle_dial_for(self, call: PeerRequest) -> None:
         """Dial back to another node at a director's request."""
         request: DialFor = call.message
         try:
@@ -171,13 +174,13 @@ class Introductions:
         allowed = [endpoint for endpoint in request.endpoints if self._may_dial(endpoint, record, call.host)]
         if call.peer not in self._directors() or not allowed:
             await call.refuse(REFUSED, "dial-back request is not from a director, or has no allowed address")
-        elif not self._limits.admits(call.peer, now=trio.current_time()):
+        elif not self._limits.allow(call.peer, now=trio.current_time()):
             await call.refuse(REFUSED, "rate limited")
         else:
             try:
-                await self._dial(record.node_id, allowed, trio.current_time() + DIAL_TIME)
+                await self._dial(record.node_id, allowed, trio.current_time() + DIAL_TIMEOUT)
             except PeerError:
-                await call.reply(Introduced(UNREACHED))
+                await call.reply(Introduced(UNREACHABLE))
             else:
                 await call.reply(Introduced(LINKED))
 

@@ -13,8 +13,8 @@ import structlog
 import trio
 
 from p2pmods import __version__
-from p2pmods.config.machine_names import FILE_NAME, name_of_host, read_names, told_apart
-from p2pmods.config.secret_files import write_own
+from p2pmods.config.machine_names import FILE_NAME, name_from_hostname, read_names, unambiguous_names
+from p2pmods.config.secret_files import write_private_json
 from p2pmods.mesh.messages import Identify
 from p2pmods.util.bounded_dict import BoundedDict
 
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
 
 MAX_NODES: Final = 1024  # nodes whose names are remembered
-LOOK: Final = 2.0  # seconds between checks of this machine's host name
-BETWEEN_SAVES: Final = 0.25  # seconds; batches the names of nodes that arrive together into one write
-ARRIVING: Final = 60.0  # seconds after the start during which no link is opened just to learn a name
+POLL_INTERVAL: Final = 2.0  # seconds between checks of this machine's host name
+SAVE_DELAY: Final = 0.25  # seconds; batches the names of nodes that arrive together into one write
+STARTUP_DELAY: Final = 60.0  # seconds after the start during which no link is opened just to learn a name
 
 log = structlog.get_logger()
 
@@ -46,15 +46,15 @@ class MachineNames:
         self._versions: BoundedDict[str, str] = BoundedDict(MAX_NODES)
 
     @property
-    def own(self) -> str:
+    def own_name(self) -> str:
         """This machine's name, or "" if it has none."""
-        return name_of_host(socket.gethostname()) if self._setting is None else self._setting
+        return name_from_hostname(socket.gethostname()) if self._setting is None else self._setting
 
-    def learn(self, node: str, told: Identify) -> None:
+    def learn(self, node: str, identity: Identify) -> None:
         """Record a node's version and name. If it withholds its name, keep the one that it sent in another swarm."""
-        self._versions[node] = told.version
-        if told.name is not None and told.name != self._names.get(node, ""):
-            self._names[node] = told.name
+        self._versions[node] = identity.version
+        if identity.name is not None and identity.name != self._names.get(node, ""):
+            self._names[node] = identity.name
             self.unsaved.set()
 
     async def save(self) -> None:
@@ -63,7 +63,7 @@ class MachineNames:
             self.unsaved = trio.Event()
             named = {node: name for node, name in self._names.items() if name}
             try:
-                await trio.to_thread.run_sync(write_own, self._data / FILE_NAME, named)
+                await trio.to_thread.run_sync(write_private_json, self._data / FILE_NAME, named)
             except OSError as error:
                 log.debug("failed to save machine names", reason=str(error))
 
@@ -75,9 +75,9 @@ class MachineNames:
         """Return the node's p2pmods version, or None if it has not sent it."""
         return self._versions.get(node)
 
-    def shown(self, nodes: Iterable[str]) -> dict[str, str]:
+    def display_names(self, nodes: Iterable[str]) -> dict[str, str]:
         """Return the names to show for `nodes`, with duplicates made distinct."""
-        return told_apart(self._names, nodes, self.own)
+        return unambiguous_names(self._names, nodes, self.own_name)
 
 
 class Identification:
@@ -91,24 +91,24 @@ class Identification:
         self,
         links: Links,
         names: MachineNames,
-        is_close: Callable[[str, str], bool],
+        may_see_name: Callable[[str, str], bool],
         members: Callable[[], Iterable[str]] = tuple,
     ) -> None:
         self._members = members
         self._links = links
         self._names = names
-        self._is_close = is_close
-        links.on(Identify, self._learn)
+        self._may_see_name = may_see_name
+        links.on(Identify, self._handle_identify)
 
-    def tell(self, node: str) -> None:
+    def identify_to(self, node: str) -> None:
         """Identify this node to `node` over the existing link."""
-        may_see_name = self._is_close(self._links.here(node), self._links.host(node) or "")
-        self._links.notify_nowait(node, Identify(__version__, self._names.own if may_see_name else None))
+        may_see_name = self._may_see_name(self._links.local_host(node), self._links.host(node) or "")
+        self._links.notify_nowait(node, Identify(__version__, self._names.own_name if may_see_name else None))
 
-    async def meet_the_rest(self, after: float = ARRIVING, every: float = LOOK) -> None:
+    async def identify_unlinked_members(self, delay: float = STARTUP_DELAY, interval: float = POLL_INTERVAL) -> None:
         """Dial each unidentified member once to learn its name. Run until canceled."""
         tried: set[str] = set()
-        await trio.sleep(after)
+        await trio.sleep(delay)
         while True:
             unknown = {node for node in self._members() if not self._names.knows(node)}
             tried &= unknown
@@ -116,29 +116,29 @@ class Identification:
                 tried.add(node)
                 # The new link also triggers `identify_to`, which sends the name.
                 await self._links.notify(node, Identify(__version__, None))
-            await trio.sleep(every if node else after)
+            await trio.sleep(interval if node else delay)
 
-    async def run(self, every: float = LOOK) -> None:
+    async def run(self, interval: float = POLL_INTERVAL) -> None:
         """Save peers' names, and identify this node again whenever its name changes. Run until canceled."""
         name = None
         try:
             while True:
-                previous, name = name, self._names.own
+                previous, name = name, self._names.own_name
                 if name != previous:
                     self._names.learn(self._links.node_id, Identify(__version__, name))
                     for node in self._links.linked():
-                        self.tell(node)
+                        self.identify_to(node)
                 await self._names.save()
-                with trio.move_on_after(every):
-                    await trio.sleep(BETWEEN_SAVES)
+                with trio.move_on_after(interval):
+                    await trio.sleep(SAVE_DELAY)
                     await self._names.unsaved.wait()
         finally:
             with trio.CancelScope(shield=True):
                 await self._names.save()
 
-    async def _learn(self, call: PeerRequest) -> None:
+    async def _handle_identify(self, call: PeerRequest) -> None:
         identity: Identify = call.message
         # Otherwise, a remote peer could impersonate a nearby machine.
-        may_see_name = self._is_close(call.here, call.host)
+        may_see_name = self._may_see_name(call.local_host, call.host)
         self._names.learn(call.peer, identity if may_see_name else Identify(identity.version, None))
         await trio.lowlevel.checkpoint()

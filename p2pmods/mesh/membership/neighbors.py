@@ -11,14 +11,14 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.links.pool import Links
 
-MOST_ASKED: Final = 16  # More neighbors would rarely add anything.
+MAX_NEIGHBORS: Final = 16  # More neighbors would rarely add anything.
 
 
-def neighbours(links: Links, directors: Iterable[str]) -> list[str]:
+def neighbors(links: Links, directors: Iterable[str]) -> list[str]:
     """Return the nodes to query directly: linked nodes first, then other directors.
 
     The other directors are ranked by rendezvous hashing, so that each node prefers different ones.
     """
     linked = links.linked()
-    others = homes(links.node_id.encode(), set(directors) - linked, MOST_ASKED + 1)
-    return [node for node in (*sorted(linked), *others) if node != links.node_id][:MOST_ASKED]
+    others = homes(links.node_id.encode(), set(directors) - linked, MAX_NEIGHBORS + 1)
+    return [node for node in (*sorted(linked), *others) if node != links.node_id][:MAX_NEIGHBORS]

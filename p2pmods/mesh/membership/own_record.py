@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 MAX_SEEDS: Final = 64
 
 
-class OwnRecord:
+class NodeRecords:
     """This node's signed record and the known records of other nodes.
 
     `roles` signs this node's record and has those of the directors. `book` stores the rest.
@@ -38,9 +38,9 @@ class OwnRecord:
         """The nodes whose records say that they are seeds, limited to the latest MAX_SEEDS."""
         return frozenset(self._seeds)
 
-    def know(self, record: SignedRecord) -> None:
+    def learn(self, record: SignedRecord) -> None:
         """Store a node's record, unless a newer one is already known."""
-        if self._book.hear(record):
+        if self._book.add_relayed(record):
             if record.record.flags & SEED:
                 self._seeds[record.record.node_id] = None
             else:
@@ -50,5 +50,5 @@ class OwnRecord:
         """Return the known addresses of a node."""
         if (director := self._roles.directors.get(node)) is not None:
             return list(director.record.endpoints)
-        raw = self._book.record_of(node)
+        raw = self._book.get(node)
         return [] if raw is None else list(open_record(raw).record.endpoints)

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.concurrency.supervision import border, open_tasks
+from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.protocol.identity.records import Endpoint
-from p2pmods.protocol.roles.machine import ASK_TIME
-from p2pmods.protocol.roles.messages import DialBack, DialledBack, ListDirectors, WhoDirects
-from p2pmods.protocol.wire.events import FIRST_OWN_CODE, Code
+from p2pmods.protocol.roles.machine import ASK_TIMEOUT
+from p2pmods.protocol.roles.messages import DialBack, DialBackReply, ListDirectors, WhoDirects
+from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE, Code
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,11 +34,11 @@ class RoleDriver:
         self._links = links
         self._on_change = on_change
         self._changed = trio.Event()
-        links.on(DialBack, self._dial_back)
+        links.on(DialBack, self._handle_dial_back)
         for message_class in (ListDirectors, WhoDirects):
-            links.on(message_class, self._list_directors)
+            links.on(message_class, self._handle_list_directors)
 
-    def settle(self) -> None:
+    def wake(self) -> None:
         """Recheck the machine's timers and requests, and call `on_change` whether or not anything has changed."""
         self._changed.set()
         self._on_change()
@@ -49,7 +49,7 @@ class RoleDriver:
             while True:
                 if self.machine.next_timer() <= trio.current_time():
                     self.machine.handle_timer(now=trio.current_time())
-                    self.settle()
+                    self.wake()
                 self._changed = trio.Event()
                 for ask in self.machine.asks():
                     tasks.start_soon(self._ask, ask)
@@ -59,36 +59,36 @@ class RoleDriver:
     async def _ask(self, ask: Ask) -> None:
         message, is_understood = None, True
         try:
-            with border("director lookup", peer=ask.node):
+            with error_boundary("director lookup", peer=ask.node):
                 try:
                     message = await self._links.ask(ask.node, ask.message, ask.timeout)
                 except PeerError as error:
                     is_understood = not (isinstance(error, PeerRefused) and error.code == Code.UNKNOWN)
         finally:  # Always report an outcome, or the machine would wait forever.
             if is_understood:
-                self.machine.answered(ask.ask, message, now=trio.current_time())
+                self.machine.answered(ask.ask_id, message, now=trio.current_time())
             else:
-                self.machine.not_understood(ask.ask, now=trio.current_time())
-        self.settle()
+                self.machine.not_understood(ask.ask_id, now=trio.current_time())
+        self.wake()
 
-    async def _dial_back(self, call: PeerRequest) -> None:
+    async def _handle_dial_back(self, call: PeerRequest) -> None:
         """Dial a peer that is testing whether it is reachable.
 
         Dial only the address that the request came from, so that nobody can direct this node to another host.
         """
         try:
             endpoint = Endpoint(call.host, call.message.port)
-            await self._links.dial(endpoint, expect=call.peer, deadline=trio.current_time() + ASK_TIME / 2)
+            await self._links.dial(endpoint, expect=call.peer, deadline=trio.current_time() + ASK_TIMEOUT / 2)
         except (PeerError, ValueError):
-            await call.reply(DialledBack(None))
+            await call.reply(DialBackReply(None))
             return
-        await call.reply(DialledBack(endpoint))
+        await call.reply(DialBackReply(endpoint))
 
-    async def _list_directors(self, call: PeerRequest) -> None:
+    async def _handle_list_directors(self, call: PeerRequest) -> None:
         try:
             response = self.machine.answer(call.peer, call.message, now=trio.current_time())
         except MalformedData as error:
-            await call.refuse(FIRST_OWN_CODE, str(error))
+            await call.refuse(FIRST_MESSAGE_CODE, str(error))
             return
-        self.settle()
+        self.wake()
         await call.reply(response)

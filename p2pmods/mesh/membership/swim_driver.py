@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.lag_timeout import waiting
-from p2pmods.concurrency.supervision import border, open_tasks
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import PeerError
 from p2pmods.protocol.membership.actions import (
@@ -23,7 +23,7 @@ from p2pmods.protocol.membership.actions import (
     TellByLink,
 )
 from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, Ping, TableDigests
-from p2pmods.protocol.wire.events import FIRST_OWN_CODE
+from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 from p2pmods.protocol.wire.seal import MAX_DATAGRAM
 
 if TYPE_CHECKING:
@@ -35,9 +35,9 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.protocol.membership.machine import Membership
 
-LINK_TIME: Final = 1.0  # seconds for a request over a link; at least as long as a probe's own deadline
-BATCH: Final = 32  # datagrams handled before other tasks run; about 10 ms of work
-NOT_A_DIRECTOR: Final = FIRST_OWN_CODE
+LINK_REQUEST_TIMEOUT: Final = 1.0  # seconds for a request over a link; at least as long as a probe's own deadline
+DATAGRAM_BATCH_SIZE: Final = 32  # datagrams handled before other tasks run; about 10 ms of work
+NOT_A_DIRECTOR: Final = FIRST_MESSAGE_CODE
 
 log = structlog.get_logger()
 
@@ -63,11 +63,11 @@ class SwimDriver:
         self._on_events = on_events
         self._changed = trio.Event()
         self._timer = math.inf  # the deadline that `_serve_timers` is waiting for
-        self._heard = trio.lowlevel.ParkingLot()  # tasks waiting for the next datagram
+        self._datagram_waiters = trio.lowlevel.ParkingLot()  # tasks waiting for the next datagram
         self._nursery: Tasks | None = None
-        links.on(Ping, self._asked)
-        links.on(TableDigests, self._asked)
-        links.on(Missing, self._told)
+        links.on(Ping, self._handle_request)
+        links.on(TableDigests, self._handle_request)
+        links.on(Missing, self._handle_notice)
 
     @property
     def machine(self) -> Membership:
@@ -100,25 +100,25 @@ class SwimDriver:
         with trio.move_on_after(seconds_until(self._timer)):
             await self._changed.wait()
 
-    async def answers_at(self, endpoint: Endpoint, patience: float) -> bool:
+    async def responds_at(self, endpoint: Endpoint, timeout: float) -> bool:
         """Return whether a node of the swarm is known to be at `endpoint`, or answers a ping in `timeout` seconds."""
         address = (endpoint.host, endpoint.port)
         if self._machine.has_answered(address, now=trio.current_time()):
             return True
-        self._machine.ask_address(address, now=trio.current_time())
-        self.settle()
-        with waiting(patience):
+        self._machine.check_address(address, now=trio.current_time())
+        self.wake()
+        with lag_tolerant_timeout(timeout):
             while not self._machine.has_answered(address, now=trio.current_time()):
-                await self._heard.park()
+                await self._datagram_waiters.park()
             return True
         return False
 
-    def wake(self) -> None:
+    def on_resume(self) -> None:
         """Handle a resume from sleep."""
         self._machine.wake(now=trio.current_time())
-        self.settle()
+        self.wake()
 
-    def settle(self) -> None:
+    def wake(self) -> None:
         """Carry out the machine's pending actions, and recheck its timers."""
         self._carry_out()
         if self._machine.next_timer() < self._timer:
@@ -126,7 +126,7 @@ class SwimDriver:
 
     def _carry_out(self) -> None:
         if events := self._machine.events():
-            with border("membership event handler"):
+            with error_boundary("membership event handler"):
                 self._on_events(events)
         if self._nursery is None:
             return
@@ -138,7 +138,7 @@ class SwimDriver:
         """Read datagrams in batches. A busy node that read only one per scheduler round would appear dead."""
         while True:
             await trio.lowlevel.wait_readable(sock)
-            for _ in range(BATCH):
+            for _ in range(DATAGRAM_BATCH_SIZE):
                 try:
                     data, sender = sock.recvfrom(MAX_DATAGRAM + 1)
                 except BlockingIOError:
@@ -146,11 +146,11 @@ class SwimDriver:
                 except OSError as error:  # Some systems report an earlier datagram's ICMP error here.
                     log.debug("failed to read datagram", reason=str(error))
                     continue
-                with border("datagram handler", sender=sender[0]):
+                with error_boundary("datagram handler", sender=sender[0]):
                     self._machine.receive_datagram(data, (sender[0], sender[1]), now=trio.current_time())
-            with border("membership protocol"):
-                self.settle()
-            self._heard.unpark_all()
+            with error_boundary("membership protocol"):
+                self.wake()
+            self._datagram_waiters.unpark_all()
 
     def _send(self) -> None:
         for datagram in self._machine.datagrams_to_send(now=trio.current_time()):
@@ -173,8 +173,8 @@ class SwimDriver:
             case TellByLink(node, message):
                 await self._links.notify(node, message)
             case MeetByLink(endpoint):
-                await self._meet(endpoint)
-        self.settle()
+                await self._dial_member(endpoint)
+        self.wake()
 
     async def _probe(self, node: str, ping: Ping) -> None:
         response = await self._request(node, ping)
@@ -185,26 +185,28 @@ class SwimDriver:
 
     async def _request(self, node: str, message: object) -> Any:
         try:
-            return await self._links.ask(node, message, LINK_TIME)
+            return await self._links.ask(node, message, LINK_REQUEST_TIMEOUT)
         except PeerError:
             return None
 
-    async def _meet(self, endpoint: Endpoint) -> None:
+    async def _dial_member(self, endpoint: Endpoint) -> None:
         try:
-            node = await self._links.dial_named(endpoint, deadline=trio.current_time() + self._links.limits.dial)
+            node = await self._links.dial_untrusted(
+                endpoint, deadline=trio.current_time() + self._links.limits.dial_timeout
+            )
         except PeerError:
             return
         self._machine.met(node, now=trio.current_time())
 
-    async def _asked(self, call: PeerRequest) -> None:
+    async def _handle_request(self, call: PeerRequest) -> None:
         response = self._machine.receive_request(call.peer, call.message, now=trio.current_time())
         if response is None:
             await call.refuse(NOT_A_DIRECTOR, "not a director")
         else:
             await call.reply(response)
-        self.settle()
+        self.wake()
 
-    async def _told(self, call: PeerRequest) -> None:
+    async def _handle_notice(self, call: PeerRequest) -> None:
         self._machine.receive_notice(call.peer, call.message, now=trio.current_time())
-        self.settle()
+        self.wake()
         await trio.lowlevel.checkpoint()

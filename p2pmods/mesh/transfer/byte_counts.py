@@ -16,17 +16,17 @@ class ByteCounts:
     def __init__(self) -> None:
         self.total = FileTraffic()  # includes peers that were dropped
         self._peers: BoundedDict[str, FileTraffic] = BoundedDict(MAX_PEERS)
-        self._newest: BoundedDict[str, str] = BoundedDict(MAX_PEERS)
+        self._latest_module: BoundedDict[str, str] = BoundedDict(MAX_PEERS)
 
     def add(self, node: str, size: int, files: int = 0, *, module: str = "") -> None:
         """Count `size` bytes of `module` (`PATH@VERSION`) and `files` complete files."""
         if module:
-            self._newest[node] = module
+            self._latest_module[node] = module
         added = FileTraffic(files, size)
         self.total += added
-        self._peers[node] = self.of(node) + added
+        self._peers[node] = self.for_peer(node) + added
 
-    def of(self, node: str) -> FileTraffic:
+    def for_peer(self, node: str) -> FileTraffic:
         """Return the counts for one peer, which are zero if it is unknown."""
         return self._peers.get(node, FileTraffic())
 
@@ -34,6 +34,6 @@ class ByteCounts:
         """Return the peers for which any bytes were counted."""
         return {node for node, traffic in self._peers.items() if traffic.bytes}
 
-    def newest(self, node: str) -> str | None:
+    def latest_module(self, node: str) -> str | None:
         """Return the module version whose bytes were counted most recently for this peer."""
-        return self._newest.get(node)
+        return self._latest_module.get(node)

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final, Protocol, Self
 
 import trio
 
-from p2pmods.protocol.directory.lease import ADVANCING
-from p2pmods.protocol.directory.messages import LARGE
+from p2pmods.protocol.directory.lease import PROGRESS_TTL
+from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
 from p2pmods.store.datadir import fs
 from p2pmods.upstream.sink import TransferListener
 
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from p2pmods.gomod.module import FileKey
-    from p2pmods.mesh.transfer.streaming_gate import Gate
+    from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 
-WINDOW: Final = 256 << 10  # bytes read at once
-START_TIME: Final = 1.5  # seconds that a fetcher has between the grant of its lease and the start of its download
+CHUNK_SIZE: Final = 256 << 10  # bytes read at once
+START_TIMEOUT: Final = 1.5  # seconds that a fetcher has between the grant of its lease and the start of its download
 
 
 class FetchStopped(Exception):
@@ -56,7 +56,7 @@ class IncomingFile(TransferListener):
     def __init__(
         self,
         backing: Backing,
-        gate: Gate,
+        gate: StreamingGate,
         on_progress: Callable[[int, int, float], None] = lambda _size, _shown, _limited: None,
     ) -> None:
         self.gate = gate
@@ -64,21 +64,23 @@ class IncomingFile(TransferListener):
         self._on_progress = on_progress
         self._changed = trio.lowlevel.ParkingLot()
         # Keeps the complete file open, because it is moved into the store while peers are still reading.
-        self._whole: fs.SharedDescriptor | None = None
-        self._stopped: str | None = None
-        self._expected: int | None = None
+        self._complete_file: fs.SharedDescriptor | None = None
+        self._stop_reason: str | None = None
+        self._expected_size: int | None = None
         self._generation = 0  # the number of restarts that discarded bytes
         self._is_complete = False
-        self._is_pausing = False  # whether the source has asked this node to slow down
+        self._is_throttled = False  # whether the source has asked this node to slow down
         gate.watch(self._gate_changed)
 
     def _gate_changed(self) -> None:
-        self._report()
+        self._report_progress()
         self._changed.unpark_all()
 
-    def _report(self) -> None:
-        pause = math.inf if self._is_pausing or self._is_complete else ADVANCING if self.gate.opens_later else 0.0
-        self._on_progress(self.size, self.shown, pause)
+    def _report_progress(self) -> None:
+        pause = (
+            math.inf if self._is_throttled or self._is_complete else PROGRESS_TTL if self.gate.opens_later else 0.0
+        )
+        self._on_progress(self.size, self.visible_size, pause)
 
     @property
     def size(self) -> int:
@@ -86,15 +88,15 @@ class IncomingFile(TransferListener):
         return self._backing.size
 
     @property
-    def shown(self) -> int:
+    def visible_size(self) -> int:
         """The number of received bytes that peers may know about."""
         return self.size if self.gate.is_open else 0
 
     def open(self) -> int | None:
         """Return a new descriptor for the file, or None while the bytes are in memory. Raise StoreError."""
-        return self._backing.open() if self._whole is None else self._whole.again()
+        return self._backing.open() if self._complete_file is None else self._complete_file.dup()
 
-    def reading(self) -> Callable[[int, int], bytes]:
+    def read_function(self) -> Callable[[int, int], bytes]:
         """Return a `read(offset, length)` function.
 
         That function raises FetchStopped after a restart, and StoreError or OSError if reading fails.
@@ -103,61 +105,61 @@ class IncomingFile(TransferListener):
 
         def read(offset: int, length: int) -> bytes:
             self._check(generation)
-            return (self._whole or self._backing).read(offset, length)
+            return (self._complete_file or self._backing).read(offset, length)
 
         return read
 
     def write(self, data: bytes, /) -> None:
         self._backing.write(data)
-        self._is_pausing = False
-        self._report()
+        self._is_throttled = False
+        self._report_progress()
         self._changed.unpark_all()
 
-    def expects(self, length: int | None) -> None:
-        self._expected = length
+    def on_response(self, length: int | None) -> None:
+        self._expected_size = length
         self._changed.unpark_all()
 
-    def comes_from(self, servers: Sequence[str] | None) -> None:
+    def on_servers(self, servers: Sequence[str] | None) -> None:
         self.gate.comes_from(servers)
 
-    def limited(self) -> None:
-        self._is_pausing = True
-        self._report()
+    def on_rate_limited(self) -> None:
+        self._is_throttled = True
+        self._report_progress()
 
     async def is_large(self) -> bool:
         """Wait until it is known whether the file is large enough to be sent in pieces. Raise FetchStopped."""
         await trio.lowlevel.checkpoint()
-        while not (self.gate.is_open and (self._expected is not None or self.size or self._is_complete)):
-            self.gate.want()
+        while not (self.gate.is_open and (self._expected_size is not None or self.size or self._is_complete)):
+            self.gate.note_waiter()
             self._check()
             await self._changed.park()
-        return (self._expected or 0) >= LARGE
+        return (self._expected_size or 0) >= PIECE_THRESHOLD
 
     def restart(self) -> None:
         """Start again from another source. Readers that have already read some bytes cannot continue."""
         if self._backing.size:
             self._generation += 1
-        self._is_complete, self._whole, self._expected = False, None, None
+        self._is_complete, self._complete_file, self._expected_size = False, None, None
         self._backing.restart()
         self.gate.begin()
 
     def finish(self) -> None:
         """Mark the file as complete. Raise StoreError if it cannot be opened."""
         if (descriptor := self._backing.open()) is not None:
-            self._whole = fs.SharedDescriptor(descriptor)
+            self._complete_file = fs.SharedDescriptor(descriptor)
         self._is_complete = True
-        self._report()
+        self._report_progress()
         self._changed.unpark_all()
 
     def stop(self, reason: str) -> None:
         """Abandon the file and fail its readers with `reason`. This does nothing after `finish`."""
         if not self._is_complete:
-            self._stopped = reason
+            self._stop_reason = reason
             self._changed.unpark_all()
 
     def _check(self, generation: int | None = None) -> None:
         """Raise FetchStopped if peers may read no more, or if the download has restarted since `generation`."""
-        if (reason := self._stopped or self.gate.refusal) is not None:
+        if (reason := self._stop_reason or self.gate.refusal) is not None:
             raise FetchStopped(reason)
         if generation not in (None, self._generation):
             raise FetchStopped("download restarted from another source")
@@ -173,7 +175,7 @@ class IncomingFile(TransferListener):
         """
         await trio.lowlevel.checkpoint()  # Yield before the check, so that its result still holds on return.
         while True:
-            self.gate.want()
+            self.gate.note_waiter()
             self._check(generation)
             if self.gate.is_open and (self.size > offset or self._is_complete):
                 return self.size
@@ -205,7 +207,7 @@ class IncomingFileReader:
         size = await self._incoming.wait_beyond(self._offset, self._generation)
         if size <= self._offset:
             raise StopAsyncIteration
-        chunk = self._read(min(WINDOW, size - self._offset))
+        chunk = self._read(min(CHUNK_SIZE, size - self._offset))
         if not chunk:
             raise FetchStopped("file was truncated")
         self._offset += len(chunk)
@@ -244,7 +246,7 @@ class IncomingFiles:
 
         A peer may learn of a lease before the fetcher does.
         """
-        with trio.move_on_after(START_TIME):
+        with trio.move_on_after(START_TIMEOUT):
             while (key, token) not in self._files:
                 await self._added.park()
         return self.get(key, token)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Protocol
 
-from p2pmods.protocol.transfer.messages import PIECE
+from p2pmods.protocol.transfer.messages import PIECE_SIZE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from p2pmods.mesh.transfer.streaming_gate import Gate
+    from p2pmods.mesh.transfer.streaming_gate import StreamingGate
     from p2pmods.store.files.temp import TempFile
 
 
@@ -36,7 +36,7 @@ class PieceBuffer:
     piece. `gate` decides what peers may read from the buffer, and is replaced for each source.
     """
 
-    def __init__(self, storage: PieceStorage, gate: Gate) -> None:
+    def __init__(self, storage: PieceStorage, gate: StreamingGate) -> None:
         self.storage = storage
         self.gate = gate
         self._hashes: dict[int, bytes] = {}  # the SHA-256 of each piece that has arrived
@@ -63,13 +63,13 @@ class PieceBuffer:
 
     def cut_into_pieces(self) -> None:
         """Convert the bytes received in order into pieces."""
-        for piece in range(self._in_order // PIECE):
-            self._hashes[piece] = hashlib.sha256(self.storage.read(piece * PIECE, PIECE)).digest()
+        for piece in range(self._in_order // PIECE_SIZE):
+            self._hashes[piece] = hashlib.sha256(self.storage.read(piece * PIECE_SIZE, PIECE_SIZE)).digest()
 
     def write_piece(self, piece: int, data: bytes, digest: bytes) -> None:
         """Write piece number `piece`, whose SHA-256 is `digest`."""
         self._hashes.pop(piece, None)  # The old content is invalid even if the write fails.
-        self.storage.write_at(piece * PIECE, data)
+        self.storage.write_at(piece * PIECE_SIZE, data)
         self._hashes[piece] = digest
 
     def find(self, hashes: Sequence[bytes], start: int, end: int) -> int:

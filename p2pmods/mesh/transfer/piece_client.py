@@ -12,18 +12,18 @@ from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import MalformedData, PeerError, PeerRefused, StoreError
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.piece_sources import PieceSource, PieceSources
-from p2pmods.protocol.transfer.download import Gathering
-from p2pmods.protocol.transfer.limits import ReceivingLimits
+from p2pmods.protocol.transfer.download import PieceDownloadSession
+from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
-    PIECE,
+    PIECE_SIZE,
+    Announcement,
+    AnnouncementReader,
     Follow,
-    Followed,
+    FollowAck,
     GetPieces,
-    ListGrew,
-    NewsReader,
     ObjectName,
-    PieceNews,
+    PieceHashes,
     Pieces,
 )
 from p2pmods.protocol.transfer.piece_list import PieceList
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
-    from p2pmods.mesh.membership.own_record import OwnRecord
+    from p2pmods.mesh.membership.own_record import NodeRecords
     from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
     from p2pmods.protocol.transfer.piece_picker import PieceRequest
     from p2pmods.protocol.wire.entropy import Entropy
@@ -48,7 +48,7 @@ async def get_pieces(
     request: PieceRequest,
     length: int | None,
     put: Callable[[int, bytes], None],
-    limits: ReceivingLimits,
+    limits: DownloadLimits,
 ) -> None:
     """Request a range of pieces, and call `put(piece, data)` for each one in order.
 
@@ -56,58 +56,58 @@ async def get_pieces(
     Exceptions from `put` propagate.
     """
     wanted = GetPieces(name, request.first, request.count)
-    response = await links.request(request.node, wanted, deadline=trio.current_time() + limits.request)
+    response = await links.request(request.node, wanted, deadline=trio.current_time() + limits.request_timeout)
     try:
         if not isinstance(response.message, Pieces):
             raise PeerError(request.node, "unexpected response to a piece request")
-        await _split(response, request, length, put)
+        await _split_into_pieces(response, request, length, put)
     finally:
         with trio.CancelScope(shield=True):
             await response.discard()  # This is harmless if the body was read completely.
 
 
-async def _split(
-    answer: PeerResponse, request: PieceRequest, length: int | None, put: Callable[[int, bytes], None]
+async def _split_into_pieces(
+    response: PeerResponse, request: PieceRequest, length: int | None, put: Callable[[int, bytes], None]
 ) -> None:
     piece, end, buffer = request.first, request.first + request.count, bytearray()
-    size = _size(piece, length)
-    async for data in answer:
+    size = _piece_size(piece, length)
+    async for data in response:
         buffer += data
         while piece < end and len(buffer) >= size:
             put(piece, bytes(buffer[:size]))
             del buffer[:size]
             piece += 1
-            size = _size(piece, length)
+            size = _piece_size(piece, length)
         if piece == end and buffer:
             raise PeerError(request.node, "sent more data than requested")
     if piece < end:
         raise PeerError(request.node, "sent less data than requested")
 
 
-def _size(piece: int, length: int | None) -> int:
-    return PIECE if length is None else min(PIECE, length - piece * PIECE)
+def _piece_size(piece: int, length: int | None) -> int:
+    return PIECE_SIZE if length is None else min(PIECE_SIZE, length - piece * PIECE_SIZE)
 
 
 async def follow(
     links: Links,
     node: str,
     wanted: Follow,
-    on_news: Callable[[PieceNews], None],
-    limits: ReceivingLimits,
+    on_news: Callable[[Announcement], None],
+    limits: DownloadLimits,
     *,
-    on_begun: Callable[[], None] = lambda: None,
+    on_started: Callable[[], None] = lambda: None,
 ) -> None:
     """Subscribe to a node's piece announcements, and call `on_news` for each one until the node ends the stream.
 
     Raise PeerError or MalformedData. Exceptions from `on_news` propagate.
     """
-    deadline = trio.current_time() + limits.request
+    deadline = trio.current_time() + limits.request_timeout
     response = await retry_while_busy(node, lambda: links.request(node, wanted, deadline=deadline), limits)
     try:
-        if not isinstance(response.message, Followed):
+        if not isinstance(response.message, FollowAck):
             raise MalformedData("response", "unexpected message type")
-        on_begun()
-        reader = NewsReader()
+        on_started()
+        reader = AnnouncementReader()
         async for data in response:
             for news in reader.feed(data):
                 on_news(news)
@@ -118,16 +118,16 @@ async def follow(
 
 
 async def retry_while_busy(
-    node: str, ask: Callable[[], Awaitable[PeerResponse]], limits: ReceivingLimits
+    node: str, ask: Callable[[], Awaitable[PeerResponse]], limits: DownloadLimits
 ) -> PeerResponse:
     """Call `ask`, and retry while the node refuses with BUSY. Raise PeerError if it fails or the node stays busy."""
-    for _ in range(limits.busy_tries):
+    for _ in range(limits.max_busy_tries):
         try:
             return await ask()
         except PeerRefused as error:
             if error.code != BUSY:
                 raise
-        await trio.sleep(limits.busy_pause)
+        await trio.sleep(limits.busy_retry_delay)
     raise PeerError(node, "too busy uploading to other peers")
 
 
@@ -138,20 +138,20 @@ class PieceClient:
         self,
         links: Links,
         piece_sources: PieceSources,
-        own_record: OwnRecord,
+        records: NodeRecords,
         entropy: Entropy,
-        strike: Callable[[str], None],
-        limits: ReceivingLimits | None = None,
+        ban: Callable[[str], None],
+        limits: DownloadLimits | None = None,
     ) -> None:
-        self.limits = limits or ReceivingLimits()
+        self.limits = limits or DownloadLimits()
         self.links = links
         self.piece_sources = piece_sources
-        self.own_record = own_record
+        self.records = records
         self.by_peer = ByteCounts()
         self.entropy = entropy
-        self.strike = strike
+        self.ban = ban
 
-    async def gather(
+    async def download(
         self,
         name: ObjectName,
         sources: Sequence[str],
@@ -168,7 +168,7 @@ class PieceClient:
         Return the ID of the node that is responsible for the list, followed by the senders, with the largest
         contributor last. After a PeerError or StoreError, `buffer` keeps its pieces for another attempt.
         """
-        return await _PieceTransfer(self, name, buffer, received, signer).gather(sources)
+        return await _PieceTransfer(self, name, buffer, received, signer).download(sources)
 
 
 class _PieceTransfer:
@@ -176,29 +176,29 @@ class _PieceTransfer:
 
     def __init__(
         self,
-        node: PieceClient,
+        client: PieceClient,
         name: ObjectName,
         buffer: PieceBuffer,
         received: Callable[[int], None],
         signer: bytes | None,
     ) -> None:
-        self._node = node
-        self._limits = node.limits
+        self._client = client
+        self._limits = client.limits
         self._name = name
         self._buffer = buffer
         self._list = PieceList(name, signer)
-        self._machine = Gathering(
-            node.links.node_id, self._list, buffer, received, node.own_record.know, node.entropy, node.limits
+        self._machine = PieceDownloadSession(
+            client.links.node_id, self._list, buffer, received, client.records.learn, client.entropy, client.limits
         )
-        self._download = self._machine.download
+        self._download = self._machine.picker
         self._source = PieceSource(self._machine.offer, buffer.storage.read, buffer.gate, on_follower=self._add)
-        self._neighbours: dict[str, trio.CancelScope] = {}
+        self._followed: dict[str, trio.CancelScope] = {}
         self._scopes: dict[int, trio.CancelScope] = {}  # the cancel scope of each request in flight
         self._changed = trio.lowlevel.ParkingLot()
         self._failure: Exception | None = None
 
-    async def gather(self, sources: Sequence[str]) -> list[str]:
-        self._node.piece_sources.add(self._source)
+    async def download(self, sources: Sequence[str]) -> list[str]:
+        self._client.piece_sources.add(self._source)
         for node in sources:
             self._machine.add(node)
         try:
@@ -215,17 +215,17 @@ class _PieceTransfer:
             self._source.stop("download stopped")
             raise
         responsible = self._machine.responsible()
-        senders = self._download.givers() or [responsible]
+        senders = self._download.providers() or [responsible]
         for sender in senders[:1]:
-            self._node.by_peer.add(sender, 0, files=1)
+            self._client.by_peer.add(sender, 0, files=1)
         return [responsible, *reversed(senders)]
 
     def _finish(self) -> None:
         """Keep sharing the complete object, even after its file is moved."""
         assert self._list.length is not None
         self._buffer.finish(self._list.length)
-        self._source.is_needed = False
-        self._source.hold(self._buffer.storage.open())
+        self._source.is_arriving = False
+        self._source.use_descriptor(self._buffer.storage.open())
         self._source.changed()
 
     async def _request_pieces(self, tasks: Tasks) -> None:
@@ -233,8 +233,8 @@ class _PieceTransfer:
         while self._failure is None and not self._download.is_complete:
             now = trio.current_time()
             for node in self._machine.to_follow():
-                self._neighbours[node] = trio.CancelScope()
-                tasks.start_soon(self._run_neighbour, node)
+                self._followed[node] = trio.CancelScope()
+                tasks.start_soon(self._follow, node)
             for request in self._machine.requests(now=now):
                 self._scopes[id(request)] = trio.CancelScope()  # The request may be canceled before its task starts.
                 tasks.start_soon(self._get, request)
@@ -251,32 +251,32 @@ class _PieceTransfer:
         self._machine.add(node)
         self._changed.unpark_all()
 
-    def _drop_neighbour(self, node: str) -> None:
+    def _unfollow(self, node: str) -> None:
         """Stop following a node that has nothing more to offer."""
-        if node in self._neighbours:
-            self._neighbours[node].cancel()
+        if node in self._followed:
+            self._followed[node].cancel()
 
-    async def _run_neighbour(self, node: str) -> None:
-        wanted = Follow(self._name, len(self._list.hashes), self._node.own_record.record.raw)
+    async def _follow(self, node: str) -> None:
+        wanted = Follow(self._name, len(self._list.hashes), self._client.records.record.raw)
         on_news, on_started = partial(self._receive_news, node), partial(self._download.joined, node)
         try:
-            with self._neighbours[node]:
-                await follow(self._node.links, node, wanted, on_news, self._limits, on_begun=on_started)
+            with self._followed[node]:
+                await follow(self._client.links, node, wanted, on_news, self._limits, on_started=on_started)
         except MalformedData as error:
             log.info("invalid piece announcement from peer", peer=node, reason=str(error))
-            self._node.strike(node)
+            self._client.ban(node)
         except PeerError as error:
             log.debug("peer stopped serving pieces", peer=node, reason=str(error))
         except StoreError as error:
             self._fail(error)
         finally:
             self._machine.left(node)
-            del self._neighbours[node]
+            del self._followed[node]
             self._changed.unpark_all()
 
-    def _receive_news(self, node: str, news: PieceNews) -> None:
-        self._machine.heard(node, news)
-        if isinstance(news, ListGrew):
+    def _receive_news(self, node: str, news: Announcement) -> None:
+        self._machine.receive_announcement(node, news)
+        if isinstance(news, PieceHashes):
             self._source.changed()
         self._changed.unpark_all()
 
@@ -286,15 +286,15 @@ class _PieceTransfer:
         try:
             with self._scopes[id(request)]:
                 put = partial(self._receive_piece, request.node)
-                await get_pieces(self._node.links, self._name, request, self._list.length, put, self._limits)
+                await get_pieces(self._client.links, self._name, request, self._list.length, put, self._limits)
         except PeerRefused as error:
             if error.code == BUSY:
                 self._download.busy(request.node, now=trio.current_time())
             else:
-                self._drop_neighbour(request.node)
+                self._unfollow(request.node)
         except PeerError as error:
             log.debug("piece request failed", peer=request.node, reason=str(error))
-            self._drop_neighbour(request.node)
+            self._unfollow(request.node)
         except StoreError as error:
             self._fail(error)
         finally:
@@ -312,9 +312,9 @@ class _PieceTransfer:
                 object=self._name.path,
                 piece=piece,
             )
-            self._node.strike(node)
+            self._client.ban(node)
             raise PeerError(node, "sent a piece with a checksum mismatch") from error
-        self._node.by_peer.add(node, len(data), module=f"{self._name.path}@{self._name.version}")
+        self._client.by_peer.add(node, len(data), module=f"{self._name.path}@{self._name.version}")
         for request in redundant:
             self._scopes[id(request)].cancel()
         self._publish()

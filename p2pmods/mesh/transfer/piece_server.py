@@ -14,19 +14,19 @@ from p2pmods.mesh.transfer.incoming_files import FetchStopped
 from p2pmods.mesh.transfer.piece_client import follow
 from p2pmods.mesh.transfer.piece_sources import PieceLists, PieceSource, PieceSourceStopped
 from p2pmods.protocol.identity.records import open_record
-from p2pmods.protocol.transfer.limits import GivingLimits, ReceivingLimits
+from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
     NOT_HELD,
     STOPPED,
+    Announcement,
     Follow,
-    Followed,
+    FollowAck,
     GetPieces,
-    PieceNews,
     Pieces,
-    pack_news,
+    pack_announcement,
 )
-from p2pmods.protocol.transfer.offer import TOGETHER
+from p2pmods.protocol.transfer.offer import ANNOUNCE_DELAY
 from p2pmods.protocol.transfer.upload_slots import UploadSlots
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
-    from p2pmods.mesh.membership.own_record import OwnRecord
+    from p2pmods.mesh.membership.own_record import NodeRecords
     from p2pmods.mesh.transfer.sender import FileSender
 
 
@@ -53,18 +53,18 @@ class PieceServer:
         links: Links,
         sender: FileSender,
         piece_lists: PieceLists,
-        own_record: OwnRecord,
-        strike: Callable[[str], None],
-        limits: GivingLimits | None = None,
-        receiving: ReceivingLimits | None = None,
+        records: NodeRecords,
+        ban: Callable[[str], None],
+        limits: UploadLimits | None = None,
+        download_limits: DownloadLimits | None = None,
     ) -> None:
-        self._limits = limits or GivingLimits()
-        self._receiving = receiving or ReceivingLimits()
+        self._limits = limits or UploadLimits()
+        self._download_limits = download_limits or DownloadLimits()
         self._links = links
         self._sender = sender
         self._piece_lists = piece_lists
-        self._own_record = own_record
-        self._strike = strike
+        self._records = records
+        self._ban = ban
         self._slots = UploadSlots[trio.Event](self._limits)
 
     def serve(self) -> None:
@@ -82,9 +82,9 @@ class PieceServer:
         except P2pmodsError as error:
             await call.refuse(NOT_HELD, str(error))
             return
-        if await self._sender.refuse_if_not_giving(call):
+        if await self._sender.refuse_if_not_uploading(call):
             return
-        source = await self._piece_lists.source_of(request.name, key)
+        source = await self._piece_lists.find_or_create(request.name, key)
         if source is None:
             await call.refuse(NOT_HELD, "not available")
             return
@@ -93,9 +93,9 @@ class PieceServer:
 
     async def _serve_follower(self, call: PeerRequest, source: PieceSource, key: FileKey) -> None:
         offer = source.offer
-        if not offer.follow(call.peer, call.message, self._limits.followers, now=trio.current_time()):
-            await call.reply_stream(Followed())
-            await _tell(call, offer.others(call.peer))
+        if not offer.follow(call.peer, call.message, self._limits.max_followers, now=trio.current_time()):
+            await call.reply_stream(FollowAck())
+            await _send_news(call, offer.referrals(call.peer))
             await call.end()
             return
         try:
@@ -113,18 +113,18 @@ class PieceServer:
             source.stop_if_deleted()
             if sent:
                 self._sender.by_peer.add(call.peer, 0, files=1)
-                self._sender.on_given(call.peer, key, sent, 1)
+                self._sender.on_uploaded(call.peer, key, sent, 1)
 
     async def _send_updates(self, call: PeerRequest, source: PieceSource) -> None:
         """Send piece announcements until the source stops."""
         try:
-            await call.reply_stream(Followed())
+            await call.reply_stream(FollowAck())
             while True:
                 if news := source.news(call.peer):
-                    await _tell(call, news)
+                    await _send_news(call, news)
                 else:
                     await source.wait()
-                    await trio.sleep(TOGETHER)
+                    await trio.sleep(ANNOUNCE_DELAY)
         except PieceSourceStopped as error:
             await call.refuse(STOPPED, str(error))
 
@@ -132,17 +132,17 @@ class PieceServer:
         """Answer a GetPieces request."""
         wanted: GetPieces = call.message
         source = self._piece_lists.piece_sources.find(wanted.name)
-        if source is None or not source.has_shown(call.peer, wanted):
+        if source is None or not source.has_announced(call.peer, wanted):
             await call.refuse(NOT_HELD, "not available")
             return
-        if await self._sender.refuse_if_not_giving(call):
+        if await self._sender.refuse_if_not_uploading(call):
             return
         if not self._slots.may_enter(call.peer):
             await call.refuse(BUSY, "too many uploads in progress")
             return
         try:
             async with self._slot(call.peer):
-                with trio.fail_after(self._limits.sending):
+                with trio.fail_after(self._limits.send_timeout):
                     await self._send(call, source, wanted)
         except (PieceSourceStopped, FetchStopped, StoreError, OSError) as error:
             await call.refuse(STOPPED, str(error))
@@ -166,7 +166,7 @@ class PieceServer:
         await call.reply_stream(Pieces())
         for piece in range(wanted.first, wanted.first + wanted.count):
             data = source.read(piece)
-            await self._sender.rate_cap.take(len(data))
+            await self._sender.rate_limiter.acquire(len(data))
             await call.send(data)
             source.offer.sent(call.peer, piece, len(data), now=trio.current_time())
             if source.offer.distribution is not None:
@@ -177,20 +177,20 @@ class PieceServer:
     async def _follow_back(self, source: PieceSource, node: str) -> None:
         """Learn which pieces a follower has. A follower that does not announce any still gets its share."""
 
-        def on_news(news: PieceNews) -> None:
-            source.offer.holds(node, news, now=trio.current_time())
+        def on_news(news: Announcement) -> None:
+            source.offer.follower_announced(node, news, now=trio.current_time())
             source.changed()
 
-        wanted = Follow(source.name, len(source.pieces.hashes), self._own_record.record.raw)
+        wanted = Follow(source.name, len(source.pieces.hashes), self._records.record.raw)
         try:
-            await follow(self._links, node, wanted, on_news, self._receiving)
+            await follow(self._links, node, wanted, on_news, self._download_limits)
         except MalformedData as error:
             log.info("invalid piece announcement from peer", peer=node, reason=str(error))
-            self._strike(node)
+            self._ban(node)
         except PeerError as error:
             log.debug("failed to get piece announcements from peer", peer=node, reason=str(error))
 
 
-async def _tell(call: PeerRequest, news: list[PieceNews]) -> None:
+async def _send_news(call: PeerRequest, news: list[Announcement]) -> None:
     if news:
-        await call.send(b"".join(map(pack_news, news)))
+        await call.send(b"".join(map(pack_announcement, news)))

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from p2pmods.concurrency.supervision import border, open_tasks
+from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.errors import StoreError
 from p2pmods.mesh.transfer.incoming_files import FetchStopped, IncomingFile, IncomingFiles
 from p2pmods.mesh.transfer.sender import FilesForPeers, OpenFile, find_incoming, open_verified
-from p2pmods.mesh.transfer.streaming_gate import Gate
+from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.transfer.distribution import PieceDistribution
-from p2pmods.protocol.transfer.messages import PIECE, GetPieces, ObjectName, PieceNews
+from p2pmods.protocol.transfer.messages import PIECE_SIZE, Announcement, GetPieces, ObjectName
 from p2pmods.protocol.transfer.offer import PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.store.datadir import fs
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_SOURCES: Final = 64
-LINGER: Final = 30.0  # seconds without followers after which a source may be dropped
+IDLE_TIMEOUT: Final = 30.0  # seconds without followers after which a source may be dropped
 
 
 class PieceSourceStopped(Exception):
@@ -52,19 +52,19 @@ class PieceSource:
         self,
         offer: PieceOffer,
         read_at: Callable[[int, int], bytes],
-        gate: Gate,
+        gate: StreamingGate,
         *,
         on_follower: Callable[[str], None] = lambda _node: None,
     ) -> None:
         self.offer = offer
         self.pieces = offer.pieces
         self.last_used = trio.current_time()
-        self.is_needed = True  # whether the object is still arriving
+        self.is_arriving = True  # whether the object is still arriving
         self.on_follower = on_follower
         self._read_at: Callable[[int, int], bytes] | None = read_at
         self._gate = gate
         self._descriptor: int | None = None
-        self._stopped: str | None = None
+        self._stop_reason: str | None = None
         self._news = trio.lowlevel.ParkingLot()
         gate.watch(self.changed)
 
@@ -78,17 +78,17 @@ class PieceSource:
 
     @property
     def _reason(self) -> str | None:
-        return self._stopped or self._gate.refusal
+        return self._stop_reason or self._gate.refusal
 
     def grew(self) -> None:
         """Announce that the piece list has grown, and that all of its pieces are available."""
         self.offer.grew(now=trio.current_time())
         self.changed()
 
-    def news(self, node: str) -> list[PieceNews]:
+    def news(self, node: str) -> list[Announcement]:
         """Return the pending announcements for a follower. Raise PieceSourceStopped."""
         self.check()
-        return self.offer.news(node, is_open=self._gate.is_open, now=trio.current_time())
+        return self.offer.announcements(node, is_open=self._gate.is_open, now=trio.current_time())
 
     def changed(self) -> None:
         """Wake the followers' tasks, because there may be something to announce."""
@@ -96,7 +96,7 @@ class PieceSource:
 
     def stop(self, reason: str) -> None:
         """Stop uploading, and notify the followers. This is idempotent."""
-        self._stopped = self._stopped or reason
+        self._stop_reason = self._stop_reason or reason
         self._read_at = None  # It may keep a file open.
         self.close()
         self.changed()
@@ -113,7 +113,7 @@ class PieceSource:
         if (reason := self._reason) is not None:
             raise PieceSourceStopped(reason)
 
-    def has_shown(self, node: str, wanted: GetPieces) -> bool:
+    def has_announced(self, node: str, wanted: GetPieces) -> bool:
         """Return whether `node` is a follower to which all of the requested pieces have been announced."""
         return self._gate.is_open and self.offer.has_shown(node, wanted, now=trio.current_time())
 
@@ -123,18 +123,18 @@ class PieceSource:
         if not self._gate.is_open:
             raise PieceSourceStopped("not available yet")
         if self._descriptor is not None:
-            return fs.pread(self._descriptor, piece * PIECE, PIECE)
+            return fs.pread(self._descriptor, piece * PIECE_SIZE, PIECE_SIZE)
         assert self._read_at is not None
-        return self._read_at(piece * PIECE, PIECE)
+        return self._read_at(piece * PIECE_SIZE, PIECE_SIZE)
 
-    def hold(self, descriptor: int | None) -> None:
+    def use_descriptor(self, descriptor: int | None) -> None:
         """Read the complete file from `descriptor` from now on, even if it is moved.
 
         Take ownership of `descriptor`.
         """
         self.close()
         self._descriptor = descriptor
-        if self._stopped is not None:
+        if self._stop_reason is not None:
             self.close()
         self.stop_if_deleted()
 
@@ -173,10 +173,10 @@ class PieceSources:
 
     def sweep(self) -> None:
         """Drop stopped sources, and unused ones after IDLE_TIMEOUT or whenever there are more than MAX_SOURCES."""
-        idle = trio.current_time() - LINGER
+        idle = trio.current_time() - IDLE_TIMEOUT
         for name, source in list(self._sources.items()):
             source.stop_if_deleted()
-            unused = not source.is_needed and not source.offer.is_followed
+            unused = not source.is_arriving and not source.offer.is_followed
             if source.is_stopped or (unused and (source.last_used < idle or len(self._sources) > MAX_SOURCES)):
                 self.remove(name, "no longer offered")
 
@@ -186,8 +186,8 @@ class PieceSources:
             self.remove(name, "the node is shutting down")
 
 
-AHEAD: Final = 64  # pieces of a stored file that are hashed in one batch
-SWEEP: Final = 20.0  # seconds between checks for unused sources
+HASH_BATCH_SIZE: Final = 64  # pieces of a stored file that are hashed in one batch
+SWEEP_INTERVAL: Final = 20.0  # seconds between checks for unused sources
 
 
 class PieceLists:
@@ -216,12 +216,12 @@ class PieceLists:
             async with open_tasks() as self._nursery:
                 task_status.started()
                 while True:
-                    await trio.sleep(SWEEP)
+                    await trio.sleep(SWEEP_INTERVAL)
                     self.piece_sources.sweep()
         finally:
             self.piece_sources.close()
 
-    async def source_of(self, name: ObjectName, key: FileKey) -> PieceSource | None:
+    async def find_or_create(self, name: ObjectName, key: FileKey) -> PieceSource | None:
         """Return the object's source, creating it if necessary, or None if this node does not have the object."""
         source = self.piece_sources.find(name)
         if source is not None:
@@ -238,7 +238,7 @@ class PieceLists:
             return None
         existing = self.piece_sources.find(name)
         if existing is None:
-            return self._add_held(name, file)
+            return self._add_stored(name, file)
         file.close()
         return existing
 
@@ -246,7 +246,7 @@ class PieceLists:
         return PieceOffer(PieceList(name, public_bytes(self._signing_key)), self._signing_key, distribution)
 
     def _add_incoming(self, name: ObjectName, incoming: IncomingFile) -> PieceSource:
-        source = PieceSource(self._new_offer(name, PieceDistribution()), incoming.reading(), incoming.gate)
+        source = PieceSource(self._new_offer(name, PieceDistribution()), incoming.read_function(), incoming.gate)
         self.piece_sources.add(source)
         self._nursery.start_soon(_make_list, source, self._hash_incoming, incoming)
         return source
@@ -260,45 +260,45 @@ class PieceLists:
                 async for data in reader:
                     size += len(data)
                     rest += data
-                    while len(rest) >= PIECE:
-                        source.pieces.append(hashlib.sha256(rest[:PIECE]).digest())
-                        rest = rest[PIECE:]
+                    while len(rest) >= PIECE_SIZE:
+                        source.pieces.append(hashlib.sha256(rest[:PIECE_SIZE]).digest())
+                        rest = rest[PIECE_SIZE:]
                     source.grew()
-            source.hold(incoming.open())  # Open the file before it is moved into the store.
+            source.use_descriptor(incoming.open())  # Open the file before it is moved into the store.
         except (FetchStopped, StoreError) as error:
             source.stop(str(error))
             return
         if rest:
             source.pieces.append(hashlib.sha256(rest).digest())
         source.pieces.finish(size)
-        source.is_needed = False
+        source.is_arriving = False
         source.grew()
 
-    def _add_held(self, name: ObjectName, file: OpenFile) -> PieceSource:
+    def _add_stored(self, name: ObjectName, file: OpenFile) -> PieceSource:
         source = PieceSource(
             self._new_offer(name),
             lambda at, length: file.read(at, min(length, file.size - at)),
-            Gate.of_verified(name.path, self._policy),
+            StreamingGate.for_verified_file(name.path, self._policy),
         )
         self.piece_sources.add(source)
-        self._nursery.start_soon(_make_list, source, self._hash_held, file)
+        self._nursery.start_soon(_make_list, source, self._hash_stored, file)
         return source
 
-    async def _hash_held(self, source: PieceSource, file: OpenFile) -> None:
+    async def _hash_stored(self, source: PieceSource, file: OpenFile) -> None:
         """Compute the piece list of a stored file, and keep the file open until the source stops."""
 
         def hash_batch(offset: int) -> list[bytes]:
-            starts = range(offset, min(file.size, offset + AHEAD * PIECE), PIECE)
-            return [hashlib.sha256(file.read(at, min(PIECE, file.size - at))).digest() for at in starts]
+            starts = range(offset, min(file.size, offset + HASH_BATCH_SIZE * PIECE_SIZE), PIECE_SIZE)
+            return [hashlib.sha256(file.read(at, min(PIECE_SIZE, file.size - at))).digest() for at in starts]
 
         with file:
             try:
-                for offset in range(0, file.size, AHEAD * PIECE):
+                for offset in range(0, file.size, HASH_BATCH_SIZE * PIECE_SIZE):
                     for digest in await trio.to_thread.run_sync(hash_batch, offset):
                         source.pieces.append(digest)
                     source.grew()
                 source.pieces.finish(file.size)
-                source.is_needed = False
+                source.is_arriving = False
                 source.grew()
                 while True:
                     await source.wait()
@@ -308,7 +308,7 @@ class PieceLists:
 
 async def _make_list(source: PieceSource, work: Callable[[PieceSource, T], Awaitable[None]], content: T) -> None:
     """Run `work`, and stop the source if it fails. Otherwise, its followers would wait forever."""
-    with border("piece hashing") as boundary:
+    with error_boundary("piece hashing") as boundary:
         await work(source, content)
-    if boundary.fault is not None:
+    if boundary.internal_error is not None:
         source.stop("failed to read the file")

@@ -10,10 +10,10 @@ import trio
 
 from p2pmods.errors import PeerError, PeerNotReached, PeerRefused
 from p2pmods.mesh.transfer.piece_client import PieceClient, retry_while_busy
-from p2pmods.mesh.transfer.slow_transfer import unclaimed
-from p2pmods.protocol.directory.messages import LARGE, BeingFetched, Holder
-from p2pmods.protocol.identity.key import public_of_id
-from p2pmods.protocol.transfer.messages import IN_PIECES, KINDS, MAX_SMALL_BODY, FileHead, GetFile, ObjectName
+from p2pmods.mesh.transfer.slow_transfer import abort_if_slow
+from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, ActiveDownload, Holder
+from p2pmods.protocol.identity.key import public_key_from_id
+from p2pmods.protocol.transfer.messages import IN_PIECES, KINDS, MAX_METADATA_BODY, FileHead, GetFile, ObjectName
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
     from p2pmods.mesh.transfer.relay import ZipRelay
     from p2pmods.protocol.directory.slow_peer import ReceiveRate
-    from p2pmods.protocol.transfer.limits import ReceivingLimits
+    from p2pmods.protocol.transfer.limits import DownloadLimits
 
 
 class ByteSink(Protocol):
@@ -60,25 +60,25 @@ class ZipReceiver:
         Return the IDs of the senders. The first one is to blame if the zip turns out to be wrong. Raise PeerError if
         the download is incomplete, and StoreError if it cannot be written.
         """
-        chosen = most_held(holders)
-        if chosen and chosen[0].size >= LARGE and not self._need_relay(chosen):
+        chosen = holders_of_most_common(holders)
+        if chosen and chosen[0].size >= PIECE_THRESHOLD and not self._need_relay(chosen):
             name = ObjectName(key.module.path, key.module.version, chosen[0].sha256, None)
             try:
-                with self._judged(received, "") as count:
-                    return await self._piece_client.gather(name, [holder.node for holder in chosen], buffer, count)
+                with self._track_progress(received, "") as count:
+                    return await self._piece_client.download(name, [holder.node for holder in chosen], buffer, count)
             except PeerError:
                 if not self._need_relay(chosen):  # Only a failed attempt reveals that they are unreachable.
                     raise
-        return await self._from_each_holder(key, chosen[: self._limits.holders], buffer, received)
+        return await self._from_each_holder(key, chosen[: self._limits.max_providers], buffer, received)
 
-    def _judged(
+    def _track_progress(
         self, received: Callable[[int], None] | None, node: str, *, is_growing: bool = False
     ) -> AbstractContextManager[Callable[[int], None]]:
         """Return a context that yields the progress callback.
 
         Without a claim, it enforces the slow-peer rule itself.
         """
-        return unclaimed(self._rate, node, is_growing=is_growing) if received is None else nullcontext(received)
+        return abort_if_slow(self._rate, node, is_growing=is_growing) if received is None else nullcontext(received)
 
     def _need_relay(self, holders: list[Holder]) -> bool:
         """Return whether all of the providers are unreachable, so that a director must relay the whole file."""
@@ -105,30 +105,30 @@ class ZipReceiver:
         raise failure
 
     async def from_fetcher(
-        self, key: FileKey, fetch: BeingFetched, buffer: PieceBuffer, received: Callable[[int], None]
+        self, key: FileKey, fetch: ActiveDownload, buffer: PieceBuffer, received: Callable[[int], None]
     ) -> list[str]:
         """Download a file while its fetcher is still receiving it. Raise PeerError or StoreError.
 
         A large file continues in pieces, which all of the nodes downloading it share with each other.
         """
         needs_relay = self._relay.is_needed(fetch.fetcher)
-        if needs_relay or (fetch.received < LARGE and not buffer.has_pieces):
+        if needs_relay or (fetch.received < PIECE_THRESHOLD and not buffer.has_pieces):
             sender = await self._whole_from_fetcher(key, fetch, buffer, received)
             if sender is not None:
                 return [sender]
         name = ObjectName(key.module.path, key.module.version, None, fetch.token)
-        signer = public_of_id(fetch.fetcher)
-        return await self._piece_client.gather(name, [fetch.fetcher], buffer, received, signer=signer)
+        signer = public_key_from_id(fetch.fetcher)
+        return await self._piece_client.download(name, [fetch.fetcher], buffer, received, signer=signer)
 
     async def _whole_from_fetcher(
-        self, key: FileKey, fetch: BeingFetched, buffer: PieceBuffer, received: Callable[[int], None]
+        self, key: FileKey, fetch: ActiveDownload, buffer: PieceBuffer, received: Callable[[int], None]
     ) -> str | None:
         """Download the whole file from its fetcher. Return the sender's ID, or None if the file is large."""
         buffer.restart()
         path, version, kind = key.module.path, key.module.version, KINDS.index(key.kind)
         wanted = GetFile(path, version, kind, 0, token=fetch.token, in_pieces=True)
         try:
-            sender = await self._receive(fetch.fetcher, wanted, buffer, received, most=LARGE)
+            sender = await self._receive(fetch.fetcher, wanted, buffer, received, stop_after=PIECE_THRESHOLD)
         except PeerRefused as error:
             if error.code == IN_PIECES and error.node_id == fetch.fetcher:
                 return None
@@ -137,7 +137,7 @@ class ZipReceiver:
             buffer.cut_into_pieces()
         return sender
 
-    async def whole(self, key: FileKey, source: Holder | BeingFetched, sink: ByteSink) -> str:
+    async def download_whole(self, key: FileKey, source: Holder | ActiveDownload, sink: ByteSink) -> str:
         """Download a file in order from exactly this provider or fetcher, and return its ID. Raise PeerError."""
         path, version, kind = key.module.path, key.module.version, KINDS.index(key.kind)
         if isinstance(source, Holder):
@@ -149,32 +149,32 @@ class ZipReceiver:
 
     async def _receive(
         self,
-        asked: str,
+        target: str,
         wanted: GetFile,
         sink: ByteSink,
         received: Callable[[int], None] | None,
         *,
-        most: float = math.inf,
+        stop_after: float = math.inf,
         is_direct: bool = False,
     ) -> str | None:
         """Download a file.
 
         Return the sender's ID, or None after stopping at `stop_after` bytes to switch to pieces.
         """
-        response = await self._ask(asked, wanted, is_direct=is_direct)
+        response = await self._ask(target, wanted, is_direct=is_direct)
         head, node = response.message, response.node_id
-        if not isinstance(head, FileHead) or not _is_wanted(head, wanted, may_grow=node != asked):
+        if not isinstance(head, FileHead) or not _is_wanted(head, wanted, may_grow=node != target):
             await response.discard()
             raise PeerError(node, "sent a different file than requested")
         module = f"{wanted.path}@{wanted.version}"
-        most = most if node == asked else math.inf
-        with self._judged(received, node, is_growing=wanted.token is not None) as count:
-            is_whole = await read_file(response, sink, self.by_peer, module, count, self._limits, most)
+        stop_after = stop_after if node == target else math.inf
+        with self._track_progress(received, node, is_growing=wanted.token is not None) as count:
+            is_whole = await read_file(response, sink, self.by_peer, module, count, self._limits, stop_after)
         return node if is_whole else None
 
     async def _ask(self, node: str, wanted: GetFile, *, is_direct: bool) -> PeerResponse:
         """Send the request, retrying while the node is busy. Use a relay if the node is unreachable."""
-        deadline = trio.current_time() + self._limits.request
+        deadline = trio.current_time() + self._limits.request_timeout
         use_relay = not is_direct and self._relay.is_needed(node)
 
         async def ask() -> PeerResponse:
@@ -192,30 +192,30 @@ class ZipReceiver:
 
 
 async def read_file(
-    answer: PeerResponse,
+    response: PeerResponse,
     sink: ByteSink,
     by_peer: ByteCounts,
     module: str,
     received: Callable[[int], None],
-    limits: ReceivingLimits,
-    most: float = math.inf,
+    limits: DownloadLimits,
+    stop_after: float = math.inf,
 ) -> bool:
     """Write the body that follows a FileHead to `sink`.
 
     Return False if it stopped early after `stop_after` bytes. Raise PeerError if the body is interrupted or has the
     wrong length.
     """
-    node, length = answer.node_id, answer.message.length
-    max_size = limits.size if length is None else length
-    async for chunk in answer:
+    node, length = response.node_id, response.message.length
+    max_size = limits.max_size if length is None else length
+    async for chunk in response:
         if sink.size + len(chunk) > max_size:
-            await answer.discard()
+            await response.discard()
             raise PeerError(node, f"response exceeds {max_size} bytes")
         sink.write(chunk)
         by_peer.add(node, len(chunk), module=module)
         received(len(chunk))
-        if sink.size >= most:
-            await answer.discard()
+        if sink.size >= stop_after:
+            await response.discard()
             return False
     if length is not None and sink.size != length:
         raise PeerError(node, f"wrong length: got {sink.size} bytes, expected {length}")
@@ -228,7 +228,7 @@ def _is_wanted(head: FileHead, wanted: GetFile, *, may_grow: bool) -> bool:
     return wanted.sha256 in (None, head.sha256) or (may_grow and head.sha256 is None)
 
 
-def most_held(holders: Iterable[Holder]) -> list[Holder]:
+def holders_of_most_common(holders: Iterable[Holder]) -> list[Holder]:
     """Return the providers of the most common object. Bytes of different objects must never be mixed."""
     by_object: dict[tuple[bytes, int], list[Holder]] = {}
     for holder in holders:
@@ -236,12 +236,12 @@ def most_held(holders: Iterable[Holder]) -> list[Holder]:
     return max(by_object.values(), key=len, default=[])
 
 
-async def read_small(answer: PeerResponse) -> bytes:
+async def read_metadata(response: PeerResponse) -> bytes:
     """Read the body of a metadata response. Raise PeerError if it is too long or is interrupted."""
     data = b""
-    async for chunk in answer:
+    async for chunk in response:
         data += chunk
-        if len(data) > MAX_SMALL_BODY:
-            await answer.discard()
-            raise PeerError(answer.node_id, f"metadata response exceeds {MAX_SMALL_BODY} bytes")
+        if len(data) > MAX_METADATA_BODY:
+            await response.discard()
+            raise PeerError(response.node_id, f"metadata response exceeds {MAX_METADATA_BODY} bytes")
     return data

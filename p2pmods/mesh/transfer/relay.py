@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Protocol
 import structlog
 import trio
 
-from p2pmods.concurrency.supervision import border
+from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.errors import P2pmodsError, PeerError, PeerRefused
 from p2pmods.gomod.h1 import h1_text
 from p2pmods.mesh.messages import FetchFor, FindFor
-from p2pmods.protocol.directory.messages import BeingFetched, Holder
-from p2pmods.protocol.transfer.limits import GivingLimits
+from p2pmods.protocol.directory.messages import ActiveDownload, Holder
+from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import BUSY, NOT_HELD, TOKEN_SIZE, ZIP, GetFile
 
 if TYPE_CHECKING:
@@ -44,16 +44,16 @@ class RelayJob:
     """A download on behalf of other nodes. Once `started` is set, they can read the growing zip using `token`."""
 
     token: bytes
-    begun: trio.Event = field(default_factory=trio.Event)
+    started: trio.Event = field(default_factory=trio.Event)
 
 
-class Bring(Protocol):
+class RelayDownload(Protocol):
     """A callback that downloads a zip from one peer, verifies it and stores it, while sharing it under `job.token`.
 
     It raises P2pmodsError on failure.
     """
 
-    async def __call__(self, key: FileKey, source: Holder | BeingFetched, job: RelayJob) -> None: ...
+    async def __call__(self, key: FileKey, source: Holder | ActiveDownload, job: RelayJob) -> None: ...
 
 
 class ZipRelay:
@@ -70,23 +70,23 @@ class ZipRelay:
         policy: SharingPolicy,
         peer_files: FilesForPeers,
         sender: FileSender,
-        limits: GivingLimits | None = None,
+        limits: UploadLimits | None = None,
     ) -> None:
-        self._limits = limits or GivingLimits()
-        self.bring: Bring | None = None
-        self.find: Callable[[FileKey, str], Awaitable[None]] | None = None
+        self._limits = limits or UploadLimits()
+        self.download: RelayDownload | None = None
+        self.download_by_hash: Callable[[FileKey, str], Awaitable[None]] | None = None
         # Each hash maps to one lock, so that a file that many peers request is downloaded once.
-        self._finding = [trio.Lock() for _ in range(self._limits.relayed)]
+        self._hash_locks = [trio.Lock() for _ in range(self._limits.max_relayed)]
         self._links = links
         self._introductions = introductions
         self._policy = policy
         self._peer_files = peer_files
         self._sender = sender
-        self._under_way: dict[tuple[FileKey, bytes], RelayJob] = {}
-        self._of_peer: Counter[str] = Counter()
+        self._in_flight: dict[tuple[FileKey, bytes], RelayJob] = {}
+        self._jobs_per_peer: Counter[str] = Counter()
         self._nursery: trio.Nursery | None = None
-        links.on(FetchFor, self._asked)
-        links.on(FindFor, self._asked_by_hash)
+        links.on(FetchFor, self._handle_fetch_for)
+        links.on(FindFor, self._handle_find_for)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         async with trio.open_nursery() as nursery:
@@ -99,7 +99,7 @@ class ZipRelay:
 
     def is_needed(self, node: str) -> bool:
         """Return whether this node and `node` recently failed to connect to each other."""
-        return node in self._introductions.unreachable()
+        return node in self._introductions.relay_only_nodes()
 
     async def ask(self, node: str, wanted: GetFile, *, deadline: float) -> PeerResponse:
         """Request a file from `node` through a director.
@@ -108,7 +108,7 @@ class ZipRelay:
         """
         request = FetchFor(node, wanted.path, wanted.version, wanted.offset, wanted.sha256, wanted.token)
         failure = PeerError(node, "unreachable, and no peer can relay the file")
-        for director in self._introductions.directors_near(node):
+        for director in self._introductions.directors_for(node):
             try:
                 return await self._links.request(director, request, deadline=deadline)
             except PeerError as error:
@@ -118,92 +118,95 @@ class ZipRelay:
 
     # Handlers for peers' requests
 
-    async def _asked(self, call: PeerRequest) -> None:
+    async def _handle_fetch_for(self, call: PeerRequest) -> None:
         request: FetchFor = call.message
         try:
             key = GetFile(request.path, request.version, ZIP, 0).key
         except P2pmodsError as error:
             await call.refuse(NOT_HELD, str(error))
             return
-        if self.bring is None or not self._policy.may_look_up(key.module.path):
+        if self.download is None or not self._policy.may_look_up(key.module.path):
             await call.refuse(NOT_HELD, "not available")
-        elif self._is_held(key, request.sha256):
+        elif self._is_cached(key, request.sha256):
             await self._send(call, request, None)
         elif request.node == call.peer or request.node not in self._links.linked():
             await call.refuse(NOT_HELD, "not connected to that node")
         else:
             await self._start_and_send(call, key, request)
 
-    async def _asked_by_hash(self, call: PeerRequest) -> None:
+    async def _handle_find_for(self, call: PeerRequest) -> None:
         """Relay a file by hash. The director asks its neighbors with GetByHash, which is never forwarded again."""
         request: FindFor = call.message
-        with suppress(P2pmodsError), trio.move_on_after(self._limits.relaying):
+        with suppress(P2pmodsError), trio.move_on_after(self._limits.relay_timeout):
             key, h1 = request.key, h1_text(request.h1)
             may_ask = self._policy.may_ask(key.module.path) and not self._policy.is_public
-            if self.find is not None and may_ask and self._policy.gives_over(call.here):
-                async with self._finding[request.h1[0] % self._limits.relayed]:
+            if self.download_by_hash is not None and may_ask and self._policy.is_uploading_over(call.local_host):
+                async with self._hash_locks[request.h1[0] % self._limits.max_relayed]:
                     if not await trio.to_thread.run_sync(self._peer_files.has_by_hash, key, h1):
-                        await self.find(key, h1)
-        await self._sender.by_hash(call)
+                        await self.download_by_hash(key, h1)
+        await self._sender.send_by_hash(call)
 
-    def _is_held(self, key: FileKey, sha256: bytes | None) -> bool:
+    def _is_cached(self, key: FileKey, sha256: bytes | None) -> bool:
         opened = self._peer_files.open_file(key, sha256.hex()) if sha256 is not None else None
         if opened is None:
             return False
         with opened:
             return True
 
-    async def _start_and_send(self, call: PeerRequest, key: FileKey, asked: FetchFor) -> None:
-        job = self._find_or_start(key, asked, call.peer)
+    async def _start_and_send(self, call: PeerRequest, key: FileKey, request: FetchFor) -> None:
+        job = self._find_or_start(key, request, call.peer)
         if job is None:
             await call.refuse(BUSY, "too many relays in progress")
             return
-        await job.begun.wait()
-        await self._send(call, asked, job.token)
+        await job.started.wait()
+        await self._send(call, request, job.token)
 
-    async def _send(self, call: PeerRequest, asked: FetchFor, token: bytes | None) -> None:
+    async def _send(self, call: PeerRequest, request: FetchFor, token: bytes | None) -> None:
         """Respond as if the request were a GetFile for a local file."""
-        sha256 = asked.sha256 if token is None else None
-        call.message = GetFile(asked.path, asked.version, ZIP, asked.offset, sha256, token)
-        await self._sender.file(call)
+        sha256 = request.sha256 if token is None else None
+        call.message = GetFile(request.path, request.version, ZIP, request.offset, sha256, token)
+        await self._sender.send_file(call)
 
-    def _find_or_start(self, key: FileKey, asked: FetchFor, peer: str) -> RelayJob | None:
+    def _find_or_start(self, key: FileKey, request: FetchFor, peer: str) -> RelayJob | None:
         """Return the running job for the same zip, or start a new one. Return None if this node cannot take more."""
-        name = (key, asked.sha256 or asked.token or b"")
-        job = self._under_way.get(name)
+        name = (key, request.sha256 or request.token or b"")
+        job = self._in_flight.get(name)
         if job is not None:
             return job
-        if not self._policy.gives or self._nursery is None:
+        if not self._policy.is_uploading or self._nursery is None:
             return None
-        if len(self._under_way) >= self._limits.relayed or self._of_peer[peer] >= self._limits.relayed_of_peer:
+        if (
+            len(self._in_flight) >= self._limits.max_relayed
+            or self._jobs_per_peer[peer] >= self._limits.max_relayed_per_peer
+        ):
             return None
-        job = self._under_way[name] = RelayJob(secrets.token_bytes(TOKEN_SIZE))
-        self._of_peer[peer] += 1
-        self._nursery.start_soon(self._run, job, name, asked, peer)
+        job = self._in_flight[name] = RelayJob(secrets.token_bytes(TOKEN_SIZE))
+        self._jobs_per_peer[peer] += 1
+        self._nursery.start_soon(self._run, job, name, request, peer)
         return job
 
-    async def _run(self, job: RelayJob, name: tuple[FileKey, bytes], asked: FetchFor, peer: str) -> None:
+    async def _run(self, job: RelayJob, name: tuple[FileKey, bytes], request: FetchFor, peer: str) -> None:
         key, _ = name
         try:
             with (
-                border("relay", file=str(key)),
+                error_boundary("relay", file=str(key)),
                 suppress(P2pmodsError),
-                trio.move_on_after(self._limits.relaying),
+                trio.move_on_after(self._limits.relay_timeout),
             ):
-                await self._fetch(key, asked, job)
+                await self._fetch(key, request, job)
         finally:
-            del self._under_way[name]
-            self._of_peer[peer] -= 1
-            self._of_peer += Counter()  # Drop the counts that are zero.
-            job.begun.set()
+            del self._in_flight[name]
+            self._jobs_per_peer[peer] -= 1
+            self._jobs_per_peer += Counter()  # Drop the counts that are zero.
+            job.started.set()
 
-    async def _fetch(self, key: FileKey, asked: FetchFor, job: RelayJob) -> None:
-        assert self.bring is not None
-        source: Holder | BeingFetched
-        if asked.sha256 is not None:
-            source = Holder(asked.node, asked.sha256, 0, 0)
+    async def _fetch(self, key: FileKey, request: FetchFor, job: RelayJob) -> None:
+        assert self.download is not None
+        source: Holder | ActiveDownload
+        if request.sha256 is not None:
+            source = Holder(request.node, request.sha256, 0, 0)
         else:
-            assert asked.token is not None
-            source = BeingFetched(asked.node, asked.token, 0)
-        log.debug("relaying zip", file=str(key), node=asked.node)
-        await self.bring(key, source, job)
+            assert request.token is not None
+            source = ActiveDownload(request.node, request.token, 0)
+        log.debug("relaying zip", file=str(key), node=request.node)
+        await self.download(key, source, job)

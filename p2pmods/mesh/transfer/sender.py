@@ -16,27 +16,27 @@ from p2pmods.errors import P2pmodsError, StoreError
 from p2pmods.gomod.h1 import h1_text
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
-from p2pmods.mesh.transfer.incoming_files import WINDOW, FetchStopped, IncomingFile, IncomingFiles
+from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, FetchStopped, IncomingFile, IncomingFiles
 from p2pmods.protocol.transfer import bitfield
-from p2pmods.protocol.transfer.limits import GivingLimits
+from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
+    FETCH_YOURSELF,
     FETCHING,
     IN_PIECES,
     NOT_HELD,
     READY,
     STOPPED,
-    YOURSELF,
     FileHead,
     GetByHash,
     GetFile,
-    GetSmall,
+    GetMetadata,
     Have,
-    SmallFilesBody,
-    SmallHead,
-    Vouched,
+    ManifestReply,
+    MetadataBody,
+    MetadataHead,
     WhichByHash,
-    pack_small,
+    pack_metadata,
 )
 from p2pmods.store.datadir import fs
 
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.mesh.upload_policy import UploadRate
+    from p2pmods.mesh.upload_policy import UploadRateLimiter
 
 
 log = structlog.get_logger()
@@ -97,25 +97,25 @@ class FilesForPeers(Protocol):
     async def open_by_hash(self, key: FileKey, h1: str) -> OpenFile | None:
         """Open the `.mod` or zip with this `h1:` hash, wherever this node has it. The caller closes it."""
 
-    async def vouch(self, module: ModuleVersion) -> Vouched | None:
+    async def signed_manifest(self, module: ModuleVersion) -> ManifestReply | None:
         """Return a signed manifest of a private module version, or None if this node has none and cannot sign one."""
 
-    async def warned(self, peer: str, module: ModuleVersion, first: bytes, second: bytes) -> bool:
+    async def handle_conflict(self, peer: str, module: ModuleVersion, first: bytes, second: bytes) -> bool:
         """Handle `peer`'s report that two signed manifests conflict. Return whether to forward the report."""
 
     def has_by_hash(self, key: FileKey, h1: str) -> bool:
         """Return whether `open_by_hash` would probably find the file. This blocks briefly."""
 
-    async def look_again(self, module: ModuleVersion) -> bool:
+    async def reverify(self, module: ModuleVersion) -> bool:
         """Verify again the module's files that have changed, for example by a restore. Return False if none has."""
 
     def versions(self, path: str) -> list[str]:
         """Return the versions of a module whose `.mod` and zip can both be shared."""
 
-    def held_small(self, question: GetSmall) -> SmallFilesBody | None:
+    def cached_metadata(self, request: GetMetadata) -> MetadataBody | None:
         """Return the version's cached metadata, or None if the requested file is missing or is not shared."""
 
-    async def fetch_small(self, question: GetSmall) -> SmallFilesBody | None:
+    async def fetch_metadata(self, request: GetMetadata) -> MetadataBody | None:
         """Return the version's metadata, downloading it from upstream proxies if necessary, or None on failure.
 
         The download never uses this user's credentials or version control.
@@ -123,12 +123,12 @@ class FilesForPeers(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class SentStatistics:
+class UploadStatistics:
     """The files and bytes uploaded since the start, and the number of uploads in flight."""
 
     files: int
     bytes: int
-    now: int
+    in_flight: int
 
 
 class FileSender:
@@ -143,32 +143,32 @@ class FileSender:
         incoming_files: IncomingFiles,
         peer_files: FilesForPeers,
         policy: SharingPolicy,
-        rate_cap: UploadRate,
-        on_given: Callable[[str, FileKey, int, int], None],
-        limits: GivingLimits | None = None,
+        rate_limiter: UploadRateLimiter,
+        on_uploaded: Callable[[str, FileKey, int, int], None],
+        limits: UploadLimits | None = None,
     ) -> None:
-        self._limits = limits or GivingLimits()
+        self._limits = limits or UploadLimits()
         self.incoming_files = incoming_files
         self.peer_files = peer_files
         self.policy = policy
-        self.rate_cap = rate_cap
-        self.on_given = on_given
+        self.rate_limiter = rate_limiter
+        self.on_uploaded = on_uploaded
         self.by_peer = ByteCounts()
         self._uploads: Counter[str] = Counter()  # the number of uploads in flight to each peer
-        self._vain_fetch = 0.0  # seconds that the upstream last took to fail a metadata request
+        self._failed_fetch_duration = 0.0  # seconds that the upstream last took to fail a metadata request
         self._busy = 0  # the number of active `busy` blocks
         self._idle = trio.lowlevel.ParkingLot()
 
     def serve(self, links: Links) -> None:
         """Register the request handlers."""
-        links.on(GetFile, self.file)
-        links.on(GetByHash, self.by_hash)
+        links.on(GetFile, self.send_file)
+        links.on(GetByHash, self.send_by_hash)
         links.on(WhichByHash, self.which_by_hash)
-        links.on(GetSmall, self.small)
+        links.on(GetMetadata, self.send_metadata)
 
-    def statistics(self) -> SentStatistics:
+    def statistics(self) -> UploadStatistics:
         total = self.by_peer.total
-        return SentStatistics(total.files, total.bytes, self._uploads.total())
+        return UploadStatistics(total.files, total.bytes, self._uploads.total())
 
     @contextmanager
     def busy(self) -> Iterator[None]:
@@ -186,21 +186,21 @@ class FileSender:
         while self._busy:
             await self._idle.park()
 
-    async def refuse_if_not_giving(self, call: PeerRequest) -> bool:
+    async def refuse_if_not_uploading(self, call: PeerRequest) -> bool:
         """Refuse the request if the node is not uploading over this link. Return whether it was refused."""
-        if not self.policy.gives:
+        if not self.policy.is_uploading:
             await call.refuse(BUSY, "uploads are paused")
-        elif not self.policy.gives_over(call.here):
+        elif not self.policy.is_uploading_over(call.local_host):
             # The code is not BUSY, because a retry would not help.
             await call.refuse(NOT_HELD, "uploads over a VPN are disabled")
         else:
             return False
         return True
 
-    async def file(self, call: PeerRequest) -> None:
+    async def send_file(self, call: PeerRequest) -> None:
         """Answer a GetFile request."""
         if call.message.token is None:
-            await self._upload(call, self._send_held)
+            await self._upload(call, self._send_cached)
         elif await self._wait_ready(call):
             await self._upload(call, self._send_leased)
 
@@ -212,7 +212,7 @@ class FileSender:
         """
         wanted: GetFile = call.message
         assert wanted.token is not None
-        if await self.refuse_if_not_giving(call):
+        if await self.refuse_if_not_uploading(call):
             return False
         try:
             incoming = await find_incoming(self.incoming_files, self.peer_files, wanted.key, wanted.token)
@@ -225,13 +225,13 @@ class FileSender:
             await call.refuse(NOT_HELD, str(error))
         return False
 
-    async def by_hash(self, call: PeerRequest) -> None:
+    async def send_by_hash(self, call: PeerRequest) -> None:
         """Answer a GetByHash request."""
         await self._upload(call, self._send_by_hash)
 
     async def which_by_hash(self, call: PeerRequest) -> None:
         """Answer a WhichByHash request, which is allowed only in a team."""
-        if self.policy.is_public or not self.policy.gives_over(call.here):
+        if self.policy.is_public or not self.policy.is_uploading_over(call.local_host):
             await call.refuse(NOT_HELD, "not available")
         else:
             await call.reply(await trio.to_thread.run_sync(self._which, call.message.files))
@@ -254,9 +254,12 @@ class FileSender:
 
     async def upload(self, call: PeerRequest, send: Callable[[], Awaitable[None]]) -> None:
         """Call `send` to respond, unless the node is not uploading or has reached its limit of concurrent uploads."""
-        if await self.refuse_if_not_giving(call):
+        if await self.refuse_if_not_uploading(call):
             return
-        if self._uploads.total() >= self._limits.files or self._uploads[call.peer] >= self._limits.files_of_peer:
+        if (
+            self._uploads.total() >= self._limits.max_files
+            or self._uploads[call.peer] >= self._limits.max_files_per_peer
+        ):
             await call.refuse(BUSY, "too many uploads in progress")
             return
         self._uploads[call.peer] += 1
@@ -267,7 +270,7 @@ class FileSender:
             self._uploads[call.peer] -= 1
             self._uploads += Counter()  # Drop the counts that are zero.
 
-    async def _send_held(self, call: PeerRequest, key: FileKey) -> None:
+    async def _send_cached(self, call: PeerRequest, key: FileKey) -> None:
         wanted: GetFile = call.message
         await self._send_open(call, key, await open_verified(self.peer_files, key, wanted.sha256), wanted.offset)
 
@@ -283,11 +286,11 @@ class FileSender:
                 await call.refuse(NOT_HELD, "offset is beyond the end of the file")
                 return
             await call.reply_stream(FileHead(file.size, bytes.fromhex(file.sha256)), file.size - start)
-            for offset in range(start, file.size, WINDOW):
-                await self._send(call, key, file.read(offset, min(WINDOW, file.size - offset)))
+            for offset in range(start, file.size, CHUNK_SIZE):
+                await self._send(call, key, file.read(offset, min(CHUNK_SIZE, file.size - offset)))
             await call.end()
         self.by_peer.add(call.peer, 0, files=1)
-        self.on_given(call.peer, key, 0, 1)
+        self.on_uploaded(call.peer, key, 0, 1)
 
     async def _send_leased(self, call: PeerRequest, key: FileKey) -> None:
         """Send a file as it arrives, or send the cached file if the download has already ended."""
@@ -295,7 +298,7 @@ class FileSender:
         assert wanted.token is not None
         incoming = self.incoming_files.get(key, wanted.token)
         if incoming is None:
-            await self._send_held(call, key)
+            await self._send_cached(call, key)
             return
         try:
             with incoming.reader(wanted.offset) as reader:
@@ -307,62 +310,62 @@ class FileSender:
             await call.refuse(STOPPED, str(error))
             return
         self.by_peer.add(call.peer, 0, files=1)
-        self.on_given(call.peer, key, 0, 1)
+        self.on_uploaded(call.peer, key, 0, 1)
 
-    async def _send(self, call: PeerRequest, key: FileKey, piece: bytes) -> None:
-        await self.rate_cap.take(len(piece))
-        self.on_given(call.peer, key, len(piece), 0)
-        await call.send(piece)
-        self.by_peer.add(call.peer, len(piece), module=f"{call.message.path}@{call.message.version}")
+    async def _send(self, call: PeerRequest, key: FileKey, chunk: bytes) -> None:
+        await self.rate_limiter.acquire(len(chunk))
+        self.on_uploaded(call.peer, key, len(chunk), 0)
+        await call.send(chunk)
+        self.by_peer.add(call.peer, len(chunk), module=f"{call.message.path}@{call.message.version}")
 
-    async def small(self, call: PeerRequest) -> None:
+    async def send_metadata(self, call: PeerRequest) -> None:
         """Answer a metadata request from the cache or the upstream, or tell the peer to use its own upstream.
 
         A private path gets the same response as a module that the upstream does not know, after the same delay, so
         that the peer cannot tell them apart.
         """
-        request: GetSmall = call.message
+        request: GetMetadata = call.message
         try:
             path = request.key.module.path
         except P2pmodsError as error:
             await call.refuse(NOT_HELD, str(error))
             return
-        is_uploading = self.policy.gives_over(call.here)
+        is_uploading = self.policy.is_uploading_over(call.local_host)
         may_share = is_uploading and self.policy.may_look_up(path)
-        metadata = self.peer_files.held_small(request) if may_share else None
-        if may_share and metadata is None and await self.peer_files.look_again(request.key.module):
-            metadata = self.peer_files.held_small(request)
+        metadata = self.peer_files.cached_metadata(request) if may_share else None
+        if may_share and metadata is None and await self.peer_files.reverify(request.key.module):
+            metadata = self.peer_files.cached_metadata(request)
         if metadata is not None:
-            await self._send_small(call, SmallHead(READY), metadata)
-        elif request.held_only or not is_uploading:
-            await call.reply(SmallHead(YOURSELF))
+            await self._send_metadata_body(call, MetadataHead(READY), metadata)
+        elif request.cached_only or not is_uploading:
+            await call.reply(MetadataHead(FETCH_YOURSELF))
         else:
-            await call.reply_stream(SmallHead(FETCHING))
+            await call.reply_stream(MetadataHead(FETCHING))
             started_at = trio.current_time()
-            with trio.move_on_after(self._limits.fetching):
+            with trio.move_on_after(self._limits.metadata_fetch_timeout):
                 if may_share:
-                    metadata = await self.peer_files.fetch_small(request)
+                    metadata = await self.peer_files.fetch_metadata(request)
                 else:
-                    await trio.sleep(self._vain_fetch)
+                    await trio.sleep(self._failed_fetch_duration)
             if may_share and metadata is None:
-                self._vain_fetch = trio.current_time() - started_at
+                self._failed_fetch_duration = trio.current_time() - started_at
             if metadata is None:
                 await call.refuse(NOT_HELD, "the peer's upstream request failed")
             else:
-                await self._send_small(call, None, metadata)
+                await self._send_metadata_body(call, None, metadata)
 
-    async def _send_small(self, call: PeerRequest, head: SmallHead | None, small: SmallFilesBody) -> None:
-        body = pack_small(small)
+    async def _send_metadata_body(self, call: PeerRequest, head: MetadataHead | None, metadata: MetadataBody) -> None:
+        body = pack_metadata(metadata)
         if head is not None:
             await call.reply_stream(head, len(body))
-        await self.rate_cap.take(len(body))
+        await self.rate_limiter.acquire(len(body))
         await call.send(body)
         await call.end()
         module = call.message.key.module
-        for kind, data in ((FileKind.INFO, small.files.info), (FileKind.MOD, small.files.mod)):
+        for kind, data in ((FileKind.INFO, metadata.files.info), (FileKind.MOD, metadata.files.mod)):
             if data is not None:
                 self.by_peer.add(call.peer, len(data), files=1)
-                self.on_given(call.peer, FileKey(module, kind), len(data), 1)
+                self.on_uploaded(call.peer, FileKey(module, kind), len(data), 1)
 
 
 async def find_incoming(
@@ -383,6 +386,6 @@ async def open_verified(peer_files: FilesForPeers, key: FileKey, sha256: bytes |
     """Open a complete file, verifying it again first if it has changed."""
     wanted = sha256.hex() if sha256 is not None else None
     file = peer_files.open_file(key, wanted)
-    if file is None and await peer_files.look_again(key.module):
+    if file is None and await peer_files.reverify(key.module):
         file = peer_files.open_file(key, wanted)
     return file

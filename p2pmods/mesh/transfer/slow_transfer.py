@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.errors import PeerError
-from p2pmods.protocol.directory.slow_peer import Patience
+from p2pmods.protocol.directory.slow_peer import SlowPeerDetector
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -17,19 +17,19 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def unclaimed(rate: ReceiveRate, node: str, *, is_growing: bool = False) -> Iterator[Callable[[int], None]]:
+def abort_if_slow(rate: ReceiveRate, node: str, *, is_growing: bool = False) -> Iterator[Callable[[int], None]]:
     """Watch a download from `node`, and raise PeerError if it is too slow.
 
     The block must call the yielded function with each count of bytes received. If `is_growing` is set, the node is
     still downloading the file itself, so any progress is enough. The requester that waits for this file has a claim,
     which judges the speed.
     """
-    detector = Patience(rate, has_claim=False, now=trio.current_time())
+    detector = SlowPeerDetector(rate, has_claim=False, now=trio.current_time())
 
     def received(count: int) -> None:
         now = trio.current_time()
         detector.received(count, now=now)
-        scope.deadline = now + rate.limits.still if is_growing else detector.due(now=now)
+        scope.deadline = now + rate.limits.max_stall if is_growing else detector.due(now=now)
 
     with trio.move_on_at(detector.due(now=trio.current_time())) as scope:
         yield received

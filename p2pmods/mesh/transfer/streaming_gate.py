@@ -23,53 +23,55 @@ from weakref import WeakMethod
 import trio
 
 from p2pmods.trust.evidence import SumdbProof
-from p2pmods.upstream.net.local_network import is_for_this_machine, is_inside_address
+from p2pmods.upstream.net.local_network import is_internal_address, is_machine_local_address
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from p2pmods.mesh.discovery.interfaces import Presence
+    from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.trust.files import Statement
+    from p2pmods.trust.files import ExpectedHash
 
 
-def is_outside(server: str, here: Presence) -> bool:
+def is_internet_address(server: str, local_addresses: LocalAddresses) -> bool:
     """Return whether the IP address `server` is on the internet rather than on one of this machine's networks."""
-    return bool(server) and not is_inside_address(server) and not here.is_near(server)
+    return bool(server) and not is_internal_address(server) and not local_addresses.is_on_local_subnet(server)
 
 
-def is_for_all(server: str, here: Presence, policy: SharingPolicy) -> bool:
+def is_open_to_swarm(server: str, local_addresses: LocalAddresses, policy: SharingPolicy) -> bool:
     """Return whether every member of the swarm could send requests to the IP address `server`.
 
     Teammates could also use a server on their internal network.
     """
-    return is_outside(server, here) or (not policy.is_public and not is_for_this_machine(server))
+    return is_internet_address(server, local_addresses) or (
+        not policy.is_public and not is_machine_local_address(server)
+    )
 
 
-class Gate:
+class StreamingGate:
     """Controls peers' access to one zip that is being received. The module docstring has the rules.
 
     `is_open_to_swarm` says whether every member of the swarm could send requests to an IP address.
     """
 
-    def __init__(self, path: str, policy: SharingPolicy, is_for_all: Callable[[str], bool]) -> None:
+    def __init__(self, path: str, policy: SharingPolicy, is_open_to_swarm: Callable[[str], bool]) -> None:
         self._path = path
         self._policy = policy
-        self._is_for_all = is_for_all
-        self._stated: str | None = None  # the zip's h1 according to the checksum database
-        self._computed: str | None = None  # the h1 computed from the complete zip
+        self._is_open_to_swarm = is_open_to_swarm
+        self._expected_h1: str | None = None  # the zip's h1 according to the checksum database
+        self._computed_h1: str | None = None  # the h1 computed from the complete zip
         # whether all bytes so far came from public sources; None before the first byte
         self._is_public: bool | None = None
-        self._closed: str | None = None
+        self._close_reason: str | None = None
         self._has_waiter = trio.Event()
         self._changed = trio.lowlevel.ParkingLot()
         self._watchers: list[WeakMethod[Callable[[], None]]] = []
 
     @classmethod
-    def of_verified(cls, path: str, policy: SharingPolicy) -> Gate:
+    def for_verified_file(cls, path: str, policy: SharingPolicy) -> StreamingGate:
         """Return an open gate for a complete, verified file."""
         gate = cls(path, policy, lambda _server: False)
-        gate._stated = gate._computed = "proven"
+        gate._expected_h1 = gate._computed_h1 = "proven"
         return gate
 
     @property
@@ -77,35 +79,35 @@ class Gate:
         """Why the gate is permanently closed, or None if it is open or may still open."""
         if not self._policy.may_ask(self._path):
             return "module is not shared"
-        if None not in (self._stated, self._computed) and self._stated != self._computed:
+        if None not in (self._expected_h1, self._computed_h1) and self._expected_h1 != self._computed_h1:
             return "checksum mismatch with the checksum database"
-        return self._closed
+        return self._close_reason
 
     @property
     def is_open(self) -> bool:
         """Whether peers may read the bytes received so far."""
-        if self._stated is None or self.refusal is not None:
+        if self._expected_h1 is None or self.refusal is not None:
             return False
-        return self._computed is not None or self._is_public is True
+        return self._computed_h1 is not None or self._is_public is True
 
     @property
     def is_verified(self) -> bool:
         """Whether the zip is complete and its hash has been computed."""
-        return self._computed is not None
+        return self._computed_h1 is not None
 
     @property
     def opens_later(self) -> bool:
         """Whether peers may read the zip once it is complete, but not before."""
-        return self._stated is not None and self.refusal is None and not self.is_open
+        return self._expected_h1 is not None and self.refusal is None and not self.is_open
 
     def begin(self) -> None:
         """Reset the gate for a download that starts at the first byte, possibly from another source."""
-        self._computed = self._is_public = None
+        self._computed_h1 = self._is_public = None
         self._notify()
 
     def comes_from(self, servers: Sequence[str] | None) -> None:
         """Record that the next bytes come from these upstream servers. See `TransferListener`."""
-        is_public = bool(servers) and all(map(self._is_for_all, servers or ()))
+        is_public = bool(servers) and all(map(self._is_open_to_swarm, servers or ()))
         self._is_public = is_public and self._is_public is not False
         self._notify()
 
@@ -114,23 +116,23 @@ class Gate:
         self._is_public = True
         self._notify()
 
-    def state(self, statement: Statement | None) -> None:
+    def set_expected_hash(self, expected: ExpectedHash | None) -> None:
         """Set the hash that the checksum database has for the zip. If it has none, close the gate."""
-        proof = None if statement is None else statement.evidence
-        if statement is not None and isinstance(proof, SumdbProof) and proof.database == self._policy.database:
-            self._stated = statement.h1
+        proof = None if expected is None else expected.evidence
+        if expected is not None and isinstance(proof, SumdbProof) and proof.database == self._policy.database:
+            self._expected_h1 = expected.h1
             self._notify()
         else:
             self.close("no hash from the checksum database")
 
-    def verified(self, h1: str | None) -> None:
+    def set_computed_hash(self, h1: str | None) -> None:
         """Record that the zip is complete and has this hash."""
-        self._computed = h1 or ""
+        self._computed_h1 = h1 or ""
         self._notify()
 
     def close(self, reason: str) -> None:
         """Close the gate permanently."""
-        self._closed = self._closed or reason
+        self._close_reason = self._close_reason or reason
         self._notify()
 
     def watch(self, changed: Callable[[], None]) -> None:
@@ -141,11 +143,11 @@ class Gate:
         """
         self._watchers.append(WeakMethod(changed))
 
-    def want(self) -> None:
+    def note_waiter(self) -> None:
         """Record that a peer is waiting for the gate to open."""
         self._has_waiter.set()
 
-    async def wait_wanted(self) -> None:
+    async def wait_for_waiter(self) -> None:
         """Wait until a peer has waited for the gate to open."""
         await self._has_waiter.wait()
 

@@ -18,7 +18,7 @@ class Ask:
     the link came up.
     """
 
-    ask: int
+    ask_id: int
     node: str
     message: Any
     timeout: float
@@ -36,7 +36,7 @@ class Tell:
 class Reply:
     """Respond to the incoming request `call_id` with `message`."""
 
-    call: int
+    call_id: int
     message: Any
 
 
@@ -44,7 +44,7 @@ class Reply:
 class Refuse:
     """Refuse the incoming request `call_id`."""
 
-    call: int
+    call_id: int
     reason: str
 
 

@@ -11,11 +11,11 @@ import math
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask
-from p2pmods.protocol.directory.advert_log import AdvertLog, OfLeaf
+from p2pmods.protocol.directory.advert_log import AdvertLog, LeafHolding
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     MAX_DELTAS,
-    Advertised,
+    AdvertAck,
     Holding,
 )
 from p2pmods.util.token_bucket import TokenBucket
@@ -25,14 +25,14 @@ if TYPE_CHECKING:
 
     from p2pmods.protocol.directory.rendezvous import Rendezvous
 
-TIMEOUT: Final = 5.0  # seconds; can be generous, because no build waits for an advert
-PER_SECOND: Final = 20.0  # full adverts (256 changes) per second: 300 KB/s while a whole list is being sent
-BURST: Final = 8.0  # full adverts that may be sent back to back
+ADVERT_TIMEOUT: Final = 5.0  # seconds; can be generous, because no build waits for an advert
+ADVERT_RATE: Final = 20.0  # full adverts (256 changes) per second: 300 KB/s while a whole list is being sent
+ADVERT_BURST: Final = 8.0  # full adverts that may be sent back to back
 # The fraction of a full advert that a small one costs against the rate limit. It is low enough to reach every home of
 # a large cluster within a second.
-LEAST_SHARE: Final = 0.1
-THROUGH: Final = 2  # directors that a leaf advertises to, so that its files stay listed if one fails
-KEYS_PER_TURN: Final = 250  # keys whose homes are recomputed in one call to `due`: about 5 ms of work
+MIN_ADVERT_COST: Final = 0.1
+DIRECTORS_PER_LEAF: Final = 2  # directors that a leaf advertises to, so that its files stay listed if one fails
+KEYS_PER_CALL: Final = 250  # keys whose homes are recomputed in one call to `due`: about 5 ms of work
 
 
 class Advertiser:
@@ -47,14 +47,14 @@ class Advertiser:
     ) -> None:
         self._limits = limits or DirectoryLimits()
         self.record = record
-        self.on_back: Callable[[str], None] = lambda _home: None
+        self.on_home_recovered: Callable[[str], None] = lambda _home: None
         self._session = session
         self._rendezvous = rendezvous
         self._holdings: dict[bytes, Holding] = {}  # this node's own file for each key, or else a leaf's
-        self._of_leaves: dict[bytes, OfLeaf] = {}
+        self._leaf_holdings: dict[bytes, LeafHolding] = {}
         # `_via_directors` and `_legacy_directors` reflect the view at the last call to `directors_changed`.
-        self._through: tuple[str, ...] | None = None
-        self._older: frozenset[str] = frozenset()
+        self._via_directors: tuple[str, ...] | None = None
+        self._legacy_directors: frozenset[str] = frozenset()
         self._homes: dict[bytes, tuple[str, ...]] = {}  # for each key, the nodes to which it is advertised
         self._directors = rendezvous.directors  # the nodes that may be sent adverts
         self._unplaced: dict[bytes, Holding] = {}  # keys whose homes may have changed and must be recomputed
@@ -62,38 +62,38 @@ class Advertiser:
         # Directors that left since `_unplaced` was last empty. One that has returned has lost all our entries.
         self._left: frozenset[str] = frozenset()
         self._logs: dict[str, AdvertLog] = {}  # by home
-        self._busy: dict[str, AdvertLog] = {}  # the logs that may have something to send
+        self._active_logs: dict[str, AdvertLog] = {}  # the logs that may have something to send
         self._asks: dict[int, AdvertLog] = {}
-        self._numbers = itertools.count(1)
-        self._rate = TokenBucket(PER_SECOND, BURST)
+        self._ask_ids = itertools.count(1)
+        self._rate = TokenBucket(ADVERT_RATE, ADVERT_BURST)
 
-    def hold(self, holding: Holding) -> None:
+    def advertise(self, holding: Holding) -> None:
         """Advertise a verified file, replacing any earlier entry for its key. Repeated calls have no effect."""
         if self._holdings.get(holding.key) == holding:
             return
         self._holdings[holding.key] = holding
         before = self._homes.get(holding.key, ())
-        homes = self._homes[holding.key] = self._told_of(holding.key)
+        homes = self._homes[holding.key] = self._recipients(holding.key)
         for home in homes:
-            self._log_of(home).put(holding.key, holding)
-        self._withdraw_from(before, holding.key, but=homes)
+            self._activate_log(home).put(holding.key, holding)
+        self._withdraw_from(before, holding.key, keep=homes)
 
     def withdraw(self, key: bytes) -> None:
         """Stop advertising this node's copy of `key`. If a leaf has the file, advertise the leaf instead."""
-        if key in self._of_leaves:
-            self.hold(self._of_leaves[key])
+        if key in self._leaf_holdings:
+            self.advertise(self._leaf_holdings[key])
         elif self._holdings.pop(key, None) is not None:
             self._withdraw_from(self._homes.pop(key), key)
 
-    def hold_for_leaf(self, key: bytes, holding: OfLeaf | None) -> None:
+    def advertise_for_leaf(self, key: bytes, holding: LeafHolding | None) -> None:
         """Set the leaf to advertise for `key` when this node lacks the file itself. None means that no leaf has
         it.
         """
         if holding is None:
-            self._of_leaves.pop(key, None)
+            self._leaf_holdings.pop(key, None)
         else:
-            self._of_leaves[key] = holding
-        if key not in self._holdings or isinstance(self._holdings[key], OfLeaf):
+            self._leaf_holdings[key] = holding
+        if key not in self._holdings or isinstance(self._holdings[key], LeafHolding):
             self.withdraw(key)
 
     def linked(self, node: str) -> None:
@@ -101,30 +101,32 @@ class Advertiser:
 
         A director forgets a leaf's files when their last link closes, so a leaf checks whether its log still exists.
         """
-        if node in (self._through or ()) and node in self._logs:
-            self._log_of(node).check()
+        if node in (self._via_directors or ()) and node in self._logs:
+            self._activate_log(node).probe()
 
     def directors_changed(self) -> None:
         """Handle a change of directors. Later calls to `due` re-advertise only the keys whose homes changed."""
         view = self._rendezvous.view
-        via_directors = None if view.through is None else view.through[:THROUGH]
-        directors = view.directors if via_directors is None else view.older.union(via_directors)
-        if (via_directors is None) != (self._through is None):
-            self._directors, self._logs, self._busy = frozenset(), {}, {}
+        via_directors = None if view.via_directors is None else view.via_directors[:DIRECTORS_PER_LEAF]
+        directors = view.directors if via_directors is None else view.legacy_directors.union(via_directors)
+        if (via_directors is None) != (self._via_directors is None):
+            self._directors, self._logs, self._active_logs = frozenset(), {}, {}
             self._homes = dict.fromkeys(self._homes, ())
-        elif (directors, view.older) == (self._directors, self._older) and not (via_directors and view.older):
+        elif (directors, view.legacy_directors) == (self._directors, self._legacy_directors) and not (
+            via_directors and view.legacy_directors
+        ):
             return
         for home in self._logs.keys() - directors:
             del self._logs[home]
-            self._busy.pop(home, None)
+            self._active_logs.pop(home, None)
         if not self._unplaced:
             self._joined = self._left = frozenset()
         self._joined |= directors - self._directors
         self._left |= self._directors - directors
-        self._directors, self._through, self._older = directors, via_directors, view.older
+        self._directors, self._via_directors, self._legacy_directors = directors, via_directors, view.legacy_directors
         self._unplaced = self._holdings.copy()
 
-    def _told_of(
+    def _recipients(
         self, key: bytes, before: tuple[str, ...] = (), joined: frozenset[str] = frozenset()
     ) -> tuple[str, ...]:
         """Return the nodes to which `key` should be advertised.
@@ -132,77 +134,77 @@ class Advertiser:
         Legacy homes do not accept a director's advertisements on behalf of its leaves, so leaves contact them
         directly.
         """
-        if self._through is not None:
-            homes = self._rendezvous.homes(key) if self._older else ()
-            return *self._through, *(home for home in homes if home in self._older)
+        if self._via_directors is not None:
+            homes = self._rendezvous.homes(key) if self._legacy_directors else ()
+            return *self._via_directors, *(home for home in homes if home in self._legacy_directors)
         homes = self._rendezvous.homes_after(key, before, joined) if before else self._rendezvous.homes(key)
-        is_own = not isinstance(self._holdings[key], OfLeaf)
-        return tuple([home for home in homes if is_own or home not in self._older])
+        is_own = not isinstance(self._holdings[key], LeafHolding)
+        return tuple([home for home in homes if is_own or home not in self._legacy_directors])
 
-    def _withdraw_from(self, homes: Iterable[str], key: bytes, but: tuple[str, ...] = ()) -> None:
+    def _withdraw_from(self, homes: Iterable[str], key: bytes, keep: tuple[str, ...] = ()) -> None:
         for home in homes:
-            if home in self._directors and home not in but:
-                self._log_of(home).put(key, None)
+            if home in self._directors and home not in keep:
+                self._activate_log(home).put(key, None)
 
-    def _place_some(self) -> None:
+    def _place_batch(self) -> None:
         joined = self._joined & self._directors
-        for key in list(itertools.islice(self._unplaced, KEYS_PER_TURN)):
+        for key in list(itertools.islice(self._unplaced, KEYS_PER_CALL)):
             del self._unplaced[key]
             if key in self._holdings:
                 self._place(key, joined)
 
     def _place(self, key: bytes, joined: frozenset[str]) -> None:
         before = self._homes[key]
-        after = self._homes[key] = self._told_of(key, before, joined)
+        after = self._homes[key] = self._recipients(key, before, joined)
         if before == after and self._left.isdisjoint(after):
             return
         informed = [home for home in before if home not in self._left]
         for home in after:
             if home not in informed:
-                self._log_of(home).put(key, self._holdings[key])
-        self._withdraw_from(informed, key, but=after)
+                self._activate_log(home).put(key, self._holdings[key])
+        self._withdraw_from(informed, key, keep=after)
 
-    def answered(self, ask: int, answer: Advertised, *, now: float) -> None:
+    def answered(self, ask_id: int, answer: AdvertAck, *, now: float) -> None:
         """Process a home's response, which either acknowledges the advert or asks for a new log."""
-        log = self._asks.pop(ask, None)
+        log = self._asks.pop(ask_id, None)
         if log is None:
             return
         if log.is_unanswered:
-            self.on_back(log.home)
+            self.on_home_recovered(log.home)
         if not log.acknowledge(answer, now=now):
-            log.begin_again(self._holdings[key] for key, homes in self._homes.items() if log.home in homes)
-        if log.next_timer() == math.inf and self._busy.get(log.home) is log:
-            del self._busy[log.home]
+            log.restart(self._holdings[key] for key, homes in self._homes.items() if log.home in homes)
+        if log.next_timer() == math.inf and self._active_logs.get(log.home) is log:
+            del self._active_logs[log.home]
 
-    def unanswered(self, ask: int, *, now: float) -> None:
+    def unanswered(self, ask_id: int, *, now: float) -> None:
         """Schedule a retransmission of an advert that got no response."""
-        log = self._asks.pop(ask, None)
+        log = self._asks.pop(ask_id, None)
         if log is not None:
             log.failed(now=now)
 
     def due(self, *, now: float) -> list[Ask]:
         """Return the adverts to send now. After a change of directors, also reassign the next batch of keys."""
-        self._place_some()
+        self._place_batch()
         asks = []
-        for log in self._busy.values():
+        for log in self._active_logs.values():
             if log.next_timer() > now:
                 continue
-            if not self._rate.take(now=now, share=max(log.size / MAX_DELTAS, LEAST_SHARE)):
+            if not self._rate.take(now=now, share=max(log.size / MAX_DELTAS, MIN_ADVERT_COST)):
                 break
-            ask_id = next(self._numbers)
+            ask_id = next(self._ask_ids)
             self._asks[ask_id] = log
-            asks.append(Ask(ask_id, log.home, log.advert(self._session, self.record), TIMEOUT))
+            asks.append(Ask(ask_id, log.home, log.advert(self._session, self.record), ADVERT_TIMEOUT))
         return asks
 
     def next_timer(self) -> float:
         """Return the time at which to call `due`, or math.inf if there is nothing to send."""
         if self._unplaced:
             return -math.inf
-        soonest = min((log.next_timer() for log in self._busy.values()), default=math.inf)
+        soonest = min((log.next_timer() for log in self._active_logs.values()), default=math.inf)
         return max(soonest, self._rate.next_at())
 
-    def _log_of(self, home: str) -> AdvertLog:
+    def _activate_log(self, home: str) -> AdvertLog:
         if home not in self._logs:
-            self._logs[home] = AdvertLog(home, self._limits, is_through=home in (self._through or ()))
-        self._busy[home] = self._logs[home]
+            self._logs[home] = AdvertLog(home, self._limits, is_via_director=home in (self._via_directors or ()))
+        self._active_logs[home] = self._logs[home]
         return self._logs[home]

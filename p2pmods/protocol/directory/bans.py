@@ -17,23 +17,25 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-STRUCK_FOR: Final = 600.0  # seconds; for a peer that wasted time when there are others to ask
-EXCLUDED_FOR: Final = 60.0  # seconds; for a peer that may be the only one available
-SILENT_FOR: Final = 20.0  # seconds; for a first timeout, since packets get lost and networks change
-GRACE: Final = 10.0  # seconds after a local network change during which failures are not the peers' fault
-MOST: Final = 1024  # peers in one list; the oldest entry is evicted first
+BAN_DURATION: Final = 600.0  # seconds; for a peer that wasted time when there are others to ask
+SHORT_BAN_DURATION: Final = 60.0  # seconds; for a peer that may be the only one available
+FIRST_TIMEOUT_BAN_DURATION: Final = 20.0  # seconds; for a first timeout, since packets get lost and networks change
+NETWORK_CHANGE_GRACE: Final = (
+    10.0  # seconds after a local network change during which failures are not the peers' fault
+)
+MAX_BANS: Final = 1024  # peers in one list; the oldest entry is evicted first
 
 
 @dataclass(slots=True)
-class _Past:
+class _History:
     """The times until which a peer's earlier timeout, unban and bad data affect new decisions."""
 
-    silence: float = -math.inf
-    pardon: float = -math.inf
-    lie: float = -math.inf
+    timeout_until: float = -math.inf
+    unban_until: float = -math.inf
+    bad_data_until: float = -math.inf
 
 
-class Strikes:
+class BanList:
     """The peers that are banned from one role.
 
     A ban lasts `duration` seconds. For `grace` seconds after `unban_all`, only bad data leads to a ban. The local
@@ -45,66 +47,66 @@ class Strikes:
 
     def __init__(
         self,
-        own: str = "",
-        apart: Callable[[], frozenset[str]] = frozenset,
+        own_id: str = "",
+        relay_only: Callable[[], frozenset[str]] = frozenset,
         *,
-        seconds: float = STRUCK_FOR,
+        duration: float = BAN_DURATION,
         grace: float = 0.0,
     ) -> None:
-        self._own = own
-        self._apart = apart
-        self._seconds = seconds
+        self._own_id = own_id
+        self._relay_only = relay_only
+        self._duration = duration
         self._grace = grace
-        self._until: BoundedDict[str, float] = BoundedDict(MOST)
-        self._past: BoundedDict[str, _Past] = BoundedDict(MOST)
-        self._pardoned_until = -math.inf
+        self._until: BoundedDict[str, float] = BoundedDict(MAX_BANS)
+        self._history: BoundedDict[str, _History] = BoundedDict(MAX_BANS)
+        self._grace_until = -math.inf
 
-    def strike(self, node: str, *, now: float, is_a_lie: bool = False, is_silence: bool = False) -> None:
+    def ban(self, node: str, *, now: float, sent_bad_data: bool = False, timed_out: bool = False) -> None:
         """Ban `node`, unless the failure is likely to be on this node's side.
 
         If it `sent_bad_data`, it is banned regardless. If it `timed_out` for the first time in ten minutes, the ban
         is short.
         """
-        is_excused = self.is_apart(node) or now < self._pardoned_until
-        if node == self._own or (is_excused and not is_a_lie):
+        is_excused = self.needs_relay(node) or now < self._grace_until
+        if node == self._own_id or (is_excused and not sent_bad_data):
             return
-        history = self._past[node] = self._past.get(node, _Past())
-        until = now + (SILENT_FOR if is_silence and history.silence <= now else self._seconds)
+        history = self._history[node] = self._history.get(node, _History())
+        until = now + (FIRST_TIMEOUT_BAN_DURATION if timed_out and history.timeout_until <= now else self._duration)
         self._until[node] = max(until, self._until.get(node, now))
-        if is_silence:
-            history.silence = now + STRUCK_FOR
-        if is_a_lie:
-            history.lie = now + STRUCK_FOR
+        if timed_out:
+            history.timeout_until = now + BAN_DURATION
+        if sent_bad_data:
+            history.bad_data_until = now + BAN_DURATION
 
-    def pardon(self, node: str, *, now: float) -> None:
+    def unban(self, node: str, *, now: float) -> None:
         """Lift the ban on a peer that is reachable again, unless it sent bad data or was unbanned recently."""
-        history = self._past.get(node)
+        history = self._history.get(node)
         if (
             history is not None
-            and max(history.pardon, history.lie) <= now
+            and max(history.unban_until, history.bad_data_until) <= now
             and self._until.pop(node, None) is not None
         ):
-            self._past[node] = _Past(pardon=now + STRUCK_FOR)
+            self._history[node] = _History(unban_until=now + BAN_DURATION)
 
-    def pardon_all(self, *, now: float) -> None:
+    def unban_all(self, *, now: float) -> None:
         """Lift all bans except those for bad data. Call this after the node slept or its network changed."""
-        for node, history in self._past.items():
-            history.silence = -math.inf
-            if history.lie <= now:
+        for node, history in self._history.items():
+            history.timeout_until = -math.inf
+            if history.bad_data_until <= now:
                 self._until.pop(node, None)
-        self._pardoned_until = now + self._grace
+        self._grace_until = now + self._grace
 
-    def is_apart(self, node: str) -> bool:
-        return node in self._apart()
+    def needs_relay(self, node: str) -> bool:
+        return node in self._relay_only()
 
-    def has(self, node: str, *, now: float) -> bool:
+    def is_banned(self, node: str, *, now: float) -> bool:
         return self._until.get(node, now) > now
 
-    def struck(self, *, now: float) -> frozenset[str]:
+    def avoided(self, *, now: float) -> frozenset[str]:
         """Return the peers to avoid: those that are banned and those that need a relay."""
-        return self.blamed(now=now) | self._apart()
+        return self.banned(now=now) | self._relay_only()
 
-    def blamed(self, *, now: float) -> frozenset[str]:
+    def banned(self, *, now: float) -> frozenset[str]:
         """Return the peers that are currently banned. Unlike peers that need a relay, these may be reported to
         homes.
         """
@@ -112,7 +114,7 @@ class Strikes:
             del self._until[node]
         return frozenset(self._until)
 
-    def since_last(self, *, now: float) -> float:
+    def since_last_ban(self, *, now: float) -> float:
         """Return the seconds since the latest active ban began, assuming its full duration, or math.inf if none."""
         latest = max(self._until.values(), default=-math.inf)
-        return now - (latest - self._seconds) if latest > now else math.inf
+        return now - (latest - self._duration) if latest > now else math.inf

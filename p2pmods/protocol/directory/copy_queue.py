@@ -24,20 +24,20 @@ class Copy:
     with_zip: bool
 
     @property
-    def names(self) -> tuple[FileKey, ...]:
+    def file_keys(self) -> tuple[FileKey, ...]:
         """The files to look up in the directory in order to find providers."""
         mod, archive = FileKey(self.module, FileKind.MOD), FileKey(self.module, FileKind.ZIP)
         return (mod, archive) if self.with_zip else (mod,)
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _Entry:
     """A queued module version."""
 
     with_zip: bool
     peer: str
-    since: float  # when it was queued, in Unix time
-    retry: float  # seconds to wait after the next failure
+    queued_at: float  # when it was queued, in Unix time
+    retry_delay: float  # seconds to wait after the next failure
 
 
 class CopyQueue:
@@ -48,28 +48,31 @@ class CopyQueue:
 
     def __init__(self, limits: SeedLimits | None = None) -> None:
         self._limits = limits or SeedLimits()
-        self._waiting: dict[ModuleVersion, _Waiting] = {}
+        self._entries: dict[ModuleVersion, _Entry] = {}
         self._due: list[tuple[float, int, ModuleVersion]] = []  # a heap of the entries that are not in progress
-        self._of_peer: Counter[str] = Counter()
-        self._numbers = itertools.count()
+        self._count_by_peer: Counter[str] = Counter()
+        self._tie_breakers = itertools.count()
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return len(self._entries)
 
-    def put(self, key: FileKey, peer: str, *, now: float, at: float) -> bool:
+    def put(self, key: FileKey, peer: str, *, now: float, unix_time: float) -> bool:
         """Queue a `.mod` file or zip at the request of `peer`. Return False if the queue or the peer's quota is
         full.
         """
         with_zip = key.kind is FileKind.ZIP
-        known = self._waiting.get(key.module)
+        known = self._entries.get(key.module)
         if known is not None:
             known.with_zip |= with_zip
             return True
-        if len(self._waiting) >= self._limits.waiting or self._of_peer[peer] >= self._limits.waiting_of_peer:
+        if (
+            len(self._entries) >= self._limits.max_queued
+            or self._count_by_peer[peer] >= self._limits.max_queued_per_peer
+        ):
             return False
-        self._waiting[key.module] = _Waiting(with_zip, peer, at, self._limits.first_retry)
-        self._of_peer[peer] += 1
-        self._push(key.module, now + self._limits.first_try)
+        self._entries[key.module] = _Entry(with_zip, peer, unix_time, self._limits.first_retry_delay)
+        self._count_by_peer[peer] += 1
+        self._push(key.module, now + self._limits.first_try_delay)
         return True
 
     def next(self, *, now: float) -> Copy | None:
@@ -77,26 +80,26 @@ class CopyQueue:
         if not self._due or self._due[0][0] > now:
             return None
         _, _, module = heapq.heappop(self._due)
-        return Copy(module, self._waiting[module].with_zip)
+        return Copy(module, self._entries[module].with_zip)
 
     def done(self, copy: Copy, *, now: float) -> None:
         """Remove a copy that succeeded or is not wanted, unless its zip has been requested in the meantime."""
-        entry = self._waiting[copy.module]
+        entry = self._entries[copy.module]
         if entry.with_zip and not copy.with_zip:
             self._push(copy.module, now)
             return
-        del self._waiting[copy.module]
-        self._of_peer[entry.peer] -= 1
-        self._of_peer += Counter()  # drops the counts that are zero
+        del self._entries[copy.module]
+        self._count_by_peer[entry.peer] -= 1
+        self._count_by_peer += Counter()  # drops the counts that are zero
 
-    def failed(self, copy: Copy, *, now: float, at: float) -> None:
+    def failed(self, copy: Copy, *, now: float, unix_time: float) -> None:
         """Schedule a retry of a copy that no peer provided, or drop it if it has been queued for too long."""
-        entry = self._waiting[copy.module]
-        if at - entry.since > self._limits.kept:
+        entry = self._entries[copy.module]
+        if unix_time - entry.queued_at > self._limits.queue_ttl:
             self.done(Copy(copy.module, with_zip=True), now=now)
             return
-        self._push(copy.module, now + entry.retry)
-        entry.retry = min(entry.retry * 2, self._limits.last_retry)
+        self._push(copy.module, now + entry.retry_delay)
+        entry.retry_delay = min(entry.retry_delay * 2, self._limits.max_retry_delay)
 
     def next_timer(self) -> float:
         """Return the time at which the next copy is due, or math.inf if none is scheduled."""
@@ -105,16 +108,16 @@ class CopyQueue:
     def entries(self) -> list[tuple[FileKey, float]]:
         """Return every queued file with the Unix time at which it was queued, in the form that `restore` accepts."""
         kinds = {True: FileKind.ZIP, False: FileKind.MOD}
-        return [(FileKey(module, kinds[entry.with_zip]), entry.since) for module, entry in self._waiting.items()]
+        return [(FileKey(module, kinds[entry.with_zip]), entry.queued_at) for module, entry in self._entries.items()]
 
     def restore(self, entries: Iterable[tuple[FileKey, float]], *, now: float) -> None:
         """Queue the entries that were saved when the node stopped. They do not count toward any peer's quota."""
-        for key, queued_at in itertools.islice(entries, self._limits.waiting):
-            if key.module not in self._waiting:
-                self._waiting[key.module] = _Waiting(
-                    key.kind is FileKind.ZIP, "", queued_at, self._limits.first_retry
+        for key, queued_at in itertools.islice(entries, self._limits.max_queued):
+            if key.module not in self._entries:
+                self._entries[key.module] = _Entry(
+                    key.kind is FileKind.ZIP, "", queued_at, self._limits.first_retry_delay
                 )
-                self._push(key.module, now + self._limits.first_try)
+                self._push(key.module, now + self._limits.first_try_delay)
 
     def _push(self, module: ModuleVersion, at: float) -> None:
-        heapq.heappush(self._due, (at, next(self._numbers), module))
+        heapq.heappush(self._due, (at, next(self._tie_breakers), module))

@@ -8,19 +8,19 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask
 from p2pmods.protocol.directory.limits import DirectoryLimits
-from p2pmods.protocol.directory.messages import IN_A_CROWD, MAX_AVOIDED, Ability, Claim
+from p2pmods.protocol.directory.messages import CROWD_MODE, MAX_AVOIDED, Capabilities, Claim
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.protocol.directory.bans import Strikes
+    from p2pmods.protocol.directory.bans import BanList
     from p2pmods.protocol.directory.rendezvous import Rendezvous
     from p2pmods.protocol.directory.slow_peer import ReceiveRate
 
 
-LEAST_TIMEOUT: Final = 1.0  # seconds to wait for a response once the link is up
-ROUND_TRIPS: Final = 4  # the timeout in round trips, if that is longer than the minimum
-LINK_UP: Final = 1.0  # additional seconds for opening the link
+MIN_HOME_TIMEOUT: Final = 1.0  # seconds to wait for a response once the link is up
+TIMEOUT_ROUND_TRIPS: Final = 4  # the timeout in round trips, if that is longer than the minimum
+LINK_SETUP_TIMEOUT: Final = 1.0  # additional seconds for opening the link
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +32,8 @@ class ClaimContext:
 
     node: str
     rendezvous: Rendezvous
-    strikes: Strikes
-    givers: Strikes  # separate, because a poor home may be a good provider or fetcher
+    home_bans: BanList
+    provider_bans: BanList  # separate, because a poor home may be a good provider or fetcher
     receive_rate: ReceiveRate
     cold_start: ColdStart
     round_trip: Callable[[str], float]
@@ -45,7 +45,7 @@ class WantedZip:
 
     key: bytes
     module: str
-    ability: Ability
+    capabilities: Capabilities
     record: bytes
 
 
@@ -58,42 +58,42 @@ class HomeQuery:
         self._wanted = wanted
         self._context = context
         self._tried: list[str] = []
-        self._useless: list[str] = []  # providers and fetchers that did not deliver
-        self._providers: set[str] = set()  # the providers among `_failed_sources`
+        self._failed_sources: list[str] = []  # providers and fetchers that did not deliver
+        self._failed_providers: set[str] = set()  # the providers among `_failed_sources`
         self._stalled: bytes | None = None
-        self._numbers = itertools.count(1)
-        self._ask: int | None = None
+        self._ask_ids = itertools.count(1)
+        self._ask_id: int | None = None
 
-    def is_current(self, ask: int) -> bool:
+    def complete(self, ask_id: int) -> bool:
         """Return whether `ask_id` is the request in flight, and if so mark it as completed."""
-        if ask != self._ask:
+        if ask_id != self._ask_id:
             return False
         self.drop()
         return True
 
     def drop(self) -> None:
         """Abandon the request in flight, so that its response is ignored."""
-        self._ask = None
+        self._ask_id = None
 
     @property
-    def ask(self) -> int | None:
+    def ask_id(self) -> int | None:
         """The ID of the request in flight, if any."""
-        return self._ask
+        return self._ask_id
 
     @property
     def stalled(self) -> bytes | None:
         """The lease token that the last request reported as stalled."""
         return self._stalled
 
-    def useless(self, nodes: list[str], *, are_providers: bool = False) -> None:
+    def add_failed_sources(self, nodes: list[str], *, are_providers: bool = False) -> None:
         """Add sources that did not deliver to the nodes to avoid.
 
         A provider is listed even in a request to that same node as a home, which would otherwise offer itself again.
         """
-        self._useless += nodes
-        self._providers.update(nodes if are_providers else ())
+        self._failed_sources += nodes
+        self._failed_providers.update(nodes if are_providers else ())
 
-    def not_reached(self) -> None:
+    def home_unreachable(self) -> None:
         """Leave the last home out of the nodes to avoid: this node cannot reach it, but another home may forward to
         it.
         """
@@ -103,15 +103,15 @@ class HomeQuery:
     def reset(self) -> None:
         """Forget the homes that were tried and the sources that failed."""
         self._tried.clear()
-        self._useless.clear()
-        self._providers.clear()
+        self._failed_sources.clear()
+        self._failed_providers.clear()
 
-    def next(self, stalled: bytes | None = None, *, urgent: bool = False, now: float) -> list[Ask]:
+    def ask_next(self, stalled: bytes | None = None, *, urgent: bool = False, now: float) -> list[Ask]:
         """Ask the best home that has not been tried. Return an empty list if none is left.
 
         `stalled` and `urgent` are the fields of Claim.
         """
-        avoided = self._context.strikes.struck(now=now)
+        avoided = self._context.home_bans.avoided(now=now)
         rendezvous, key = self._context.rendezvous, self._wanted.key
         # In crowd mode, the fourth-ranked director decides a claim only if it knows that the three homes are gone.
         if rendezvous.view.is_crowded:
@@ -124,49 +124,51 @@ class HomeQuery:
         if not untried:
             return []
         self.home = untried[0]
-        return self._question(stalled, urgent, now)
+        return self._build_request(stalled, urgent, now)
 
-    def confirm(self, token: bytes, *, now: float) -> list[Ask]:
+    def ask_to_confirm(self, token: bytes, *, now: float) -> list[Ask]:
         """Ask another of the key's three homes about a fetcher.
 
         The fourth-ranked director is never asked: it receives no renewals, so it would grant a second lease.
         """
-        avoided = self._context.strikes.struck(now=now)
+        avoided = self._context.home_bans.avoided(now=now)
         homes = self._context.rendezvous.homes(self._wanted.key)
         has_other = any(home not in avoided and home not in self._tried for home in homes)
-        return self.next(token, now=now) if has_other else []
+        return self.ask_next(token, now=now) if has_other else []
 
-    def best(self, stalled: bytes | None, *, urgent: bool = True, now: float) -> list[Ask]:
+    def ask_first(self, stalled: bytes | None, *, urgent: bool = True, now: float) -> list[Ask]:
         """Ask the first home even if it was tried before, so that all complaints about a source meet in one place."""
         self._tried.clear()
-        return self.next(stalled, urgent=urgent, now=now)
+        return self.ask_next(stalled, urgent=urgent, now=now)
 
-    def same(self, stalled: bytes | None, *, urgent: bool, now: float) -> list[Ask]:
+    def ask_same(self, stalled: bytes | None, *, urgent: bool, now: float) -> list[Ask]:
         """Ask the last home again."""
         if self.home in self._tried:
             self._tried.remove(self.home)
-        return self._question(stalled, urgent, now)
+        return self._build_request(stalled, urgent, now)
 
-    def repeat(self, *, now: float) -> list[Ask]:
+    def retry_with_next(self, *, now: float) -> list[Ask]:
         """Send the last request to the next home."""
-        return self.next(self._stalled, urgent=self.urgent, now=now)
+        return self.ask_next(self._stalled, urgent=self.urgent, now=now)
 
-    def _question(self, stalled: bytes | None, urgent: bool, now: float) -> list[Ask]:
+    def _build_request(self, stalled: bytes | None, urgent: bool, now: float) -> list[Ask]:
         self._stalled, self.urgent = stalled, urgent
-        timeout = max(LEAST_TIMEOUT, ROUND_TRIPS * self._context.round_trip(self.home))
-        self._ask = next(self._numbers)
-        wanted, capabilities = self._wanted, self._wanted.ability
+        timeout = max(MIN_HOME_TIMEOUT, TIMEOUT_ROUND_TRIPS * self._context.round_trip(self.home))
+        self._ask_id = next(self._ask_ids)
+        wanted, capabilities = self._wanted, self._wanted.capabilities
         if self._context.rendezvous.view.is_crowded:
-            capabilities = Ability(capabilities.upstream, capabilities.flags | IN_A_CROWD, capabilities.success)
-        claim = Claim(wanted.module, capabilities, wanted.record, self._avoid(now), stalled, urgent)
+            capabilities = Capabilities(
+                capabilities.upstream, capabilities.flags | CROWD_MODE, capabilities.last_success_age
+            )
+        claim = Claim(wanted.module, capabilities, wanted.record, self._nodes_to_avoid(now), stalled, urgent)
         self._tried.append(self.home)
-        return [Ask(self._ask, self.home, claim, timeout)]
+        return [Ask(self._ask_id, self.home, claim, timeout)]
 
-    def _avoid(self, now: float) -> tuple[str, ...]:
-        banned = self._context.strikes.blamed(now=now)
+    def _nodes_to_avoid(self, now: float) -> tuple[str, ...]:
+        banned = self._context.home_bans.banned(now=now)
         homes = [home for home in self._context.rendezvous.homes(self._wanted.key) if home in banned]
-        avoid = dict.fromkeys([*self._tried, *homes, *self._useless])
-        return tuple([node for node in avoid if node != self.home or node in self._providers][:MAX_AVOIDED])
+        avoid = dict.fromkeys([*self._tried, *homes, *self._failed_sources])
+        return tuple([node for node in avoid if node != self.home or node in self._failed_providers][:MAX_AVOIDED])
 
 
 class ColdStart:
@@ -182,30 +184,34 @@ class ColdStart:
         self,
         *,
         started: float,
-        began: float | None = None,
-        may_meet: bool = True,
+        listening_since: float | None = None,
+        expects_peers: bool = True,
         limits: DirectoryLimits | None = None,
     ) -> None:
         self._limits = limits or DirectoryLimits()
-        self._quiet_since = started if began is None else began
-        self._may_meet = may_meet
-        self._latest = started + self._limits.settling if may_meet else started
-        self._has_lost_all = False  # the node had links before its network changed, and has none yet
+        self._quiet_since = started if listening_since is None else listening_since
+        self._expects_peers = expects_peers
+        self._deadline = started + self._limits.max_warmup_duration if expects_peers else started
+        self._has_lost_all_links = False  # the node had links before its network changed, and has none yet
 
-    def newcomer(self, *, now: float) -> None:
+    def member_found(self, *, now: float) -> None:
         """Extend the warm-up because a new member was discovered."""
         self._quiet_since = max(self._quiet_since, now)
 
     def linked(self) -> None:
         """Record that a link is up."""
-        self._has_lost_all = False
+        self._has_lost_all_links = False
 
-    def moved(self, *, now: float, was_alone: bool) -> None:
+    def network_changed(self, *, now: float, was_alone: bool) -> None:
         """Restart the warm-up after a network change. Finding the peers again may take a second attempt."""
         self._quiet_since = now
-        self._latest = now + self._limits.settling if self._may_meet else now
-        self._has_lost_all = not was_alone
+        self._deadline = now + self._limits.max_warmup_duration if self._expects_peers else now
+        self._has_lost_all_links = not was_alone
 
-    def settled_at(self) -> float:
+    def warmed_up_at(self) -> float:
         """Return the time at which claims and upstream downloads may begin."""
-        return self._latest if self._has_lost_all else min(self._quiet_since + self._limits.quiet, self._latest)
+        return (
+            self._deadline
+            if self._has_lost_all_links
+            else min(self._quiet_since + self._limits.warmup_quiet_period, self._deadline)
+        )

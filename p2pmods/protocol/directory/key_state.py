@@ -7,8 +7,8 @@ import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from p2pmods.protocol.directory.bans import EXCLUDED_FOR, Strikes
-from p2pmods.protocol.directory.claim_pacing import Turns
+from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
+from p2pmods.protocol.directory.claim_pacing import ClaimPacer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -51,123 +51,123 @@ class KeyTimers:
 
 
 @dataclass(frozen=True, slots=True)
-class Pending:
+class PendingClaim:
     """A claim that has not been answered yet: the request `call_id`, sent by or on behalf of `claimant`.
 
     `is_authentic` is True if it came from the claimant itself or from one of the key's homes, and False if some other
     director forwarded it.
     """
 
-    call: int
+    call_id: int
     claimant: str
     claim: Claim
-    is_its_own: bool = True
+    is_authentic: bool = True
 
 
 @dataclass(slots=True)
-class Case:
+class KeyState:
     """A home's state for one key."""
 
     key: bytes
     lease: Lease | None = None
     rival: Lease | None = None  # a second fetcher's lease; one of the two is stopped at a later renewal
     # Complaints that wait until enough others arrive, or until `complaint_deadline`.
-    complaining: list[Pending] = field(default_factory=list)
-    patience: float = math.inf
+    complaining: list[PendingClaim] = field(default_factory=list)
+    complaint_deadline: float = math.inf
     # The fetchers that failed with this key.
-    failed: Strikes = field(default_factory=lambda: Strikes(seconds=EXCLUDED_FOR))
-    ended: bytes = b""  # the token of the most recently released lease
-    turns: Turns = field(default_factory=Turns)
+    failed_fetchers: BanList = field(default_factory=lambda: BanList(duration=SHORT_BAN_DURATION))
+    released_token: bytes = b""  # the token of the most recently released lease
+    pacer: ClaimPacer = field(default_factory=ClaimPacer)
 
     def is_idle(self, now: float) -> bool:
         """Return whether the state contains nothing worth keeping."""
-        return not (self.lease or self.complaining or self.failed.blamed(now=now))
+        return not (self.lease or self.complaining or self.failed_fetchers.banned(now=now))
 
 
-class Cases:
+class KeyStates:
     """The states of up to `max_keys` keys, and the bans on fetchers that apply to all keys.
 
     `gets_renewals(key, home)` reports whether this node receives the renewals of a lease that `home` granted.
     """
 
-    def __init__(self, gets_renewals: Callable[[bytes, str], bool], excluded: Strikes, most: int) -> None:
-        self._most = most
+    def __init__(self, gets_renewals: Callable[[bytes, str], bool], fetcher_bans: BanList, max_keys: int) -> None:
+        self._max_keys = max_keys
         self._gets_renewals = gets_renewals
-        self.excluded = excluded
+        self.fetcher_bans = fetcher_bans
         self.timers = KeyTimers()
-        self._cases: dict[bytes, Case] = {}
+        self._states: dict[bytes, KeyState] = {}
 
     def __len__(self) -> int:
-        return len(self._cases)
+        return len(self._states)
 
-    def find(self, key: bytes) -> Case | None:
-        return self._cases.get(key)
+    def find(self, key: bytes) -> KeyState | None:
+        return self._states.get(key)
 
-    def obtain(self, key: bytes, *, now: float) -> Case | None:
+    def get_or_create(self, key: bytes, *, now: float) -> KeyState | None:
         """Return the state of `key`, creating it if necessary, or None if the table is full.
 
         If the key's lease has expired, it is ended first.
         """
-        state = self._cases.get(key)
+        state = self._states.get(key)
         if state is None:
-            if len(self._cases) >= self._most:
+            if len(self._states) >= self._max_keys:
                 return None
-            state = self._cases[key] = Case(key)
-        self.lapse(state, now=now)
-        self.timers.set_no_later(key, now + EXCLUDED_FOR)
+            state = self._states[key] = KeyState(key)
+        self.expire_lease(state, now=now)
+        self.timers.set_no_later(key, now + SHORT_BAN_DURATION)
         return state
 
-    def lapse(self, case: Case, *, now: float) -> None:
+    def expire_lease(self, state: KeyState, *, now: float) -> None:
         """End the key's lease if it has expired."""
-        if case.lease is not None and case.lease.expires <= now:
-            self.fail(case, now=now)
+        if state.lease is not None and state.lease.expires_at <= now:
+            self.fail(state, now=now)
 
-    def fail(self, case: Case, *, now: float) -> None:
+    def fail(self, state: KeyState, *, now: float) -> None:
         """End the key's lease as failed. The rival lease, if any, takes its place.
 
         A fetcher that had renewed the lease gets no lease for this key for a minute. It gets none for other keys
         either, unless it was merely slow.
         """
-        lease, case.lease, case.rival = case.lease, case.rival, None
-        if lease is None or not lease.is_firm:
+        lease, state.lease, state.rival = state.lease, state.rival, None
+        if lease is None or not lease.is_confirmed:
             return
-        if self._gets_renewals(case.key, lease.terms.home):  # otherwise it may be renewing at other homes
-            case.failed.strike(lease.terms.fetcher, now=now)
+        if self._gets_renewals(state.key, lease.terms.home):  # otherwise it may be renewing at other homes
+            state.failed_fetchers.ban(lease.terms.fetcher, now=now)
             if not lease.is_advancing(now):
-                self.excluded.strike(lease.terms.fetcher, now=now)
+                self.fetcher_bans.ban(lease.terms.fetcher, now=now)
 
-    def release(self, case: Case) -> None:
+    def release(self, state: KeyState) -> None:
         """End the key's lease without counting a failure. The rival lease, if any, takes its place."""
-        if case.lease is not None:
-            case.ended = case.lease.terms.token
-        case.lease, case.rival = case.rival, None
+        if state.lease is not None:
+            state.released_token = state.lease.terms.token
+        state.lease, state.rival = state.rival, None
 
-    def schedule(self, case: Case) -> None:
+    def schedule(self, state: KeyState) -> None:
         """Set the key's timer to the expiry of its lease or its complaint deadline, whichever comes first."""
-        soonest = min(case.lease.expires if case.lease else math.inf, case.patience)
+        soonest = min(state.lease.expires_at if state.lease else math.inf, state.complaint_deadline)
         if soonest < math.inf:
-            self.timers.set_no_later(case.key, soonest)
+            self.timers.set_no_later(state.key, soonest)
 
-    def close_if_idle(self, case: Case, *, now: float) -> None:
+    def drop_if_idle(self, state: KeyState, *, now: float) -> None:
         """Drop the state if it is idle, and otherwise schedule another check."""
-        if case.is_idle(now):
-            self._cases.pop(case.key, None)
+        if state.is_idle(now):
+            self._states.pop(state.key, None)
         else:
-            self.schedule(case)
-            self.timers.set_no_later(case.key, now + EXCLUDED_FOR)
+            self.schedule(state)
+            self.timers.set_no_later(state.key, now + SHORT_BAN_DURATION)
 
-    def may_fetch(self, case: Case, node: str, *, now: float) -> bool:
+    def may_fetch(self, state: KeyState, node: str, *, now: float) -> bool:
         """Return whether `node` may get a lease: it has not failed recently, with this key or another."""
-        return not (case.failed.has(node, now=now) or self.excluded.has(node, now=now))
+        return not (state.failed_fetchers.is_banned(node, now=now) or self.fetcher_bans.is_banned(node, now=now))
 
-    def reopen(self, *, now: float) -> None:
+    def forget_failures(self, *, now: float) -> None:
         """Lift the bans on fetchers that apply to individual keys."""
-        for state in self._cases.values():
-            state.failed.pardon_all(now=now)
+        for state in self._states.values():
+            state.failed_fetchers.unban_all(now=now)
 
-    def clear(self) -> list[Pending]:
+    def clear(self) -> list[PendingClaim]:
         """Forget all keys, and return the claims that still await a response."""
-        waiting = [pending for state in self._cases.values() for pending in state.complaining]
-        self._cases.clear()
+        waiting = [pending for state in self._states.values() for pending in state.complaining]
+        self._states.clear()
         self.timers.clear()
         return waiting

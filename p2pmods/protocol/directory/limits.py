@@ -15,51 +15,55 @@ class DirectoryLimits:
     """
 
     # Keys with known providers. The least recently used key is evicted first, which costs an upstream download.
-    keys: int = 32_768
+    max_keys: int = 32_768
     # Keys that a home accepts from one node, and that a node advertises to one home. It takes `max_keys /
     # max_keys_per_peer` flooding nodes to displace all other entries.
-    keys_of_peer: int = 8_192
+    max_keys_per_peer: int = 8_192
     # Providers per key. The most recent quarter are always kept; of the others, a random one is evicted.
-    holders: int = MAX_HOLDERS
+    max_holders_per_key: int = MAX_HOLDERS
     # Nodes whose records (10 MB at worst) and log positions are kept. The node that has been inactive the longest is
     # evicted, and must start a new log.
-    nodes: int = 16_384
+    max_nodes: int = 16_384
     # Keys that a director tracks for all its leaves. With `max_leaves_per_key`, this is 60 MB at worst.
-    keys_of_leaves: int = 65_536
-    keys_of_leaf: int = 16_384  # keys that a leaf advertises in crowd mode
+    max_leaf_keys: int = 65_536
+    max_keys_per_leaf: int = 16_384  # keys that a leaf advertises in crowd mode
     # Leaves that a director remembers for one key. A key with more is also advertised by many other directors.
-    leaves: int = 4
-    dead_for: float = 60.0  # how long a dead provider's keys are kept, in case it comes back
-    leases: int = 4096  # Keys that have a lease or recently had one. A claim for any further key gets FetchYourself.
-    claims: int = 4096  # claims that await a response, each in its own task; more are refused
-    complaints: int = 1024  # complaints about one fetcher that wait together; more are answered immediately
-    first_retry: float = 1.0  # delay before an unanswered advert is resent; doubles with each failure
-    last_retry: float = 60.0  # also bounds how long a home that has recovered stays uninformed
+    max_leaves_per_key: int = 4
+    dead_provider_ttl: float = 60.0  # how long a dead provider's keys are kept, in case it comes back
+    max_leases: int = (
+        4096  # Keys that have a lease or recently had one. A claim for any further key gets FetchYourself.
+    )
+    max_pending_claims: int = 4096  # claims that await a response, each in its own task; more are refused
+    max_pending_complaints: int = (
+        1024  # complaints about one fetcher that wait together; more are answered immediately
+    )
+    first_retry_delay: float = 1.0  # delay before an unanswered advert is resent; doubles with each failure
+    max_retry_delay: float = 60.0  # also bounds how long a home that has recovered stays uninformed
     # The warm-up ends once no new member has been discovered for this long. Every cold build waits at least this
     # long.
-    quiet: float = 0.5
-    settling: float = 2.0  # the warm-up ends this long after startup in any case
+    warmup_quiet_period: float = 0.5
+    max_warmup_duration: float = 2.0  # the warm-up ends this long after startup in any case
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeedLimits:
     """Limits for a seed, and for the nodes that ask seeds to replicate files."""
 
-    waiting: int = 16_384  # module versions in the copy queue; more are refused until there is space
+    max_queued: int = 16_384  # module versions in the copy queue; more are refused until there is space
     # Entries from one peer. It takes `max_queued / max_queued_per_peer` nodes to fill the queue.
-    waiting_of_peer: int = 4_096
+    max_queued_per_peer: int = 4_096
     # Delay before the first attempt, so that running builds go first and related files arrive together.
-    first_try: float = 1.0
-    first_retry: float = 5.0  # delay after a copy found no provider; doubles with each failure
-    last_retry: float = 900.0  # also bounds how long a provider that has returned goes unnoticed
-    kept: float = 7 * 86400.0  # when a failing copy is dropped; its provider's owner may be on vacation
-    copies: int = 2  # module versions that are copied at once
-    copy: float = 600.0  # for copying one module version
-    busy: int = 4  # with this many uploads in flight, new copies are postponed
-    busy_for: float = 20.0  # how long uploads can postpone a copy
-    look: float = 60.0  # how often a seed that may not copy checks whether that has changed
+    first_try_delay: float = 1.0
+    first_retry_delay: float = 5.0  # delay after a copy found no provider; doubles with each failure
+    max_retry_delay: float = 900.0  # also bounds how long a provider that has returned goes unnoticed
+    queue_ttl: float = 7 * 86400.0  # when a failing copy is dropped; its provider's owner may be on vacation
+    max_concurrent_copies: int = 2  # module versions that are copied at once
+    copy_timeout: float = 600.0  # for copying one module version
+    busy_uploads: int = 4  # with this many uploads in flight, new copies are postponed
+    max_busy_delay: float = 20.0  # how long uploads can postpone a copy
+    poll_interval: float = 60.0  # how often a seed that may not copy checks whether that has changed
     # Minimum time between writes of the queue. Peers do not repeat their requests, so a crash loses this much.
-    save: float = 1.0
-    free: int = 10 * 10**9  # disk space to leave free, or a tenth of the disk if that is less
-    named: int = 8_192  # files that a node remembers for seeds that join later
-    recent: float = 86400.0  # files downloaded up to this long before startup are also offered to seeds
+    save_interval: float = 1.0
+    min_free_bytes: int = 10 * 10**9  # disk space to leave free, or a tenth of the disk if that is less
+    max_remembered_files: int = 8_192  # files that a node remembers for seeds that join later
+    max_backlog_age: float = 86400.0  # files downloaded up to this long before startup are also offered to seeds

@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from p2pmods.protocol.identity.key import SIGNATURE_SIZE, public_of_id
+from p2pmods.protocol.identity.key import SIGNATURE_SIZE, public_key_from_id
 from p2pmods.protocol.identity.records import MAX_RECORD, SESSION_SIZE
 from p2pmods.protocol.identity.swarm import OBJECT_KEY_SIZE
 from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, each, message, part, size
@@ -20,18 +20,18 @@ ORIGIN: Final = 1  # version control only
 PROXY: Final = 2  # a module proxy
 
 # The bits of `Capabilities.flags`.
-DATABASE: Final = 1  # can reach a checksum database, and so verify what it downloads
+HAS_SUMDB: Final = 1  # can reach a checksum database, and so verify what it downloads
 UPLOADS: Final = 2  # serves files to other nodes
 METERED: Final = 4  # on a metered connection
 CAPTIVE: Final = 8  # behind a captive portal
 FAILING: Final = 16  # its last upstream request failed
-IN_A_CROWD: Final = 32  # it accepts RetryAfter, and only one of the key's homes may decide its claim
+CROWD_MODE: Final = 32  # it accepts RetryAfter, and only one of the key's homes may decide its claim
 
 _NEVER: Final = 0xFFFFFFFF
 
 
 @part
-class Ability:
+class Capabilities:
     """How well a node could act as a fetcher. A home uses this to choose which claimant gets the lease.
 
     `last_success_age` is the number of seconds since the node's upstream last delivered a file, or None if it has not
@@ -40,12 +40,12 @@ class Ability:
 
     upstream: int = attrs.field(validator=between(NO_UPSTREAM, PROXY))
     flags: int = attrs.field(validator=between(0, 0xFF))
-    success: int | None = attrs.field(validator=between(0, _NEVER))
+    last_success_age: int | None = attrs.field(validator=between(0, _NEVER))
 
     @property
     def is_capable(self) -> bool:
         """Whether the node can download, verify and share a zip."""
-        can_verify_and_upload = self.flags & (DATABASE | UPLOADS) == DATABASE | UPLOADS
+        can_verify_and_upload = self.flags & (HAS_SUMDB | UPLOADS) == HAS_SUMDB | UPLOADS
         return (
             self.upstream > NO_UPSTREAM and can_verify_and_upload and not self.flags & (METERED | CAPTIVE | FAILING)
         )
@@ -53,13 +53,13 @@ class Ability:
     @property
     def may_recover(self) -> bool:
         """Whether the node would be capable except for its last failure, and its upstream has worked before."""
-        without_failure = Ability(self.upstream, self.flags & ~FAILING, self.success)
-        return self.success is not None and without_failure.is_capable
+        without_failure = Capabilities(self.upstream, self.flags & ~FAILING, self.last_success_age)
+        return self.last_success_age is not None and without_failure.is_capable
 
     @property
     def rank(self) -> tuple[int, int]:
         """A sort key that is highest for the best claimant: the kind of upstream, then how recently it worked."""
-        return self.upstream, -(_NEVER if self.success is None else self.success)
+        return self.upstream, -(_NEVER if self.last_success_age is None else self.last_success_age)
 
 
 MAX_NAME: Final = 512  # characters in a path@version, so that a Lookup with 64 of them fits in one message
@@ -70,14 +70,14 @@ MAX_AGE: Final = 0xFFFFFFFF  # seconds
 MAX_HOLDERS: Final = 32  # providers that a home stores or returns for one key
 MAX_AVOIDED: Final = 8  # nodes to avoid in one Claim
 MAX_BATCH: Final = 64  # keys in one Lookup
-MAX_FOUND: Final = 5  # providers per key in a LookupReply, so that a full batch fits in one message
-MAX_FOUND_RECORDS: Final = 24
+MAX_LOOKUP_HOLDERS: Final = 5  # providers per key in a LookupReply, so that a full batch fits in one message
+MAX_LOOKUP_RECORDS: Final = 24
 MAX_DELTAS: Final = 256  # additions, or removals, in one advert
-MAX_ENTRUSTED: Final = 64  # files in one Replicate
-MAX_DELAY: Final = 2000  # milliseconds over which the nodes that go to the upstream are spread
-MAX_LATER: Final = 20_000  # milliseconds
+MAX_REPLICATE_FILES: Final = 64  # files in one Replicate
+MAX_FETCH_DELAY: Final = 2000  # milliseconds over which the nodes that go to the upstream are spread
+MAX_RETRY_AFTER: Final = 20_000  # milliseconds
 MAX_LEAVES: Final = 48  # leaves in one advert, so that their records and 256 changes fit in one message
-LARGE: Final = 1 << 20  # bytes; a zip of at least this size is transferred in pieces
+PIECE_THRESHOLD: Final = 1 << 20  # bytes; a zip of at least this size is transferred in pieces
 
 # Values of `Release.reason`.
 DONE: Final = 0
@@ -88,7 +88,7 @@ STOPPED: Final = 3  # another fetcher continues, or the download ended through n
 
 def check_node(_: object, __: object, node: str) -> None:
     """Validate that a field is a node ID (an attrs validator)."""
-    public_of_id(node)
+    public_key_from_id(node)
 
 
 @part
@@ -111,7 +111,7 @@ class Holder:
 
 
 @part
-class BeingFetched:
+class ActiveDownload:
     """A zip that `fetcher` is still downloading. The fetcher and the lease token identify it until its hash is
     known.
     """
@@ -122,13 +122,13 @@ class BeingFetched:
 
 
 @part
-class Terms:
+class SignedLease:
     """A lease that `home` granted to `fetcher`, identified by `token`. See `sign_lease`."""
 
     fetcher: str = attrs.field(validator=check_node)
     token: bytes = attrs.field(validator=size(TOKEN_SIZE))
     home: str = attrs.field(validator=check_node)
-    proof: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
+    signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
 
 
 @message(40)
@@ -145,7 +145,7 @@ class Claim:
     """
 
     module: str = attrs.field(validator=at_most(MAX_NAME))
-    ability: Ability
+    capabilities: Capabilities
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
     avoid: tuple[str, ...] = attrs.field(default=(), validator=each(MAX_AVOIDED, check_node))
     stalled: bytes | None = attrs.field(default=None, validator=size(TOKEN_SIZE))
@@ -170,7 +170,7 @@ class Wait:
     `limited` means that the fetcher is making progress, but can upload little or nothing for now.
     """
 
-    growing: BeingFetched
+    download: ActiveDownload
     limited: bool
     record: bytes | None = attrs.field(validator=at_most(MAX_RECORD))
 
@@ -182,37 +182,37 @@ class Grant:
     It should download the zip, share it while it arrives, and renew the lease at the homes.
     """
 
-    terms: Terms
+    terms: SignedLease
 
 
 @message(44)
-class Alone:
+class FetchYourself:
     """Response: download the zip without a lease, after `delay` milliseconds."""
 
-    delay: int = attrs.field(validator=between(0, MAX_DELAY))
+    delay: int = attrs.field(validator=between(0, MAX_FETCH_DELAY))
 
 
 @message(45)
-class Intend:
+class GrantIntent:
     """Request: the sending home is about to grant this lease for `key`. The response is GrantIntentReply.
 
     Only earlier versions send this. `instead_of` is the token of a lease that failed.
     """
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
-    terms: Terms
+    terms: SignedLease
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
     instead_of: bytes | None = attrs.field(default=None, validator=size(TOKEN_SIZE))
 
 
 @message(46)
-class Intended:
+class GrantIntentReply:
     """Response: go ahead and grant the lease.
 
     Earlier versions may instead name a lease that takes precedence, or nodes that have the zip.
     """
 
-    terms: Terms | None
+    terms: SignedLease | None
     holders: tuple[Holder, ...] = attrs.field(validator=at_most(MAX_HOLDERS))
     records: tuple[bytes, ...] = attrs.field(validator=each(MAX_HOLDERS, at_most(MAX_RECORD)))
 
@@ -225,7 +225,7 @@ class Renew:
     """
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
-    terms: Terms
+    terms: SignedLease
     received: int = attrs.field(validator=between(0, MAX_SIZE))
     limited: bool
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
@@ -237,7 +237,7 @@ class Release:
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
     token: bytes = attrs.field(validator=size(TOKEN_SIZE))
-    how: int = attrs.field(validator=between(DONE, STOPPED))
+    reason: int = attrs.field(validator=between(DONE, STOPPED))
     holding: Holding | None = None
 
 
@@ -250,7 +250,7 @@ class Stop:
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
     token: bytes = attrs.field(validator=size(TOKEN_SIZE))
-    instead: BeingFetched | None
+    instead: ActiveDownload | None
     record: bytes | None = attrs.field(validator=at_most(MAX_RECORD))
 
 
@@ -258,8 +258,8 @@ class Stop:
 class Location:
     """The result for one key of a Lookup: some of its providers, and any download in progress."""
 
-    holders: tuple[Holder, ...] = attrs.field(validator=at_most(MAX_FOUND))
-    growing: BeingFetched | None
+    holders: tuple[Holder, ...] = attrs.field(validator=at_most(MAX_LOOKUP_HOLDERS))
+    download: ActiveDownload | None
 
 
 @message(50)
@@ -270,11 +270,11 @@ class Lookup:
 
 
 @message(51)
-class Found:
+class LookupReply:
     """Response: one location for each module, in the order of the request."""
 
     locations: tuple[Location, ...] = attrs.field(validator=at_most(MAX_BATCH))
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_FOUND_RECORDS, at_most(MAX_RECORD)))
+    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_LOOKUP_RECORDS, at_most(MAX_RECORD)))
 
 
 @message(52)
@@ -286,46 +286,46 @@ class Advert:
 
     session: bytes = attrs.field(validator=size(SESSION_SIZE))
     sequence: int = attrs.field(validator=between(0, MAX_INT - 1))
-    begins: bool
+    starts_log: bool
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
     added: tuple[Holding, ...] = attrs.field(validator=at_most(MAX_DELTAS))
     removed: tuple[bytes, ...] = attrs.field(validator=each(MAX_DELTAS, size(OBJECT_KEY_SIZE)))
 
 
 @message(53)
-class Advertised:
+class AdvertAck:
     """Response: the sequence number that the home expects next in this session, or None to ask for a new log."""
 
     session: bytes = attrs.field(validator=size(SESSION_SIZE))
-    wanted: int | None = attrs.field(validator=between(0, MAX_INT))
+    next_sequence: int | None = attrs.field(validator=between(0, MAX_INT))
 
 
 @message(54)
-class Entrust:
+class Replicate:
     """Request to a seed: copy these files, which the sender has downloaded from its upstream and provides.
 
     Each is either path@version, for a zip, or path@version/go.mod, for the metadata. The response is ReplicateAck.
     """
 
-    files: tuple[str, ...] = attrs.field(validator=each(MAX_ENTRUSTED, at_most(MAX_NAME)))
+    files: tuple[str, ...] = attrs.field(validator=each(MAX_REPLICATE_FILES, at_most(MAX_NAME)))
 
 
 @message(55)
-class Entrusted:
+class ReplicateAck:
     """Response: the seed has, or will copy, the first `accepted` files. The others should be sent again later."""
 
-    taken: int = attrs.field(validator=between(0, MAX_ENTRUSTED))
+    accepted: int = attrs.field(validator=between(0, MAX_REPLICATE_FILES))
 
 
 @message(56)
-class AdvertThrough(Advert):
+class LeafAdvert(Advert):
     """Request from a leaf to its director: an Advert of all the leaf's files, for the director to pass on to the
     homes.
     """
 
 
 @part
-class HeldBy:
+class LeafFiles:
     """The files of one leaf, with the leaf's signed record."""
 
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
@@ -333,25 +333,25 @@ class HeldBy:
 
 
 @message(57)
-class AdvertFor(Advert):
+class DirectorAdvert(Advert):
     """Request from a director: an Advert that also lists files for which the provider is one of its leaves."""
 
-    leaves: tuple[HeldBy, ...] = attrs.field(validator=at_most(MAX_LEAVES))
+    leaves: tuple[LeafFiles, ...] = attrs.field(validator=at_most(MAX_LEAVES))
 
 
 @message(58)
-class Later:
+class RetryAfter:
     """Response in crowd mode: all providers are busy, so claim the zip again after `delay` milliseconds."""
 
-    delay: int = attrs.field(validator=between(1, MAX_LATER))
+    delay: int = attrs.field(validator=between(1, MAX_RETRY_AFTER))
 
 
 @message(59)
-class AskHome:
+class ForwardToHome:
     """Request from a leaf to its director: forward this encoded Lookup or GetMetadata to `home`.
 
     The response is the home's.
     """
 
     home: str = attrs.field(validator=check_node)
-    question: bytes = attrs.field(validator=at_most(MAX_BATCH * (MAX_NAME + 4)))
+    request: bytes = attrs.field(validator=at_most(MAX_BATCH * (MAX_NAME + 4)))

@@ -14,11 +14,11 @@ from p2pmods.protocol.directory.messages import (
     MAX_AGE,
     MAX_HOLDERS,
     Advert,
-    AdvertFor,
-    Advertised,
-    HeldBy,
+    AdvertAck,
+    DirectorAdvert,
     Holder,
     Holding,
+    LeafFiles,
 )
 from p2pmods.protocol.identity.records import SignedRecord, open_record
 from p2pmods.protocol.membership.actions import Died, Event, Joined, Left
@@ -34,18 +34,18 @@ class AddressBook:
     """The latest known signed record of each node, which contains its addresses."""
 
     def __init__(self, limits: DirectoryLimits) -> None:
-        self._records: BoundedDict[str, bytes] = BoundedDict(limits.nodes)
+        self._records: BoundedDict[str, bytes] = BoundedDict(limits.max_nodes)
 
     def __len__(self) -> int:
         return len(self._records)
 
-    def note(self, node: str, raw: bytes) -> None:
+    def add(self, node: str, raw: bytes) -> None:
         """Store a record that came from `node`. Raises MalformedData unless it is that node's own, validly signed."""
         if self._records.get(node) != raw and open_record(raw).record.node_id != node:
             raise MalformedData("node record", "belongs to a different node")
         self._records[node] = raw
 
-    def hear(self, record: SignedRecord) -> bool:
+    def add_relayed(self, record: SignedRecord) -> bool:
         """Store a record that a third node passed on, and return whether it was stored.
 
         It is ignored if a newer record from the same session is known.
@@ -57,23 +57,23 @@ class AddressBook:
             self._records[relayed.node_id] = record.raw
         return is_current
 
-    def record_of(self, node: str) -> bytes | None:
+    def get(self, node: str) -> bytes | None:
         return self._records.get(node)
 
-    def records_of(self, nodes: Iterable[str], most: int) -> tuple[bytes, ...]:
+    def get_many(self, nodes: Iterable[str], limit: int) -> tuple[bytes, ...]:
         """Return up to `limit` distinct records of those `nodes` whose records are known."""
         known = (self._records.get(node) for node in dict.fromkeys(nodes))
-        return tuple([raw for raw in known if raw is not None][:most])
+        return tuple([raw for raw in known if raw is not None][:limit])
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
+class _ProviderEntry:
     """One provider's entry for one key."""
 
     node: str  # the node that advertised the file, or that node's leaf
     sha256: bytes
     size: int
-    at: float
+    advertised_at: float
 
 
 class ProviderTable:
@@ -88,7 +88,7 @@ class ProviderTable:
         self._on_change = on_change
         self._limits = limits
         self._entropy = entropy
-        self._keys: OrderedDict[bytes, dict[str, _Held]] = OrderedDict()
+        self._keys: OrderedDict[bytes, dict[str, _ProviderEntry]] = OrderedDict()
         self._nodes: dict[str, dict[bytes, None]] = {}  # each node's keys; a dict, for a deterministic order
         self._dead: dict[str, float] = {}  # for each dead node, until when its entries are kept
 
@@ -98,18 +98,18 @@ class ProviderTable:
     def add(self, node: str, holding: Holding, *, now: float, leaf: str | None = None) -> bool:
         """Record that `node`, or its `leaf`, has a file. Return False if `node` already has too many entries."""
         keys = self._nodes.setdefault(node, {})
-        if holding.key not in keys and len(keys) >= self._limits.keys_of_peer:
+        if holding.key not in keys and len(keys) >= self._limits.max_keys_per_peer:
             return False
         entries = self._keys.setdefault(holding.key, {})
         entries.pop(node, None)  # re-inserting keeps the dict in order of arrival
-        if len(entries) >= self._limits.holders:
-            oldest = list(entries)[: self._limits.holders * 3 // 4]
+        if len(entries) >= self._limits.max_holders_per_key:
+            oldest = list(entries)[: self._limits.max_holders_per_key * 3 // 4]
             self.remove(oldest[int(self._entropy.random() * len(oldest))], holding.key)
-        entries[node] = _Held(leaf or node, holding.sha256, holding.size, now)
+        entries[node] = _ProviderEntry(leaf or node, holding.sha256, holding.size, now)
         self._on_change(holding.key)
         keys[holding.key] = None
         self._keys.move_to_end(holding.key)
-        while len(self._keys) > self._limits.keys:
+        while len(self._keys) > self._limits.max_keys:
             self._drop(next(iter(self._keys)))
         return True
 
@@ -133,20 +133,20 @@ class ProviderTable:
         for key in tuple(self._nodes.get(node, ())):
             self.remove(node, key)
 
-    def died(self, node: str, *, now: float) -> None:
+    def mark_dead(self, node: str, *, now: float) -> None:
         """Leave `node` out of responses, and remove its entries unless it comes back in time."""
         if node in self._nodes:
-            self._dead.setdefault(node, now + self._limits.dead_for)
+            self._dead.setdefault(node, now + self._limits.dead_provider_ttl)
 
     def is_dead(self, node: str) -> bool:
         return node in self._dead
 
-    def is_back(self, node: str) -> None:
+    def mark_alive(self, node: str) -> None:
         """Restore the entries of a node that was considered dead."""
         self._dead.pop(node, None)
 
     def holders(
-        self, key: bytes, most: int | None, *, now: float, without: frozenset[str] = frozenset()
+        self, key: bytes, limit: int | None, *, now: float, without: frozenset[str] = frozenset()
     ) -> tuple[Holder, ...]:
         """Return up to `limit` providers of `key`, in random order."""
         entries = self._keys.get(key)
@@ -158,10 +158,10 @@ class ProviderTable:
             for node, entry in entries.items()
             if entry.node not in without and node not in self._dead
         }
-        chosen = sorted(live.values(), key=lambda _: self._entropy.random())[:most]
+        chosen = sorted(live.values(), key=lambda _: self._entropy.random())[:limit]
         return tuple(
             [
-                Holder(entry.node, entry.sha256, entry.size, min(max(int(now - entry.at), 0), MAX_AGE))
+                Holder(entry.node, entry.sha256, entry.size, min(max(int(now - entry.advertised_at), 0), MAX_AGE))
                 for entry in chosen
             ]
         )
@@ -185,7 +185,7 @@ class ProviderTable:
             self.remove(node, key)
 
 
-class AdvertIntake:
+class AdvertReceiver:
     """Applies adverts to a ProviderTable in sequence, tracking the position in each provider's log."""
 
     def __init__(self, table: ProviderTable, book: AddressBook, limits: DirectoryLimits) -> None:
@@ -194,22 +194,24 @@ class AdvertIntake:
         self._book = book
         self._logs: dict[str, tuple[bytes, int]] = {}  # by node: its session and the next expected sequence number
 
-    def receive(self, peer: str, advert: Advert, *, now: float) -> Advertised:
+    def receive(self, peer: str, advert: Advert, *, now: float) -> AdvertAck:
         """Apply an advert from `peer`, and return the acknowledgment. Raises MalformedData for another node's
         record.
         """
-        self._book.note(peer, advert.record)
-        leaves = [(open_record(leaf.record), leaf) for leaf in advert.leaves] if isinstance(advert, AdvertFor) else []
-        self._table.is_back(peer)
+        self._book.add(peer, advert.record)
+        leaves = (
+            [(open_record(leaf.record), leaf) for leaf in advert.leaves] if isinstance(advert, DirectorAdvert) else []
+        )
+        self._table.mark_alive(peer)
         session, expected = self._logs.pop(peer, (b"", 0))
-        if advert.begins:
+        if advert.starts_log:
             self._table.forget(peer)
         elif session != advert.session or advert.sequence not in (expected - 1, expected):
-            return Advertised(advert.session, None)  # there is a gap, so ask for a new log
-        if advert.begins or advert.sequence == expected:
+            return AdvertAck(advert.session, None)  # there is a gap, so ask for a new log
+        if advert.starts_log or advert.sequence == expected:
             self._apply(peer, advert, leaves, now)
         self._remember(peer, advert)
-        return Advertised(advert.session, advert.sequence + 1)
+        return AdvertAck(advert.session, advert.sequence + 1)
 
     def forget(self, peer: str) -> None:
         """Remove the log position and all entries of `peer`, which must then start a new log."""
@@ -220,18 +222,18 @@ class AdvertIntake:
         """Forget all log positions, so that every provider starts a new log."""
         self._logs.clear()
 
-    def _apply(self, peer: str, advert: Advert, leaves: list[tuple[SignedRecord, HeldBy]], now: float) -> None:
+    def _apply(self, peer: str, advert: Advert, leaves: list[tuple[SignedRecord, LeafFiles]], now: float) -> None:
         for key in advert.removed:
             self._table.remove(peer, key)
         for holding in advert.added:
             self._table.add(peer, holding, now=now)
         for record, files in leaves:
-            self._book.hear(record)
+            self._book.add_relayed(record)
             for holding in files.holdings:
                 self._table.add(peer, holding, now=now, leaf=record.record.node_id)
 
     def _remember(self, peer: str, advert: Advert) -> None:
-        while len(self._logs) >= self._limits.nodes:
+        while len(self._logs) >= self._limits.max_nodes:
             self.forget(next(iter(self._logs)))
         self._logs[peer] = (advert.session, advert.sequence + 1)
 
@@ -243,38 +245,38 @@ class ProviderRecords:
         limits = limits or DirectoryLimits()
         self.book = AddressBook(limits)
         self.table = ProviderTable(entropy, limits)
-        self.intake = AdvertIntake(self.table, self.book, limits)
+        self.receiver = AdvertReceiver(self.table, self.book, limits)
 
-    def follow(self, events: Iterable[Event], *, now: float) -> None:
+    def apply_events(self, events: Iterable[Event], *, now: float) -> None:
         """Apply membership events. A director's entries are hidden once it dies or steps down."""
         for event in events:
             if isinstance(event, Joined):
-                self.table.is_back(event.node_id)
+                self.table.mark_alive(event.node_id)
             elif isinstance(event, Died | Left):
-                self.table.died(event.node_id, now=now)
+                self.table.mark_dead(event.node_id, now=now)
 
-    def fetched(self, node: str, holding: Holding, *, now: float) -> None:
+    def add_fetched(self, node: str, holding: Holding, *, now: float) -> None:
         """Add a fetcher that has finished as a provider.
 
         If it has just stopped being a director, its old entries are dropped so that the new one is not hidden with
         them.
         """
         if self.table.is_dead(node):
-            self.intake.forget(node)
+            self.receiver.forget(node)
         self.table.add(node, holding, now=now)
 
-    def records(self, holders: Iterable[Holder], most: int = MAX_HOLDERS) -> tuple[bytes, ...]:
+    def records(self, holders: Iterable[Holder], limit: int = MAX_HOLDERS) -> tuple[bytes, ...]:
         """Return the known signed records of these providers."""
-        return self.book.records_of((holder.node for holder in holders), most)
+        return self.book.get_many((holder.node for holder in holders), limit)
 
-    def note(self, node: str, records: Iterable[bytes]) -> None:
+    def add_missing_record(self, node: str, records: Iterable[bytes]) -> None:
         """Store the record of `node` if `records` contains it and none is known yet."""
-        if self.book.record_of(node) is None:
+        if self.book.get(node) is None:
             for raw in records:
                 with contextlib.suppress(MalformedData):
-                    self.book.note(node, raw)
+                    self.book.add(node, raw)
 
     def clear(self) -> None:
         """Forget all files and log positions, but keep the node records."""
         self.table.clear()
-        self.intake.clear()
+        self.receiver.clear()

@@ -17,8 +17,8 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-HOMES: Final = 3
-_CACHED: Final = 16_384  # keys; about 3 MB
+HOMES_PER_KEY: Final = 3
+_MAX_CACHED_KEYS: Final = 16_384  # keys; about 3 MB
 
 Scored = tuple[bytes, str]
 
@@ -28,7 +28,7 @@ def score(key: bytes, node_id: str) -> Scored:
     return hashlib.blake2b(node_id.encode(), digest_size=8, key=key).digest(), node_id
 
 
-def homes(key: bytes, directors: Iterable[str], count: int = HOMES) -> tuple[str, ...]:
+def homes(key: bytes, directors: Iterable[str], count: int = HOMES_PER_KEY) -> tuple[str, ...]:
     """Return the `count` best directors for `key`, best first."""
     return tuple([node for _, node in heapq.nsmallest(count, [score(key, node) for node in directors])])
 
@@ -38,10 +38,10 @@ class View:
     """A node's current knowledge of the directors."""
 
     directors: frozenset[str] = frozenset()  # includes this node if it is a director
-    older: frozenset[str] = frozenset()  # the directors that lack the SERVES_LEAVES flag
+    legacy_directors: frozenset[str] = frozenset()  # the directors that lack the SERVES_LEAVES flag
     is_crowded: bool = False  # the swarm is in crowd mode
     # For a leaf in crowd mode, the directors through which it uses the directory. None for any other node.
-    through: tuple[str, ...] | None = None
+    via_directors: tuple[str, ...] | None = None
 
 
 class Rendezvous:
@@ -49,38 +49,38 @@ class Rendezvous:
 
     def __init__(self, directors: Iterable[str] = ()) -> None:
         self.view = View(frozenset(directors))
-        self._cache: BoundedDict[bytes, tuple[str, ...]] = BoundedDict(_CACHED)
+        self._cache: BoundedDict[bytes, tuple[str, ...]] = BoundedDict(_MAX_CACHED_KEYS)
 
     @property
     def directors(self) -> frozenset[str]:
         return self.view.directors
 
-    def via(self, home: str, turn: int) -> str:
+    def next_hop(self, home: str, turn: int) -> str:
         """Return the node to which a request for `home` should be sent.
 
         A leaf in crowd mode rotates through its directors, so that a failed one does not affect consecutive requests.
         """
-        via_directors = self.view.through
+        via_directors = self.view.via_directors
         return via_directors[turn % len(via_directors)] if via_directors else home
 
     def homes(self, key: bytes, without: frozenset[str] = frozenset()) -> tuple[str, ...]:
         """Return up to three homes for `key`, best first, ignoring the directors in `without`."""
-        best = self._cache.get(key) or self._remember(key)
+        best = self._cache.get(key) or self._compute_and_cache(key)
         return homes(key, self.directors - without) if without and not without.isdisjoint(best) else best
 
     def homes_after(self, key: bytes, before: tuple[str, ...], joined: frozenset[str]) -> tuple[str, ...]:
         """Return `homes(key)`, computed faster from the earlier homes `before` and all directors that `joined`
         since.
         """
-        if len(before) < HOMES or not self.directors.issuperset(before):
+        if len(before) < HOMES_PER_KEY or not self.directors.issuperset(before):
             return homes(key, self.directors)
         return homes(key, joined.union(before))
 
-    def see(self, view: View) -> None:
+    def set_view(self, view: View) -> None:
         if view.directors != self.directors:
             self._cache.clear()
         self.view = view
 
-    def _remember(self, key: bytes) -> tuple[str, ...]:
+    def _compute_and_cache(self, key: bytes) -> tuple[str, ...]:
         best = self._cache[key] = homes(key, self.directors)
         return best

@@ -19,11 +19,11 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, replace
 
-from p2pmods.protocol.directory.lease import RENEWED_EVERY
+from p2pmods.protocol.directory.lease import RENEW_INTERVAL
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PatienceLimits:
+class SlowPeerLimits:
     """The parameters of the slow-peer rule. Times are in seconds, and rates in bytes per second.
 
     `python -m simulations.slow_peers` shows the effect of changing them.
@@ -31,24 +31,24 @@ class PatienceLimits:
 
     # A source's time budget, which is also the time lost to a fetcher that loses power. A source that sends at rate r
     # lasts `budget / (1 - r / min_rate)`.
-    grace: float = 3.0
-    floor: int = 64 << 10  # for all transfers together; below this, the upstream is probably faster
+    budget: float = 3.0
+    min_rate: int = 64 << 10  # for all transfers together; below this, the upstream is probably faster
     # Delay before a home is asked for the second time. By then it knows whether the fetcher is dead.
-    renewal: float = RENEWED_EVERY
+    first_extension: float = RENEW_INTERVAL
     # Delay before each further request to a home. A fetcher that sends nothing costs `budget + extension`.
-    excuse: float = 5.0
+    extension: float = 5.0
     # How long a source can last on other transfers' bytes or on extensions. A slow fetcher costs `budget +
     # max_stall`.
-    still: float = 15.0
+    max_stall: float = 15.0
     # How long to wait without a byte for an untrusted peer that claims to be limited, and thus the cost of a false
     # claim.
-    believed: float = 300.0
-    slow_for: float = 60.0  # how long this node's upstream counts as slow after it was measured as slow
-    claim: float = 120.0  # the time budget of a whole claim, whatever its sources do
-    claim_floor: int = 16 << 10  # the rate that one zip must sustain to keep its claim's budget from running down
+    limited_timeout: float = 300.0
+    slow_uplink_ttl: float = 60.0  # how long this node's upstream counts as slow after it was measured as slow
+    claim_budget: float = 120.0  # the time budget of a whole claim, whatever its sources do
+    min_claim_rate: int = 16 << 10  # the rate that one zip must sustain to keep its claim's budget from running down
     # Divides both minimum rates in crowd mode, where a hundred nodes share the Wi-Fi for upstream downloads too.
-    crowd: int = 8
-    longest: float = 3600.0  # the most by which a claim's deadline is extended: 500 MiB at 1.2 Mbit/s
+    crowd_rate_divisor: int = 8
+    max_claim_extension: float = 3600.0  # the most by which a claim's deadline is extended: 500 MiB at 1.2 Mbit/s
 
 
 class ReceiveRate:
@@ -57,22 +57,26 @@ class ReceiveRate:
     This includes upstream downloads under a lease, because they can saturate the node's connection too.
     """
 
-    def __init__(self, limits: PatienceLimits) -> None:
-        self.limits = self._usual = limits
+    def __init__(self, limits: SlowPeerLimits) -> None:
+        self.limits = self._normal_limits = limits
         self.total = 0
-        self.last = -math.inf  # when the last byte arrived from a peer
+        self.last_byte_at = -math.inf  # when the last byte arrived from a peer
         self._upstream_due = -math.inf  # when the upstream's time budget runs out
         self._slow_until = -math.inf
 
     def set_crowded(self, *, is_crowded: bool) -> None:
         """Switch the limits to or from crowd mode. This affects only transfers that begin afterward."""
-        normal = self._usual
-        slower = replace(normal, floor=normal.floor // normal.crowd, claim_floor=normal.claim_floor // normal.crowd)
+        normal = self._normal_limits
+        slower = replace(
+            normal,
+            min_rate=normal.min_rate // normal.crowd_rate_divisor,
+            min_claim_rate=normal.min_claim_rate // normal.crowd_rate_divisor,
+        )
         self.limits = slower if is_crowded else normal
 
     def received(self, count: int, *, now: float) -> None:
         """Record that `count` bytes arrived from a peer."""
-        self.total, self.last = self.total + count, now
+        self.total, self.last_byte_at = self.total + count, now
 
     def fetched(self, count: int, *, is_first: bool, now: float) -> None:
         """Record that `count` bytes arrived from the upstream, whose speed is judged like a peer's.
@@ -81,74 +85,78 @@ class ReceiveRate:
         """
         limits, due = self.limits, max(self._upstream_due, now) if is_first else self._upstream_due
         self.total += count
-        self._upstream_due = min(max(due, now - limits.grace) + count / limits.floor, now + limits.grace)
-        if self._upstream_due >= now + limits.grace:
+        self._upstream_due = min(max(due, now - limits.budget) + count / limits.min_rate, now + limits.budget)
+        if self._upstream_due >= now + limits.budget:
             self._slow_until = -math.inf
-        elif due < now - limits.grace:
-            self._slow_until = now + limits.slow_for
+        elif due < now - limits.budget:
+            self._slow_until = now + limits.slow_uplink_ttl
 
-    def is_line_slow(self, *, now: float) -> bool:
+    def is_uplink_slow(self, *, now: float) -> bool:
         """Return whether this node's upstream was recently below the minimum rate, so that using it would not
         help.
         """
         return now < self._slow_until
 
 
-class Patience:
+class SlowPeerDetector:
     """The time budget of one source. `previous` is the detector of the source that this one replaces."""
 
     def __init__(
-        self, rate: ReceiveRate, *, before: Patience | None = None, has_claim: bool = True, now: float
+        self, rate: ReceiveRate, *, previous: SlowPeerDetector | None = None, has_claim: bool = True, now: float
     ) -> None:
-        self.got: int = before.got if before else 0  # bytes of the zip received so far, from all sources
+        self.total_received: int = (
+            previous.total_received if previous else 0
+        )  # bytes of the zip received so far, from all sources
         self.has_begun = False
         self.is_complete = False
-        self.was_promised = False  # a home said that the fetcher is limited, and that was credible
+        self.was_limited = False  # a home said that the fetcher is limited, and that was credible
         self._rate = rate
         self._limits = limits = rate.limits
-        self._in_hand = limits.grace if has_claim else limits.still
+        self._budget = limits.budget if has_claim else limits.max_stall
         self._counted = rate.total
-        self._last = now  # when this source's last byte arrived
-        self._due = now + self._in_hand
-        self._excused_until = -math.inf
+        self._last_byte_at = now  # when this source's last byte arrived
+        self._due = now + self._budget
+        self._extended_until = -math.inf
         self._behind_since: float | None = None  # time of the first extension since the budget was last full
-        self._passes_on = False  # the fetcher was once seen to have little more than it had sent
-        self._had = 0  # bytes that the fetcher had at the last confirmation
-        self._follows_slow: bool = before is not None and before._was_slow
+        self._is_uploading = False  # the fetcher was once seen to have little more than it had sent
+        self._last_fetcher_bytes = 0  # bytes that the fetcher had at the last confirmation
+        self._follows_slow: bool = previous is not None and previous._was_slow
         self._was_slow: bool = self._follows_slow  # this fetcher or an earlier one made progress, but too slowly
 
     def received(self, count: int, *, now: float) -> None:
         """Record that `count` bytes arrived from this source."""
         self._rate.received(count, now=now)
-        self.got, self._last, self.has_begun = self.got + count, now, True
+        self.total_received, self._last_byte_at, self.has_begun = self.total_received + count, now, True
 
     def complete(self, *, now: float) -> None:
         """Record that all bytes have arrived. No more data is expected while they are verified."""
-        self.is_complete, self._excused_until = True, now + self._limits.still
+        self.is_complete, self._extended_until = True, now + self._limits.max_stall
 
     def due(self, *, now: float) -> float:
         """Return the time at which the source will be too slow, unless more bytes arrive."""
         rate, limits = self._rate, self._limits
         count, self._counted = rate.total - self._counted, rate.total
-        earned = math.inf if rate.is_line_slow(now=now) else count / limits.floor
-        latest = min(rate.last + self._in_hand, self._last + limits.still)
-        if self._due < rate.last + self._in_hand == latest <= self._due + earned:
+        earned = math.inf if rate.is_uplink_slow(now=now) else count / limits.min_rate
+        latest = min(rate.last_byte_at + self._budget, self._last_byte_at + limits.max_stall)
+        if self._due < rate.last_byte_at + self._budget == latest <= self._due + earned:
             self._behind_since = None
         self._due = max(self._due, min(self._due + earned, latest))
-        return max(self._due, self._excused_until)
+        return max(self._due, self._extended_until)
 
-    def promise(self, has: int, *, now: float) -> bool:
+    def extend_for_limited(self, fetcher_bytes: int, *, now: float) -> bool:
         """Extend the wait for a fetcher that a home says is limited, and return whether it was extended.
 
         The claim is not credible if the fetcher reports more bytes than this node has and has sent none, or if it has
         sent nothing for `limited_timeout` seconds.
         """
-        if (has > self.got and not self.has_begun) or now >= self._last + self._limits.believed:
+        if (
+            fetcher_bytes > self.total_received and not self.has_begun
+        ) or now >= self._last_byte_at + self._limits.limited_timeout:
             return False
-        self.was_promised, self._behind_since = True, None
-        return self._wait(now, now + self._limits.excuse)
+        self.was_limited, self._behind_since = True, None
+        return self._extend_until(now, now + self._limits.extension)
 
-    def excuse(self, has: int, *, now: float) -> bool:
+    def extend_for_confirmed(self, fetcher_bytes: int, *, now: float) -> bool:
         """Extend the wait for a fetcher whose lease a home has confirmed, and return whether it was extended.
 
         - The first confirmation extends it until the fetcher's next renewal.
@@ -160,36 +168,40 @@ class Patience:
         limits = self._limits
         if self._behind_since is None:
             self._behind_since = now
-            return self._wait(now, now + limits.renewal)
-        has_more, self._had = has > self._had, has
-        self._passes_on |= has <= self.got + limits.floor * limits.excuse
-        if not (has_more and self._passes_on):
-            return now >= self._last + limits.grace and self._wait(now, self._last + limits.grace + limits.excuse)
+            return self._extend_until(now, now + limits.first_extension)
+        has_more, self._last_fetcher_bytes = fetcher_bytes > self._last_fetcher_bytes, fetcher_bytes
+        self._is_uploading |= fetcher_bytes <= self.total_received + limits.min_rate * limits.extension
+        if not (has_more and self._is_uploading):
+            return now >= self._last_byte_at + limits.budget and self._extend_until(
+                now, self._last_byte_at + limits.budget + limits.extension
+            )
         self._was_slow = True
-        if self._follows_slow or self._rate.is_line_slow(now=now):
-            return self.promise(0, now=now)
-        return self._wait(now, min(now + limits.excuse, self._behind_since + limits.still))
+        if self._follows_slow or self._rate.is_uplink_slow(now=now):
+            return self.extend_for_limited(0, now=now)
+        return self._extend_until(now, min(now + limits.extension, self._behind_since + limits.max_stall))
 
-    def bear(self, *, now: float) -> bool:
+    def extend_while_receiving(self, *, now: float) -> bool:
         """Extend the wait while any transfer is receiving data, and return whether it was extended.
 
         Call this when no other source would be faster.
         """
-        return self.has_begun and self._wait(now, self._rate.last + self._limits.grace + self._limits.excuse)
+        return self.has_begun and self._extend_until(
+            now, self._rate.last_byte_at + self._limits.budget + self._limits.extension
+        )
 
-    def _wait(self, now: float, until: float) -> bool:
-        self._due, self._excused_until = max(self._due, now), max(self._excused_until, until)
+    def _extend_until(self, now: float, until: float) -> bool:
+        self._due, self._extended_until = max(self._due, now), max(self._extended_until, until)
         return now < until
 
 
-class Deadline:
+class ClaimDeadline:
     """The time, `at`, at which a claim goes to the upstream regardless of its sources and homes."""
 
-    def __init__(self, limits: PatienceLimits, *, now: float) -> None:
-        self.at = now + limits.claim
+    def __init__(self, limits: SlowPeerLimits, *, now: float) -> None:
+        self.at = now + limits.claim_budget
         self._limits = limits
-        self._furthest = self.at + limits.longest
+        self._latest = self.at + limits.max_claim_extension
 
-    def put_off(self, count: float = math.inf, *, now: float) -> None:
+    def extend(self, count: float = math.inf, *, now: float) -> None:
         """Extend the deadline for `count` received bytes. Omit `count` to restore the whole budget."""
-        self.at = min(self.at + count / self._limits.claim_floor, now + self._limits.claim, self._furthest)
+        self.at = min(self.at + count / self._limits.min_claim_rate, now + self._limits.claim_budget, self._latest)

@@ -17,15 +17,15 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from p2pmods.errors import MalformedData
-from p2pmods.protocol.identity.key import id_of_public, node_id
+from p2pmods.protocol.identity.key import id_from_public_key, node_id
 
 if TYPE_CHECKING:
     from p2pmods.protocol.identity.swarm import Swarm
 
 # Certificates never expire, because laptop clocks are often wrong and a new secret replaces them all anyway. RFC 5280
 # defines 9999-12-31 as "no expiry".
-_FROM: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_UNTIL: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
+_NOT_BEFORE: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_NOT_AFTER: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 MAX_CERTIFICATE: Final = 4 << 10  # bytes in a leaf certificate; a normal one has about 400
 
 
@@ -38,7 +38,7 @@ class Certificate:
     ca_pem: bytes
 
 
-def mint(swarm: Swarm, key: Ed25519PrivateKey) -> Certificate:
+def issue_certificate(swarm: Swarm, key: Ed25519PrivateKey) -> Certificate:
     """Issue a certificate that makes the node with this `key` a member of `swarm`."""
     ca_key = Ed25519PrivateKey.from_private_bytes(swarm.ca_seed)
     # The CA's name contains its public key, so that the certificates of different swarms have different issuers.
@@ -63,7 +63,7 @@ def mint(swarm: Swarm, key: Ed25519PrivateKey) -> Certificate:
     return Certificate(leaf.public_bytes(Encoding.PEM), key_pem, ca.public_bytes(Encoding.PEM))
 
 
-def node_id_of(certificate: bytes) -> str:
+def node_id_from_certificate(certificate: bytes) -> str:
     """Return the node ID in a peer's DER-encoded leaf certificate, which TLS has verified. Raises MalformedData."""
     if len(certificate) > MAX_CERTIFICATE:
         raise MalformedData("certificate", f"too large: {len(certificate)} bytes, more than {MAX_CERTIFICATE}")
@@ -73,7 +73,7 @@ def node_id_of(certificate: bytes) -> str:
         raise MalformedData("certificate", "invalid X.509 data") from error
     if not isinstance(public, Ed25519PublicKey):
         raise MalformedData("certificate", "not an Ed25519 key")
-    return id_of_public(public.public_bytes(Encoding.Raw, PublicFormat.Raw))
+    return id_from_public_key(public.public_bytes(Encoding.Raw, PublicFormat.Raw))
 
 
 def _builder(subject: x509.Name, issuer: x509.Name, public: Ed25519PublicKey) -> x509.CertificateBuilder:
@@ -84,8 +84,8 @@ def _builder(subject: x509.Name, issuer: x509.Name, public: Ed25519PublicKey) ->
         .issuer_name(issuer)
         .public_key(public)
         .serial_number(int.from_bytes(raw[:8], "big") >> 1 | 1)
-        .not_valid_before(_FROM)
-        .not_valid_after(_UNTIL)
+        .not_valid_before(_NOT_BEFORE)
+        .not_valid_after(_NOT_AFTER)
     )
 
 

@@ -19,35 +19,35 @@ from p2pmods.errors import MalformedData, printable
 SEED_SIZE: Final = 32  # bytes, RFC 8032
 PUBLIC_SIZE: Final = 32  # bytes
 NODE_ID_SIZE: Final = 52  # characters
-REMEMBERED: Final = 4096  # entries in the caches of IDs and verified records; the same few recur constantly
+CACHE_SIZE: Final = 4096  # entries in the caches of IDs and verified records; the same few recur constantly
 _HEADER: Final = "p2pmods-ed25519-seed-v1:"
 
 
 def node_id(key: Ed25519PrivateKey) -> str:
     """Return the node ID of `key`: its public key in unpadded lowercase base32. The 52 characters fit a DNS label."""
-    return id_of_public(public_bytes(key))
+    return id_from_public_key(public_bytes(key))
 
 
 def public_bytes(key: Ed25519PrivateKey) -> bytes:
     return key.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw)
 
 
-@lru_cache(REMEMBERED)
-def id_of_public(public: bytes) -> str:
+@lru_cache(CACHE_SIZE)
+def id_from_public_key(public: bytes) -> str:
     """Return the node ID of a 32-byte public key."""
     if len(public) != PUBLIC_SIZE:
         raise ValueError(f"public key must be {PUBLIC_SIZE} bytes, not {len(public)}")
     return base64.b32encode(public).decode("ascii").rstrip("=").lower()
 
 
-@lru_cache(REMEMBERED)
-def public_of_id(text: str) -> bytes:
+@lru_cache(CACHE_SIZE)
+def public_key_from_id(text: str) -> bytes:
     """Return the public key that a node ID encodes. Raises MalformedData if `text` is not a valid node ID."""
     try:
         public = base64.b32decode(f"{text.upper()}====") if len(text) == NODE_ID_SIZE else b""
     except (binascii.Error, ValueError):
         public = b""
-    if len(public) != PUBLIC_SIZE or id_of_public(public) != text:
+    if len(public) != PUBLIC_SIZE or id_from_public_key(public) != text:
         raise MalformedData("node id", f"{printable(text, 80)!r} is not a valid node ID")
     return public
 
@@ -82,16 +82,16 @@ SIGNATURE_SIZE: Final = 64  # bytes, RFC 8032
 
 def sign(key: Ed25519PrivateKey, domain: str, data: bytes) -> bytes:
     """Return the 64-byte signature of `data`. `domain` names the kind of data, such as "node record"."""
-    return key.sign(_signed(domain, data))
+    return key.sign(_signed_bytes(domain, data))
 
 
 def check_signature(public_key: bytes, domain: str, data: bytes, signature: bytes) -> None:
     """Raise MalformedData unless the owner of the 32-byte `public_key` signed `data` in `domain`."""
     try:
-        Ed25519PublicKey.from_public_bytes(public_key).verify(signature, _signed(domain, data))
+        Ed25519PublicKey.from_public_bytes(public_key).verify(signature, _signed_bytes(domain, data))
     except (InvalidSignature, ValueError) as error:
         raise MalformedData(domain, "invalid signature") from error
 
 
-def _signed(domain: str, data: bytes) -> bytes:
+def _signed_bytes(domain: str, data: bytes) -> bytes:
     return b"p2pmods v1 %s\0%s" % (domain.encode(), data)

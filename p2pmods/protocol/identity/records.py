@@ -10,11 +10,11 @@ import attrs
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.key import (
+    CACHE_SIZE,
     PUBLIC_SIZE,
-    REMEMBERED,
     SIGNATURE_SIZE,
     check_signature,
-    id_of_public,
+    id_from_public_key,
     public_bytes,
     sign,
 )
@@ -75,7 +75,7 @@ class NodeRecord:
 
     @property
     def node_id(self) -> str:
-        return id_of_public(self.public_key)
+        return id_from_public_key(self.public_key)
 
     @property
     def is_director(self) -> bool:
@@ -83,7 +83,7 @@ class NodeRecord:
 
 
 @part
-class _Signed:
+class _SignedEnvelope:
     """The wire form of a signed record."""
 
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
@@ -103,18 +103,18 @@ def sign_record(record: NodeRecord, key: Ed25519PrivateKey) -> SignedRecord:
     if record.public_key != public_bytes(key):
         raise ValueError("a node record must be signed with that node's key")
     data = encode_part(record)
-    raw = encode_part(_Signed(data, sign(key, _DOMAIN, data)))
+    raw = encode_part(_SignedEnvelope(data, sign(key, _DOMAIN, data)))
     if len(raw) > MAX_RECORD:
         raise ValueError(f"node record too large: {len(raw)} bytes, more than {MAX_RECORD}")
     return SignedRecord(raw, record)
 
 
-@lru_cache(REMEMBERED)
+@lru_cache(CACHE_SIZE)
 def open_record(raw: bytes) -> SignedRecord:
     """Decode and verify a signed record. Raises MalformedData if it is malformed or not signed by its own node."""
     if len(raw) > MAX_RECORD:
         raise MalformedData("node record", f"too large: {len(raw)} bytes, more than {MAX_RECORD}")
-    signed = decode_part(_Signed, raw)
+    signed = decode_part(_SignedEnvelope, raw)
     record = decode_part(NodeRecord, signed.record)
     check_signature(record.public_key, _DOMAIN, signed.record, signed.signature)
     return SignedRecord(raw, record)

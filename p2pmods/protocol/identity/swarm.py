@@ -52,9 +52,9 @@ class Swarm:
 
     def object_key(self, module: ModuleVersion) -> bytes:
         """Return the 16-byte directory key of a module version's zip. It does not reveal the module's name."""
-        return self.key_of(str(module))
+        return self.directory_key(str(module))
 
-    def key_of(self, name: str) -> bytes:
+    def directory_key(self, name: str) -> bytes:
         """Return the directory key of any name."""
         return hmac.digest(self.naming_key, name.encode(), hashlib.sha256)[:OBJECT_KEY_SIZE]
 

@@ -9,13 +9,13 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.protocol.identity.key import id_of_public
+from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.membership.actions import AskByLink, TellByLink
-from p2pmods.protocol.membership.core import MembershipCore, size_of
+from p2pmods.protocol.membership.core import MembershipCore, encoded_size
 from p2pmods.protocol.membership.messages import (
     BUCKETS,
     DIGEST_SIZE,
-    MAX_HELD,
+    MAX_BUCKET_ITEMS,
     Accusation,
     BucketContents,
     Missing,
@@ -30,15 +30,15 @@ if TYPE_CHECKING:
 
 MAX_CONTENTS: Final = 32 << 10  # bytes of records and accusations in one message
 # Seconds that the table must be unchanged before an exchange, since gossip may still resolve recent changes.
-_QUIET: Final = 3.0
-_PATIENCE: Final = 10.0  # seconds of differing after which an exchange starts despite recent changes
-_PAUSE: Final = 5.0  # seconds between exchanges; doubles after each one that changed nothing
-_MOST_PAUSE: Final = 300.0
-_ROUNDS: Final = BUCKETS + 1
+_QUIET_PERIOD: Final = 3.0
+_MAX_START_DELAY: Final = 10.0  # seconds of differing after which an exchange starts despite recent changes
+_MIN_INTERVAL: Final = 5.0  # seconds between exchanges; doubles after each one that changed nothing
+_MAX_INTERVAL: Final = 300.0
+_MAX_ROUNDS: Final = BUCKETS + 1
 _MAX_ANSWERED: Final = 64  # nodes that are remembered as allowed to send a Missing
-_ABANDONED: Final = 30.0  # seconds without a response or a failure after which a new exchange may start
-_RATE: Final = 2.0  # requests answered per second, for all peers together
-_BURST: Final = 40.0
+_EXCHANGE_TIMEOUT: Final = 30.0  # seconds without a response or a failure after which a new exchange may start
+_RESPONSE_RATE: Final = 2.0  # requests answered per second, for all peers together
+_RESPONSE_BURST: Final = 40.0
 
 
 class AntiEntropy:
@@ -47,20 +47,20 @@ class AntiEntropy:
     def __init__(self, core: MembershipCore, updates: Updates, now: float) -> None:
         self._core = core
         self._updates = updates
-        self._asked: str | None = None
+        self._peer: str | None = None
         self._asked_at = now
         self._rounds = 0
         self._compared = 0
         self._digest_before = b""
         self._differ_since = math.inf
-        self._pause = _PAUSE
+        self._interval = _MIN_INTERVAL
         self._not_before = -math.inf
         self._answered: BoundedDict[str, None] = BoundedDict(_MAX_ANSWERED)  # nodes that may each send one Missing
-        self._answers = TokenBucket(_RATE, _BURST)
+        self._response_limit = TokenBucket(_RESPONSE_RATE, _RESPONSE_BURST)
         self._changed_at = now
         self._last_digest = b""
 
-    def compare(self, node: bytes, digest: bytes, now: float, *, at_once: bool) -> None:
+    def compare(self, node: bytes, digest: bytes, now: float, *, immediately: bool) -> None:
         """Compare the table digest from an Ack of `node` with ours, and start an exchange if one is due.
 
         `immediately` skips the usual delays.
@@ -68,27 +68,30 @@ class AntiEntropy:
         own_digest = self._core.table.digest()
         if own_digest != self._last_digest:
             self._last_digest, self._changed_at = own_digest, now
-            self._pause, self._not_before = _PAUSE, min(self._not_before, now + _PAUSE)  # this is a new difference
+            self._interval, self._not_before = (
+                _MIN_INTERVAL,
+                min(self._not_before, now + _MIN_INTERVAL),
+            )  # this is a new difference
         if digest == own_digest:
             self._differ_since = math.inf
             return
         self._differ_since = min(self._differ_since, now)
-        is_stable = now - self._changed_at >= _QUIET or now - self._differ_since >= _PATIENCE
-        if self._is_free(now) and (at_once or (is_stable and now >= self._not_before)):
+        is_stable = now - self._changed_at >= _QUIET_PERIOD or now - self._differ_since >= _MAX_START_DELAY
+        if self._is_free(now) and (immediately or (is_stable and now >= self._not_before)):
             self._core.counters.anti_entropy += 1
-            self._asked, self._rounds, self._compared, self._digest_before = id_of_public(node), 0, 0, own_digest
+            self._peer, self._rounds, self._compared, self._digest_before = id_from_public_key(node), 0, 0, own_digest
             self._ask(now)
 
-    def answer(self, node_id: str, question: TableDigests, now: float) -> BucketContents | None:
+    def answer(self, node_id: str, request: TableDigests, now: float) -> BucketContents | None:
         """Return the contents of the buckets whose digests differ from the requester's, or None if rate-limited."""
-        if not self._answers.take(now=now):
+        if not self._response_limit.take(now=now):
             return None
         self._answered[node_id] = None
         own_digests = self._core.table.bucket_digests()
         differ = [
             i
             for i in range(BUCKETS)
-            if not question.skip >> i & 1 and _at(own_digests, i) != _at(question.digests, i)
+            if not request.skip >> i & 1 and _bucket_digest(own_digests, i) != _bucket_digest(request.digests, i)
         ]
         covered, records, accusations = 0, list[bytes](), list["Accusation"]()
         for i in differ:
@@ -97,29 +100,29 @@ class AntiEntropy:
             if not whole and covered:
                 break  # left for the next response
             # Only keys generated for the purpose can overfill a bucket. Send a different random part of it each time.
-            records += more_records if whole else sample(self._core.entropy, more_records, MAX_HELD)
-            records, accusations = _cut(records, accusations + more_accusations)
+            records += more_records if whole else sample(self._core.entropy, more_records, MAX_BUCKET_ITEMS)
+            records, accusations = _truncate(records, accusations + more_accusations)
             covered |= 1 << i
         return BucketContents(covered, tuple(records), tuple(accusations))
 
     def answered(self, node_id: str, contents: BucketContents, now: float) -> None:
         """Apply the peer's buckets, send the peer what it lacks, and request the remaining buckets."""
-        if node_id != self._asked:
+        if node_id != self._peer:
             return
         self._updates.apply(contents.records, contents.accusations, now)
-        self._tell(node_id, contents)
+        self._send_missing(node_id, contents)
         self._rounds += 1
         self._compared |= contents.covered
-        if contents.covered and self._rounds < _ROUNDS:
+        if contents.covered and self._rounds < _MAX_ROUNDS:
             self._ask(now)
         else:
             self._finish(now)
 
     def failed(self, node_id: str, now: float) -> None:
-        if node_id == self._asked:
+        if node_id == self._peer:
             self._finish(now)
 
-    def told(self, node_id: str, missing: Missing, now: float) -> None:
+    def receive_missing(self, node_id: str, missing: Missing, now: float) -> None:
         """Apply the records and accusations that a peer sends after it has requested our buckets."""
         if node_id in self._answered:
             del self._answered[node_id]
@@ -127,18 +130,18 @@ class AntiEntropy:
 
     def drop(self) -> None:
         """Abandon the exchange in progress."""
-        self._asked = None
+        self._peer = None
 
     def _is_free(self, now: float) -> bool:
-        return self._asked is None or now - self._asked_at > _ABANDONED
+        return self._peer is None or now - self._asked_at > _EXCHANGE_TIMEOUT
 
     def _ask(self, now: float) -> None:
-        assert self._asked is not None
+        assert self._peer is not None
         self._asked_at = now
         request = TableDigests(self._core.table.bucket_digests(), self._compared)
-        self._core.actions.append(AskByLink(self._asked, request))
+        self._core.actions.append(AskByLink(self._peer, request))
 
-    def _tell(self, node_id: str, contents: BucketContents) -> None:
+    def _send_missing(self, node_id: str, contents: BucketContents) -> None:
         their_records = set(contents.records)
         their_accusations = set(contents.accusations)
         records, accusations = list[bytes](), list["Accusation"]()
@@ -147,37 +150,37 @@ class AntiEntropy:
                 more_records, more_accusations = self._core.table.bucket(i)
                 records += [raw for raw in more_records if raw not in their_records]
                 accusations += [a for a in more_accusations if a not in their_accusations]
-        records, accusations = _cut(records, accusations)
-        self._updates.doubt(records)
+        records, accusations = _truncate(records, accusations)
+        self._updates.probe_soon(records)
         if records or accusations:
             self._core.actions.append(TellByLink(node_id, Missing(tuple(records), tuple(accusations))))
 
     def _finish(self, now: float) -> None:
-        self._asked = None
+        self._peer = None
         fruitless = self._core.table.digest() == self._digest_before
-        self._pause = min(self._pause * 2, _MOST_PAUSE) if fruitless else _PAUSE
-        self._not_before = now + self._pause
+        self._interval = min(self._interval * 2, _MAX_INTERVAL) if fruitless else _MIN_INTERVAL
+        self._not_before = now + self._interval
         self._differ_since = math.inf
 
 
-def _at(digests: bytes, bucket: int) -> bytes:
+def _bucket_digest(digests: bytes, bucket: int) -> bytes:
     return digests[bucket * DIGEST_SIZE : (bucket + 1) * DIGEST_SIZE]
 
 
 def _fits(records: list[bytes], accusations: list[Accusation]) -> bool:
-    return (records, accusations) == _cut(records, accusations)
+    return (records, accusations) == _truncate(records, accusations)
 
 
-def _cut(records: list[bytes], accusations: list[Accusation]) -> tuple[list[bytes], list[Accusation]]:
+def _truncate(records: list[bytes], accusations: list[Accusation]) -> tuple[list[bytes], list[Accusation]]:
     """Return as many of the records and accusations as fit in one message."""
     free_bytes = MAX_CONTENTS
     kept_records, kept_accusations = list[bytes](), list["Accusation"]()
-    for raw in records[:MAX_HELD]:
-        free_bytes -= size_of(raw)
+    for raw in records[:MAX_BUCKET_ITEMS]:
+        free_bytes -= encoded_size(raw)
         if free_bytes >= 0:
             kept_records.append(raw)
-    for accusation in accusations[:MAX_HELD]:
-        free_bytes -= size_of(accusation)
+    for accusation in accusations[:MAX_BUCKET_ITEMS]:
+        free_bytes -= encoded_size(accusation)
         if free_bytes >= 0:
             kept_accusations.append(accusation)
     return kept_records, kept_accusations

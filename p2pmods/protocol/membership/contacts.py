@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.protocol.identity.key import id_of_public
+from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.membership import timing
 from p2pmods.protocol.membership.actions import Address, MeetByLink, ProbeByLink
 from p2pmods.protocol.membership.core import MembershipCore, Timer
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
 
 
 MAX_CONTACTS: Final = 32  # addresses that are being contacted at once
-_TRIES: Final = 5
-_BY_LINK_AFTER: Final = 2  # unanswered pings after which a link is tried as well
-_RETRY: Final = 1.0  # seconds
-_REJOIN: Final = 5  # members that are pinged after waking from sleep
+_MAX_TRIES: Final = 5
+_TRIES_BEFORE_LINK: Final = 2  # unanswered pings after which a link is tried as well
+_RETRY_INTERVAL: Final = 1.0  # seconds
+_REJOIN_FANOUT: Final = 5  # members that are pinged after waking from sleep
 
 
 @dataclass(slots=True)
@@ -46,7 +46,7 @@ class Contacts:
         self._core = core
         self._message_sender = message_sender
         self._contacts: dict[Address, _Contact] = {}
-        self._open: BoundedDict[bytes, Address] = BoundedDict(2 * MAX_CONTACTS)  # by nonce
+        self._pending: BoundedDict[bytes, Address] = BoundedDict(2 * MAX_CONTACTS)  # by nonce
         self._next_revived: bytes | None = None
 
     def join(self, endpoints: Iterable[Endpoint], now: float) -> None:
@@ -60,24 +60,24 @@ class Contacts:
                 contact = self._contacts[address] = _Contact(endpoint)
                 self._try(contact)
         if self._contacts:
-            self._core.timers.set_no_later(Timer.JOIN, now + jitter(self._core.entropy, _RETRY))
+            self._core.timers.set_no_later(Timer.JOIN, now + jitter(self._core.entropy, _RETRY_INTERVAL))
 
     def retry(self, now: float) -> None:
         """Ping the addresses that have not answered yet."""
         for address, contact in list(self._contacts.items()):
-            if contact.tries >= _TRIES:
+            if contact.tries >= _MAX_TRIES:
                 del self._contacts[address]
                 continue
             # If any node has answered, datagrams do get through and a link would not help.
-            if contact.tries == _BY_LINK_AFTER and not self._core.is_answered:
+            if contact.tries == _TRIES_BEFORE_LINK and not self._core.datagrams_work:
                 self._core.actions.append(MeetByLink(contact.endpoint))
             self._try(contact)
         if self._contacts:
-            self._core.timers.set(Timer.JOIN, now + jitter(self._core.entropy, _RETRY))
+            self._core.timers.set(Timer.JOIN, now + jitter(self._core.entropy, _RETRY_INTERVAL))
 
     def met(self, node: bytes) -> None:
         """Introduce this node over a new link to `node`, and find out which members it knows."""
-        self._core.actions.append(ProbeByLink(id_of_public(node), self._message_sender.first_ping(node)))
+        self._core.actions.append(ProbeByLink(id_from_public_key(node), self._message_sender.first_ping(node)))
 
     def revive(self, now: float) -> None:
         """Ping one dead member. The ping includes the accusation against it, so that a single ack can refute it."""
@@ -99,12 +99,12 @@ class Contacts:
     def rejoin(self) -> None:
         """Ping a few members at their last known addresses, after waking from sleep."""
         members = self._core.table.members
-        for node in sample(self._core.entropy, list(members), _REJOIN):
+        for node in sample(self._core.entropy, list(members), _REJOIN_FANOUT):
             self._ping_all(node, members[node])
 
     def acked(self, ack: Ack, sender: Address) -> bool:
         """Process an ack, and return whether it answers one of these pings."""
-        address = self._open.pop(ack.nonce, None)
+        address = self._pending.pop(ack.nonce, None)
         if address is None:
             return False
         self._contacts.pop(address, None)
@@ -113,7 +113,7 @@ class Contacts:
 
     def clear(self) -> None:
         self._contacts.clear()
-        self._open.clear()
+        self._pending.clear()
 
     def _try(self, contact: _Contact) -> None:
         contact.tries += 1
@@ -124,14 +124,16 @@ class Contacts:
             self._send(self._message_sender.first_ping(node), (endpoint.host, endpoint.port))
 
     def _send(self, ping: Ping, to: Address) -> None:
-        self._open[ping.nonce] = to
+        self._pending[ping.nonce] = to
         self._message_sender.send(ping, to)
 
 
-MAX_OPEN: Final = 1024  # unanswered checks; when a whole office starts up, all addresses are checked at once
+MAX_PENDING_CHECKS: Final = (
+    1024  # unanswered checks; when a whole office starts up, all addresses are checked at once
+)
 
 
-def is_check(ping: Ping) -> bool:
+def is_address_check(ping: Ping) -> bool:
     """Return whether `ping` is only an address check, which has no target and no news."""
     return not (ping.target or ping.padding or ping.news.records or ping.news.accusations)
 
@@ -145,12 +147,14 @@ class AddressChecks:
     def __init__(self, core: MembershipCore, message_sender: MessageSender) -> None:
         self._core = core
         self._message_sender = message_sender
-        self._open: BoundedDict[bytes, tuple[Address, SignedRecord | None]] = BoundedDict(MAX_OPEN)  # by nonce
+        self._pending: BoundedDict[bytes, tuple[Address, SignedRecord | None]] = BoundedDict(
+            MAX_PENDING_CHECKS
+        )  # by nonce
 
     def ask(self, address: Address, record: SignedRecord | None = None) -> None:
         """Send a check to `address`. If `record` is given, only the director that it describes will answer."""
         ping = self._message_sender.ping(record.record.public_key if record else b"", with_gossip=False)
-        self._open[ping.nonce] = address, record
+        self._pending[ping.nonce] = address, record
         self._message_sender.send(ping, address)
 
     def vet(self, record: SignedRecord) -> None:
@@ -166,10 +170,10 @@ class AddressChecks:
 
         If it does, the address counts as validated, and a record that was being vetted is passed to `admit`.
         """
-        address, record = self._open.pop(ack.nonce, (None, None))
+        address, record = self._pending.pop(ack.nonce, (None, None))
         if address is None:
             return False
-        self._core.sources.prove(address, now)
+        self._core.sources.mark_validated(address, now)
         if record is not None and self._core.is_director:
             admit(record, now)
         return True

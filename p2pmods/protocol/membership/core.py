@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.wire.entropy import Entropy
 
 MAX_QUEUED: Final = 512  # items in the gossip queue
-_HEAD: Final = 3  # bytes of encoding overhead for each record in a message
+_RECORD_OVERHEAD: Final = 3  # bytes of encoding overhead for each record in a message
 
 Key = tuple[bytes, bytes]  # the subject, and its accuser (empty for the subject's own record)
 Item = bytes | Accusation
@@ -41,8 +41,8 @@ class _QueuedNews:
 class NewsBuilder:
     """Collects records and accusations into a News of at most `max_bytes`."""
 
-    def __init__(self, room: int) -> None:
-        self._room = room
+    def __init__(self, max_bytes: int) -> None:
+        self._free_bytes = max_bytes
         self._records: list[bytes] = []
         self._accusations: list[Accusation] = []
 
@@ -51,10 +51,10 @@ class NewsBuilder:
         items: list[bytes] | list[Accusation] = self._records if isinstance(item, bytes) else self._accusations
         if item in items:
             return True
-        cost = size_of(item)
-        if cost > self._room or len(items) >= MAX_NEWS:
+        cost = encoded_size(item)
+        if cost > self._free_bytes or len(items) >= MAX_NEWS:
             return False
-        self._room -= cost
+        self._free_bytes -= cost
         items.append(item)  # type: ignore[arg-type]
         return True
 
@@ -62,9 +62,9 @@ class NewsBuilder:
         return News(tuple(self._records), tuple(self._accusations))
 
 
-def size_of(item: Item) -> int:
+def encoded_size(item: Item) -> int:
     """Return an upper bound on the bytes that `item` takes up in a message."""
-    return _HEAD + len(item) if isinstance(item, bytes) else len(encode_part(item))
+    return _RECORD_OVERHEAD + len(item) if isinstance(item, bytes) else len(encode_part(item))
 
 
 class GossipQueue:
@@ -108,9 +108,9 @@ class GossipQueue:
         self._queue[key] = _QueuedNews(item)
 
 
-def fill(room: int, first: Iterable[Item], gossip_queue: GossipQueue, limit: int) -> News:
+def build_news(max_bytes: int, first: Iterable[Item], gossip_queue: GossipQueue, limit: int) -> News:
     """Return news of at most `max_bytes`: the items in `first`, which this receiver needs most, then gossip."""
-    builder = NewsBuilder(room)
+    builder = NewsBuilder(max_bytes)
     for item in first:
         builder.add(item)
     gossip_queue.take(builder, limit)
@@ -199,7 +199,7 @@ class MembershipCore:
     own: OwnIncarnations
     datagram_key: bytes = field(repr=False)
     entropy: Entropy
-    hearsay_only: bool
+    distrust_accusations: bool
     sources: SourceLimits
     seats: Seats
     table: MemberTable = field(init=False)
@@ -212,14 +212,14 @@ class MembershipCore:
     active_until: float = 0.0
 
     def __post_init__(self) -> None:
-        self.table = MemberTable(per_host=MAX_PER_HOST if self.hearsay_only else None)
+        self.table = MemberTable(max_per_host=MAX_PER_HOST if self.distrust_accusations else None)
 
     @property
     def is_director(self) -> bool:
         return self.table.own is not None
 
     @property
-    def is_answered(self) -> bool:
+    def datagrams_work(self) -> bool:
         """Whether any node has answered a datagram, which shows that this network lets them through."""
         return self.sources.sizes()[1] > 0
 
@@ -240,7 +240,7 @@ class MembershipCore:
         if now >= self.active_until or not self.timers.is_set(Timer.PROBE):
             self.timers.set_no_later(Timer.PROBE, now + self.entropy.random() * PROBE_INTERVAL)
         self.active_until = now + IDLE_AFTER
-        if len(self.table) > self.seats.most:
+        if len(self.table) > self.seats.maximum:
             self.timers.set_no_later(Timer.SEATS, now + self.entropy.random() * PROBE_INTERVAL)
         if len(self.gossip_queue):
             self.timers.set_no_later(Timer.GOSSIP, now + self.entropy.random() * 0.05)
@@ -250,4 +250,4 @@ class MembershipCore:
 
         An untrusted peer may claim someone else's address, so in such swarms an address must first answer a ping.
         """
-        return not self.hearsay_only or self.sources.has_proved(address, now)
+        return not self.distrust_accusations or self.sources.is_validated(address, now)

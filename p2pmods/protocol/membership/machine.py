@@ -13,11 +13,11 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.protocol.identity.key import id_of_public, public_of_id
+from p2pmods.protocol.identity.key import id_from_public_key, public_key_from_id
 from p2pmods.protocol.identity.records import SESSION_SIZE, Endpoint, SignedRecord
 from p2pmods.protocol.membership import timing
 from p2pmods.protocol.membership.anti_entropy import AntiEntropy
-from p2pmods.protocol.membership.contacts import AddressChecks, Contacts, is_check
+from p2pmods.protocol.membership.contacts import AddressChecks, Contacts, is_address_check
 from p2pmods.protocol.membership.core import MembershipCore, MembershipCounters, Timer
 from p2pmods.protocol.membership.messages import (
     Ack,
@@ -48,12 +48,12 @@ if TYPE_CHECKING:
     from p2pmods.protocol.wire.entropy import Entropy
 
 # Seconds by which a timer must be late for this node to count as stalled. The lost time is not held against peers.
-_STALLED: Final = 1.0
-_CATCH_UP: Final = 0.3  # extra seconds to read the datagrams that arrived during a stall
+_STALL_THRESHOLD: Final = 1.0
+_CATCH_UP_DELAY: Final = 0.3  # extra seconds to read the datagrams that arrived during a stall
 
 
 @dataclass(frozen=True, slots=True)
-class Statistics:
+class MembershipStatistics:
     """A snapshot of the machine's state. `members` counts the live directors, including this node."""
 
     members: int
@@ -79,12 +79,12 @@ class Membership:
         *,
         now: float,
         incarnation: int = 0,
-        hearsay_only: bool,
+        distrust_accusations: bool,
         seats: Seats | None = None,
     ) -> None:
         self.seats = seats or Seats()
         own = OwnIncarnations(key, entropy.randbytes(SESSION_SIZE), incarnation)
-        self._core = MembershipCore(own, datagram_key, entropy, hearsay_only, SourceLimits(now), self.seats)
+        self._core = MembershipCore(own, datagram_key, entropy, distrust_accusations, SourceLimits(now), self.seats)
         order = ProbeOrder(entropy)
         self._awareness = Awareness()
         self._message_sender = MessageSender(self._core)
@@ -93,7 +93,7 @@ class Membership:
         self._prober = Prober(self._core, self._message_sender, order, self._awareness)
         self._contacts = Contacts(self._core, self._message_sender)
         self._anti_entropy = AntiEntropy(self._core, self._updates, now)
-        self._last = now
+        self._last_tick = now
 
     # This node's own state.
 
@@ -110,10 +110,10 @@ class Membership:
             self._depart(now)
         return record
 
-    def begin_with(self, records: Iterable[SignedRecord], *, now: float) -> None:
+    def seed_members(self, records: Iterable[SignedRecord], *, now: float) -> None:
         """Seed the table with the directors that this node knew as a leaf."""
         self._tick(now)
-        self._updates.begin_with(records, now)
+        self._updates.seed_members(records, now)
 
     def forget_members(self) -> None:
         """Clear the table after stepping down. It would be stale by the time this node is a director again."""
@@ -121,21 +121,21 @@ class Membership:
 
     def forget_addresses(self) -> None:
         """Forget the validated addresses after a network change, since they may now belong to other machines."""
-        self._core.sources.forget_proved()
+        self._core.sources.forget_validated()
 
     def has_answered(self, address: Address, *, now: float) -> bool:
         """Return whether a node of the swarm has answered at `address` within the last hour."""
-        return self._core.sources.has_proved(address, now)
+        return self._core.sources.is_validated(address, now)
 
-    def ask_address(self, address: Address, *, now: float) -> None:
+    def check_address(self, address: Address, *, now: float) -> None:
         """Check whether a node of the swarm is at `address`. `has_answered` reports the result."""
         self._tick(now)
         self._checks.ask(address)
 
     @property
-    def is_answered(self) -> bool:
+    def datagrams_work(self) -> bool:
         """Whether any node has answered a datagram, which shows that this network lets them through."""
-        return self._core.is_answered
+        return self._core.datagrams_work
 
     def leave(self, *, now: float) -> None:
         """Announce to about a dozen members that this node is leaving, and stop."""
@@ -151,13 +151,13 @@ class Membership:
     def met(self, node_id: str, *, now: float) -> None:
         """Handle a new link to a node that may be a director. Raises MalformedData for an invalid node ID."""
         self._tick(now)
-        node = public_of_id(node_id)
+        node = public_key_from_id(node_id)
         if self._core.is_director and node not in self._core.table.members:
             self._contacts.met(node)
 
     def wake(self, *, now: float) -> None:
         """Recover from sleep: drop all suspicions, and announce this node again."""
-        self._last = now
+        self._last_tick = now
         if not self._core.is_director:
             return
         self._prober.drop()
@@ -195,7 +195,7 @@ class Membership:
             return self._message_sender.ack(message, [own.raw], MAX_PLAIN) if is_probed else None
         if isinstance(message, TableDigests):
             return self._anti_entropy.answer(node_id, message, now)
-        if not isinstance(message, Ping) or id_of_public(message.sender) != node_id:
+        if not isinstance(message, Ping) or id_from_public_key(message.sender) != node_id:
             return None
         if not self._is_for_us(message):
             return None
@@ -205,15 +205,15 @@ class Membership:
         """Process a notice that arrived over a link."""
         self._tick(now)
         if self._core.is_director and isinstance(message, Missing):
-            self._anti_entropy.told(node_id, message, now)
+            self._anti_entropy.receive_missing(node_id, message, now)
 
     def link_probe_succeeded(self, node_id: str, ack: Ack, *, now: float) -> None:
         """Process the response to a ProbeByLink."""
         self._tick(now)
-        if not self._core.is_director or id_of_public(ack.sender) != node_id:
+        if not self._core.is_director or id_from_public_key(ack.sender) != node_id:
             return
         self._prober.linked(ack.sender)
-        self._answered(ack, now, at_once=ack.sender not in self._core.table.members)
+        self._answered(ack, now, immediately=ack.sender not in self._core.table.members)
 
     def link_probe_failed(self, node_id: str, *, now: float) -> None:
         """Note that a ProbeByLink got no response. The probe's own deadline determines the outcome."""
@@ -245,7 +245,7 @@ class Membership:
         """Run every timer that is due."""
         self._tick(now)
         while (name := self._core.timers.pop_due(now)) is not None:
-            self._due(name, now)
+            self._run_timer(name, now)
 
     # Queries.
 
@@ -262,14 +262,14 @@ class Membership:
             records.append(table.own)
         return {record.record.node_id: record for record in records}
 
-    def state_of(self, node_id: str) -> MemberState | None:
-        return self._core.table.state_of(public_of_id(node_id))
+    def member_state(self, node_id: str) -> MemberState | None:
+        return self._core.table.member_state(public_key_from_id(node_id))
 
-    def statistics(self) -> Statistics:
+    def statistics(self) -> MembershipStatistics:
         """Return the current state and the counters since the start."""
         core = self._core
         suspects = sum(member.suspicion is not None for member in core.table.members.values())
-        return Statistics(
+        return MembershipStatistics(
             members=len(core.table),
             suspects=suspects,
             gone=len(core.table.gone),
@@ -281,12 +281,12 @@ class Membership:
     def _tick(self, now: float) -> None:
         """Shift all deadlines if this node was stalled or the clock went backward."""
         late = now - self._core.timers.next()
-        if late > _STALLED:
-            self._shift(late + _CATCH_UP)
+        if late > _STALL_THRESHOLD:
+            self._shift(late + _CATCH_UP_DELAY)
             self._awareness.worse()
-        elif now < self._last:
-            self._shift(now - self._last)
-        self._last = now
+        elif now < self._last_tick:
+            self._shift(now - self._last_tick)
+        self._last_tick = now
 
     def _shift(self, seconds: float) -> None:
         self._core.timers.shift(seconds)
@@ -303,7 +303,7 @@ class Membership:
         match core.unseal(data):
             case Ack() as ack if self._checks.acked(ack, self._updates.admit, now):
                 pass
-            case Ping() as ping if is_check(ping):
+            case Ping() as ping if is_address_check(ping):
                 self._checks.answer(ping, sender, size)
             case _ if not core.is_director:
                 pass
@@ -320,14 +320,14 @@ class Membership:
             case _:
                 pass
 
-    def _due(self, name: object, now: float) -> None:
+    def _run_timer(self, name: object, now: float) -> None:
         match name:
             case Timer.PROBE:
                 self._prober.begin(now)
             case Timer.DIRECT:
                 self._prober.probe_indirectly(now)
             case Timer.END:
-                self._end(now)
+                self._end_probe(now)
             case Timer.GOSSIP:
                 self._gossip(now)
             case Timer.REVIVE:
@@ -337,18 +337,18 @@ class Membership:
             case Timer.REFUTE:
                 self._updates.refute(now)
             case Timer.SEATS:
-                self._updates.look_at_seats()
+                self._updates.check_seats()
             case _:
-                self._due_for_one(name, now)
+                self._run_keyed_timer(name, now)
 
-    def _due_for_one(self, name: object, now: float) -> None:
+    def _run_keyed_timer(self, name: object, now: float) -> None:
         match name:
             case ("suspicion", bytes(node)):
                 self._updates.expire(node, now)
             case ("relay", bytes(nonce)):
                 self._prober.relay_failed(nonce)
 
-    def _end(self, now: float) -> None:
+    def _end_probe(self, now: float) -> None:
         if (failed := self._prober.end()) is not None:
             self._updates.accuse(failed, now)
 
@@ -373,7 +373,7 @@ class Membership:
     def _pinged(self, ping: Ping, sender: Address, size: int, now: float) -> None:
         if not self._is_for_us(ping):
             return
-        limit = MAX_PLAIN if self._core.sources.has_proved(sender, now) else size
+        limit = MAX_PLAIN if self._core.sources.is_validated(sender, now) else size
         ack = self._ack(ping, limit, now)
         if len(encode(ack)) <= limit:
             self._message_sender.send(ack, sender)
@@ -386,7 +386,7 @@ class Membership:
         accused = any(accusation.subject == core.own.public_key for accusation in ping.news.accusations)
         if core.table.own is not None and (accused or ping.padding):
             first.append(core.table.own.raw)
-        known = core.table.record_of(ping.sender)
+        known = core.table.latest_record(ping.sender)
         if known is not None and ping.padding and known.raw not in ping.news.records:
             # The sender has restarted, and its new record is older than that of its last session.
             first.append(known.raw)
@@ -398,11 +398,11 @@ class Membership:
         contacted = self._contacts.acked(ack, sender)
         if not contacted and self._prober.acked(ack, sender, now) is None:
             return
-        self._core.sources.prove(sender, now)
-        self._answered(ack, now, at_once=contacted)
+        self._core.sources.mark_validated(sender, now)
+        self._answered(ack, now, immediately=contacted)
 
-    def _answered(self, ack: Ack, now: float, *, at_once: bool) -> None:
+    def _answered(self, ack: Ack, now: float, *, immediately: bool) -> None:
         """Process the ack for one of this node's pings."""
         self._updates.apply(ack.news.records, ack.news.accusations, now)
         if ack.sender in self._core.table.members:
-            self._anti_entropy.compare(ack.sender, ack.digest, now, at_once=at_once)
+            self._anti_entropy.compare(ack.sender, ack.digest, now, immediately=immediately)

@@ -24,13 +24,13 @@ from p2pmods.protocol.wire.codec import MAX_INT, at_most, between, each, message
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-_SUSPICION: Final = "suspicion"  # the signature domain of accusations
+_SUSPICION_DOMAIN: Final = "suspicion"  # the signature domain of accusations
 NONCE_SIZE: Final = 8  # random bytes; a reply that echoes them proves that the ping arrived
 DIGEST_SIZE: Final = 8  # bytes
 BUCKETS: Final = 64
 MAX_NEWS: Final = 8  # records in one datagram, and likewise accusations
 MAX_PADDING: Final = 1100
-MAX_HELD: Final = 128  # records in one anti-entropy message, and likewise accusations
+MAX_BUCKET_ITEMS: Final = 128  # records in one anti-entropy message, and likewise accusations
 
 
 @part
@@ -45,8 +45,8 @@ class Accusation:
 
     def check(self) -> None:
         """Raise MalformedData unless the accuser signed this accusation."""
-        signed = _accusing(self.subject, self.session, self.incarnation, self.accuser)
-        check_signature(self.accuser, _SUSPICION, signed, self.signature)
+        signed = _accusation_bytes(self.subject, self.session, self.incarnation, self.accuser)
+        check_signature(self.accuser, _SUSPICION_DOMAIN, signed, self.signature)
 
     def is_about(self, record: NodeRecord) -> bool:
         """Return whether this names the session and incarnation of `record`. A newer record refutes it."""
@@ -57,10 +57,10 @@ class Accusation:
 def accuse(subject: NodeRecord, key: Ed25519PrivateKey) -> Accusation:
     """Return an accusation against `subject`, signed with `key`."""
     accuser, named = public_bytes(key), (subject.public_key, subject.session, subject.incarnation)
-    return Accusation(*named, accuser, sign(key, _SUSPICION, _accusing(*named, accuser)))
+    return Accusation(*named, accuser, sign(key, _SUSPICION_DOMAIN, _accusation_bytes(*named, accuser)))
 
 
-def _accusing(subject: bytes, session: bytes, incarnation: int, accuser: bytes) -> bytes:
+def _accusation_bytes(subject: bytes, session: bytes, incarnation: int, accuser: bytes) -> bytes:
     """Return the bytes that an accusation's signature covers. The fields have fixed sizes, so this is unambiguous."""
     return subject + session + incarnation.to_bytes(8) + accuser
 
@@ -94,7 +94,7 @@ class Ping:
     news: News
     padding: bytes = attrs.field(default=b"", validator=at_most(MAX_PADDING))
 
-    def carrying(self, news: News, padding: bytes = b"") -> Ping:
+    def with_news(self, news: News, padding: bytes = b"") -> Ping:
         """Return a copy with this news and padding."""
         return Ping(self.nonce, self.sender, self.target, self.digest, news, padding)
 
@@ -154,16 +154,16 @@ class BucketContents:
     """
 
     covered: int = attrs.field(validator=between(0, MAX_INT))
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_HELD, at_most(MAX_RECORD)))
-    accusations: tuple[Accusation, ...] = attrs.field(validator=at_most(MAX_HELD))
+    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_BUCKET_ITEMS, at_most(MAX_RECORD)))
+    accusations: tuple[Accusation, ...] = attrs.field(validator=at_most(MAX_BUCKET_ITEMS))
 
 
 @message(27)
 class Missing:
     """Notice: the records and accusations that the receiver's BucketContents lacked."""
 
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_HELD, at_most(MAX_RECORD)))
-    accusations: tuple[Accusation, ...] = attrs.field(validator=at_most(MAX_HELD))
+    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_BUCKET_ITEMS, at_most(MAX_RECORD)))
+    accusations: tuple[Accusation, ...] = attrs.field(validator=at_most(MAX_BUCKET_ITEMS))
 
 
 MAX_ADDRESSES: Final = 4  # the same limit as in an invite
@@ -177,12 +177,12 @@ class NewSecret:
     """
 
     secret: bytes = attrs.field(validator=size(SECRET_SIZE))
-    out: str | None = attrs.field(validator=size(NODE_ID_SIZE))
+    revoked: str | None = attrs.field(validator=size(NODE_ID_SIZE))
     addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))
 
 
 @message(29)
-class SecretTaken:
+class NewSecretAck:
     """Response: the sender has joined under the new secret, at these addresses."""
 
     addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))

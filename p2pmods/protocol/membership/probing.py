@@ -6,7 +6,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.protocol.identity.key import id_of_public
+from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.membership import timing
 from p2pmods.protocol.membership.actions import Address, ProbeByLink
 from p2pmods.protocol.membership.core import MembershipCore, Timer
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.membership.sender import MessageSender
 
 
-MOST: Final = 8  # the highest local health multiplier
+MAX_MULTIPLIER: Final = 8  # the highest local health multiplier
 
 
 class Awareness:
@@ -33,7 +33,7 @@ class Awareness:
 
     def worse(self, by: int = 1) -> None:
         """Raise the multiplier: a probe failed, a relay did not report, or this node had to refute a suspicion."""
-        self.multiplier = min(self.multiplier + by, MOST)
+        self.multiplier = min(self.multiplier + by, MAX_MULTIPLIER)
 
     def better(self) -> None:
         self.multiplier = max(self.multiplier - 1, 1)
@@ -41,7 +41,7 @@ class Awareness:
 
 MAX_RELAYED: Final = 64  # probes in flight on behalf of other nodes
 _MAX_URGENT: Final = 16  # members that are waiting for an urgent probe
-_ROUND_TRIPS: Final = 100  # round-trip times that are kept
+_MAX_SAMPLES: Final = 100  # round-trip times that are kept
 
 
 @dataclass(slots=True)
@@ -50,17 +50,17 @@ class Probe:
 
     target: bytes
     ping: Ping
-    began: float
+    started_at: float
     is_indirect: bool = False
-    silent_relays: set[bytes] = field(default_factory=set)
+    pending_relays: set[bytes] = field(default_factory=set)
 
 
 @dataclass(frozen=True, slots=True)
-class Relayed:
+class RelayedProbe:
     """A probe that this node relays for `requester`."""
 
     target: bytes
-    asker: Address
+    requester: Address
     nonce: bytes
 
 
@@ -76,7 +76,7 @@ class Prober:
         self._awareness = awareness
         self._round_trips = RoundTrips()
         self._probe: Probe | None = None
-        self._relayed: dict[bytes, Relayed] = {}
+        self._relayed: dict[bytes, RelayedProbe] = {}
 
     @property
     def timeout(self) -> float:
@@ -115,9 +115,9 @@ class Prober:
         others = [m for node, m in core.table.members.items() if node != probe.target and m.suspicion is None]
         for relay in sample(core.entropy, others, timing.INDIRECT_PROBES):
             nonce = core.entropy.randbytes(NONCE_SIZE)
-            probe.silent_relays.add(nonce)
+            probe.pending_relays.add(nonce)
             self._message_sender.send(ProbeRequest(nonce, probe.target), relay.address())
-        core.actions.append(ProbeByLink(id_of_public(probe.target), probe.ping))
+        core.actions.append(ProbeByLink(id_from_public_key(probe.target), probe.ping))
 
     def end(self) -> bytes | None:
         """End the probe in flight, if any, and return its target, which failed to answer.
@@ -128,7 +128,7 @@ class Prober:
         if probe is None or probe.target not in self._core.table.members:
             return None
         self._core.counters.failed_probes += 1
-        self._awareness.worse(len(probe.silent_relays) if len(self._core.table.members) > 1 else 1)
+        self._awareness.worse(len(probe.pending_relays) if len(self._core.table.members) > 1 else 1)
         return probe.target
 
     def acked(self, ack: Ack, sender: Address, now: float) -> bytes | None:
@@ -136,7 +136,7 @@ class Prober:
         probe = self._probe
         if probe is not None and (ack.nonce, ack.sender) == (probe.ping.nonce, probe.target):
             if not probe.is_indirect:
-                self._round_trips.add(now - probe.began)
+                self._round_trips.add(now - probe.started_at)
             self._succeed()
             return ack.sender
         relayed = self._relayed.get(ack.nonce)
@@ -147,9 +147,9 @@ class Prober:
 
     def reported(self, report: ProbeReport) -> None:
         """Process a relay's report on whether the target answered."""
-        if self._probe is None or report.nonce not in self._probe.silent_relays:
+        if self._probe is None or report.nonce not in self._probe.pending_relays:
             return
-        self._probe.silent_relays.discard(report.nonce)
+        self._probe.pending_relays.discard(report.nonce)
         if report.answered:
             self._succeed()
 
@@ -165,9 +165,9 @@ class Prober:
             self._message_sender.send(ProbeReport(request.nonce, answered=False), sender)
             return
         ping = self._message_sender.ping(request.target, with_gossip=False)
-        self._relayed[ping.nonce] = Relayed(request.target, sender, request.nonce)
+        self._relayed[ping.nonce] = RelayedProbe(request.target, sender, request.nonce)
         # Report before the requester takes the silence as a sign of its own poor health (Lifeguard's nack).
-        self._core.timers.set(("relay", ping.nonce), now + 0.8 * timing.LEAST_TIMEOUT)
+        self._core.timers.set(("relay", ping.nonce), now + 0.8 * timing.MIN_PROBE_TIMEOUT)
         self._message_sender.send(ping, member.address())
 
     def relay_failed(self, nonce: bytes) -> None:
@@ -183,7 +183,7 @@ class Prober:
     def _report(self, nonce: bytes, *, answered: bool) -> None:
         relayed = self._relayed.pop(nonce)
         self._core.timers.cancel(("relay", nonce))
-        self._message_sender.send(ProbeReport(relayed.nonce, answered=answered), relayed.asker)
+        self._message_sender.send(ProbeReport(relayed.nonce, answered=answered), relayed.requester)
 
     def _succeed(self) -> None:
         self._close()
@@ -212,7 +212,7 @@ class ProbeOrder:
         """Insert a new member at a random position in the current round."""
         self._round.insert(int(self._entropy.random() * (len(self._round) + 1)), member)
 
-    def urge(self, member: bytes) -> None:
+    def prioritize(self, member: bytes) -> None:
         """Probe `member` soon, because it may be dead."""
         if member not in self._urgent and len(self._urgent) < _MAX_URGENT:
             self._urgent.append(member)
@@ -237,7 +237,7 @@ class RoundTrips:
     """The round-trip times of the last hundred direct probes, in seconds."""
 
     def __init__(self) -> None:
-        self._samples: deque[float] = deque(maxlen=_ROUND_TRIPS)
+        self._samples: deque[float] = deque(maxlen=_MAX_SAMPLES)
 
     def add(self, seconds: float) -> None:
         self._samples.append(max(0.0, seconds))

@@ -27,15 +27,15 @@ class Seats:
     """
 
     # With this many members in a swarm of untrusted peers, a new one must first answer at its address.
-    unchecked: int = 40
-    crowd: int = 80  # with this many directors, leaves use the directory only through their own
-    enough: int = 96  # a leaf becomes a candidate while fewer directors have at least its merit
-    most: int = 128  # a director steps down when this many outrank it
+    vetting_threshold: int = 40
+    crowd_threshold: int = 80  # with this many directors, leaves use the directory only through their own
+    target: int = 96  # a leaf becomes a candidate while fewer directors have at least its merit
+    maximum: int = 128  # a director steps down when this many outrank it
 
 
 def rank(record: NodeRecord) -> tuple[int, bytes]:
     """Return a sort key that puts the best candidate first."""
-    return -merit(record.flags), lot(record)
+    return -merit(record.flags), tie_breaker(record)
 
 
 @lru_cache(64)
@@ -44,7 +44,7 @@ def merit(flags: int) -> int:
     return sum(1 << weight for weight, flag in enumerate(_MERITS) if flags & flag)
 
 
-def lot(record: NodeRecord) -> bytes:
+def tie_breaker(record: NodeRecord) -> bytes:
     """Return the bytes that order nodes of equal merit. They exclude the key's first byte, which selects its
     bucket.
     """

@@ -6,7 +6,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.membership.actions import Address, Datagram
-from p2pmods.protocol.membership.core import GossipQueue, Item, MembershipCore, fill
+from p2pmods.protocol.membership.core import GossipQueue, Item, MembershipCore, build_news
 from p2pmods.protocol.membership.messages import MAX_PADDING, NONCE_SIZE, Ack, Gossip, News, Ping
 from p2pmods.protocol.membership.timing import GOSSIP_FANOUT, transmissions
 from p2pmods.protocol.wire.codec import encode
@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 
-FIRST_CONTACT: Final = 700  # bytes in a first ping, so that the ack can carry a few records
+FIRST_PING_SIZE: Final = 700  # bytes in a first ping, so that the ack can carry a few records
 # Bytes reserved for msgpack's headers, which grow for lists of more than 15 items and padding of more than 255 bytes.
-_ROOM_FOR_COUNTS: Final = 8
-_NOTHING: Final = News()
+_HEADER_RESERVE: Final = 8
+_NO_NEWS: Final = News()
 _NO_GOSSIP: Final = GossipQueue()
 
 
@@ -37,9 +37,11 @@ class MessageSender:
         refute it.
         """
         core = self._core
-        bare = Ping(core.entropy.randbytes(NONCE_SIZE), core.own.public_key, target, core.table.digest(), _NOTHING)
-        max_bytes = MAX_PLAIN - len(encode(bare)) - _ROOM_FOR_COUNTS
-        return bare.carrying(self._news(max_bytes, [*self.evidence_against(target), *first], with_gossip=with_gossip))
+        bare = Ping(core.entropy.randbytes(NONCE_SIZE), core.own.public_key, target, core.table.digest(), _NO_NEWS)
+        max_bytes = MAX_PLAIN - len(encode(bare)) - _HEADER_RESERVE
+        return bare.with_news(
+            self._news(max_bytes, [*self.evidence_against(target), *first], with_gossip=with_gossip)
+        )
 
     def first_ping(self, target: bytes) -> Ping:
         """Return a ping that introduces this node, with its record and with padding to mark it as an introduction.
@@ -48,23 +50,23 @@ class MessageSender:
         """
         own = self._core.table.own
         ping = self.ping(target, [own.raw] if own else [], with_gossip=False)
-        missing = 1 if target else FIRST_CONTACT - len(encode(ping))
-        return ping.carrying(ping.news, bytes(min(max(missing, 1), MAX_PADDING)))
+        missing = 1 if target else FIRST_PING_SIZE - len(encode(ping))
+        return ping.with_news(ping.news, bytes(min(max(missing, 1), MAX_PADDING)))
 
     def ack(self, ping: Ping, first: Iterable[Item], limit: int) -> Ack:
         """Return an ack of at most `limit` bytes, or one without news if even that exceeds the limit."""
         core = self._core
         own, digest = core.own.public_key, core.table.digest()
-        max_bytes = min(limit, MAX_PLAIN) - len(encode(Ack(ping.nonce, own, digest, _NOTHING))) - _ROOM_FOR_COUNTS
+        max_bytes = min(limit, MAX_PLAIN) - len(encode(Ack(ping.nonce, own, digest, _NO_NEWS))) - _HEADER_RESERVE
         news = self._news(max_bytes, [*first, *self.evidence_against(ping.sender)], with_gossip=True)
         return Ack(ping.nonce, own, digest, news)
 
     def gossip(self, addresses: Iterable[Address]) -> None:
         """Send any pending news to the first few of `addresses`."""
-        max_bytes = MAX_PLAIN - len(encode(Gossip(_NOTHING))) - _ROOM_FOR_COUNTS
+        max_bytes = MAX_PLAIN - len(encode(Gossip(_NO_NEWS))) - _HEADER_RESERVE
         for address in islice(addresses, GOSSIP_FANOUT):
             news = self._news(max_bytes, (), with_gossip=True)
-            if news != _NOTHING:
+            if news != _NO_NEWS:
                 self.send(Gossip(news), address)
 
     def evidence_against(self, node: bytes) -> tuple[Item, ...]:
@@ -77,7 +79,7 @@ class MessageSender:
             return tuple(member.suspicion.accusations.values())[:1]
         return (gone.record.raw, *gone.accusations[:1]) if gone is not None else ()
 
-    def _news(self, room: int, first: Iterable[Item], *, with_gossip: bool) -> News:
+    def _news(self, max_bytes: int, first: Iterable[Item], *, with_gossip: bool) -> News:
         core = self._core
         queue = core.gossip_queue if with_gossip else _NO_GOSSIP
-        return fill(room, first, queue, transmissions(len(core.table)))
+        return build_news(max_bytes, first, queue, transmissions(len(core.table)))

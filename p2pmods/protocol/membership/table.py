@@ -37,7 +37,7 @@ class OwnIncarnations:
         self.is_cloned = False
         self._session = session
         self._incarnation = incarnation
-        self._beaten_at: float | None = None
+        self._superseded_at: float | None = None
 
     def publish(self, endpoints: tuple[Endpoint, ...], flags: int) -> SignedRecord:
         self._incarnation = min(self._incarnation + 1, MAX_INT)
@@ -59,8 +59,8 @@ class OwnIncarnations:
         if self.record is None or other.raw == self.record.raw or not supersedes(other, self.record):
             return False
         if other.record.is_director and other.record.incarnation > self._incarnation:
-            self.is_cloned = self._beaten_at is not None and now - self._beaten_at <= CLONE_WINDOW
-            self._beaten_at = now
+            self.is_cloned = self._superseded_at is not None and now - self._superseded_at <= CLONE_WINDOW
+            self._superseded_at = now
         self._incarnation = max(self._incarnation, other.record.incarnation)
         return True
 
@@ -71,8 +71,8 @@ class Suspicion:
     The timeout is long with a single accuser, and shrinks with each confirmation (Lifeguard, section IV-B).
     """
 
-    def __init__(self, first: Accusation, began: float) -> None:
-        self.began = began
+    def __init__(self, first: Accusation, started_at: float) -> None:
+        self.started_at = started_at
         self.accusations = {first.accuser: first}
         self._repeated = 0
 
@@ -83,12 +83,12 @@ class Suspicion:
 
     def confirm(self, accusation: Accusation) -> bool:
         """Add an accusation, and return False if it is redundant."""
-        if self.is_enough(accusation.accuser):
+        if self.is_redundant(accusation.accuser):
             return False
         self.accusations[accusation.accuser] = accusation
         return True
 
-    def is_enough(self, accuser: bytes) -> bool:
+    def is_redundant(self, accuser: bytes) -> bool:
         """Return whether an accusation by `accuser` would change nothing: it has made one, or enough others have."""
         return accuser in self.accusations or len(self.accusations) > CONFIRMATIONS
 
@@ -98,7 +98,7 @@ class Suspicion:
 
     def deadline(self, members: int) -> float:
         """Return the time at which to declare the suspect dead, in a swarm with this many members."""
-        return self.began + suspicion_timeout(members, self.confirmations)
+        return self.started_at + suspicion_timeout(members, self.confirmations)
 
 
 MAX_MEMBERS: Final = 512
@@ -115,7 +115,7 @@ class MemberState(Enum):
     LEFT = auto()
 
 
-class Offer(Enum):
+class OfferResult(Enum):
     """The effect that a record had on the table."""
 
     IGNORED = auto()  # it is not newer, has no address, or is of an unknown node that is not a director
@@ -168,11 +168,11 @@ class MemberTable:
     `own` is this node's record while it is a director. It counts in the digests, but is not in `members`.
     """
 
-    def __init__(self, *, per_host: int | None) -> None:
+    def __init__(self, *, max_per_host: int | None) -> None:
         self.own: SignedRecord | None = None
         self.members: dict[bytes, Member] = {}
         self.gone: dict[bytes, Gone] = {}
-        self._per_host = per_host
+        self._max_per_host = max_per_host
         self._sums = [0] * BUCKETS
         self._raws: set[bytes] = set()
         self._digest: bytes | None = None
@@ -181,22 +181,22 @@ class MemberTable:
         """Return the number of live directors, including this node."""
         return len(self.members) + (self.own is not None)
 
-    def holds(self, raw: bytes) -> bool:
+    def has_record(self, raw: bytes) -> bool:
         """Return whether exactly this record is known, so that it need not be verified again."""
         return raw in self._raws
 
-    def record_of(self, node: bytes) -> SignedRecord | None:
+    def latest_record(self, node: bytes) -> SignedRecord | None:
         """Return the latest record of another node, whether it is live or gone."""
         found = self.members.get(node) or self.gone.get(node)
         return found.record if found else None
 
     def is_newcomer(self, record: SignedRecord) -> bool:
         """Return whether applying `record` would add a member."""
-        node, known = record.record.public_key, self.record_of(record.record.public_key)
+        node, known = record.record.public_key, self.latest_record(record.record.public_key)
         is_new = node not in self.members and (known is None or supersedes(record, known))
         return is_new and record.record.is_director and bool(record.record.endpoints)
 
-    def state_of(self, node: bytes) -> MemberState | None:
+    def member_state(self, node: bytes) -> MemberState | None:
         if (member := self.members.get(node)) is not None:
             return MemberState.ALIVE if member.suspicion is None else MemberState.SUSPECT
         if (gone := self.gone.get(node)) is not None:
@@ -210,31 +210,31 @@ class MemberTable:
         if record is not None:
             self._toggle(record)
 
-    def offer(self, record: SignedRecord) -> Offer:
+    def offer(self, record: SignedRecord) -> OfferResult:
         """Apply the verified record of another node."""
         node = record.record.public_key
-        known = self.record_of(node)
+        known = self.latest_record(node)
         if known is not None and not supersedes(record, known):
-            return Offer.IGNORED
+            return OfferResult.IGNORED
         member = self.members.get(node)
         if not record.record.is_director:
             if member is None:
-                return Offer.IGNORED
+                return OfferResult.IGNORED
             self.mark_gone(node, Gone(record))
-            return Offer.LEFT
+            return OfferResult.LEFT
         if not record.record.endpoints:
-            return Offer.IGNORED
+            return OfferResult.IGNORED
         if not self._has_room(record, member):
-            return Offer.REFUSED
+            return OfferResult.REFUSED
         if member is not None:
             self._toggle(member.record)
             member.record, member.suspicion, member.endpoint = record, None, 0
             self._toggle(record)
-            return Offer.CHANGED
+            return OfferResult.CHANGED
         self._drop_gone(node)
         self.members[node] = Member(record)
         self._toggle(record)
-        return Offer.JOINED
+        return OfferResult.JOINED
 
     def mark_gone(self, node: bytes, gone: Gone) -> None:
         """Move a member to the table of former members, which evicts its oldest entry when it is full."""
@@ -261,9 +261,9 @@ class MemberTable:
 
     def bucket(self, number: int) -> tuple[list[bytes], list[Accusation]]:
         """Return a bucket's records, of live nodes and those that left, and one accusation for each dead node."""
-        own = [self.own] if self.own is not None and bucket_of(self.own.record.public_key) == number else []
-        live = [member.record for node, member in self.members.items() if bucket_of(node) == number]
-        gone = [gone for node, gone in self.gone.items() if bucket_of(node) == number]
+        own = [self.own] if self.own is not None and bucket_index(self.own.record.public_key) == number else []
+        live = [member.record for node, member in self.members.items() if bucket_index(node) == number]
+        gone = [gone for node, gone in self.gone.items() if bucket_index(node) == number]
         records = [record.raw for record in (*own, *live, *(g.record for g in gone if not g.is_dead))]
         return records, [accusation for g in gone for accusation in g.accusations[:1]]
 
@@ -271,9 +271,9 @@ class MemberTable:
         if member is None and len(self.members) >= MAX_MEMBERS:
             return False
         host = _host(record)
-        if self._per_host is None or (member is not None and _host(member.record) == host):
+        if self._max_per_host is None or (member is not None and _host(member.record) == host):
             return True
-        return sum(_host(other.record) == host for other in self.members.values()) < self._per_host
+        return sum(_host(other.record) == host for other in self.members.values()) < self._max_per_host
 
     def _drop_gone(self, node: bytes) -> None:
         if (gone := self.gone.pop(node, None)) is not None:
@@ -282,7 +282,7 @@ class MemberTable:
     def _toggle(self, record: SignedRecord) -> None:
         """Add a live record to the digests, or remove it if it is already included."""
         record_digest = int.from_bytes(hashlib.blake2b(record.raw, digest_size=DIGEST_SIZE).digest())
-        self._sums[bucket_of(record.record.public_key)] ^= record_digest
+        self._sums[bucket_index(record.record.public_key)] ^= record_digest
         self._raws ^= {record.raw}
         self._digest = None
 
@@ -291,5 +291,5 @@ def _host(record: SignedRecord) -> str:
     return record.record.endpoints[0].host
 
 
-def bucket_of(node: bytes) -> int:
+def bucket_index(node: bytes) -> int:
     return node[0] % BUCKETS

@@ -11,8 +11,8 @@ from typing import Final
 PROBE_INTERVAL: Final = 1.0  # seconds
 IDLE_INTERVAL: Final = 5.0  # seconds between probes while idle
 IDLE_AFTER: Final = 60.0  # seconds without news after which a node is idle
-LEAST_TIMEOUT: Final = 0.5  # seconds to wait for a direct ack before probing indirectly
-MOST_TIMEOUT: Final = 2.0
+MIN_PROBE_TIMEOUT: Final = 0.5  # seconds to wait for a direct ack before probing indirectly
+MAX_PROBE_TIMEOUT: Final = 2.0
 INDIRECT_PROBES: Final = 3
 GOSSIP_INTERVAL: Final = 0.2  # seconds between rounds while there is news
 GOSSIP_FANOUT: Final = 3
@@ -24,7 +24,7 @@ _SUSPICION_STRETCH: Final = 6.0
 _RETRANSMIT_FACTOR: Final = 4
 
 
-def least_suspicion(members: int) -> float:
+def min_suspicion_timeout(members: int) -> float:
     """Return the minimum seconds that a suspect has to refute: 4·max(1, log10 N) for N members."""
     return _SUSPICION_FACTOR * max(1.0, math.log10(max(members, 1)))
 
@@ -35,7 +35,7 @@ def suspicion_timeout(members: int, confirmations: int) -> float:
     Without confirmations this is six times the minimum, since a single accuser may itself be slow. It is the minimum
     if the swarm is too small for anyone to confirm.
     """
-    minimum = least_suspicion(members)
+    minimum = min_suspicion_timeout(members)
     wanted = min(CONFIRMATIONS, members - 2)  # neither the suspect nor the first accuser can confirm
     if wanted < 1 or confirmations >= wanted:
         return minimum
@@ -50,7 +50,7 @@ def transmissions(members: int) -> int:
 
 def probe_timeout(slowest_round_trip: float) -> float:
     """Return the seconds to wait for a direct ack, before the local health multiplier is applied."""
-    return min(max(LEAST_TIMEOUT, slowest_round_trip), MOST_TIMEOUT)
+    return min(max(MIN_PROBE_TIMEOUT, slowest_round_trip), MAX_PROBE_TIMEOUT)
 
 
 def probe_deadline(timeout: float) -> float:

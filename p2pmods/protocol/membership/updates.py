@@ -10,7 +10,7 @@ from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Died, J
 from p2pmods.protocol.membership.core import MembershipCore, Timer
 from p2pmods.protocol.membership.messages import Accusation, accuse
 from p2pmods.protocol.membership.seats import rank
-from p2pmods.protocol.membership.table import Gone, Member, Offer, Suspicion
+from p2pmods.protocol.membership.table import Gone, Member, OfferResult, Suspicion
 from p2pmods.protocol.membership.timing import ALONE_REVIVE_INTERVAL
 from p2pmods.util.token_bucket import TokenBucket
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _REFUTE_RATE = 0.2
 _REFUTE_BURST = 5.0
 # Seconds until a refutation that was rate-limited is tried again.
-_REFUTE_LATER = 1.0
+_REFUTE_RETRY_DELAY = 1.0
 
 
 class Updates:
@@ -47,12 +47,12 @@ class Updates:
     def apply(self, records: Iterable[bytes], accused: Iterable[Accusation], now: float) -> None:
         """Apply news. Records go first, because an accusation may refer to one of them."""
         for raw in records:
-            if not self._core.table.holds(raw):
-                self._record(raw, now)
+            if not self._core.table.has_record(raw):
+                self._apply_record(raw, now)
         for accusation in accused:
-            self._accusation(accusation, now)
+            self._apply_accusation(accusation, now)
 
-    def begin_with(self, records: Iterable[SignedRecord], now: float) -> None:
+    def seed_members(self, records: Iterable[SignedRecord], now: float) -> None:
         """Add members that all other nodes already know, without gossiping them."""
         for record in records:
             self._offer(record)
@@ -64,12 +64,12 @@ class Updates:
             self._core.gossip_queue.add_record(record)
             self._core.activate(now)
 
-    def doubt(self, records: Iterable[bytes]) -> None:
+    def probe_soon(self, records: Iterable[bytes]) -> None:
         """Probe these members soon. Another member lacks their records, so they may be gone."""
         for raw in records:
-            self._order.urge(open_record(raw).record.public_key)
+            self._order.prioritize(open_record(raw).record.public_key)
 
-    def look_at_seats(self) -> None:
+    def check_seats(self) -> None:
         """Report Outranked if this node should step down.
 
         Only a director itself makes this decision, so that no node can be removed by what others say about it.
@@ -80,7 +80,7 @@ class Updates:
             own_rank = rank(own)
             if (
                 sum(rank(member.record.record) < own_rank for member in core.table.members.values())
-                >= core.seats.most
+                >= core.seats.maximum
             ):
                 core.events.append(Outranked(own.node_id))
 
@@ -90,13 +90,13 @@ class Updates:
         if member is None:
             return
         if member.suspicion is not None and self._core.own.public_key in member.suspicion.accusations:
-            if self._core.hearsay_only:
+            if self._core.distrust_accusations:
                 member.suspicion.repeat()
                 self._set_deadline(node, member)
         else:
             self._suspect(node, member, accuse(member.record.record, self._core.own.key), now)
-        if self._core.hearsay_only:
-            self._order.urge(node)
+        if self._core.distrust_accusations:
+            self._order.prioritize(node)
 
     def expire(self, node: bytes, now: float) -> None:
         """Declare a suspect dead because it has not refuted in time.
@@ -121,14 +121,14 @@ class Updates:
         """Postpone all suspicions by `seconds`."""
         for member in self._core.table.members.values():
             if member.suspicion is not None:
-                member.suspicion.began += seconds
+                member.suspicion.started_at += seconds
 
     def refute(self, now: float) -> None:
         """Publish a record with a higher incarnation, now or as soon as the rate limit allows."""
         if not self._core.is_director:
             return
         if not self._refutations.take(now=now):
-            self._core.timers.set_no_later(Timer.REFUTE, now + _REFUTE_LATER)
+            self._core.timers.set_no_later(Timer.REFUTE, now + _REFUTE_RETRY_DELAY)
             return
         self._core.counters.refutations += 1
         self.publish(self._core.own.refute(), now)
@@ -139,7 +139,7 @@ class Updates:
         self._core.gossip_queue.add_record(record)
         self._core.activate(now)
 
-    def _record(self, raw: bytes, now: float) -> None:
+    def _apply_record(self, raw: bytes, now: float) -> None:
         core = self._core
         try:
             record = open_record(raw)
@@ -147,33 +147,33 @@ class Updates:
             core.counters.malformed += 1
             return
         if record.record.public_key == core.own.public_key:
-            self._own_record(record, now)
-        elif self._is_wary() and core.table.is_newcomer(record):
+            self._apply_own_record(record, now)
+        elif self._must_vet() and core.table.is_newcomer(record):
             self._vet(record)
         else:
             self.admit(record, now)
 
-    def _is_wary(self) -> bool:
+    def _must_vet(self) -> bool:
         """Return whether new members must answer at their address first.
 
         Untrusted peers can invent any number of directors. The check is impossible if datagrams are blocked.
         """
         core = self._core
-        return core.hearsay_only and len(core.table) >= core.seats.unchecked and core.is_answered
+        return core.distrust_accusations and len(core.table) >= core.seats.vetting_threshold and core.datagrams_work
 
     def _offer(self, record: SignedRecord) -> bool:
         """Offer a record to the table, and return whether the table accepted it."""
         core, node = self._core, record.record.public_key
         offer = core.table.offer(record)
-        if offer in (Offer.IGNORED, Offer.REFUSED):
+        if offer in (OfferResult.IGNORED, OfferResult.REFUSED):
             return False
-        if offer is Offer.JOINED:
+        if offer is OfferResult.JOINED:
             self._order.add(node)
         core.timers.cancel(("suspicion", node))
         core.events.append(_event(offer, record))
         return True
 
-    def _own_record(self, record: SignedRecord, now: float) -> None:
+    def _apply_own_record(self, record: SignedRecord, now: float) -> None:
         core = self._core
         if core.own.must_refute(record, now):
             self.refute(now)
@@ -181,13 +181,13 @@ class Updates:
             self._cloned = True
             core.events.append(ClonedIdentity(record.record.node_id))
 
-    def _accusation(self, accusation: Accusation, now: float) -> None:
+    def _apply_accusation(self, accusation: Accusation, now: float) -> None:
         core = self._core
         if accusation.subject == core.own.public_key:
             own = core.own.record
             if own is not None and accusation.is_about(own.record) and self._is_signed(accusation):
                 # Otherwise untrusted peers could make this node wait eight times as long for every probe.
-                if not core.hearsay_only:
+                if not core.distrust_accusations:
                     self._awareness.worse()
                 self.refute(now)
             return
@@ -197,12 +197,12 @@ class Updates:
             return
         if not accusation.is_about(member.record.record):
             return
-        if core.hearsay_only:
+        if core.distrust_accusations:
             if self._is_signed(accusation):
-                self._order.urge(accusation.subject)
+                self._order.prioritize(accusation.subject)
                 core.activate(now)
             return
-        is_redundant = member.suspicion is not None and member.suspicion.is_enough(accusation.accuser)
+        is_redundant = member.suspicion is not None and member.suspicion.is_redundant(accusation.accuser)
         if not is_redundant and self._is_signed(accusation):
             self._suspect(accusation.subject, member, accusation, now)
 
@@ -231,8 +231,8 @@ class Updates:
         return True
 
 
-def _event(offer: Offer, record: SignedRecord) -> Joined | Changed | Left:
+def _event(offer: OfferResult, record: SignedRecord) -> Joined | Changed | Left:
     node_id = record.record.node_id
-    if offer is Offer.LEFT:
+    if offer is OfferResult.LEFT:
         return Left(node_id)
-    return Joined(node_id, record) if offer is Offer.JOINED else Changed(node_id, record)
+    return Joined(node_id, record) if offer is OfferResult.JOINED else Changed(node_id, record)

@@ -11,39 +11,47 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import MalformedData
-from p2pmods.protocol.identity.key import public_of_id
+from p2pmods.protocol.identity.key import public_key_from_id
 from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.membership.seats import rank
-from p2pmods.protocol.roles.messages import MOST_LISTED, MOST_NAMED, TAG, Directors, ListDirectors, Listed, WhoDirects
+from p2pmods.protocol.roles.messages import (
+    MAX_LISTED,
+    MAX_RECORDS,
+    TAG_SIZE,
+    Directors,
+    ListDirectors,
+    ListDirectorsReply,
+    WhoDirects,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from p2pmods.protocol.identity.records import SignedRecord
 
-_ROUNDS: Final = 6  # requests in one exchange: one for the tags, four for records, and one for later changes
+_MAX_ROUNDS: Final = 6  # requests in one exchange: one for the tags, four for records, and one for later changes
 
 
-def tag_of(raw: bytes) -> bytes:
+def record_tag(raw: bytes) -> bytes:
     """Return the tag of a signed record: a part of its signature, which the signer cannot choose."""
-    return raw[-2 * TAG : -TAG]
+    return raw[-2 * TAG_SIZE : -TAG_SIZE]
 
 
 def _split(tags: bytes) -> list[bytes]:
-    return [tags[offset : offset + TAG] for offset in range(0, len(tags), TAG)]
+    return [tags[offset : offset + TAG_SIZE] for offset in range(0, len(tags), TAG_SIZE)]
 
 
 def _digest(tags: bytes) -> bytes:
-    return hashlib.blake2b(tags, digest_size=TAG).digest()
+    return hashlib.blake2b(tags, digest_size=TAG_SIZE).digest()
 
 
-def best(records: Iterable[SignedRecord]) -> list[SignedRecord]:
+def top_ranked(records: Iterable[SignedRecord]) -> list[SignedRecord]:
     """Return the highest-ranked records, as many as a list may contain."""
     records = list(records)
     return (
         records
-        if len(records) <= MOST_LISTED
-        else sorted(records, key=lambda signed: rank(signed.record))[:MOST_LISTED]
+        if len(records) <= MAX_LISTED
+        else sorted(records, key=lambda signed: rank(signed.record))[:MAX_LISTED]
     )
 
 
@@ -54,21 +62,21 @@ class DirectorList:
     """
 
     def __init__(self, records: Iterable[SignedRecord] = (), first: str = "") -> None:
-        self.records = {tag_of(signed.raw): signed for signed in best(records)}
+        self.records = {record_tag(signed.raw): signed for signed in top_ranked(records)}
         self._first = first
         self._tags = b"".join(sorted(self.records))
         self._digest = _digest(self._tags)
 
     def has(self, node: str) -> bool:
-        key = public_of_id(node)
+        key = public_key_from_id(node)
         return any(signed.record.public_key == key for signed in self.records.values())
 
-    def answer(self, question: ListDirectors | WhoDirects) -> Listed | Directors:
-        if isinstance(question, WhoDirects):
+    def answer(self, request: ListDirectors | WhoDirects) -> ListDirectorsReply | Directors:
+        if isinstance(request, WhoDirects):
             ordered = sorted(self.records.values(), key=lambda signed: signed.record.node_id != self._first)
-            return Directors(tuple([signed.raw for signed in ordered[:MOST_NAMED]]))
-        wanted = [self.records[tag].raw for tag in _split(question.wanted) if tag in self.records]
-        return Listed(None if question.digest == self._digest else self._tags, tuple(wanted))
+            return Directors(tuple([signed.raw for signed in ordered[:MAX_RECORDS]]))
+        wanted = [self.records[tag].raw for tag in _split(request.wanted) if tag in self.records]
+        return ListDirectorsReply(None if request.digest == self._digest else self._tags, tuple(wanted))
 
 
 class ListReader:
@@ -77,46 +85,46 @@ class ListReader:
     Set `is_legacy` for a peer that does not support ListDirectors.
     """
 
-    def __init__(self, *, is_older: bool) -> None:
-        self.is_older = is_older
+    def __init__(self, *, is_legacy: bool) -> None:
+        self.is_legacy = is_legacy
         self.list = DirectorList()
-        self._told = b""  # the record of this node that the peer has been sent
+        self._sent_record = b""  # the record of this node that the peer has been sent
         self._tags: bytes | None = None
         self._found: dict[bytes, SignedRecord] = {}  # records received in the current exchange
-        self._lacking: list[bytes] = []
+        self._missing_tags: list[bytes] = []
         self._rounds = 0
 
-    def question(self, own: bytes) -> ListDirectors | WhoDirects:
+    def next_request(self, own_record: bytes) -> ListDirectors | WhoDirects:
         """Return the next request to send. `own_record` is this node's signed record."""
-        if self.is_older:
-            return WhoDirects(own)
-        record, self._told = None if own == self._told else own, own
+        if self.is_legacy:
+            return WhoDirects(own_record)
+        record, self._sent_record = None if own_record == self._sent_record else own_record, own_record
         digest = b"" if self._tags is None else _digest(self._tags)
-        return ListDirectors(record, digest, b"".join(self._lacking[:MOST_NAMED]))
+        return ListDirectors(record, digest, b"".join(self._missing_tags[:MAX_RECORDS]))
 
-    def take(self, answer: Listed | Directors, known: Mapping[bytes, SignedRecord]) -> bool:
+    def receive(self, answer: ListDirectorsReply | Directors, known: Mapping[bytes, SignedRecord]) -> bool:
         """Process a response. Return True if `list` is now current, or False if another request is needed.
 
         `known` maps tags to the records that this node already has.
         """
         if isinstance(answer, Directors):
-            self.list = DirectorList(_of_directors(answer.records))
+            self.list = DirectorList(_parse_directors(answer.records))
             return True
-        if answer.tags is None and not self._lacking:
+        if answer.tags is None and not self._missing_tags:
             return True
         self._tags = self._tags if answer.tags is None else answer.tags
-        self._found |= {tag_of(signed.raw): signed for signed in _of_directors(answer.records)}
+        self._found |= {record_tag(signed.raw): signed for signed in _parse_directors(answer.records)}
         self._rounds += 1
         have, tags = {**known, **self._found}, _split(self._tags or b"")
-        self._lacking = [tag for tag in tags if tag not in have]
-        if self._lacking and self._rounds < _ROUNDS:
+        self._missing_tags = [tag for tag in tags if tag not in have]
+        if self._missing_tags and self._rounds < _MAX_ROUNDS:
             return False
         self.list = DirectorList(have[tag] for tag in tags if tag in have)
-        self._found, self._lacking, self._rounds = {}, [], 0
+        self._found, self._missing_tags, self._rounds = {}, [], 0
         return True
 
 
-def _of_directors(records: Iterable[bytes]) -> list[SignedRecord]:
+def _parse_directors(records: Iterable[bytes]) -> list[SignedRecord]:
     """Return the records that are validly signed and have the director flag."""
     found = []
     for raw in records:

@@ -15,20 +15,20 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.rendezvous import View
 
 ENOUGH_LINKS: Final = 16  # as many as the neighbors that a node asks when the directory cannot help
-ANSWERING: Final = 8  # directors on one network that answer mDNS queries
+MDNS_RESPONDERS: Final = 8  # directors on one network that answer mDNS queries
 # A leaf in crowd mode goes quiet once it has heard this many directors, since not every network has 8.
-ANSWERING_FOR_LEAVES: Final = 2
-EAGER: Final = 0.1  # seconds between dials while the node has few links
+MDNS_RESPONDERS_FOR_LEAVES: Final = 2
+FAST_DIAL_INTERVAL: Final = 0.1  # seconds between dials while the node has few links
 # Seconds between dials once the node has enough links. These let two separate groups on one network find each other.
-SATED: Final = 30.0
+SLOW_DIAL_INTERVAL: Final = 30.0
 # Concurrent dials of announced nodes, once the node has three links. On a busy machine, more would slow each other
 # down.
-FEW_DIALS: Final = 2
-MOST_HEARD: Final = 1024  # nodes that are remembered as heard through mDNS
+MAX_CONCURRENT_DIALS: Final = 2
+MAX_HEARD: Final = 1024  # nodes that are remembered as heard through mDNS
 
 
 @dataclass(frozen=True, slots=True)
-class Looking:
+class DiscoveryEffort:
     """How actively a node should discover peers.
 
     `dial_interval` is the time in seconds between dials of discovered addresses, or math.inf for no dials.
@@ -37,15 +37,15 @@ class Looking:
 
     announces: bool = True
     listens: bool = True
-    pause: float = EAGER
-    at_once: float = math.inf
+    dial_interval: float = FAST_DIAL_INTERVAL
+    max_concurrent_dials: float = math.inf
 
     def skips(self, node: str, view: View) -> bool:
         """Return whether to skip dialing `node`. With enough links, a known director has nothing new to offer."""
-        return self.pause > EAGER and node in view.directors
+        return self.dial_interval > FAST_DIAL_INTERVAL and node in view.directors
 
 
-class Neighbourhood:
+class DiscoveryPolicy:
     """Tracks the nodes that were heard through mDNS on this network, and derives the discovery effort from them.
 
     Only live directors count, because anyone can announce a name and a laptop that is closed sends no goodbye.
@@ -56,22 +56,26 @@ class Neighbourhood:
         self._heard: set[str] = set()
 
     def heard(self, node: str, view: View) -> None:
-        if len(self._heard) >= MOST_HEARD:  # the set accumulates every node that was ever heard
+        if len(self._heard) >= MAX_HEARD:  # the set accumulates every node that was ever heard
             self._heard &= view.directors
         self._heard.add(node)
 
-    def moved(self) -> None:
+    def network_changed(self) -> None:
         self._heard.clear()
 
-    def looking(self, view: View, links: int) -> Looking:
+    def effort(self, view: View, links: int) -> DiscoveryEffort:
         """Return the effort for a node with this view of the directors and this number of links."""
         local = view.directors & self._heard
-        if view.through:
-            announces = len(local) < ANSWERING_FOR_LEAVES
-            return Looking(announces, listens=announces, pause=math.inf)
+        if view.via_directors:
+            announces = len(local) < MDNS_RESPONDERS_FOR_LEAVES
+            return DiscoveryEffort(announces, listens=announces, dial_interval=math.inf)
         preferred = [node for node in local if node < self._node] if self._node in view.directors else local
-        announces = len(preferred) < ANSWERING or not links
+        announces = len(preferred) < MDNS_RESPONDERS or not links
         if self._node in view.directors and view.is_crowded:
-            return Looking(announces, pause=SATED if announces else math.inf)
-        dial_interval = EAGER if links < ENOUGH_LINKS else SATED
-        return Looking(announces, pause=dial_interval, at_once=math.inf if links < LEAF_LINKS else FEW_DIALS)
+            return DiscoveryEffort(announces, dial_interval=SLOW_DIAL_INTERVAL if announces else math.inf)
+        dial_interval = FAST_DIAL_INTERVAL if links < ENOUGH_LINKS else SLOW_DIAL_INTERVAL
+        return DiscoveryEffort(
+            announces,
+            dial_interval=dial_interval,
+            max_concurrent_dials=math.inf if links < LEAF_LINKS else MAX_CONCURRENT_DIALS,
+        )

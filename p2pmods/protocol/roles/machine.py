@@ -32,9 +32,16 @@ from p2pmods.protocol.directory.actions import Ask
 from p2pmods.protocol.directory.rendezvous import View, homes
 from p2pmods.protocol.identity.records import DIRECTOR, LONG_UP, MAX_ENDPOINTS, SEED, SERVES_LEAVES, open_record
 from p2pmods.protocol.membership.actions import Outranked
-from p2pmods.protocol.membership.seats import lot, merit
-from p2pmods.protocol.roles.director_lists import DirectorList, ListReader, best
-from p2pmods.protocol.roles.messages import DialBack, DialledBack, Directors, ListDirectors, Listed, WhoDirects
+from p2pmods.protocol.membership.seats import merit, tie_breaker
+from p2pmods.protocol.roles.director_lists import DirectorList, ListReader, top_ranked
+from p2pmods.protocol.roles.messages import (
+    DialBack,
+    DialBackReply,
+    Directors,
+    ListDirectors,
+    ListDirectorsReply,
+    WhoDirects,
+)
 from p2pmods.protocol.wire.entropy import jitter, sample
 from p2pmods.util.bounded_dict import BoundedDict
 
@@ -46,25 +53,25 @@ if TYPE_CHECKING:
     from p2pmods.protocol.membership.machine import Membership
     from p2pmods.protocol.wire.entropy import Entropy
 
-ASK_TIME: Final = 10.0  # seconds to wait for a dial-back or a list of directors
+ASK_TIMEOUT: Final = 10.0  # seconds to wait for a dial-back or a list of directors
 LEAF_LINKS: Final = 3  # directors that a leaf keeps links to
-ASKING: Final = 4  # with this many requests in flight, new peers wait their turn
-FIRST_REFRESH: Final = 1.0  # seconds until a leaf first polls a peer again; doubles with each poll
-REFRESH: Final = 20.0  # seconds between polls, at most
-CROWD_REFRESH: Final = 90.0  # seconds between polls in crowd mode, where they are an idle link's only traffic
+MAX_CONCURRENT_ASKS: Final = 4  # with this many requests in flight, new peers wait their turn
+FIRST_POLL_INTERVAL: Final = 1.0  # seconds until a leaf first polls a peer again; doubles with each poll
+MAX_POLL_INTERVAL: Final = 20.0  # seconds between polls, at most
+CROWD_POLL_INTERVAL: Final = 90.0  # seconds between polls in crowd mode, where they are an idle link's only traffic
 # Seconds between a director's polls outside crowd mode. They keep its links to those three peers open.
-DIRECTORS_REFRESH: Final = 280.0
-NAMED_FOR: Final = 100.0  # seconds for which a received list is valid
-MOST_LISTS: Final = 8  # received lists that are kept
-MOST_CONTACTS: Final = 32  # peers that were asked for a list, including those that failed
-GREETED: Final = 8  # directors that a new director pings; gossip informs the others
+DIRECTOR_POLL_INTERVAL: Final = 280.0
+LIST_TTL: Final = 100.0  # seconds for which a received list is valid
+MAX_LISTS: Final = 8  # received lists that are kept
+MAX_CONTACTS: Final = 32  # peers that were asked for a list, including those that failed
+JOIN_FANOUT: Final = 8  # directors that a new director pings; gossip informs the others
 # Seconds during which a new director steps down if a list shows no seat for it. This is short, because anyone can
 # fabricate a list.
-ON_TRIAL: Final = 10.0
+PROBATION_DURATION: Final = 10.0
 LONG_UP_AFTER: Final = 3600.0  # seconds on one network after which a node sets the LONG_UP flag
 # Seconds over which leaves in crowd mode spread their attempts to take a free seat, so that most find it taken. A
 # swarm that has lost directors stays in crowd mode for the same time.
-FILLING: Final = 600.0
+SEAT_FILL_DURATION: Final = 600.0
 
 
 @dataclass(slots=True)
@@ -73,10 +80,10 @@ class _Contact:
 
     reader: ListReader
     due: float  # when to poll it next
-    pause: float = FIRST_REFRESH
+    interval: float = FIRST_POLL_INTERVAL
     has_answered: bool | None = None
     is_asked: bool = False
-    listed: float = -math.inf  # when it last returned its list
+    listed_at: float = -math.inf  # when it last returned its list
 
 
 class Roles:
@@ -101,7 +108,7 @@ class Roles:
         self.record: SignedRecord
         self.view = View()
         self.directors: dict[str, SignedRecord] = {}  # the records of the directors in `view`
-        self.held: tuple[str, ...] = ()  # the nodes to which a leaf must keep links
+        self.required_links: tuple[str, ...] = ()  # the nodes to which a leaf must keep links
         self._node = node
         self._port = port
         self._membership = membership
@@ -111,32 +118,32 @@ class Roles:
         self._on_record = on_record
         self._list = DirectorList()  # the list that this node serves
         # Received lists by sender, each with its expiry time.
-        self._lists: BoundedDict[str, tuple[float, DirectorList]] = BoundedDict(MOST_LISTS)
+        self._lists: BoundedDict[str, tuple[float, DirectorList]] = BoundedDict(MAX_LISTS)
         self._eligible: frozenset[str] = frozenset()  # the directors that this node may poll
-        self._likely: tuple[str, ...] = ()  # the eligible directors that it tries, in order
-        self._contacts: BoundedDict[str, _Contact] = BoundedDict(MOST_CONTACTS)
-        self._witnesses: dict[str, None] = {}  # peers to ask for a dial-back; the first is being asked
+        self._preferred: tuple[str, ...] = ()  # the eligible directors that it tries, in order
+        self._contacts: BoundedDict[str, _Contact] = BoundedDict(MAX_CONTACTS)
+        self._dial_back_peers: dict[str, None] = {}  # peers to ask for a dial-back; the first is being asked
         self._may_be_reached = True  # no dial-back has failed on this network
-        self._unasked: BoundedDict[str, None] = BoundedDict(MOST_CONTACTS)  # new peers that have yet to be asked
-        self._numbers = itertools.count(1)
-        self._open: dict[int, tuple[str, _Contact | None]] = {}  # by ask ID; None marks a dial-back
+        self._unasked: BoundedDict[str, None] = BoundedDict(MAX_CONTACTS)  # new peers that have yet to be asked
+        self._ask_ids = itertools.count(1)
+        self._in_flight: dict[int, tuple[str, _Contact | None]] = {}  # by ask ID; None marks a dial-back
         self._asks: list[Ask] = []
         self._timer = self._long_up_at = self._free_since = math.inf
-        self._crowded_until = self._stood_at = -math.inf
+        self._crowded_until = self._promoted_at = -math.inf
         self._was_full = False  # there were enough directors for crowd mode at the last update
 
     @property
     def is_director(self) -> bool:
         return self.record.record.is_director
 
-    def moved(self, endpoints: tuple[Endpoint, ...], flags: int, *, now: float) -> None:
+    def network_changed(self, endpoints: tuple[Endpoint, ...], flags: int, *, now: float) -> None:
         """Start over with these addresses. The node is a leaf until a peer has dialed it back at one of them."""
-        for table in (self._lists, self._contacts, self._witnesses, self._unasked, self._open):
+        for table in (self._lists, self._contacts, self._dial_back_peers, self._unasked, self._in_flight):
             table.clear()
         self._long_up_at, self._free_since, self._crowded_until = now + LONG_UP_AFTER, math.inf, -math.inf
         self._was_full, self._may_be_reached = False, bool(self._port)
         self.record = self._membership.set_own_record(endpoints, flags | SERVES_LEAVES, now=now)
-        self._look(now)
+        self._update_view(now)
 
     def met(self, node: str, *, now: float, was_sought: bool = False) -> None:
         """Handle a link to a new peer, which may know other directors.
@@ -144,7 +151,7 @@ class Roles:
         A node that is established in crowd mode meets too many peers to ask them all. It asks only if `was_sought`,
         which means that it dialed the peer for that purpose.
         """
-        is_established = self.view.is_crowded and (self.is_director or self.view.through)
+        is_established = self.view.is_crowded and (self.is_director or self.view.via_directors)
         if was_sought or not is_established:
             self._unasked[node] = None
             self._ask_new_peers(now)
@@ -152,66 +159,66 @@ class Roles:
     def lost(self, node: str, *, now: float) -> None:
         """Handle a link to `node` that has closed, or on which a request got no response."""
         contact = self._contacts.get(node)
-        if node in self.held and contact is not None and not contact.is_asked:
+        if node in self.required_links and contact is not None and not contact.is_asked:
             self._failed(contact, now)
-            self._hold(now)
+            self._poll_candidates(now)
 
     def refresh(self, *, now: float) -> None:
         """Poll the directors early, because a leaf in crowd mode needs the current homes and not a minute-old
         list.
         """
-        for contact in filter(None, map(self._contacts.get, self.view.through or ())):
-            contact.due = min(contact.due, contact.listed + FIRST_REFRESH)
-        self._hold(now)
+        for contact in filter(None, map(self._contacts.get, self.view.via_directors or ())):
+            contact.due = min(contact.due, contact.listed_at + FIRST_POLL_INTERVAL)
+        self._poll_candidates(now)
 
-    def heard(self, events: Iterable[Event], *, now: float) -> None:
+    def apply_events(self, events: Iterable[Event], *, now: float) -> None:
         """Apply events from the membership machine."""
         if not self.is_director:
             return
         if Outranked(self._node) in events:
-            self._lists[self._node] = now + NAMED_FOR, self._list
+            self._lists[self._node] = now + LIST_TTL, self._list
             self._step_down(now)
-        self._look(now)
+        self._update_view(now)
 
-    def answer(self, peer: str, question: ListDirectors | WhoDirects, *, now: float) -> Listed | Directors:
+    def answer(self, peer: str, request: ListDirectors | WhoDirects, *, now: float) -> ListDirectorsReply | Directors:
         """Return the response to a request for the list. Raises MalformedData if it contains an invalid record."""
-        if question.record is not None and (record := open_record(question.record)).record.node_id == peer:
+        if request.record is not None and (record := open_record(request.record)).record.node_id == peer:
             self._on_record(record)
             if record.record.is_director and peer not in self.directors and not self.view.is_crowded:
-                self._take(peer, DirectorList([record]), now)
-        return self._list.answer(question)
+                self._apply_list(peer, DirectorList([record]), now)
+        return self._list.answer(request)
 
     def asks(self) -> list[Ask]:
         """Remove and return the queued requests, in order."""
         out, self._asks = self._asks, []
         return out
 
-    def answered(self, ask: int, answer: object, *, now: float) -> None:
+    def answered(self, ask_id: int, answer: object, *, now: float) -> None:
         """Process the response to a request. `answer` is None if the request failed."""
-        node, contact = self._open.pop(ask, ("", None))
+        node, contact = self._in_flight.pop(ask_id, ("", None))
         if contact is None:
             if node:
-                self._dialled_back(node, answer, now)
-                self._hold(now)
+                self._dial_back_finished(node, answer, now)
+                self._poll_candidates(now)
             return
         contact.is_asked = False
-        if not isinstance(answer, Listed | Directors):
+        if not isinstance(answer, ListDirectorsReply | Directors):
             self._failed(contact, now)
-        elif contact.reader.take(answer, self._list.records):
-            self._listed(node, contact, now)
+        elif contact.reader.receive(answer, self._list.records):
+            self._list_received(node, contact, now)
         else:
             self._ask(node, contact)
-        self._hold(now)
+        self._poll_candidates(now)
         self._ask_new_peers(now)
 
-    def not_understood(self, ask: int, *, now: float) -> None:
+    def not_understood(self, ask_id: int, *, now: float) -> None:
         """Handle a request that the peer does not support, by falling back to WhoDirects if possible."""
-        node, contact = self._open.get(ask, ("", None))
-        if contact is None or contact.reader.is_older:
-            self.answered(ask, None, now=now)
+        node, contact = self._in_flight.get(ask_id, ("", None))
+        if contact is None or contact.reader.is_legacy:
+            self.answered(ask_id, None, now=now)
         else:
-            del self._open[ask]
-            contact.is_asked, contact.reader = False, ListReader(is_older=True)
+            del self._in_flight[ask_id]
+            contact.is_asked, contact.reader = False, ListReader(is_legacy=True)
             self._ask(node, contact)
 
     def next_timer(self) -> float:
@@ -228,21 +235,21 @@ class Roles:
             del self._lists[node]
             is_stale = True
         if is_stale:
-            self._look(now)
+            self._update_view(now)
         else:
-            self._hold(now)
+            self._poll_candidates(now)
 
     # Tracking the directors.
 
-    def _take(self, node: str, listed: DirectorList, now: float) -> None:
+    def _apply_list(self, node: str, listed: DirectorList, now: float) -> None:
         """Apply a list of directors that `node` sent."""
         is_same = node in self._lists and self._lists[node][1] is listed
-        is_new_director = self.is_director and now < self._stood_at + ON_TRIAL
+        is_new_director = self.is_director and now < self._promoted_at + PROBATION_DURATION
         if is_new_director and not self.view.is_crowded and not self._has_seat(listed.records.values()):
             # It took its seat when it knew only newcomers. Staying would displace another director.
             self._step_down(now)
         if not self.is_director:
-            self._lists[node] = now + NAMED_FOR, listed
+            self._lists[node] = now + LIST_TTL, listed
         if is_same:
             return
         new = [signed for tag, signed in listed.records.items() if tag not in self._list.records]
@@ -251,11 +258,11 @@ class Roles:
         if self.is_director:
             if listed.has(node):
                 self._membership.met(node, now=now)
-            self._greet([signed for signed in new if signed.record.node_id not in self.directors], now)
+            self._join([signed for signed in new if signed.record.node_id not in self.directors], now)
         else:
-            self._look(now)
+            self._update_view(now)
 
-    def _look(self, now: float) -> None:
+    def _update_view(self, now: float) -> None:
         """Recompute the set of directors, the list that this node serves, and `view`."""
         if self.is_director:
             self.directors = self._membership.members()
@@ -264,7 +271,7 @@ class Roles:
             lists = {node: listed.records.values() for node, (_, listed) in self._lists.items()}
             self.directors = {signed.record.node_id: signed for records in lists.values() for signed in records}
             self.directors.pop(self._node, None)
-            self.directors = {signed.record.node_id: signed for signed in best(self.directors.values())}
+            self.directors = {signed.record.node_id: signed for signed in top_ranked(self.directors.values())}
             # Never serve a list that came from another leaf: two leaves would keep a dead director alive for each
             # other.
             first_hand = [node for node, (_, listed) in self._lists.items() if listed.has(node)]
@@ -274,25 +281,25 @@ class Roles:
                 self._list = DirectorList(o for o in self._list.records.values() if o.record.node_id != self._node)
         directors = frozenset(self.directors)
         legacy = frozenset(node for node, signed in self.directors.items() if not signed.record.flags & SERVES_LEAVES)
-        if len(directors) - len(legacy) >= self._seats.crowd or self._was_full:
-            self._crowded_until = now + FILLING
-        self._was_full = len(directors) - len(legacy) >= self._seats.crowd
+        if len(directors) - len(legacy) >= self._seats.crowd_threshold or self._was_full:
+            self._crowded_until = now + SEAT_FILL_DURATION
+        self._was_full = len(directors) - len(legacy) >= self._seats.crowd_threshold
         is_crowded = now < self._crowded_until
         eligible = directors - {self._node}
         if is_crowded:
             eligible = frozenset() if self.is_director else eligible - legacy
         if eligible != self._eligible:
-            self._eligible, self._likely = eligible, homes(self._node.encode(), eligible, MOST_CONTACTS // 2)
-        self.view = View(directors, legacy, is_crowded, self.view.through)
-        self._hold(now)
+            self._eligible, self._preferred = eligible, homes(self._node.encode(), eligible, MAX_CONTACTS // 2)
+        self.view = View(directors, legacy, is_crowded, self.view.via_directors)
+        self._poll_candidates(now)
 
-    def _greet(self, directors: list[SignedRecord], now: float) -> None:
-        chosen = sample(self._entropy, directors, GREETED)
+    def _join(self, directors: list[SignedRecord], now: float) -> None:
+        chosen = sample(self._entropy, directors, JOIN_FANOUT)
         self._membership.join([endpoint for signed in chosen for endpoint in signed.record.endpoints], now=now)
 
     # Choosing and polling three peers.
 
-    def _hold(self, now: float) -> None:
+    def _poll_candidates(self, now: float) -> None:
         """Choose the first three candidates that answer, and poll those that are due.
 
         Higher-ranked candidates that have failed are retried too.
@@ -313,12 +320,12 @@ class Roles:
                 required_links.append(node)
                 if len(required_links) == LEAF_LINKS:
                     break
-        self.held = () if self.is_director else tuple(required_links)
+        self.required_links = () if self.is_director else tuple(required_links)
         via_directors = None
         if self.view.is_crowded and not self.is_director:
             via_directors = tuple([node for node in required_links if node in self._eligible])
-        if via_directors != self.view.through:
-            self.view = View(self.view.directors, self.view.older, self.view.is_crowded, via_directors)
+        if via_directors != self.view.via_directors:
+            self.view = View(self.view.directors, self.view.legacy_directors, self.view.is_crowded, via_directors)
 
     def _candidates(self) -> Iterable[str]:
         """Yield the peers to poll, in order of preference.
@@ -328,62 +335,65 @@ class Roles:
         """
         linked = self._linked()
         prefers_linked = self.is_director or (self._may_be_reached and not self.view.is_crowded)
-        yield from sorted(self._likely, key=lambda node: node not in linked) if prefers_linked else self._likely
-        yield from sorted(linked.difference(self._likely))[: MOST_CONTACTS // 2]
+        yield from sorted(self._preferred, key=lambda node: node not in linked) if prefers_linked else self._preferred
+        yield from sorted(linked.difference(self._preferred))[: MAX_CONTACTS // 2]
 
     def _ask_new_peers(self, now: float) -> None:
         """Ask new peers for their lists, a few at a time.
 
         When many nodes arrive together, most are already known directors by their turn, and are skipped.
         """
-        while self._unasked and len(self._open) < ASKING:
+        while self._unasked and len(self._in_flight) < MAX_CONCURRENT_ASKS:
             node, _ = self._unasked.popitem()
-            if not (self.is_director and node in self.directors) and node not in self.held:
+            if not (self.is_director and node in self.directors) and node not in self.required_links:
                 self._ask(node, self._contact(node, now))
 
     def _contact(self, node: str, now: float) -> _Contact:
-        contact = self._contacts.get(node) or _Contact(ListReader(is_older=node in self.view.older), now)
+        contact = self._contacts.get(node) or _Contact(ListReader(is_legacy=node in self.view.legacy_directors), now)
         self._contacts[node] = contact
         return contact
 
     def _ask(self, node: str, contact: _Contact) -> None:
         if not contact.is_asked:
             contact.is_asked = True
-            self._send(node, contact, contact.reader.question(self.record.raw))
+            self._send(node, contact, contact.reader.next_request(self.record.raw))
 
     def _send(self, node: str, contact: _Contact | None, message: object) -> None:
-        ask = Ask(next(self._numbers), node, message, ASK_TIME)
-        self._open[ask.ask] = node, contact
+        ask = Ask(next(self._ask_ids), node, message, ASK_TIMEOUT)
+        self._in_flight[ask.ask_id] = node, contact
         self._asks.append(ask)
 
-    def _listed(self, node: str, contact: _Contact, now: float) -> None:
+    def _list_received(self, node: str, contact: _Contact, now: float) -> None:
         is_new, contact.has_answered, contact.due = not contact.has_answered, True, math.inf
-        contact.listed = now
-        self._take(node, contact.reader.list, now)
+        contact.listed_at = now
+        self._apply_list(node, contact.reader.list, now)
         if self.is_director:
-            contact.due = now + DIRECTORS_REFRESH
+            contact.due = now + DIRECTOR_POLL_INTERVAL
         elif self.view.is_crowded and not contact.reader.list.has(node):
             self._failed(contact, now)  # it is not a director
         elif self.view.is_crowded:  # a random first interval staggers the polls of the three
-            contact.due = now + CROWD_REFRESH * (max(self._entropy.random(), 0.1) if is_new else 1)
+            contact.due = now + CROWD_POLL_INTERVAL * (max(self._entropy.random(), 0.1) if is_new else 1)
         else:
-            contact.pause = FIRST_REFRESH if is_new else contact.pause
-            self._put_off(contact, REFRESH, now)
-        if len(self.view.through or ()) == LEAF_LINKS and len(self._lists) > LEAF_LINKS:
-            for other in self._lists.keys() - set(self.held):
+            contact.interval = FIRST_POLL_INTERVAL if is_new else contact.interval
+            self._back_off(contact, MAX_POLL_INTERVAL, now)
+        if len(self.view.via_directors or ()) == LEAF_LINKS and len(self._lists) > LEAF_LINKS:
+            for other in self._lists.keys() - set(self.required_links):
                 del self._lists[other]
-            self._look(now)
-        if self._stands(now) and node not in self._witnesses and len(self._witnesses) < LEAF_LINKS:
-            self._witnesses[node] = None
-            if len(self._witnesses) == 1:
+            self._update_view(now)
+        if self._is_candidate(now) and node not in self._dial_back_peers and len(self._dial_back_peers) < LEAF_LINKS:
+            self._dial_back_peers[node] = None
+            if len(self._dial_back_peers) == 1:
                 self._send(node, None, DialBack(self._port))
 
     def _failed(self, contact: _Contact, now: float) -> None:
-        contact.has_answered, contact.reader = False, ListReader(is_older=contact.reader.is_older)
-        self._put_off(contact, CROWD_REFRESH if self.view.is_crowded else REFRESH, now)
+        contact.has_answered, contact.reader = False, ListReader(is_legacy=contact.reader.is_legacy)
+        self._back_off(contact, CROWD_POLL_INTERVAL if self.view.is_crowded else MAX_POLL_INTERVAL, now)
 
-    def _put_off(self, contact: _Contact, most: float, now: float) -> None:
-        contact.due, contact.pause = now + jitter(self._entropy, contact.pause), min(2 * contact.pause, most)
+    def _back_off(self, contact: _Contact, max_interval: float, now: float) -> None:
+        contact.due, contact.interval = (
+            now + jitter(self._entropy, contact.interval),
+            min(2 * contact.interval, max_interval),
+        )
 
     # Becoming a director.
 
@@ -393,9 +403,9 @@ class Roles:
             merit(own.flags),
             (signed.record for signed in directors if signed.record.public_key != own.public_key),
         )
-        return sum(merit(other.flags) >= own_merit for other in others) < self._seats.enough
+        return sum(merit(other.flags) >= own_merit for other in others) < self._seats.target
 
-    def _stands(self, now: float) -> bool:
+    def _is_candidate(self, now: float) -> bool:
         """Return whether this leaf should try to become a director now."""
         if self.is_director or not self._port:
             return False
@@ -405,32 +415,34 @@ class Roles:
         if self.record.record.flags & SEED or not self.view.is_crowded:
             return True
         self._free_since = min(self._free_since, now)
-        return now >= self._free_since + FILLING * int.from_bytes(lot(self.record.record)[:4]) / 2**32
+        return (
+            now >= self._free_since + SEAT_FILL_DURATION * int.from_bytes(tie_breaker(self.record.record)[:4]) / 2**32
+        )
 
-    def _dialled_back(self, node: str, answer: object, now: float) -> None:
-        del self._witnesses[node]
-        endpoint = answer.endpoint if isinstance(answer, DialledBack) else None
-        if not self._stands(now):
-            self._witnesses.clear()
+    def _dial_back_finished(self, node: str, answer: object, now: float) -> None:
+        del self._dial_back_peers[node]
+        endpoint = answer.endpoint if isinstance(answer, DialBackReply) else None
+        if not self._is_candidate(now):
+            self._dial_back_peers.clear()
         elif endpoint is not None and endpoint.port == self._port:
-            self._witnesses.clear()
+            self._dial_back_peers.clear()
             self._promote(endpoint, now)
         else:
             self._may_be_reached = False
-            if self._witnesses:
-                self._send(next(iter(self._witnesses)), None, DialBack(self._port))
+            if self._dial_back_peers:
+                self._send(next(iter(self._dial_back_peers)), None, DialBack(self._port))
 
     def _promote(self, endpoint: Endpoint, now: float) -> None:
         own = self.record.record
         endpoints = tuple(dict.fromkeys([endpoint, *own.endpoints]))[:MAX_ENDPOINTS]
         self.record = self._membership.set_own_record(endpoints, own.flags | DIRECTOR, now=now)
-        for node in sorted(self._linked())[:GREETED]:
+        for node in sorted(self._linked())[:JOIN_FANOUT]:
             self._membership.met(node, now=now)
-        self._membership.begin_with(self.directors.values(), now=now)
-        self._greet(list(self.directors.values()), now)
+        self._membership.seed_members(self.directors.values(), now=now)
+        self._join(list(self.directors.values()), now)
         self._lists.clear()
-        self._free_since, self._stood_at = math.inf, now
-        self._look(now)
+        self._free_since, self._promoted_at = math.inf, now
+        self._update_view(now)
 
     def _step_down(self, now: float) -> None:
         self._publish(self.record.record.flags & ~DIRECTOR, now)

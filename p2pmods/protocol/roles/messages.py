@@ -9,9 +9,9 @@ import attrs
 from p2pmods.protocol.identity.records import MAX_RECORD, Endpoint
 from p2pmods.protocol.wire.codec import at_most, between, each, message
 
-MOST_NAMED: Final = 64  # records in one response
-MOST_LISTED: Final = 256  # directors in one list: twice the number of seats
-TAG: Final = 8  # bytes in a record's tag, and in a list's digest
+MAX_RECORDS: Final = 64  # records in one response
+MAX_LISTED: Final = 256  # directors in one list: twice the number of seats
+TAG_SIZE: Final = 8  # bytes in a record's tag, and in a list's digest
 
 
 @message(10)
@@ -24,7 +24,7 @@ class DialBack:
 
 
 @message(11)
-class DialledBack:
+class DialBackReply:
     """Response: the address at which the requester was reached, or None if the dial failed."""
 
     endpoint: Endpoint | None
@@ -41,7 +41,7 @@ class WhoDirects:
 class Directors:
     """Response: the signed records of directors, starting with the responder's own if it is one."""
 
-    records: tuple[bytes, ...] = attrs.field(validator=each(MOST_NAMED, at_most(MAX_RECORD)))
+    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_RECORDS, at_most(MAX_RECORD)))
 
 
 @message(19)
@@ -54,13 +54,13 @@ class ListDirectors:
     """
 
     record: bytes | None = attrs.field(validator=at_most(MAX_RECORD))
-    digest: bytes = attrs.field(validator=at_most(TAG))
-    wanted: bytes = attrs.field(validator=at_most(MOST_NAMED * TAG))
+    digest: bytes = attrs.field(validator=at_most(TAG_SIZE))
+    wanted: bytes = attrs.field(validator=at_most(MAX_RECORDS * TAG_SIZE))
 
 
 @message(31)
-class Listed:
+class ListDirectorsReply:
     """Response: the tags of the responder's list, or None if it is unchanged, and the requested records."""
 
-    tags: bytes | None = attrs.field(validator=at_most(MOST_LISTED * TAG))
-    records: tuple[bytes, ...] = attrs.field(validator=each(MOST_NAMED, at_most(MAX_RECORD)))
+    tags: bytes | None = attrs.field(validator=at_most(MAX_LISTED * TAG_SIZE))
+    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_RECORDS, at_most(MAX_RECORD)))

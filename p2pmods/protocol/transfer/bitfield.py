@@ -27,19 +27,19 @@ def lowest(bits: int) -> int:
     return (bits & -bits).bit_length() - 1
 
 
-def run_length(bits: int, first: int, most: int) -> int:
+def run_length(bits: int, first: int, limit: int) -> int:
     """Return how many consecutive pieces starting at `first` are in the set, up to `limit`."""
-    missing = ~(bits >> first) & first_bits(most)
-    return lowest(missing) if missing else most
+    missing = ~(bits >> first) & first_bits(limit)
+    return lowest(missing) if missing else limit
 
 
-def some_piece(bits: int, entropy: Entropy) -> int:
+def random_piece(bits: int, entropy: Entropy) -> int:
     """Return a random piece from a non-empty set: the first one at or after a random position."""
     start = int(entropy.random() * bits.bit_length())
     return start + lowest(rest) if (rest := bits >> start) else lowest(bits)
 
 
-def pieces_of(bits: int) -> Iterator[int]:
+def iter_pieces(bits: int) -> Iterator[int]:
     """Yield the pieces in the set, in ascending order."""
     while bits:
         yield (piece := lowest(bits))
@@ -51,9 +51,9 @@ def pack(bits: int, count: int) -> bytes:
     return (bits & first_bits(count)).to_bytes((count + 7) // 8, "little")
 
 
-def unpack(data: bytes, most: int) -> int:
+def unpack(data: bytes, limit: int) -> int:
     """Decode a set that `pack` encoded. Raises MalformedData if it contains a piece numbered `limit` or higher."""
     bits = int.from_bytes(data, "little")
-    if bits >> most:
-        raise MalformedData("piece set", f"piece index out of range (must be below {most})")
+    if bits >> limit:
+        raise MalformedData("piece set", f"piece index out of range (must be below {limit})")
     return bits

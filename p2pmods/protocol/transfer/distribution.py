@@ -19,20 +19,20 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-HAND: Final = 8  # pieces that are assigned to one follower but not yet sent to it
-LATE: Final = 4.0  # seconds without downloading an assigned piece, after which they are reassigned
-BUSY: Final = 1.0  # the uplink counts as busy once an assigned piece has waited this many seconds
-SPREAD: Final = 3.0  # seconds that a follower has to pass a piece on
-PASSED_OVER: Final = 12  # an assigned piece is reassigned once its follower has downloaded this many others
+MAX_ASSIGNED: Final = 8  # pieces that are assigned to one follower but not yet sent to it
+LATE_TIMEOUT: Final = 4.0  # seconds without downloading an assigned piece, after which they are reassigned
+BUSY_DELAY: Final = 1.0  # the uplink counts as busy once an assigned piece has waited this many seconds
+SPREAD_TIMEOUT: Final = 3.0  # seconds that a follower has to pass a piece on
+MAX_SKIPS: Final = 12  # an assigned piece is reassigned once its follower has downloaded this many others
 _ROUNDS: Final = 2  # pieces sent per follower after which every follower that asks has had a turn
 
 
 @dataclass(slots=True)
-class _Dealt:
+class _Assignment:
     """The assignment of one piece to a follower."""
 
     at: float
-    passed_over: int = 0  # other pieces that the follower has downloaded since
+    skips: int = 0  # other pieces that the follower has downloaded since
 
 
 @dataclass(slots=True)
@@ -41,8 +41,8 @@ class _Follower:
 
     has: int = 0  # pieces that it has
     shown: int = 0  # pieces that were ever assigned to it
-    hand: dict[int, _Dealt] = field(default_factory=dict)  # assigned but not yet sent
-    last: float = -math.inf  # when it last downloaded a piece, or was assigned one while it had none
+    assigned: dict[int, _Assignment] = field(default_factory=dict)  # assigned but not yet sent
+    active_at: float = -math.inf  # when it last downloaded a piece, or was assigned one while it had none
     sent_before: int = 0  # the value of `_sent` at `active_at`
     is_late: bool = False  # its assigned pieces have also been assigned to others
 
@@ -63,7 +63,7 @@ class PieceDistribution:
 
     def grew(self, known: int, *, now: float) -> None:
         """Record that the first `known` pieces have arrived from the upstream."""
-        self._to_be_dealt(range(self._known, known))
+        self._add_to_pool(range(self._known, known))
         self._known = known
         self.advance(now=now)
 
@@ -81,17 +81,17 @@ class PieceDistribution:
         lost = [piece for piece in self._spreading if not available >> piece & 1]
         for piece in lost:
             del self._spreading[piece]
-        self._to_be_dealt([*lost, *([] if follower.is_late else follower.hand)], first=True)
+        self._add_to_pool([*lost, *([] if follower.is_late else follower.assigned)], first=True)
         self.advance(now=now)
 
-    def holds(self, node: str, pieces: int, *, now: float) -> None:
+    def has(self, node: str, pieces: int, *, now: float) -> None:
         """Record that `node` has these pieces, from whatever source."""
         follower = self._followers.get(node)
         if follower is None or not pieces & ~follower.has:
             return
         follower.has |= pieces
-        for piece in [piece for piece in follower.hand if pieces >> piece & 1]:
-            del follower.hand[piece]
+        for piece in [piece for piece in follower.assigned if pieces >> piece & 1]:
+            del follower.assigned[piece]
             self._spreading.setdefault(piece, now)
         self.advance(now=now)
 
@@ -101,13 +101,13 @@ class PieceDistribution:
         self._last_sent = now
         follower = self._followers.get(node)
         if follower is not None:
-            follower.last, follower.sent_before = now, self._sent
+            follower.active_at, follower.sent_before = now, self._sent
             if follower.is_late:
                 follower.is_late = False
-                follower.hand = {piece: _Dealt(now)} if piece in follower.hand else {}
-            for assignment in follower.hand.values():
-                assignment.passed_over += 1
-            self.holds(node, 1 << piece, now=now)
+                follower.assigned = {piece: _Assignment(now)} if piece in follower.assigned else {}
+            for assignment in follower.assigned.values():
+                assignment.skips += 1
+            self.has(node, 1 << piece, now=now)
 
     def shown_to(self, node: str) -> int:
         """Return the set of pieces that may be announced to `node`."""
@@ -117,12 +117,15 @@ class PieceDistribution:
     def next_timer(self) -> float:
         """Return the time at which to call `advance` if nothing else happens, or math.inf."""
         moments = [
-            max(min(peer.last, *[assignment.at for assignment in peer.hand.values()]) + LATE, self._last_sent + BUSY)
+            max(
+                min(peer.active_at, *[assignment.at for assignment in peer.assigned.values()]) + LATE_TIMEOUT,
+                self._last_sent + BUSY_DELAY,
+            )
             for peer in self._followers.values()
-            if peer.hand and not peer.is_late
+            if peer.assigned and not peer.is_late
         ]
         if self._spreading:
-            moments.append(next(iter(self._spreading.values())) + SPREAD)
+            moments.append(next(iter(self._spreading.values())) + SPREAD_TIMEOUT)
         return min(moments, default=math.inf)
 
     def advance(self, *, now: float) -> None:
@@ -130,58 +133,58 @@ class PieceDistribution:
         for follower in self._followers.values():
             if self._became_late(follower, now):
                 follower.is_late = True
-                self._to_be_dealt(follower.hand, first=True)
+                self._add_to_pool(follower.assigned, first=True)
             elif not follower.is_late:
-                self._take_back(follower, now)
+                self._reassign_skipped(follower, now)
         self._check_spreading(now)
         if self._spread and not self._is_busy(now):
             self._open |= self._spread
             self._spread = 0
-        self._deal(now)
+        self._assign_pooled(now)
 
     def _became_late(self, follower: _Follower, now: float) -> bool:
         """Return whether a follower is downloading nothing even though others have had a turn or the uplink is
         idle.
         """
-        if not follower.hand or follower.is_late or now < follower.last + LATE:
+        if not follower.assigned or follower.is_late or now < follower.active_at + LATE_TIMEOUT:
             return False
         sent_since = self._sent - follower.sent_before
-        return sent_since >= _ROUNDS * len(self._followers) or now >= self._last_sent + BUSY
+        return sent_since >= _ROUNDS * len(self._followers) or now >= self._last_sent + BUSY_DELAY
 
-    def _take_back(self, follower: _Follower, now: float) -> None:
+    def _reassign_skipped(self, follower: _Follower, now: float) -> None:
         """Reassign the pieces that a follower skips although it could download them, since nobody else gets them."""
-        is_idle = now >= self._last_sent + BUSY
+        is_idle = now >= self._last_sent + BUSY_DELAY
         skipped = [
             piece
-            for piece, assignment in follower.hand.items()
-            if assignment.passed_over >= PASSED_OVER or (is_idle and now >= assignment.at + LATE)
+            for piece, assignment in follower.assigned.items()
+            if assignment.skips >= MAX_SKIPS or (is_idle and now >= assignment.at + LATE_TIMEOUT)
         ]
         for piece in skipped:
-            del follower.hand[piece]
-        self._to_be_dealt(skipped, first=True)
+            del follower.assigned[piece]
+        self._add_to_pool(skipped, first=True)
 
     def _check_spreading(self, now: float) -> None:
         """After SPREAD_TIMEOUT, mark a piece for opening if it was passed on, and reassign it if not."""
         while self._spreading:
             piece, since = next(iter(self._spreading.items()))
-            if now < since + SPREAD:
+            if now < since + SPREAD_TIMEOUT:
                 return
             del self._spreading[piece]
             if self._holders(piece) > 1:
                 self._spread |= 1 << piece
             else:
-                self._to_be_dealt([piece])
+                self._add_to_pool([piece])
 
     def _is_busy(self, now: float) -> bool:
         """Return whether an assigned piece has waited too long for the uplink."""
         return any(
-            now >= assignment.at + BUSY
+            now >= assignment.at + BUSY_DELAY
             for peer in self._followers.values()
             if not peer.is_late
-            for assignment in peer.hand.values()
+            for assignment in peer.assigned.values()
         )
 
-    def _to_be_dealt(self, pieces: Iterable[int], *, first: bool = False) -> None:
+    def _add_to_pool(self, pieces: Iterable[int], *, first: bool = False) -> None:
         """Add pieces to the end of the pool, or to its front if `first` is set."""
         fresh = list(pieces)
         if first:
@@ -191,9 +194,9 @@ class PieceDistribution:
         for piece in fresh:
             self._pooled |= 1 << piece
 
-    def _deal(self, now: float) -> None:
+    def _assign_pooled(self, now: float) -> None:
         deferred: list[int] = []
-        assignable = self._due()
+        assignable = self._assignable()
         while self._pooled & assignable:
             piece = self._pool.popleft()
             self._pooled &= ~(1 << piece)
@@ -204,11 +207,11 @@ class PieceDistribution:
             elif self._holders(piece) > 1:
                 self._spreading[piece] = now
             else:
-                self._give(piece, now)
-                assignable = self._due()
-        self._to_be_dealt(deferred, first=True)
+                self._assign(piece, now)
+                assignable = self._assignable()
+        self._add_to_pool(deferred, first=True)
 
-    def _due(self) -> int:
+    def _assignable(self) -> int:
         """Return the pieces that can be assigned or opened now, so that a long pool is not scanned needlessly."""
         held_by_any, held_by_many, seen_by_all, lacked = 0, 0, -1, 0
         # The pieces that all punctual followers have seen, and those that a late follower has not.
@@ -218,7 +221,7 @@ class PieceDistribution:
             held_by_many |= held_by_any & peer.has
             held_by_any |= peer.has
             seen_by_all &= seen
-            unassigned = ~seen if len(peer.hand) < HAND else 0
+            unassigned = ~seen if len(peer.assigned) < MAX_ASSIGNED else 0
             if peer.is_late:
                 lacked_late |= unassigned
             else:
@@ -227,7 +230,7 @@ class PieceDistribution:
         lacked |= lacked_late & punctual
         return held_by_many | seen_by_all | lacked if lacked else 0
 
-    def _give(self, piece: int, now: float) -> None:
+    def _assign(self, piece: int, now: float) -> None:
         """Assign a piece to the follower with the fewest assigned pieces among those that lack it.
 
         The piece must be in `_assignable`, which ensures that this follower has capacity. Late followers are assigned
@@ -238,11 +241,11 @@ class PieceDistribution:
         if not lacking:
             self._open |= 1 << piece
             return
-        follower = min(lacking, key=lambda peer: len(peer.hand))
-        if not follower.hand:
-            follower.last, follower.sent_before = now, self._sent
+        follower = min(lacking, key=lambda peer: len(peer.assigned))
+        if not follower.assigned:
+            follower.active_at, follower.sent_before = now, self._sent
         follower.shown |= 1 << piece
-        follower.hand[piece] = _Dealt(now)
+        follower.assigned[piece] = _Assignment(now)
 
     def _holders(self, piece: int) -> int:
         return sum(peer.has >> piece & 1 for peer in self._followers.values())

@@ -26,25 +26,25 @@ import math
 from typing import TYPE_CHECKING, Protocol
 
 from p2pmods.errors import MalformedData, PeerError
-from p2pmods.protocol.identity.key import id_of_public
+from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.transfer.bitfield import first_bits, unpack
-from p2pmods.protocol.transfer.messages import MAX_PIECES, PIECE, Have, ListGrew
+from p2pmods.protocol.transfer.messages import MAX_PIECES, PIECE_SIZE, Have, PieceHashes
 from p2pmods.protocol.transfer.offer import PieceOffer
-from p2pmods.protocol.transfer.piece_picker import PieceDownload
+from p2pmods.protocol.transfer.piece_picker import PiecePicker
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.protocol.identity.records import SignedRecord
-    from p2pmods.protocol.transfer.limits import ReceivingLimits
-    from p2pmods.protocol.transfer.messages import PieceNews
+    from p2pmods.protocol.transfer.limits import DownloadLimits
+    from p2pmods.protocol.transfer.messages import Announcement
     from p2pmods.protocol.transfer.piece_list import PieceList
     from p2pmods.protocol.transfer.piece_picker import PieceRequest
     from p2pmods.protocol.wire.entropy import Entropy
 
 
-class Buffer(Protocol):
+class PieceStorage(Protocol):
     """Storage for the pieces, which may include those from an earlier attempt."""
 
     def write_piece(self, piece: int, data: bytes, digest: bytes) -> None:
@@ -54,7 +54,7 @@ class Buffer(Protocol):
         """Return the set of stored pieces in the range from `start` to `end` that match `hashes`."""
 
 
-class Gathering:
+class PieceDownloadSession:
     """The state machine for downloading one zip in pieces, on the node `own_id`.
 
     After each call, the driver follows the nodes in `to_follow`, sends the `requests`, and sends the announcements of
@@ -66,27 +66,27 @@ class Gathering:
 
     def __init__(
         self,
-        own: str,
+        own_id: str,
         pieces: PieceList,
-        buffer: Buffer,
+        buffer: PieceStorage,
         received: Callable[[int], None],
         on_record: Callable[[SignedRecord], object],
         entropy: Entropy,
-        limits: ReceivingLimits,
+        limits: DownloadLimits,
     ) -> None:
         self.offer = PieceOffer(pieces)
-        self.download = PieceDownload(entropy)
+        self.picker = PiecePicker(entropy)
         self._list = pieces
         self._buffer = buffer
         self._received = received
         self._on_record = on_record
         self._limits = limits
-        self._fetcher = None if pieces.signer is None else id_of_public(pieces.signer)
+        self._fetcher = None if pieces.signer is None else id_from_public_key(pieces.signer)
         # The fetcher has sent a piece list. One with no free follower slots only names its followers and ends the
         # response, which does not mean that it is gone.
         self._has_heard_fetcher = False
-        self._neighbours: set[str] = set()
-        self._own = own
+        self._neighbors: set[str] = set()
+        self._own_id = own_id
         self._left: set[str] = set()
         self._new: list[str] = []
         self._idle_since = math.inf  # since when no piece has been available after the fetcher left
@@ -94,9 +94,9 @@ class Gathering:
 
     def add(self, node: str) -> None:
         """Follow `node`, unless it has been followed before or there are enough neighbors."""
-        is_known = node in self._neighbours or node in self._left or node == self._own
-        if not is_known and len(self._neighbours) < self._limits.neighbours:
-            self._neighbours.add(node)
+        is_known = node in self._neighbors or node in self._left or node == self._own_id
+        if not is_known and len(self._neighbors) < self._limits.max_neighbors:
+            self._neighbors.add(node)
             self._new.append(node)
 
     def to_follow(self) -> list[str]:
@@ -106,21 +106,21 @@ class Gathering:
 
     def left(self, node: str) -> None:
         """Remove a neighbor that is no longer being followed."""
-        self.download.left(node)
-        self._neighbours.remove(node)
+        self.picker.left(node)
+        self._neighbors.remove(node)
         self._left.add(node)
 
-    def heard(self, node: str, news: PieceNews) -> None:
+    def receive_announcement(self, node: str, announcement: Announcement) -> None:
         """Process an announcement from a neighbor.
 
         Raises MalformedData if it is invalid, and PeerError if the neighbor's piece list conflicts with this one.
         """
-        if isinstance(news, ListGrew):
-            self._extend(node, news)
-        elif isinstance(news, Have):
-            self.download.has(node, unpack(news.pieces, MAX_PIECES))
+        if isinstance(announcement, PieceHashes):
+            self._extend(node, announcement)
+        elif isinstance(announcement, Have):
+            self.picker.has(node, unpack(announcement.pieces, MAX_PIECES))
         else:
-            for record in [open_record(raw) for raw in news.records]:
+            for record in [open_record(raw) for raw in announcement.records]:
                 self._on_record(record)
                 self.add(record.record.node_id)
 
@@ -132,10 +132,10 @@ class Gathering:
         digest = hashlib.sha256(data).digest()
         if digest != self._list.hashes[piece]:
             raise MalformedData("piece", "hash does not match the piece list")
-        if not self.download.have >> piece & 1:
+        if not self.picker.have >> piece & 1:
             self._buffer.write_piece(piece, data, digest)
             self._received(len(data))
-        redundant = self.download.arrived(node, piece, now=now)
+        redundant = self.picker.arrived(node, piece, now=now)
         self._publish()
         return redundant
 
@@ -144,16 +144,16 @@ class Gathering:
 
         Raises PeerError if no neighbor is left, or if the fetcher is gone and nobody announces another piece in time.
         """
-        requests = self.download.next(now=now)
-        is_idle = self._has_heard_fetcher and self._fetcher in self._left and self.download.is_idle
+        requests = self.picker.next(now=now)
+        is_idle = self._has_heard_fetcher and self._fetcher in self._left and self.picker.is_idle
         self._idle_since = min(self._idle_since, now) if is_idle else math.inf
-        if not self._neighbours or now >= self._idle_since + self._limits.last_pieces:
+        if not self._neighbors or now >= self._idle_since + self._limits.last_pieces_timeout:
             raise PeerError("", "no remaining peer is serving pieces")
         return requests
 
     def next_timer(self, *, now: float) -> float:
         """Return the time at which to call `requests` if nothing else happens, or math.inf."""
-        return min(self.download.next_timer(now=now), self._idle_since + self._limits.last_pieces)
+        return min(self.picker.next_timer(now=now), self._idle_since + self._limits.last_pieces_timeout)
 
     def responsible(self) -> str:
         """Return the node to blame if the complete zip fails verification.
@@ -162,10 +162,10 @@ class Gathering:
         is the node that sent the list.
         """
         assert self._list.signer is not None
-        signer = id_of_public(self._list.signer)
-        return signer if signer in self._left or signer in self._neighbours else self._list_sender
+        signer = id_from_public_key(self._list.signer)
+        return signer if signer in self._left or signer in self._neighbors else self._list_sender
 
-    def _extend(self, node: str, part: ListGrew) -> None:
+    def _extend(self, node: str, part: PieceHashes) -> None:
         before, signer = len(self._list.hashes), self._list.signer
         if not self._list.extend(part):
             raise PeerError(node, "sent a conflicting piece list")
@@ -174,12 +174,12 @@ class Gathering:
             self._list_sender = node
         known = len(self._list.hashes)
         stored = self._buffer.find(self._list.hashes, before, known)
-        self.download.known = known
-        self.download.have |= stored
-        self.download.is_list_complete = self._list.is_complete
+        self.picker.known = known
+        self.picker.have |= stored
+        self.picker.is_list_complete = self._list.is_complete
         if stored:
-            self._received(stored.bit_count() * PIECE)
+            self._received(stored.bit_count() * PIECE_SIZE)
         self._publish()
 
     def _publish(self) -> None:
-        self.offer.have = self.download.have & first_bits(self.download.known)
+        self.offer.have = self.picker.have & first_bits(self.picker.known)

@@ -38,11 +38,11 @@ if TYPE_CHECKING:
 MAX_PATH: Final = 1024  # characters
 MAX_VERSION: Final = 256  # characters
 MAX_VERSIONS: Final = 200  # in one response, so that it fits even if all have the maximum length
-MAX_NAMED: Final = 45  # files in one WhichByHash, so that it fits even if all names have the maximum length
-MAX_SMALL: Final = 31 << 10  # bytes for each file in a MetadataFiles; larger ones are requested with GetFile
+MAX_QUERIED_FILES: Final = 45  # files in one WhichByHash, so that it fits even if all names have the maximum length
+MAX_METADATA: Final = 31 << 10  # bytes for each file in a MetadataFiles; larger ones are requested with GetFile
 MAX_MANIFEST: Final = 18 << 10  # bytes; a manifest signed by 100 nodes has 17,000
 MAX_INFO: Final = 8 << 10  # bytes; an `.info` with only Version and Time has about 100
-MAX_SMALL_BODY: Final = 2 * MAX_MESSAGE + 4
+MAX_METADATA_BODY: Final = 2 * MAX_MESSAGE + 4
 SHA256_SIZE: Final = 32
 TOKEN_SIZE: Final = 16
 
@@ -61,11 +61,11 @@ IN_PIECES: Final = 67  # the file is large: send Follow, and request pieces
 # Values of `MetadataHead.state`.
 READY: Final = 0
 FETCHING: Final = 1  # the home is downloading the files from its upstream, and the body will follow
-YOURSELF: Final = 2  # the home cannot get the files, so the requester must download them itself
+FETCH_YOURSELF: Final = 2  # the home cannot get the files, so the requester must download them itself
 
 
 @part
-class _OfModule:
+class _ModuleFields:
     """The leading fields of a message about one module version."""
 
     path: str = attrs.field(validator=at_most(MAX_PATH))
@@ -78,7 +78,7 @@ class _OfModule:
 
 
 @part
-class _OfFile(_OfModule):
+class _FileFields(_ModuleFields):
     """The leading fields of a message about one file of a module version."""
 
     kind: int = attrs.field(validator=between(INFO, ZIP))
@@ -90,7 +90,7 @@ class _OfFile(_OfModule):
 
 
 @message(70)
-class GetFile(_OfFile):
+class GetFile(_FileFields):
     """Request: send one file, starting at `offset`. The response is a FileHead, with the bytes as its body.
 
     `sha256` selects a complete file, and `token` a file that is being downloaded under that lease. If both are None,
@@ -113,7 +113,7 @@ class FileHead:
 
 
 @message(72)
-class GetSmall(_OfFile):
+class GetMetadata(_FileFields):
     """Request to a home: send a version's `.info` and `.mod` files, and the record that verifies the `.mod`.
 
     With `cached_only`, the home must not download them. `tree` and `levels` are the `size` and `levels` of an
@@ -121,28 +121,28 @@ class GetSmall(_OfFile):
     """
 
     kind: int = attrs.field(validator=between(INFO, MOD))
-    held_only: bool
+    cached_only: bool
     tree: int = attrs.field(validator=between(0, MAX_SIZE))
     levels: int = attrs.field(validator=between(0, MAX_LEVELS))
 
 
 @message(73)
-class SmallHead:
+class MetadataHead:
     """Response to GetMetadata. `state` is READY, FETCHING or FETCH_YOURSELF."""
 
-    state: int = attrs.field(validator=between(READY, YOURSELF))
+    state: int = attrs.field(validator=between(READY, FETCH_YOURSELF))
 
 
 @message(74)
-class SmallFiles:
+class MetadataFiles:
     """The metadata files that a home has for a module version.
 
     The `.info` contains only Version and Time. The `.mod` is sent only if it has been verified against the checksum
     database.
     """
 
-    info: bytes | None = attrs.field(validator=at_most(MAX_SMALL))
-    mod: bytes | None = attrs.field(validator=at_most(MAX_SMALL))
+    info: bytes | None = attrs.field(validator=at_most(MAX_METADATA))
+    mod: bytes | None = attrs.field(validator=at_most(MAX_METADATA))
 
 
 @message(75)
@@ -160,7 +160,7 @@ class Versions:
 
 
 @message(84)
-class GetByHash(_OfFile):
+class GetByHash(_FileFields):
     """Request: send the `.mod` file or zip with this `h1:` digest, from any local cache. Answered like GetFile.
 
     In a team the file need not be verified, because the requester's go.sum supplies the hash.
@@ -171,7 +171,7 @@ class GetByHash(_OfFile):
 
 
 @message(86)
-class GetManifest(_OfModule):
+class GetManifest(_ModuleFields):
     """Request for the manifest of a private module version, in a team that shares its path.
 
     The response is ManifestReply.
@@ -179,7 +179,7 @@ class GetManifest(_OfModule):
 
 
 @message(87)
-class Vouched:
+class ManifestReply:
     """Response: a signed manifest, and an `.info` with the Version and, if it is known, the Time."""
 
     manifest: bytes = attrs.field(validator=at_most(MAX_MANIFEST))
@@ -187,7 +187,7 @@ class Vouched:
 
 
 @message(88)
-class ManifestsDiffer(_OfModule):
+class ManifestConflict(_ModuleFields):
     """Notice: two signed manifests state different hashes for one module version."""
 
     first: bytes = attrs.field(validator=at_most(MAX_MANIFEST))
@@ -198,50 +198,50 @@ class ManifestsDiffer(_OfModule):
 class WhichByHash:
     """Request: which of these files could the peer serve by hash? The response is a Have with one bit per file."""
 
-    files: tuple[GetByHash, ...] = attrs.field(validator=at_most(MAX_NAMED))
+    files: tuple[GetByHash, ...] = attrs.field(validator=at_most(MAX_QUERIED_FILES))
 
 
 @dataclass(frozen=True, slots=True)
-class SmallFilesBody:
+class MetadataBody:
     """The body of a response to GetMetadata: the files, and the record that verifies the `.mod` if the home has
     it.
     """
 
-    files: SmallFiles
+    files: MetadataFiles
     record: RecordBundle | None
 
 
-def pack_small(small: SmallFilesBody) -> bytes:
+def pack_metadata(body: MetadataBody) -> bytes:
     """Encode a body as the 4-byte length of the encoded files, the encoded files, and the encoded record."""
-    files = encode(small.files)
-    record = encode(small.record) if small.record is not None else b""
+    files = encode(body.files)
+    record = encode(body.record) if body.record is not None else b""
     return len(files).to_bytes(4, "big") + files + record
 
 
-def unpack_small(data: bytes) -> SmallFilesBody:
+def unpack_metadata(data: bytes) -> MetadataBody:
     """Decode a body that `pack_metadata` encoded. Raises MalformedData."""
     end = 4 + int.from_bytes(data[:4], "big")
     if len(data) < max(4, end):
         raise MalformedData("metadata", "truncated")
     record = decode_as(RecordBundle, data[end:]) if len(data) > end else None
-    return SmallFilesBody(decode_as(SmallFiles, data[4:end]), record)
+    return MetadataBody(decode_as(MetadataFiles, data[4:end]), record)
 
 
-PIECE: Final = 64 << 10  # bytes
-MAX_PIECES: Final = -(-MAX_ZIP // PIECE)
-STEP: Final = 512  # hashes in one message; a list is signed at every multiple of this
+PIECE_SIZE: Final = 64 << 10  # bytes
+MAX_PIECES: Final = -(-MAX_ZIP // PIECE_SIZE)
+HASHES_PER_MESSAGE: Final = 512  # hashes in one message; a list is signed at every multiple of this
 MAX_SPAN: Final = 16  # pieces in one request
 MAX_OTHERS: Final = 16  # records in one OtherFollowers
 PUBLIC_KEY_SIZE: Final = 32
 
 
-def count_of(length: int) -> int:
+def piece_count(length: int) -> int:
     """Return the number of pieces in a file of `length` bytes."""
-    return -(-length // PIECE)
+    return -(-length // PIECE_SIZE)
 
 
 @part
-class ObjectName(_OfModule):
+class ObjectName(_ModuleFields):
     """Identifies a zip, either by its `sha256` or by the `token` of the lease under which it is being downloaded."""
 
     sha256: bytes | None = attrs.field(validator=size(SHA256_SIZE))
@@ -278,12 +278,12 @@ class Follow:
 
 
 @message(78)
-class Followed:
+class FollowAck:
     """Response: the announcements follow as the body."""
 
 
 @message(79)
-class ListGrew:
+class PieceHashes:
     """Announcement: the concatenated SHA-256 hashes of the pieces, starting at piece `start`.
 
     `length` is the size of the zip in bytes if these are the last hashes, and None otherwise. `signer` is the public
@@ -291,7 +291,7 @@ class ListGrew:
     """
 
     start: int = attrs.field(validator=between(0, MAX_PIECES))
-    hashes: bytes = attrs.field(validator=at_most(STEP * SHA256_SIZE))
+    hashes: bytes = attrs.field(validator=at_most(HASHES_PER_MESSAGE * SHA256_SIZE))
     length: int | None = attrs.field(validator=between(0, MAX_ZIP))
     signer: bytes = attrs.field(validator=size(PUBLIC_KEY_SIZE))
     signature: bytes = attrs.field(validator=size(SIGNATURE_SIZE))
@@ -309,13 +309,13 @@ class Have:
 
 
 @message(81)
-class Others:
+class OtherFollowers:
     """Announcement: the signed records of other nodes that follow the sender for this zip."""
 
     records: tuple[bytes, ...] = attrs.field(validator=each(MAX_OTHERS, at_most(MAX_RECORD)))
 
 
-PieceNews = ListGrew | Have | Others
+Announcement = PieceHashes | Have | OtherFollowers
 
 
 @message(82)
@@ -332,19 +332,19 @@ class Pieces:
     """Response: the pieces follow as the body."""
 
 
-def pack_news(news: object) -> bytes:
+def pack_announcement(announcement: object) -> bytes:
     """Encode an announcement with a 2-byte length prefix."""
-    data = encode(news)
+    data = encode(announcement)
     return len(data).to_bytes(2, "big") + data
 
 
-class NewsReader:
+class AnnouncementReader:
     """Decodes a stream of announcements from a body that arrives in chunks of any size."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
 
-    def feed(self, data: bytes) -> Iterator[PieceNews]:
+    def feed(self, data: bytes) -> Iterator[Announcement]:
         """Yield the announcements that `data` completes. Raises MalformedData."""
         self._buffer += data
         while len(self._buffer) >= 2:
@@ -353,7 +353,7 @@ class NewsReader:
                 return
             announcement = decode(bytes(self._buffer[2:end]))
             del self._buffer[:end]
-            if not isinstance(announcement, PieceNews):
+            if not isinstance(announcement, Announcement):
                 raise MalformedData("piece announcement", f"unexpected {type(announcement).__name__}")
             yield announcement
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.transfer.bitfield import first_bits, pack, span, unpack
-from p2pmods.protocol.transfer.messages import MAX_OTHERS, MAX_PIECES, SHA256_SIZE, Have, Others
+from p2pmods.protocol.transfer.messages import MAX_OTHERS, MAX_PIECES, SHA256_SIZE, Have, OtherFollowers
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.protocol.transfer.distribution import PieceDistribution
-    from p2pmods.protocol.transfer.messages import Follow, GetPieces, PieceNews
+    from p2pmods.protocol.transfer.messages import Announcement, Follow, GetPieces
     from p2pmods.protocol.transfer.piece_list import PieceList
 
-TOGETHER: Final = 0.02  # seconds for which a driver collects announcements before it sends them
+ANNOUNCE_DELAY: Final = 0.02  # seconds for which a driver collects announcements before it sends them
 
 
 @dataclass(slots=True)
@@ -33,7 +33,7 @@ class _Follower:
     is_list_complete: bool = False
     have: int = 0  # pieces that have been announced to it
     others: set[str] = field(default_factory=set)  # followers that have been announced to it
-    given: int = 0  # bytes uploaded to it
+    uploaded: int = 0  # bytes uploaded to it
 
 
 class PieceOffer:
@@ -70,14 +70,14 @@ class PieceOffer:
         if self.distribution is not None:
             self.distribution.grew(known, now=now)
 
-    def follow(self, node: str, asked: Follow, most: int, *, now: float) -> bool:
+    def follow(self, node: str, request: Follow, max_followers: int, *, now: float) -> bool:
         """Add a follower. Return False if it already follows, or if there are already `max_followers`.
 
         A rejected node is only sent the `referrals`.
         """
-        if len(self._followers) >= most or node in self._followers:
+        if len(self._followers) >= max_followers or node in self._followers:
             return False
-        self._followers[node] = _Follower(asked.record, asked.known)
+        self._followers[node] = _Follower(request.record, request.known)
         if self.distribution is not None:
             self.distribution.joined(node, now=now)
         return True
@@ -86,19 +86,19 @@ class PieceOffer:
         """Remove a follower, and return the number of bytes that were sent to it."""
         if self.distribution is not None:
             self.distribution.left(node, now=now)
-        return self._followers.pop(node).given
+        return self._followers.pop(node).uploaded
 
-    def others(self, node: str) -> list[PieceNews]:
+    def referrals(self, node: str) -> list[Announcement]:
         """Return the announcement that refers a rejected node to the existing followers."""
-        return self._naming(self._latest(node, ()))
+        return self._announce_followers(self._newest_followers(node, ()))
 
-    def news(self, node: str, *, is_open: bool = True, now: float) -> list[PieceNews]:
+    def announcements(self, node: str, *, is_open: bool = True, now: float) -> list[Announcement]:
         """Return the next announcements for a follower. Call this until it returns an empty list.
 
         Unless `is_open`, nothing about the zip itself is announced.
         """
         follower = self._followers[node]
-        news: list[PieceNews] = []
+        news: list[Announcement] = []
         if (
             is_open
             and not follower.is_list_complete
@@ -110,9 +110,9 @@ class PieceOffer:
         if is_open and (new := self._shown_to(node, now) & ~follower.have):
             follower.have |= new
             news.append(Have(pack(new, new.bit_length())))
-        others = self._latest(node, follower.others)
+        others = self._newest_followers(node, follower.others)
         follower.others.update(others)
-        return news + self._naming(others)
+        return news + self._announce_followers(others)
 
     def has_shown(self, node: str, wanted: GetPieces, *, now: float) -> bool:
         """Return whether `node` is a follower and may be told about all of the requested pieces."""
@@ -122,14 +122,14 @@ class PieceOffer:
     def sent(self, node: str, piece: int, size: int, *, now: float) -> None:
         """Record that a piece of `size` bytes was sent to `node`, which may have stopped following since."""
         if node in self._followers:
-            self._followers[node].given += size
+            self._followers[node].uploaded += size
         if self.distribution is not None:
             self.distribution.sent(node, piece, now=now)
 
-    def holds(self, node: str, news: PieceNews, *, now: float) -> None:
+    def follower_announced(self, node: str, announcement: Announcement, *, now: float) -> None:
         """Process an announcement from a follower that this node follows back. Raises MalformedData."""
-        if self.distribution is not None and isinstance(news, Have):
-            self.distribution.holds(node, unpack(news.pieces, MAX_PIECES), now=now)
+        if self.distribution is not None and isinstance(announcement, Have):
+            self.distribution.has(node, unpack(announcement.pieces, MAX_PIECES), now=now)
 
     def next_timer(self) -> float:
         """Return the time at which new `announcements` may be due even if nothing happens, or math.inf."""
@@ -141,8 +141,8 @@ class PieceOffer:
         self.distribution.advance(now=now)
         return self.have & self.distribution.shown_to(node)
 
-    def _latest(self, node: str, told: Container[str]) -> list[str]:
-        return [other for other in self._followers if other != node and other not in told][-MAX_OTHERS:]
+    def _newest_followers(self, node: str, announced: Container[str]) -> list[str]:
+        return [other for other in self._followers if other != node and other not in announced][-MAX_OTHERS:]
 
-    def _naming(self, nodes: list[str]) -> list[PieceNews]:
-        return [Others(tuple([self._followers[node].record for node in nodes]))] if nodes else []
+    def _announce_followers(self, nodes: list[str]) -> list[Announcement]:
+        return [OtherFollowers(tuple([self._followers[node].record for node in nodes]))] if nodes else []

@@ -14,7 +14,14 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.key import check_signature, sign
-from p2pmods.protocol.transfer.messages import MAX_PIECES, SHA256_SIZE, STEP, ListGrew, ObjectName, count_of
+from p2pmods.protocol.transfer.messages import (
+    HASHES_PER_MESSAGE,
+    MAX_PIECES,
+    SHA256_SIZE,
+    ObjectName,
+    PieceHashes,
+    piece_count,
+)
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -22,7 +29,7 @@ if TYPE_CHECKING:
 
 _DOMAIN: Final = "piece list"
 # The length that is signed while the zip's size is unknown.
-_GROWING: Final = (1 << 64) - 1
+_UNKNOWN_LENGTH: Final = (1 << 64) - 1
 
 
 class PieceList:
@@ -53,7 +60,7 @@ class PieceList:
         self.length = length
         self._signatures.pop(len(self.hashes), None)
 
-    def part(self, start: int, key: Ed25519PrivateKey | None) -> ListGrew | None:
+    def part(self, start: int, key: Ed25519PrivateKey | None) -> PieceHashes | None:
         """Return one message's worth of hashes, starting at `start`. The creator passes its `key` to sign them.
 
         Return None if there are no more hashes, or none that a signature covers.
@@ -62,13 +69,13 @@ class PieceList:
         if end is None:
             return None
         if key is not None and end not in self._signatures:
-            self._note(end, sign(key, _DOMAIN, self._statement(end)))
+            self._store_signature(end, sign(key, _DOMAIN, self._signed_bytes(end)))
         assert self.signer is not None
         length = self.length if end == len(self.hashes) else None
         hashes = b"".join(self.hashes[start:end])
-        return ListGrew(start, hashes, length, self.signer, self._signatures[end])
+        return PieceHashes(start, hashes, length, self.signer, self._signatures[end])
 
-    def extend(self, part: ListGrew) -> bool:
+    def extend(self, part: PieceHashes) -> bool:
         """Add a part that another node sent. Return False if it contradicts the known hashes.
 
         Raises MalformedData if it is invalid, is not signed by the list's creator, or would leave a gap.
@@ -79,47 +86,47 @@ class PieceList:
         end = part.start + len(hashes)
         if part.start > len(self.hashes) or end > MAX_PIECES:
             raise MalformedData("piece list", "has a gap or too many pieces")
-        if part.length is not None and count_of(part.length) != end:
+        if part.length is not None and piece_count(part.length) != end:
             raise MalformedData("piece list", "file length does not match the number of pieces")
         known = self.hashes[part.start : end]
         if known != hashes[: len(known)] or (self.is_complete and not self._agrees(part, end)):
             return False
         if len(known) < len(hashes) or (part.length is not None and not self.is_complete):
-            self._take(part, hashes[len(known) :], end)
+            self._verify_and_append(part, hashes[len(known) :], end)
         return True
 
-    def _agrees(self, part: ListGrew, end: int) -> bool:
+    def _agrees(self, part: PieceHashes, end: int) -> bool:
         assert self.length is not None
         return end <= len(self.hashes) and part.length in (None, self.length)
 
-    def _take(self, part: ListGrew, fresh: list[bytes], end: int) -> None:
+    def _verify_and_append(self, part: PieceHashes, fresh: list[bytes], end: int) -> None:
         before = len(self.hashes)
         for digest in fresh:
             self.append(digest)
         self.length = part.length
         try:
-            check_signature(part.signer, _DOMAIN, self._statement(end), part.signature)
+            check_signature(part.signer, _DOMAIN, self._signed_bytes(end), part.signature)
         except MalformedData:
             del self.hashes[before:], self._chain[before + 1 :]
             self.length = None
             raise
         self.signer = part.signer
-        self._note(end, part.signature)
+        self._store_signature(end, part.signature)
 
-    def _note(self, end: int, signature: bytes) -> None:
-        for old in [at for at in self._signatures if at % STEP and at < end]:
+    def _store_signature(self, end: int, signature: bytes) -> None:
+        for old in [at for at in self._signatures if at % HASHES_PER_MESSAGE and at < end]:
             del self._signatures[old]
         self._signatures[end] = signature
 
-    def _end_of_part(self, start: int, is_maker: bool) -> int | None:
+    def _end_of_part(self, start: int, is_creator: bool) -> int | None:
         whole = len(self.hashes)
         if start > whole or (start == whole and not self.is_complete):
             return None
-        step = (start // STEP + 1) * STEP
+        step = (start // HASHES_PER_MESSAGE + 1) * HASHES_PER_MESSAGE
         if whole > step:
-            return step if is_maker or step in self._signatures else None
-        return whole if is_maker or whole in self._signatures else None
+            return step if is_creator or step in self._signatures else None
+        return whole if is_creator or whole in self._signatures else None
 
-    def _statement(self, end: int) -> bytes:
-        length = self.length if end == len(self.hashes) and self.length is not None else _GROWING
+    def _signed_bytes(self, end: int) -> bytes:
+        length = self.length if end == len(self.hashes) and self.length is not None else _UNKNOWN_LENGTH
         return self._chain[end] + end.to_bytes(4, "big") + length.to_bytes(8, "big")

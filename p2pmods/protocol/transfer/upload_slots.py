@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 if TYPE_CHECKING:
-    from p2pmods.protocol.transfer.limits import GivingLimits
+    from p2pmods.protocol.transfer.limits import UploadLimits
 
 T = TypeVar("T")
 
@@ -16,14 +16,14 @@ class UploadSlots(Generic[T]):
     `enter` and `leave` return the requests that have just been given a slot.
     """
 
-    def __init__(self, limits: GivingLimits) -> None:
+    def __init__(self, limits: UploadLimits) -> None:
         self._limits = limits
-        self._under_way: dict[T, str] = {}
+        self._in_flight: dict[T, str] = {}
         self._waiting: dict[T, str] = {}
 
     def may_enter(self, peer: str) -> bool:
         """Return whether another request from `peer` may join the queue."""
-        return _has_room(self._waiting, peer, self._limits.waiting, self._limits.waiting_of_peer)
+        return _has_capacity(self._waiting, peer, self._limits.max_waiting, self._limits.max_waiting_per_peer)
 
     def enter(self, peer: str, request: T) -> list[T]:
         self._waiting[request] = peer
@@ -32,17 +32,19 @@ class UploadSlots(Generic[T]):
     def leave(self, request: T) -> list[T]:
         """Remove a request that has ended, whether or not it had a slot."""
         self._waiting.pop(request, None)
-        self._under_way.pop(request, None)
+        self._in_flight.pop(request, None)
         return self._fill()
 
     def _fill(self) -> list[T]:
         started = []
         for request, peer in list(self._waiting.items()):
-            if _has_room(self._under_way, peer, self._limits.pieces, self._limits.pieces_of_peer):
-                self._under_way[request] = self._waiting.pop(request)
+            if _has_capacity(
+                self._in_flight, peer, self._limits.max_piece_requests, self._limits.max_piece_requests_per_peer
+            ):
+                self._in_flight[request] = self._waiting.pop(request)
                 started.append(request)
         return started
 
 
-def _has_room(requests: dict[T, str], peer: str, most: int, of_peer: int) -> bool:
-    return len(requests) < most and sum(owner == peer for owner in requests.values()) < of_peer
+def _has_capacity(requests: dict[T, str], peer: str, max_total: int, max_per_peer: int) -> bool:
+    return len(requests) < max_total and sum(owner == peer for owner in requests.values()) < max_per_peer

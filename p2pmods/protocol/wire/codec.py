@@ -18,7 +18,7 @@ import attrs
 import msgpack
 from cattrs import Converter
 
-from p2pmods.errors import MalformedData, words
+from p2pmods.errors import MalformedData, describe_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sized
@@ -48,9 +48,9 @@ def at_most(length: int) -> Validator:
     return check
 
 
-def each(most: int, check: Validator) -> list[Validator]:
+def each(max_length: int, check: Validator) -> list[Validator]:
     """Return validators that allow at most `max_length` elements, and apply `check` to each."""
-    return [at_most(most), attrs.validators.deep_iterable(check)]
+    return [at_most(max_length), attrs.validators.deep_iterable(check)]
 
 
 def between(low: int, high: int) -> Validator:
@@ -159,7 +159,7 @@ def _unpack(data: bytes | memoryview) -> list[Any]:
     try:
         values = msgpack.unpackb(data, max_array_len=MAX_ELEMENTS, max_map_len=0, max_ext_len=0)
     except (ValueError, RecursionError, msgpack.UnpackException) as error:
-        raise MalformedData("message", f"invalid or unsupported msgpack: {words(error)}") from error
+        raise MalformedData("message", f"invalid or unsupported msgpack: {describe_error(error)}") from error
     if not isinstance(values, list) or not values:
         raise MalformedData("message", "expected an array of fields")
     return values

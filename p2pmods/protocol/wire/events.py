@@ -23,7 +23,7 @@ class Code(IntEnum):
     LOST = 7  # the link closed
 
 
-FIRST_OWN_CODE = 64
+FIRST_MESSAGE_CODE = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class RequestArrived:
 
 
 @dataclass(frozen=True, slots=True)
-class RequestCancelled:
+class RequestCanceled:
     """The peer canceled its request, or did not read the response in time. Send nothing more for it."""
 
     id: int
@@ -104,7 +104,7 @@ class Broken:
 Event = (
     Opened
     | RequestArrived
-    | RequestCancelled
+    | RequestCanceled
     | AnswerArrived
     | DataArrived
     | BodyEnded

@@ -23,15 +23,15 @@ if TYPE_CHECKING:
 MAGIC: Final = b"p2pmods"
 VERSION: Final = 1
 PREFACE: Final = MAGIC + bytes([VERSION])
-MAX_SLICE: Final = 16 << 10  # body bytes in one frame; bounds how long a control frame has to wait
+MAX_CHUNK: Final = 16 << 10  # body bytes in one frame; bounds how long a control frame has to wait
 MAX_TEXT: Final = 200  # bytes in the text of a RESET or GOAWAY
 UNKNOWN_LENGTH: Final = (1 << 64) - 1
 
-HEAD: Final = struct.Struct(">II")
+HEADER: Final = struct.Struct(">II")
 CREDIT: Final = struct.Struct(">I")
 LENGTH: Final = struct.Struct(">Q")
 CODE: Final = struct.Struct(">H")
-LAST: Final = struct.Struct(">I")
+LAST_ID: Final = struct.Struct(">I")
 TOKEN_SIZE: Final = 8  # bytes in the payload of a PING
 
 
@@ -55,16 +55,16 @@ _SIZES: Final = {  # minimum and maximum payload bytes, by kind
     FrameKind.REQUEST: (CREDIT.size + 1, CREDIT.size + MAX_MESSAGE),
     FrameKind.ANSWER: (1, MAX_MESSAGE),
     FrameKind.STREAM: (LENGTH.size + 1, LENGTH.size + MAX_MESSAGE),
-    FrameKind.DATA: (1, MAX_SLICE),
+    FrameKind.DATA: (1, MAX_CHUNK),
     FrameKind.END: (0, 0),
     FrameKind.RESET: (CODE.size, CODE.size + MAX_TEXT),
     FrameKind.CREDIT: (CREDIT.size, CREDIT.size),
     FrameKind.NOTICE: (1, MAX_MESSAGE),
     FrameKind.PING: (TOKEN_SIZE, TOKEN_SIZE),
     FrameKind.PONG: (TOKEN_SIZE, TOKEN_SIZE),
-    FrameKind.GOAWAY: (LAST.size, LAST.size + MAX_TEXT),
+    FrameKind.GOAWAY: (LAST_ID.size, LAST_ID.size + MAX_TEXT),
 }
-_OF_THE_LINK: Final = frozenset({FrameKind.NOTICE, FrameKind.PING, FrameKind.PONG, FrameKind.GOAWAY})
+_LINK_FRAMES: Final = frozenset({FrameKind.NOTICE, FrameKind.PING, FrameKind.PONG, FrameKind.GOAWAY})
 _BY_NUMBER: Final = {int(kind): (kind, *sizes) for kind, sizes in _SIZES.items()}
 
 
@@ -76,9 +76,9 @@ class Frame(NamedTuple):
     payload: bytes
 
 
-def encode_head(kind: FrameKind, request: int, length: int) -> bytes:
+def encode_header(kind: FrameKind, request: int, length: int) -> bytes:
     """Return the header of a frame whose payload has `length` bytes."""
-    return HEAD.pack(length << 8 | kind, request)
+    return HEADER.pack(length << 8 | kind, request)
 
 
 def encode_frame(kind: FrameKind, request: int, payload: bytes = b"") -> bytes:
@@ -86,7 +86,7 @@ def encode_frame(kind: FrameKind, request: int, payload: bytes = b"") -> bytes:
     minimum, maximum = _SIZES[kind]
     if not minimum <= len(payload) <= maximum:
         raise ValueError(f"{kind.name} frame has {len(payload)} bytes, expected {minimum} to {maximum}")
-    return encode_head(kind, request, len(payload)) + payload
+    return encode_header(kind, request, len(payload)) + payload
 
 
 def encode_text(text: str) -> bytes:
@@ -122,13 +122,13 @@ class FrameDecoder:
             self.is_open = True
             offset = len(PREFACE)
         available = len(data)
-        while available - offset >= HEAD.size:
-            first, request = HEAD.unpack_from(data, offset)
+        while available - offset >= HEADER.size:
+            first, request = HEADER.unpack_from(data, offset)
             kind = _checked_kind(first, request)
-            end = offset + HEAD.size + (first >> 8)
+            end = offset + HEADER.size + (first >> 8)
             if end > available:
                 break
-            yield Frame(kind, request, data[offset + HEAD.size : end])
+            yield Frame(kind, request, data[offset + HEADER.size : end])
             offset = end
         self._rest = data[offset:]
 
@@ -149,6 +149,6 @@ def _checked_kind(first: int, request: int) -> FrameKind:
     kind, minimum, maximum = known
     if not minimum <= first >> 8 <= maximum:
         raise WireError(f"{kind.name} frame has {first >> 8} bytes, expected {minimum} to {maximum}")
-    if (request == 0) is not (kind in _OF_THE_LINK):
+    if (request == 0) is not (kind in _LINK_FRAMES):
         raise WireError(f"{kind.name} frame has invalid request ID {request}")
     return kind

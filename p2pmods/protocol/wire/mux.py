@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import WireError
 from p2pmods.protocol.wire.events import Broken, Code, Event, GoingAway, NoticeArrived, Opened
-from p2pmods.protocol.wire.frames import LAST, Frame, FrameDecoder, FrameKind, decode_text, encode_text
+from p2pmods.protocol.wire.frames import LAST_ID, Frame, FrameDecoder, FrameKind, decode_text, encode_text
 from p2pmods.protocol.wire.incoming import IncomingRequests
 from p2pmods.protocol.wire.outbox import Outbox
 from p2pmods.protocol.wire.outgoing import Budget, OutgoingRequests
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-IDLE: Final = 15.0  # seconds without a received byte after which a ping is sent
-PATIENCE: Final = 10.0  # seconds to wait for a pong
+IDLE_PING_INTERVAL: Final = 15.0  # seconds without a received byte after which a ping is sent
+PONG_TIMEOUT: Final = 10.0  # seconds to wait for a pong
 # These replace the two values above while this side is waiting for responses, which it could request from another
 # peer instead.
-EAGER_IDLE: Final = 2.0
-EAGER_PATIENCE: Final = 5.0
+ACTIVE_PING_INTERVAL: Final = 2.0
+ACTIVE_PONG_TIMEOUT: Final = 5.0
 
 _TOKEN: Final = struct.Struct(">Q")
 
@@ -42,55 +42,58 @@ class KeepAlive:
 
     def __init__(self, now: float) -> None:
         self.round_trip: float | None = None  # seconds that the last ping took
-        self.idle = IDLE
-        self.stretch = 1.0  # multiplies the pong timeout
+        self.idle_interval = IDLE_PING_INTERVAL
+        self.timeout_scale = 1.0  # multiplies the pong timeout
         self._received_at = now
-        self._asked: float | None = None  # when the ping in flight was sent
+        self._ping_sent_at: float | None = None  # when the ping in flight was sent
         self._count = 0
         self._owes_pong = False
 
-    def timer(self, *, is_eager: bool) -> float:
+    def timer(self, *, is_active: bool) -> float:
         """Return the time at which to call `due`."""
-        if self._asked is not None:
-            return max(self._asked, self._received_at) + (EAGER_PATIENCE if is_eager else PATIENCE) * self.stretch
-        idle = EAGER_IDLE if is_eager else self.idle
+        if self._ping_sent_at is not None:
+            return (
+                max(self._ping_sent_at, self._received_at)
+                + (ACTIVE_PONG_TIMEOUT if is_active else PONG_TIMEOUT) * self.timeout_scale
+            )
+        idle = ACTIVE_PING_INTERVAL if is_active else self.idle_interval
         return self._received_at + (idle if self._count else 0.0)
 
     def received(self, now: float) -> None:
         """Record that bytes have arrived."""
         self._received_at = max(now, self._received_at)
 
-    def due(self, now: float, *, is_eager: bool) -> bytes | None:
+    def due(self, now: float, *, is_active: bool) -> bytes | None:
         """Return the token of a ping that is due, or None. Raises WireError if the peer has stopped responding."""
-        if now < self.timer(is_eager=is_eager):
+        if now < self.timer(is_active=is_active):
             return None
-        if self._asked is not None:
-            raise WireError(f"timed out: no data for {now - max(self._asked, self._received_at):.0f} s")
-        self._asked = now
+        if self._ping_sent_at is not None:
+            raise WireError(f"timed out: no data for {now - max(self._ping_sent_at, self._received_at):.0f} s")
+        self._ping_sent_at = now
         self._count += 1
         return _TOKEN.pack(self._count)
 
-    def answered(self, token: bytes, now: float) -> None:
+    def pong_received(self, token: bytes, now: float) -> None:
         """Process a PONG. Raises WireError if it does not match the ping in flight."""
-        if self._asked is None or token != _TOKEN.pack(self._count):
+        if self._ping_sent_at is None or token != _TOKEN.pack(self._count):
             raise WireError("PONG without PING")
-        self.round_trip = now - self._asked
-        self._asked = None
+        self.round_trip = now - self._ping_sent_at
+        self._ping_sent_at = None
 
-    def asked(self) -> None:
+    def ping_received(self) -> None:
         """Process a PING. Raises WireError if the previous one has not been answered yet."""
         if self._owes_pong:
             raise WireError("PING before the previous PING was answered")
         self._owes_pong = True
 
-    def answering(self) -> None:
+    def pong_sent(self) -> None:
         """Record that this side's PONG has been taken from the outbox."""
         self._owes_pong = False
 
 
-MAX_WAITING: Final = 256 << 10  # bytes of queued control frames, beyond which notices are dropped
+MAX_QUEUED_CONTROL: Final = 256 << 10  # bytes of queued control frames, beyond which notices are dropped
 
-_OF_ASKER: Final = frozenset({FrameKind.REQUEST, FrameKind.CREDIT})
+_REQUESTER_FRAMES: Final = frozenset({FrameKind.REQUEST, FrameKind.CREDIT})
 
 
 class Mux:
@@ -101,15 +104,15 @@ class Mux:
     """
 
     def __init__(
-        self, *, is_dialler: bool, budget: Budget, now: float, on_output: Callable[[], None] = lambda: None
+        self, *, is_dialer: bool, budget: Budget, now: float, on_output: Callable[[], None] = lambda: None
     ) -> None:
-        self.is_going = False  # either side has sent GOAWAY
+        self.is_going_away = False  # either side has sent GOAWAY
         self.last_used = now  # when a request was last sent or answered
-        self._parity = 1 if is_dialler else 0
+        self._parity = 1 if is_dialer else 0
         self._decoder = FrameDecoder()
         self._outbox = Outbox()
-        self._asking = OutgoingRequests(self._outbox, budget, first_id=1 if is_dialler else 2, on_output=on_output)
-        self._answers = IncomingRequests(self._outbox, first_id=2 if is_dialler else 1)
+        self._outgoing = OutgoingRequests(self._outbox, budget, first_id=1 if is_dialer else 2, on_output=on_output)
+        self._incoming = IncomingRequests(self._outbox, first_id=2 if is_dialer else 1)
         self._keep_alive = KeepAlive(now)
         self._is_over = False
 
@@ -119,14 +122,14 @@ class Mux:
         return self._decoder.is_open
 
     @property
-    def is_free(self) -> bool:
+    def can_request(self) -> bool:
         """Whether `request` may be called."""
-        return self._asking.is_free
+        return self._outgoing.can_request
 
     @property
-    def is_quiet(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether no request is in flight in either direction."""
-        return not self._asking.live and not self._answers.live
+        return not self._outgoing.live and not self._incoming.live
 
     @property
     def has_output(self) -> bool:
@@ -146,19 +149,19 @@ class Mux:
         arrived by `deadline`.
         """
         self.last_used = now
-        return self._asking.request(message, deadline=deadline)
+        return self._outgoing.request(message, deadline=deadline)
 
     def cancel(self, request: int, *, now: float) -> None:
         """Cancel a request, and release its buffered body. No event follows. Does nothing if it has ended."""
-        self._asking.cancel(request, now)
+        self._outgoing.cancel(request, now)
 
     def consumed(self, request: int, amount: int) -> None:
         """Report that `amount` bytes of the body have been consumed, so that the peer may send as many more."""
-        self._asking.consumed(request, amount)
+        self._outgoing.consumed(request, amount)
 
     def notify(self, message: bytes) -> None:
         """Send a notice. It is dropped if the peer is not reading the frames that were sent before."""
-        if self._outbox.control_size < MAX_WAITING:
+        if self._outbox.control_size < MAX_QUEUED_CONTROL:
             self._outbox.control(FrameKind.NOTICE, 0, message)
 
     # The peer's requests. These methods do nothing if the request has ended.
@@ -166,41 +169,41 @@ class Mux:
     def answer(self, request: int, message: bytes, *, now: float) -> None:
         """Send a complete response without a body."""
         self.last_used = now
-        self._answers.answer(request, message)
+        self._incoming.answer(request, message)
 
     def answer_stream(self, request: int, message: bytes, length: int | None, *, now: float) -> None:
         """Start a response with a body of `length` bytes (None if unknown). Continue with `send` and `end`."""
         self.last_used = now
-        self._answers.stream(request, message, length)
+        self._incoming.stream(request, message, length)
 
     def send(self, request: int, data: bytes | memoryview) -> None:
         """Send more of a body. `data` must not be modified afterward.
 
         Raises ValueError if the body exceeds the announced length.
         """
-        self._answers.send(request, data)
+        self._incoming.send(request, data)
 
     def end(self, request: int) -> None:
         """End a body. Raises ValueError if it is shorter than the announced length."""
-        self._answers.end(request)
+        self._incoming.end(request)
 
     def refuse(self, request: int, code: int, text: str) -> None:
         """Fail a request, even in mid-body. `text` gives the reason, and is truncated to 200 bytes."""
-        self._answers.refuse(request, code, text)
+        self._incoming.refuse(request, code, text)
 
-    def room(self, request: int) -> int:
+    def send_capacity(self, request: int) -> int:
         """Return how many body bytes `send` may add now."""
-        return self._answers.room(request)
+        return self._incoming.send_capacity(request)
 
     # The link as a whole.
 
     def go_away(self, reason: str) -> None:
         """Start a graceful shutdown: no new requests are allowed. `is_idle` becomes true once the others finish."""
-        if not self.is_going:
-            self.is_going = True
-            self._say_go_away(reason)
-            self._asking.is_over = True
-            self._answers.close()
+        if not self.is_going_away:
+            self.is_going_away = True
+            self._send_go_away(reason)
+            self._outgoing.is_over = True
+            self._incoming.close()
 
     def lost(self, reason: str) -> list[Event]:
         """Handle the end of the byte stream, and return the final events for the requests in flight."""
@@ -208,7 +211,7 @@ class Mux:
             return []
         self._is_over = True
         code = Code.LOST if self.is_open else Code.MOVED  # before its preface, the peer processed nothing
-        return [*self._asking.lose(code, reason), *self._answers.lose()]
+        return [*self._outgoing.fail_all(code, reason), *self._incoming.fail_all()]
 
     def receive_data(self, data: bytes, *, now: float) -> list[Event]:
         """Process received bytes, and return the resulting events. No events follow Broken."""
@@ -235,22 +238,22 @@ class Mux:
         data = self._outbox.take(limit)
         if finished := self._outbox.finished:
             self._outbox.finished = []
-            self._answers.forget(finished)
+            self._incoming.forget(finished)
             if 0 in finished:
-                self._keep_alive.answering()
+                self._keep_alive.pong_sent()
         return data
 
-    def be_patient(self, stretch: float) -> None:
+    def set_timeout_scale(self, scale: float) -> None:
         """Multiply the time to wait for a pong by `scale`."""
-        self._keep_alive.stretch = stretch
+        self._keep_alive.timeout_scale = scale
 
-    def ping_after(self, seconds: float) -> None:
+    def set_ping_interval(self, seconds: float) -> None:
         """Set the idle time after which a ping is sent, in place of IDLE_PING_INTERVAL."""
-        self._keep_alive.idle = seconds
+        self._keep_alive.idle_interval = seconds
 
     def next_timer(self) -> float:
         """Return the latest time at which to call `handle_timer`."""
-        return min(self._keep_alive.timer(is_eager=bool(self._asking.live)), self._asking.timer)
+        return min(self._keep_alive.timer(is_active=bool(self._outgoing.live)), self._outgoing.timer)
 
     def handle_timer(self, now: float) -> list[Event]:
         """Send any ping that is due, and fail whatever has timed out."""
@@ -258,10 +261,10 @@ class Mux:
         if self._is_over:
             return events
         try:
-            if self._asking.timer <= now:
-                events += self._asking.expire(now)
-            events += self._answers.expire(now)
-            if (token := self._keep_alive.due(now, is_eager=bool(self._asking.live))) is not None:
+            if self._outgoing.timer <= now:
+                events += self._outgoing.expire(now)
+            events += self._incoming.expire(now)
+            if (token := self._keep_alive.due(now, is_active=bool(self._outgoing.live))) is not None:
                 self._outbox.control(FrameKind.PING, 0, token)
         except WireError as error:
             return events + self._break(error.reason)
@@ -275,42 +278,42 @@ class Mux:
         kind = frame.kind
         event: Event | None
         if frame.id == 0:
-            event = self._of_the_link(frame, now)
-        elif kind in _OF_ASKER or (kind is FrameKind.RESET and frame.id & 1 != self._parity):
-            self._check_side(frame, is_ours=False)
-            event = self._answers.receive(frame, now)
+            event = self._receive_link_frame(frame, now)
+        elif kind in _REQUESTER_FRAMES or (kind is FrameKind.RESET and frame.id & 1 != self._parity):
+            self._check_side(frame, is_outgoing=False)
+            event = self._incoming.receive(frame, now)
             self.last_used = now
         else:
-            self._check_side(frame, is_ours=True)
-            event = self._asking.receive(frame)
+            self._check_side(frame, is_outgoing=True)
+            event = self._outgoing.receive(frame)
             self.last_used = now
         if event is not None:
             events.append(event)
             if isinstance(event, GoingAway):
-                (last,) = LAST.unpack_from(frame.payload)
-                events += self._asking.gone_away(last)
+                (last,) = LAST_ID.unpack_from(frame.payload)
+                events += self._outgoing.gone_away(last)
 
-    def _check_side(self, frame: Frame, *, is_ours: bool) -> None:
-        if (frame.id & 1 == self._parity) is not is_ours:
+    def _check_side(self, frame: Frame, *, is_outgoing: bool) -> None:
+        if (frame.id & 1 == self._parity) is not is_outgoing:
             raise WireError(f"{frame.kind.name} for request {frame.id}, from the wrong side")
 
-    def _of_the_link(self, frame: Frame, now: float) -> Event | None:
+    def _receive_link_frame(self, frame: Frame, now: float) -> Event | None:
         if frame.kind is FrameKind.NOTICE:
             return NoticeArrived(frame.payload)
         if frame.kind is FrameKind.PING:
-            self._keep_alive.asked()
+            self._keep_alive.ping_received()
             self._outbox.control(FrameKind.PONG, 0, frame.payload, is_last=True)
             return None
         if frame.kind is FrameKind.PONG:
-            self._keep_alive.answered(frame.payload, now)
+            self._keep_alive.pong_received(frame.payload, now)
             return None
-        self.is_going = self._answers.is_barred = True
-        return GoingAway(decode_text(frame.payload[LAST.size :]))
+        self.is_going_away = self._incoming.has_peer_gone_away = True
+        return GoingAway(decode_text(frame.payload[LAST_ID.size :]))
 
-    def _say_go_away(self, reason: str) -> None:
-        self._outbox.control(FrameKind.GOAWAY, 0, LAST.pack(max(0, self._answers.last_id)) + encode_text(reason))
+    def _send_go_away(self, reason: str) -> None:
+        self._outbox.control(FrameKind.GOAWAY, 0, LAST_ID.pack(max(0, self._incoming.last_id)) + encode_text(reason))
 
     def _break(self, reason: str) -> list[Event]:
-        if not self.is_going:
-            self._say_go_away(reason)
+        if not self.is_going_away:
+            self._send_go_away(reason)
         return [*self.lost(reason), Broken(reason)]

@@ -6,9 +6,9 @@ from collections import OrderedDict, deque
 from dataclasses import dataclass, field
 from typing import Final
 
-from p2pmods.protocol.wire.frames import HEAD, MAX_SLICE, PREFACE, FrameKind, encode_frame, encode_head
+from p2pmods.protocol.wire.frames import HEADER, MAX_CHUNK, PREFACE, FrameKind, encode_frame, encode_header
 
-ROOM: Final = 128 << 10  # bytes of one body that may be queued before backpressure applies
+MAX_QUEUED_BODY: Final = 128 << 10  # bytes of one body that may be queued before backpressure applies
 
 
 @dataclass(slots=True)
@@ -95,26 +95,26 @@ class Outbox:
                 self.finished.append(finished_request)
         while self._ready and size < limit:
             request, body = self._ready.popitem(last=False)
-            size += self._take_slice(request, body, out)
+            size += self._take_chunk(request, body, out)
             self._refresh(request, body)
         return b"".join(out)
 
-    def _take_slice(self, request: int, body: Body, out: list[bytes | memoryview]) -> int:
+    def _take_chunk(self, request: int, body: Body, out: list[bytes | memoryview]) -> int:
         if not body.queued:
             del self._bodies[request]
             self.finished.append(request)
-            out.append(encode_head(FrameKind.END, request, 0))
-            return HEAD.size
+            out.append(encode_header(FrameKind.END, request, 0))
+            return HEADER.size
         head = body.queue[0]
-        length = min(len(head), body.credit, MAX_SLICE)
-        out += (encode_head(FrameKind.DATA, request, length), head[:length])
+        length = min(len(head), body.credit, MAX_CHUNK)
+        out += (encode_header(FrameKind.DATA, request, length), head[:length])
         body.credit -= length
         body.queued -= length
         if length == len(head):
             body.queue.popleft()
         else:
             body.queue[0] = head[length:]
-        return HEAD.size + length
+        return HEADER.size + length
 
     def _refresh(self, request: int, body: Body) -> None:
         if body.can_send and request in self._bodies:

@@ -12,7 +12,7 @@ from p2pmods.protocol.wire.frames import (
     CODE,
     CREDIT,
     LENGTH,
-    MAX_SLICE,
+    MAX_CHUNK,
     UNKNOWN_LENGTH,
     Frame,
     FrameKind,
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.wire.outbox import Outbox
 
 
-TOTAL: Final = 16 << 20  # bytes
+DEFAULT_BUDGET: Final = 16 << 20  # bytes
 
 
 class Budget:
@@ -35,45 +35,45 @@ class Budget:
     Bytes are reserved when they are granted to a peer as credit, not when they arrive.
     """
 
-    def __init__(self, total: int = TOTAL) -> None:
+    def __init__(self, total: int = DEFAULT_BUDGET) -> None:
         self.total = total
         self.free = total
         self._waiting: dict[object, Callable[[], None]] = {}  # callbacks, in order of arrival
 
-    def take(self, wanted: int) -> int:
+    def reserve(self, wanted: int) -> int:
         """Reserve up to `wanted` bytes, and return how many, or 0 if the budget is exhausted.
 
         Reservations shrink as memory gets scarce, so that some is left for later bodies.
         """
-        share = min(wanted, max(MAX_SLICE, self.free // 16))
+        share = min(wanted, max(MAX_CHUNK, self.free // 16))
         if share > self.free:
             return 0
         self.free -= share
         return share
 
-    def give(self, amount: int) -> None:
+    def release(self, amount: int) -> None:
         """Release reserved bytes, and call the waiters that can now proceed."""
         self.free += amount
-        while self._waiting and self.free >= MAX_SLICE:
+        while self._waiting and self.free >= MAX_CHUNK:
             self._waiting.pop(next(iter(self._waiting)))()
 
-    def wait(self, who: object, callback: Callable[[], None]) -> None:
+    def wait(self, waiter: object, callback: Callable[[], None]) -> None:
         """Call `callback` once, in turn, when memory is available. It must then reserve some.
 
         Each `waiter` is queued at most once.
         """
-        self._waiting.setdefault(who, callback)
+        self._waiting.setdefault(waiter, callback)
 
-    def forget(self, who: object) -> None:
+    def forget(self, waiter: object) -> None:
         """Remove `waiter` from the queue."""
-        self._waiting.pop(who, None)
+        self._waiting.pop(waiter, None)
 
 
 MAX_REQUESTS: Final = 128  # in flight from one side; more is a protocol violation
 MAX_ID: Final = (1 << 32) - 1
 FIRST_CREDIT: Final = 64 << 10  # bytes granted with the request; most bodies need no more
 WINDOW: Final = 512 << 10  # bytes, once a body has begun: enough for a 4 ms round trip at 1 Gbit/s
-CLOSING_TIME: Final = 30.0  # seconds for the peer to acknowledge a cancellation
+CANCEL_TIMEOUT: Final = 30.0  # seconds for the peer to acknowledge a cancellation
 
 
 @dataclass(slots=True)
@@ -82,21 +82,21 @@ class OutgoingRequest:
 
     deadline: float
     credit: int  # bytes that the peer may send
-    held: int = 0  # bytes received but not yet consumed
-    spent: int = 0  # bytes that are reserved but have yet to be granted as new credit
+    buffered: int = 0  # bytes received but not yet consumed
+    ungranted: int = 0  # bytes that are reserved but have yet to be granted as new credit
     has_body: bool = False
     is_closing: bool = False  # canceled, and waiting for the peer's final frame
     length: int = UNKNOWN_LENGTH
     received: int = 0
 
     @property
-    def taken(self) -> int:
-        return self.credit + self.held + self.spent
+    def reserved(self) -> int:
+        return self.credit + self.buffered + self.ungranted
 
     @property
-    def wants(self) -> int:
+    def shortfall(self) -> int:
         """The further bytes that this request would reserve if it could."""
-        return min(WINDOW, self.length - self.received + self.held) - self.taken
+        return min(WINDOW, self.length - self.received + self.buffered) - self.reserved
 
 
 class OutgoingRequests:
@@ -113,19 +113,19 @@ class OutgoingRequests:
         self._on_output = on_output
 
     @property
-    def is_free(self) -> bool:
+    def can_request(self) -> bool:
         return not self.is_over and len(self.live) < MAX_REQUESTS and self._next_id <= MAX_ID
 
     # Calls from this side.
 
     def request(self, message: bytes, *, deadline: float) -> int:
         """Send a request, and return its ID. Raises ValueError if the message is too large."""
-        credit = self._budget.take(FIRST_CREDIT)
+        credit = self._budget.reserve(FIRST_CREDIT)
         request = self._next_id
         try:
             self._outbox.control(FrameKind.REQUEST, request, CREDIT.pack(credit) + message)
         except ValueError:
-            self._budget.give(credit)
+            self._budget.release(credit)
             raise
         self._next_id += 2
         self.live[request] = OutgoingRequest(deadline, credit)
@@ -135,7 +135,7 @@ class OutgoingRequests:
     def cancel(self, request: int, now: float) -> None:
         """Cancel a request, and release its buffered body."""
         if (tail := self._tails.pop(request, None)) is not None:
-            self._budget.give(tail.held)
+            self._budget.release(tail.buffered)
         outgoing = self.live.get(request)
         if outgoing is not None and not outgoing.is_closing:
             self._close(request, outgoing, Code.CANCELLED, now)
@@ -143,19 +143,19 @@ class OutgoingRequests:
     def consumed(self, request: int, amount: int) -> None:
         """Record that `amount` body bytes have been consumed, and grant more credit if it is time."""
         if (tail := self._tails.get(request)) is not None:
-            tail.held -= amount
-            if not tail.held:
+            tail.buffered -= amount
+            if not tail.buffered:
                 del self._tails[request]
-            self._budget.give(amount)
+            self._budget.release(amount)
             return
         outgoing = self.live.get(request)
         if outgoing is None or outgoing.is_closing:
             return
-        outgoing.held -= amount
-        outgoing.spent += amount
-        if outgoing.spent >= outgoing.taken // 2 and outgoing.received + outgoing.credit < outgoing.length:
-            outgoing.spent += self._budget.take(max(0, outgoing.wants))
-            self._give_credit(request, outgoing)
+        outgoing.buffered -= amount
+        outgoing.ungranted += amount
+        if outgoing.ungranted >= outgoing.reserved // 2 and outgoing.received + outgoing.credit < outgoing.length:
+            outgoing.ungranted += self._budget.reserve(max(0, outgoing.shortfall))
+            self._grant_credit(request, outgoing)
 
     # Frames from the peer.
 
@@ -178,33 +178,33 @@ class OutgoingRequests:
             return None if outgoing.is_closing else AnswerArrived(frame.id, frame.payload)
         if outgoing.length not in (outgoing.received, UNKNOWN_LENGTH):
             raise WireError(f"body has {outgoing.received} of the declared {outgoing.length} bytes")
-        self._finish(frame.id, outgoing, keep=outgoing.held)
+        self._finish(frame.id, outgoing, keep=outgoing.buffered)
         return None if outgoing.is_closing else BodyEnded(frame.id)
 
-    def _stream(self, frame: Frame, asked: OutgoingRequest) -> AnswerArrived | None:
-        if asked.has_body:
+    def _stream(self, frame: Frame, outgoing: OutgoingRequest) -> AnswerArrived | None:
+        if outgoing.has_body:
             raise WireError("unexpected STREAM frame")
-        asked.has_body = True
-        (asked.length,) = LENGTH.unpack_from(frame.payload)
-        if asked.is_closing:
+        outgoing.has_body = True
+        (outgoing.length,) = LENGTH.unpack_from(frame.payload)
+        if outgoing.is_closing:
             return None
-        self._grow(frame.id, asked)
-        length = None if asked.length == UNKNOWN_LENGTH else asked.length
+        self._grow(frame.id, outgoing)
+        length = None if outgoing.length == UNKNOWN_LENGTH else outgoing.length
         return AnswerArrived(frame.id, frame.payload[LENGTH.size :], has_body=True, length=length)
 
-    def _data(self, frame: Frame, asked: OutgoingRequest) -> DataArrived | None:
+    def _data(self, frame: Frame, outgoing: OutgoingRequest) -> DataArrived | None:
         size = len(frame.payload)
-        if not asked.has_body:
+        if not outgoing.has_body:
             raise WireError("unexpected DATA frame")
-        if size > asked.credit:
-            raise WireError(f"{size} bytes of body data exceed the credit of {asked.credit}")
-        asked.credit -= size
-        asked.received += size
-        if asked.received > asked.length:
-            raise WireError(f"body is longer than the declared {asked.length} bytes")
-        if asked.is_closing:
+        if size > outgoing.credit:
+            raise WireError(f"{size} bytes of body data exceed the credit of {outgoing.credit}")
+        outgoing.credit -= size
+        outgoing.received += size
+        if outgoing.received > outgoing.length:
+            raise WireError(f"body is longer than the declared {outgoing.length} bytes")
+        if outgoing.is_closing:
             return None
-        asked.held += size
+        outgoing.buffered += size
         return DataArrived(frame.id, frame.payload)
 
     def gone_away(self, last: int) -> list[RequestFailed]:
@@ -236,12 +236,12 @@ class OutgoingRequests:
     def _expire_tails(self, now: float) -> list[RequestFailed]:
         late = [request for request, tail in self._tails.items() if tail.deadline <= now]
         for request in late:
-            self._budget.give(self._tails.pop(request).held)
+            self._budget.release(self._tails.pop(request).buffered)
         return [
             RequestFailed(request, Code.TOO_SLOW, "timed out waiting for the body to be read") for request in late
         ]
 
-    def lose(self, code: Code, reason: str) -> list[RequestFailed]:
+    def fail_all(self, code: Code, reason: str) -> list[RequestFailed]:
         """Fail all requests because the link is gone.
 
         Unconsumed bodies are released too, since their deadlines will no longer be checked.
@@ -252,47 +252,47 @@ class OutgoingRequests:
         for request, outgoing in lost:
             self._finish(request, outgoing, keep=0)
         for tail in self._tails.values():
-            self._budget.give(tail.held)
+            self._budget.release(tail.buffered)
         self._tails.clear()
         return [RequestFailed(request, code, reason) for request, outgoing in lost if not outgoing.is_closing]
 
-    def _close(self, request: int, asked: OutgoingRequest, code: Code, now: float) -> None:
+    def _close(self, request: int, outgoing: OutgoingRequest, code: Code, now: float) -> None:
         self._outbox.control(FrameKind.RESET, request, CODE.pack(code) + encode_text(""))
         self._budget.forget((self, request))
-        self._budget.give(asked.taken)
-        asked.held = asked.spent = 0
-        asked.is_closing = True
-        asked.deadline = now + CLOSING_TIME
-        self.timer = min(self.timer, asked.deadline)
+        self._budget.release(outgoing.reserved)
+        outgoing.buffered = outgoing.ungranted = 0
+        outgoing.is_closing = True
+        outgoing.deadline = now + CANCEL_TIMEOUT
+        self.timer = min(self.timer, outgoing.deadline)
 
-    def _finish(self, request: int, asked: OutgoingRequest, *, keep: int) -> None:
+    def _finish(self, request: int, outgoing: OutgoingRequest, *, keep: int) -> None:
         del self.live[request]
         self._budget.forget((self, request))
-        if asked.is_closing:
+        if outgoing.is_closing:
             return  # its reservation has already been released
-        self._budget.give(asked.taken - keep)
+        self._budget.release(outgoing.reserved - keep)
         if keep:
-            self._tails[request] = asked
+            self._tails[request] = outgoing
 
-    def _grow(self, request: int, asked: OutgoingRequest) -> None:
+    def _grow(self, request: int, outgoing: OutgoingRequest) -> None:
         """Grant credit up to a full window, as far as the budget allows. If it is exhausted, wait for it."""
-        shortfall = asked.wants
+        shortfall = outgoing.shortfall
         if shortfall <= 0:
             return
-        asked.spent += self._budget.take(shortfall)
-        if asked.spent:
-            self._give_credit(request, asked)
-        elif not asked.taken:
-            self._budget.wait((self, request), lambda: self._budget_has_room(request, asked))
+        outgoing.ungranted += self._budget.reserve(shortfall)
+        if outgoing.ungranted:
+            self._grant_credit(request, outgoing)
+        elif not outgoing.reserved:
+            self._budget.wait((self, request), lambda: self._on_budget_available(request, outgoing))
 
-    def _budget_has_room(self, request: int, asked: OutgoingRequest) -> None:
-        self._grow(request, asked)
+    def _on_budget_available(self, request: int, outgoing: OutgoingRequest) -> None:
+        self._grow(request, outgoing)
         self._on_output()
 
-    def _give_credit(self, request: int, asked: OutgoingRequest) -> None:
-        self._outbox.control(FrameKind.CREDIT, request, CREDIT.pack(asked.spent))
-        asked.credit += asked.spent
-        asked.spent = 0
+    def _grant_credit(self, request: int, outgoing: OutgoingRequest) -> None:
+        self._outbox.control(FrameKind.CREDIT, request, CREDIT.pack(outgoing.ungranted))
+        outgoing.credit += outgoing.ungranted
+        outgoing.ungranted = 0
 
 
 def _refusal(frame: Frame) -> RequestFailed:

@@ -130,5 +130,5 @@ class NotHeld:
     """
 
 
-Question = AskRecord | AskTile | AskHead
-Reply = RecordBundle | TileBytes | HeadBundle | NotHeld
+SumdbRequest = AskRecord | AskTile | AskHead
+SumdbReply = RecordBundle | TileBytes | HeadBundle | NotHeld

@@ -10,15 +10,15 @@ import ssl
 from typing import Final, cast
 
 # With OpenSSL 3, Python 3.10 and early 3.11 releases (as in Debian 12) set this option by default.
-_CUT_IS_END: Final = getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
+_IGNORE_UNEXPECTED_EOF: Final = getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
 
 
-def refuse_cuts(context: ssl.SSLContext) -> None:
+def reject_truncation(context: ssl.SSLContext) -> None:
     """Make an unexpected EOF an error in `context`. Otherwise an attacker could truncate the received data."""
-    context.options &= ~_CUT_IS_END
+    context.options &= ~_IGNORE_UNEXPECTED_EOF
 
 
-def _raise_cut(error: ssl.SSLError) -> None:
+def _raise_if_truncated(error: ssl.SSLError) -> None:
     """Raise SSLEOFError if `error` is an unexpected EOF, even on the Python releases that report it differently."""
     reason = getattr(error, "reason", None)  # absent on errors from the Windows and macOS trust stores
     if reason == "UNEXPECTED_EOF_WHILE_READING" and not isinstance(error, ssl.SSLEOFError):
@@ -48,7 +48,7 @@ class TlsMachine:
         except ssl.SSLWantReadError:
             return False
         except ssl.SSLError as error:
-            _raise_cut(error)
+            _raise_if_truncated(error)
             raise
         return True
 
@@ -78,7 +78,7 @@ class TlsMachine:
             self.has_ended = True
         except ssl.SSLError as error:
             if not count:  # otherwise the next call raises it
-                _raise_cut(error)
+                _raise_if_truncated(error)
                 raise
         return count
 

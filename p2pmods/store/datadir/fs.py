@@ -24,18 +24,18 @@ from p2pmods.system.files import rename as rename
 from p2pmods.system.files import sync as sync
 from p2pmods.system.files import sync_directory as sync_directory
 from p2pmods.system.files import unlink as unlink
-from p2pmods.system.files import write_whole as write_whole
+from p2pmods.system.files import write_atomic as write_atomic
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-WINDOW: Final = 1 << 20  # bytes per read when reading a whole file
+CHUNK_SIZE: Final = 1 << 20  # bytes per read when reading a whole file
 HAS_CTIME: Final = os.name != "nt"  # On Windows, fstat and lstat report different ctimes since Python 3.12.
 _NONBLOCK: Final = getattr(os, "O_NONBLOCK", 0)  # Opening a FIFO must not block.
 _READ_FLAGS: Final = os.O_RDONLY | _NONBLOCK
-_NO_LINK: Final = getattr(os, "O_NOFOLLOW", 0)
-_APPEND_FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | _NO_LINK | _NONBLOCK
-_CREATE_FLAGS: Final = os.O_RDWR | os.O_CREAT | os.O_EXCL | _NO_LINK
+_NOFOLLOW: Final = getattr(os, "O_NOFOLLOW", 0)
+_APPEND_FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | _NOFOLLOW | _NONBLOCK
+_CREATE_FLAGS: Final = os.O_RDWR | os.O_CREAT | os.O_EXCL | _NOFOLLOW
 _CAUSES: Final = {
     errno.ENOSPC: "the disk is full (no space or inodes left on device)",
     errno.EDQUOT: "disk quota exceeded",
@@ -49,21 +49,21 @@ _CAUSES: Final = {
 }
 
 
-_TAKES_NO_WRITES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EACCES, errno.EPERM, errno.EIO})
+_UNWRITABLE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EACCES, errno.EPERM, errno.EIO})
 
 
-def takes_no_writes(error: OSError) -> bool:
+def is_unwritable_error(error: OSError) -> bool:
     """Return whether `error` means that the disk rejects writes but may still be readable.
 
     This covers a full, read-only or failing disk, an exceeded quota and missing permissions.
     """
-    return error.errno in _TAKES_NO_WRITES
+    return error.errno in _UNWRITABLE_ERRNOS
 
 
-def store_error(doing: str, path: Path, error: OSError) -> StoreError:
+def store_error(action: str, path: Path, error: OSError) -> StoreError:
     """Return a StoreError with the one-line message "cannot ACTION PATH: CAUSE"."""
     cause = _CAUSES.get(error.errno or 0) or error.strerror or str(error)
-    return StoreError(f"cannot {doing} {printable(str(path))}: {cause}")
+    return StoreError(f"cannot {action} {printable(str(path))}: {cause}")
 
 
 def fingerprint(status: os.stat_result) -> str:
@@ -72,10 +72,10 @@ def fingerprint(status: os.stat_result) -> str:
     A verified file need not be read again while its fingerprint is unchanged. The fingerprint is a string because an
     inode number may not fit in SQLite's signed 64-bit integers.
     """
-    return kept_fingerprint(f"{status.st_ino}:{status.st_size}:{status.st_mtime_ns}:{status.st_ctime_ns}")
+    return normalize_fingerprint(f"{status.st_ino}:{status.st_size}:{status.st_mtime_ns}:{status.st_ctime_ns}")
 
 
-def kept_fingerprint(text: str) -> str:
+def normalize_fingerprint(text: str) -> str:
     """Drop the ctime from a new or stored fingerprint on platforms where it is unreliable."""
     return text if HAS_CTIME else ":".join(text.split(":")[:3])
 
@@ -99,7 +99,7 @@ def open_regular(path: Path | str, *, follow_links: bool = False) -> tuple[int, 
 
     Raises OSError, with ELOOP if `path` is not a regular file.
     """
-    descriptor = open_file(path, _READ_FLAGS if follow_links else _READ_FLAGS | _NO_LINK)
+    descriptor = open_file(path, _READ_FLAGS if follow_links else _READ_FLAGS | _NOFOLLOW)
     try:
         status = os.fstat(descriptor)
         if not is_regular(status):
@@ -138,15 +138,15 @@ def write_all(descriptor: int, data: bytes) -> None:
         view = view[written:]
 
 
-def windows(descriptor: int) -> Iterator[bytes]:
+def read_chunks(descriptor: int) -> Iterator[bytes]:
     """Yield the contents of the file in order, in chunks of at most CHUNK_SIZE bytes. Raises OSError."""
     offset = 0
-    while part := pread(descriptor, offset, WINDOW):
+    while part := pread(descriptor, offset, CHUNK_SIZE):
         offset += len(part)
         yield part
 
 
-def elsewhere(data: Path) -> Path:
+def fallback_directory(data: Path) -> Path:
     """Return the directory to use when the disk of the data directory `data` is full.
 
     It is specific to this user, and is in /dev/shm or the system's temporary directory. Check it with
@@ -159,7 +159,7 @@ def elsewhere(data: Path) -> Path:
     return root / f"p2pmods-{user}-{name}"
 
 
-def is_ours(directory: Path) -> bool:
+def is_private_directory(directory: Path) -> bool:
     """Return whether `directory` is a real directory, not a link, that only this user can access."""
     try:
         status = os.lstat(directory)
@@ -211,21 +211,21 @@ def make_directories(root: Path, directory: Path, *, mode: int = 0o700, is_synce
 class SharedDescriptor:
     """A file descriptor that is closed when the last reference to this object is dropped."""
 
-    __slots__ = ("_number",)
+    __slots__ = ("_descriptor",)
 
-    def __init__(self, number: int) -> None:
-        self._number = number
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
 
     def __del__(self) -> None:
-        os.close(self._number)
+        os.close(self._descriptor)
 
-    def again(self) -> int:
+    def dup(self) -> int:
         """Return a duplicate descriptor, which the caller must close. Raises StoreError."""
         try:
-            return os.dup(self._number)
+            return os.dup(self._descriptor)
         except OSError as error:
             raise StoreError(f"cannot open file for upload: {error.strerror}") from error
 
     def read(self, offset: int, length: int) -> bytes:
         """Read up to `length` bytes at `offset`. Raises OSError."""
-        return pread(self._number, offset, length)
+        return pread(self._descriptor, offset, length)

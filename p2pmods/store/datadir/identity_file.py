@@ -36,7 +36,7 @@ def load_or_create(data: Path, seed: bytes) -> Ed25519PrivateKey:
     try:
         return replace(data, seed)
     except StoreError as error:
-        if isinstance(error.__cause__, OSError) and fs.takes_no_writes(error.__cause__):
+        if isinstance(error.__cause__, OSError) and fs.is_unwritable_error(error.__cause__):
             return parse_key(format_key(seed))
         raise
 
@@ -45,7 +45,7 @@ def replace(data: Path, seed: bytes) -> Ed25519PrivateKey:
     """Replace the key file with a new key made from `seed` (32 random bytes). Raises StoreError."""
     path = data / FILE_NAME
     try:
-        fs.write_whole(path, format_key(seed))
+        fs.write_atomic(path, format_key(seed))
         return _read(path)
     except OSError as error:
         raise fs.store_error("write", path, error) from error

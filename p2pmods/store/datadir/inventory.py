@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Contents:
+class Inventory:
     """A summary of the contents of a data directory.
 
     `modules` is the number of zips, or None if the index cannot be read, and `size` is the size of all module files
@@ -28,7 +28,7 @@ class Contents:
     evidence: int
 
 
-def contents(data: Path) -> Contents:
+def read_inventory(data: Path) -> Inventory:
     """Return a summary of the data directory `data`. Never raises, and writes nothing."""
     layout = Layout(data)
     evidence = 0
@@ -45,5 +45,5 @@ def contents(data: Path) -> Contents:
             "SELECT DISTINCT path || '@' || version FROM files WHERE place = 0 AND kind = 'zip'"
             """ AND instr(evidence, '"published"') ORDER BY 1"""
         ).fetchall()
-        return Contents(modules, size, tuple(name for (name,) in published), evidence)
-    return Contents(None, 0, (), evidence)
+        return Inventory(modules, size, tuple(name for (name,) in published), evidence)
+    return Inventory(None, 0, (), evidence)

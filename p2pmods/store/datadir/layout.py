@@ -16,7 +16,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-VERSIONS: Final = "@v"
+VERSIONS_DIR: Final = "@v"
 _KINDS: Final = {kind.value: kind for kind in FileKind}
 
 
@@ -71,7 +71,7 @@ class Layout:
         return f"{self.data}/modules/{key.url_path}"
 
     def list_file(self, path: str) -> Path:
-        return self.modules / escape_path(path) / VERSIONS / "list"
+        return self.modules / escape_path(path) / VERSIONS_DIR / "list"
 
 
 def parse_names(escaped_path: str, names: Iterable[str]) -> Iterator[tuple[FileKey, str]]:

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.config.secret_files import make_data_directory
 from p2pmods.errors import UserError
-from p2pmods.store.datadir.fs import elsewhere, is_ours, takes_no_writes
+from p2pmods.store.datadir.fs import fallback_directory, is_private_directory, is_unwritable_error
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-LEASES: Final = "leases"
-LEFT_BEHIND: Final = 60.0  # seconds; a newer unlocked lease file may be about to be locked
+LEASES_DIR: Final = "leases"
+STALE_LEASE_AGE: Final = 60.0  # seconds; a newer unlocked lease file may be about to be locked
 
 
 class NodeLease:
@@ -32,22 +32,22 @@ class NodeLease:
     def __init__(self, data: Path) -> None:
         try:
             make_data_directory(data)
-            self._take(data / LEASES)
+            self._acquire(data / LEASES_DIR)
         except OSError as error:
             try:
-                if not takes_no_writes(error):
+                if not is_unwritable_error(error):
                     raise
-                elsewhere(data).mkdir(mode=0o700, exist_ok=True)
-                if not is_ours(elsewhere(data)):
+                fallback_directory(data).mkdir(mode=0o700, exist_ok=True)
+                if not is_private_directory(fallback_directory(data)):
                     raise
-                self._take(elsewhere(data) / LEASES)
+                self._acquire(fallback_directory(data) / LEASES_DIR)
             except OSError:
                 raise UserError(
                     f"cannot use the data directory {data}: {error.strerror or error}"
                     "\nhint: choose another directory with `--data`"
                 ) from error
 
-    def _take(self, directory: Path) -> None:
+    def _acquire(self, directory: Path) -> None:
         """Create and lock a lease file in `directory`. Raises OSError."""
         import filelock
 
@@ -69,9 +69,12 @@ def is_leased(data: Path, process: int | None = None) -> bool:
     """
     import filelock
 
-    fallback = elsewhere(data)  # used while the disk is not writable
+    fallback = fallback_directory(data)  # used while the disk is not writable
     pattern = "*" if process is None else f"{process}-*"
-    lease_files = [*(data / LEASES).glob(pattern), *((fallback / LEASES).glob(pattern) if is_ours(fallback) else ())]
+    lease_files = [
+        *(data / LEASES_DIR).glob(pattern),
+        *((fallback / LEASES_DIR).glob(pattern) if is_private_directory(fallback) else ()),
+    ]
     for path in lease_files:
         try:
             with filelock.FileLock(path, timeout=0):
@@ -80,7 +83,7 @@ def is_leased(data: Path, process: int | None = None) -> bool:
             return True
         except OSError:
             continue
-        if age > LEFT_BEHIND:
+        if age > STALE_LEASE_AGE:
             with contextlib.suppress(OSError):
                 path.unlink()
     return False

@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import filelock
 
-from p2pmods.config.secret_files import MAX_NODE_FILE, NODE_FILE, ensure_directory, hide_from_git
+from p2pmods.config.secret_files import MAX_NODE_FILE_SIZE, NODE_FILE, ensure_directory, hide_from_git
 from p2pmods.errors import StoreError, StoreInUse, printable
 from p2pmods.hints import command_line
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -43,7 +43,7 @@ class Lock(Protocol):
     def release(self) -> None: ...
 
 
-def take(data: Path) -> Lock:
+def acquire_lock(data: Path) -> Lock:
     """Lock `data` until the lock is released or this process exits.
 
     The lock is normally on the file `lock`. If the disk is not writable, that file is locked through a read-only
@@ -58,7 +58,7 @@ def take(data: Path) -> Lock:
     except filelock.Timeout:
         raise LockTaken from None
     except OSError as error:
-        if sys.platform == "win32" or not fs.takes_no_writes(error):
+        if sys.platform == "win32" or not fs.is_unwritable_error(error):
             raise
         return _lock_without_writing(data)
     try:
@@ -81,7 +81,7 @@ def is_locked(data: Path) -> bool:
         if sys.platform != "win32":
             _lock_without_writing(data).release()
         elif (data / FILE_NAME).exists():
-            take(data).release()
+            acquire_lock(data).release()
     except (LockTaken, OSError, NotImplementedError):
         return True
     return False
@@ -124,9 +124,9 @@ class _DescriptorLock:
             self._descriptor = -1
 
 
-_OWNER: Final = "lock.pid"  # separate from the lock file, because Windows does not allow reading a locked file
+_PID_FILE: Final = "lock.pid"  # separate from the lock file, because Windows does not allow reading a locked file
 # Names that p2pmods creates in the data directory. docs/reference/files.md describes each.
-_OURS: Final = re.compile(
+_KNOWN_NAMES: Final = re.compile(
     "modules|pinned|sumdb|evidence|quarantine|leases|members|swarms|tmp|lock"
     r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid|service\.log"
     r"|\.?(build-cache|go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
@@ -134,7 +134,7 @@ _OURS: Final = re.compile(
 )
 # Names that only p2pmods would create. A directory that has one of these, and nothing outside _KNOWN_NAMES, is a data
 # directory.
-_NO_CHANCE: Final = re.compile(
+_DISTINCTIVE_NAMES: Final = re.compile(
     r"leases|identity\.key|index\.sqlite|audit\.jsonl|(peer|listen)\.port|(build-cache|go-private|setup|swarms)\.json"
 )
 
@@ -146,12 +146,12 @@ def prepare(layout: Layout) -> None:
         _check_directory(layout.data.resolve())
         # If the directory has unrelated files, other users may need them, so only our subdirectories are made
         # private.
-        if all(map(_OURS.fullmatch, os.listdir(layout.data))):  # noqa: PTH208
+        if all(map(_KNOWN_NAMES.fullmatch, os.listdir(layout.data))):  # noqa: PTH208
             _make_private(layout.data)
             hide_from_git(layout.data)
         persistent = (layout.modules, layout.pinned, layout.quarantine, layout.evidence, layout.sumdb)
         for directory in (*persistent, layout.tmp):
-            if _make(directory):
+            if _make_directory(directory):
                 _check_directory(directory)
         for path in (layout.sumdb, layout.index):  # An older release may have left these accessible to other users.
             with suppress(FileNotFoundError):
@@ -163,14 +163,14 @@ def prepare(layout: Layout) -> None:
         raise StoreError(f"{fs.store_error('use the data directory', layout.data, error)}{hint}") from error
 
 
-def _make(directory: Path) -> bool:
+def _make_directory(directory: Path) -> bool:
     """Create `directory`. Return False if it is missing and the disk is not writable. Raises OSError."""
     try:
         directory.mkdir(mode=0o700)
     except FileExistsError:
         return True
     except OSError as error:
-        if not fs.takes_no_writes(error):
+        if not fs.is_unwritable_error(error):
             raise
         return os.path.lexists(directory)
     return True
@@ -199,7 +199,7 @@ def _make_private(path: Path) -> None:
         try:
             path.chmod(mode & 0o700)
         except OSError as error:
-            if not fs.takes_no_writes(error):
+            if not fs.is_unwritable_error(error):
                 raise
 
 
@@ -209,9 +209,9 @@ def lock(layout: Layout) -> Lock:
     The operating system releases the lock however the process exits, so a stale lock file is harmless.
     """
     try:
-        acquired = take(layout.data)
+        acquired = acquire_lock(layout.data)
     except LockTaken:
-        owner = _owner(layout)
+        owner = _describe_owner(layout)
         raise StoreInUse(
             f"{layout.data} is in use by {owner}\nhint: stop that process, or choose another directory with `--data`"
         ) from None
@@ -222,38 +222,40 @@ def lock(layout: Layout) -> Lock:
             f"cannot lock {layout.data}: {error}\nhint: choose a directory on a local disk with `--data`"
         ) from error
     try:
-        fs.write_whole(layout.data / _OWNER, f"{os.getpid()}\n".encode(), scratch=layout.tmp, is_synced=False)
+        fs.write_atomic(layout.data / _PID_FILE, f"{os.getpid()}\n".encode(), scratch=layout.tmp, is_synced=False)
     except OSError:
-        fs.remove(layout.data / _OWNER)  # Naming no owner is better than naming a process that has exited.
+        fs.remove(layout.data / _PID_FILE)  # Naming no owner is better than naming a process that has exited.
     return acquired
 
 
-def _owner(layout: Layout) -> str:
-    for read in (_pid_of_lock, _pid_of_node):
+def _describe_owner(layout: Layout) -> str:
+    for read in (_read_lock_pid, _read_node_pid):
         with suppress(OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
             return f"p2pmods process {read(layout)}"
     return "another p2pmods process"
 
 
-def _pid_of_lock(layout: Layout) -> int:
-    return int((layout.data / _OWNER).read_bytes()[:20])
+def _read_lock_pid(layout: Layout) -> int:
+    return int((layout.data / _PID_FILE).read_bytes()[:20])
 
 
-def _pid_of_node(layout: Layout) -> int:
-    with reading(layout.data / NODE_FILE) as stream:
-        return int(json.loads(stream.read(MAX_NODE_FILE))["pid"])
+def _read_node_pid(layout: Layout) -> int:
+    with open_for_reading(layout.data / NODE_FILE) as stream:
+        return int(json.loads(stream.read(MAX_NODE_FILE_SIZE))["pid"])
 
 
-def why_not_own(data: Path) -> str | None:
+def reason_not_to_delete(data: Path) -> str | None:
     """Return why `data` must not be deleted, or None if it is a data directory that only p2pmods uses."""
     if data.is_symlink():
         command = command_line("p2pmods", "uninstall", "--data", os.path.realpath(data))
         return f"because it is a symbolic link\nhint: to delete its target, run `{command}`"
     names = sorted(os.listdir(data))  # noqa: PTH208
-    is_used = any(map(_NO_CHANCE.fullmatch, names))
-    if foreign := [name for name in names if not _OURS.fullmatch(name)]:
+    is_used = any(map(_DISTINCTIVE_NAMES.fullmatch, names))
+    if foreign := [name for name in names if not _KNOWN_NAMES.fullmatch(name)]:
         more = f" and {len(foreign) - 3} more" if len(foreign) > 3 else ""
-        known_names_note = f"; p2pmods created only {', '.join(filter(_OURS.fullmatch, names))}" if is_used else ""
+        known_names_note = (
+            f"; p2pmods created only {', '.join(filter(_KNOWN_NAMES.fullmatch, names))}" if is_used else ""
+        )
         return (
             f"because it contains unrelated files: {', '.join(map(printable, foreign[:3]))}{more}{known_names_note}"
         )
@@ -267,12 +269,12 @@ def delete(data: Path, *, keep: str | None = None) -> None:
     OSError for the first.
     """
     if is_locked(data):
-        raise StoreInUse(f"{data} is in use by {_owner(Layout(data))}")
+        raise StoreInUse(f"{data} is in use by {_describe_owner(Layout(data))}")
     for path in data.iterdir():
         if path.name != keep and not fs.remove(path):
             fs.remove_tree(path)
-    fallback = fs.elsewhere(data)
-    if fs.is_ours(fallback):
+    fallback = fs.fallback_directory(data)
+    if fs.is_private_directory(fallback):
         fs.remove_tree(fallback)
     for path in data.iterdir():
         if path.name != keep:
@@ -281,7 +283,7 @@ def delete(data: Path, *, keep: str | None = None) -> None:
         data.rmdir()
 
 
-def sweep(layout: Layout) -> None:
+def clear_tmp(layout: Layout) -> None:
     """Remove the files that a crash left in `tmp/`. The caller must hold the lock."""
     for path in list(layout.tmp.iterdir()) if layout.tmp.is_dir() else ():
         if not fs.remove(path):

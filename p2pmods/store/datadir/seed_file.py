@@ -11,14 +11,14 @@ from p2pmods.errors import P2pmodsError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
-from p2pmods.system.files import reading
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
 FILE_NAME: Final = "seed.json"
-MAX_FILE: Final = 16 << 20  # bytes; enough for more than 16,000 long names
+MAX_FILE_SIZE: Final = 16 << 20  # bytes; enough for more than 16,000 long names
 
 log = structlog.get_logger()
 
@@ -41,9 +41,9 @@ class SeedFile:
     def read(self) -> tuple[int, list[Entry]]:
         """Return the number of copied files and the queue, or `(0, [])` if the file is missing or corrupt."""
         try:
-            with reading(self.path) as file:
-                document = json.loads(file.read(MAX_FILE + 1))
-            return _count(document["copied"]), [_entry(item) for item in document["waiting"]]
+            with open_for_reading(self.path) as file:
+                document = json.loads(file.read(MAX_FILE_SIZE + 1))
+            return _parse_count(document["copied"]), [_parse_entry(item) for item in document["waiting"]]
         except FileNotFoundError:
             return 0, []
         except (OSError, ValueError, KeyError, TypeError, RecursionError, P2pmodsError) as error:
@@ -59,18 +59,18 @@ class SeedFile:
         items = [[key.module.path, key.module.version, key.kind.value, since] for key, since in waiting]
         data = json.dumps({"copied": copied, "waiting": items}, separators=(",", ":")).encode()
         try:
-            fs.write_whole(self.path, data, scratch=self._layout.tmp, is_synced=False)
+            fs.write_atomic(self.path, data, scratch=self._layout.tmp, is_synced=False)
         except OSError as error:
             raise fs.store_error("write", self.path, error) from error
 
 
-def _count(value: Any) -> int:
+def _parse_count(value: Any) -> int:
     if not isinstance(value, int) or value < 0:
         raise ValueError("invalid count")
     return value
 
 
-def _entry(item: Any) -> Entry:
+def _parse_entry(item: Any) -> Entry:
     match item:
         case [str(path), str(version), ("mod" | "zip") as kind, int() | float() as since]:
             return FileKey(ModuleVersion(path, version), FileKind(kind)), float(since)

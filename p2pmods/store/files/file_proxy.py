@@ -16,11 +16,11 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING
 
-from p2pmods.gomod.info import format_info, synthesise_info
-from p2pmods.gomod.listing import format_list, in_order, latest
+from p2pmods.gomod.info import format_info, synthesize_info
+from p2pmods.gomod.listing import format_list, latest, sort_versions
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
-from p2pmods.store.types import HeldVersion, StoredFile
+from p2pmods.store.types import CachedVersion, StoredFile
 from p2pmods.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
     from p2pmods.store.index.version_lists import UpstreamLists
 
 
-def synthesised_info(module: ModuleVersion) -> bytes:
+def synthesized_info(module: ModuleVersion) -> bytes:
     """Return the contents of the synthesized `.info` for `module`."""
-    return format_info(synthesise_info(module))
+    return format_info(synthesize_info(module))
 
 
 class FileProxy:
@@ -52,62 +52,63 @@ class FileProxy:
         self._upstream_lists = upstream_lists
         self._clock = clock
 
-    def versions(self, path: str) -> list[HeldVersion]:
+    def versions(self, path: str) -> list[CachedVersion]:
         """Return the versions that have at least one file that is not synthesized, in semver order."""
-        stored, _ = self._kinds(path)
-        return [HeldVersion.of(version, stored[version]) for version in in_order(stored)]
+        stored, _ = self._stored_kinds(path)
+        return [CachedVersion.from_kinds(version, stored[version]) for version in sort_versions(stored)]
 
     def update(self, path: str) -> None:
         """Update `list` and the synthesized `.info` files of a module path."""
-        stored, synthesized = self._kinds(path)
+        stored, synthesized = self._stored_kinds(path)
         complete = {version for version, kinds in stored.items() if {FileKind.MOD, FileKind.ZIP} <= kinds}
         missing_info = {version for version in complete if FileKind.INFO not in stored[version]}
         for version in missing_info - synthesized:
-            self._synthesise(ModuleVersion(path, version))
+            self._synthesize(ModuleVersion(path, version))
         for version in synthesized - missing_info:
-            self._drop(
-                FileKey(ModuleVersion(path, version), FileKind.INFO), real=FileKind.INFO in stored.get(version, ())
+            self._drop_synthesized(
+                FileKey(ModuleVersion(path, version), FileKind.INFO),
+                has_real_info=FileKind.INFO in stored.get(version, ()),
             )
         self._write_list(path, complete, set(stored))
 
-    def _kinds(self, path: str) -> tuple[dict[str, set[FileKind]], set[str]]:
+    def _stored_kinds(self, path: str) -> tuple[dict[str, set[FileKind]], set[str]]:
         stored: dict[str, set[FileKind]] = {}
         synthesized = set()
-        for version, kind, is_synthesized in self._rows.of_path(path):
+        for version, kind, is_synthesized in self._rows.files_for_path(path):
             if is_synthesized:
                 synthesized.add(version)
             else:
                 stored.setdefault(version, set()).add(kind)
         return stored, synthesized
 
-    def _synthesise(self, module: ModuleVersion) -> None:
-        key, data = FileKey(module, FileKind.INFO), synthesised_info(module)
+    def _synthesize(self, module: ModuleVersion) -> None:
+        key, data = FileKey(module, FileKind.INFO), synthesized_info(module)
         target = self._layout.file(key)
-        fs.write_whole(target, data, scratch=self._layout.tmp, is_synced=False)
-        self._rows.put(synthesised_row(key, self._layout, data, self._clock(), target.lstat()))
+        fs.write_atomic(target, data, scratch=self._layout.tmp, is_synced=False)
+        self._rows.put(synthesized_row(key, self._layout, data, self._clock(), target.lstat()))
 
-    def _drop(self, key: FileKey, *, real: bool) -> None:
+    def _drop_synthesized(self, key: FileKey, *, has_real_info: bool) -> None:
         row = self._rows.get(key)
-        if row is not None and row.synthesised and not real:
+        if row is not None and row.synthesized and not has_real_info:
             fs.remove(row.path)
             self._rows.delete([row])
 
-    def _write_list(self, path: str, complete: set[str], held: set[str]) -> None:
+    def _write_list(self, path: str, complete: set[str], stored: set[str]) -> None:
         """Write `list`, or remove it if the latest known version is not `complete`.
 
         Partly stored versions count as known, because a build may need only a version's go.mod.
         """
         target = self._layout.list_file(path)
         highest = self._upstream_lists.highest(path)
-        if not complete or latest([*held, *([highest] if highest else [])]) not in complete:
+        if not complete or latest([*stored, *([highest] if highest else [])]) not in complete:
             fs.remove(target)
             return
         data = format_list(complete)
         if _read_or_empty(target) != data:
-            fs.write_whole(target, data, scratch=self._layout.tmp, is_synced=False)
+            fs.write_atomic(target, data, scratch=self._layout.tmp, is_synced=False)
 
 
-def synthesised_row(key: FileKey, layout: Layout, data: bytes, now: float, status: os.stat_result) -> StoredFile:
+def synthesized_row(key: FileKey, layout: Layout, data: bytes, now: float, status: os.stat_result) -> StoredFile:
     """Return the index row for a synthesized `.info`."""
     return StoredFile(
         key=key,
@@ -118,7 +119,7 @@ def synthesised_row(key: FileKey, layout: Layout, data: bytes, now: float, statu
         source=Source(SourceKind.STORE, "synthesised", now),
         evidence=(),
         fingerprint=fs.fingerprint(status),
-        synthesised=True,
+        synthesized=True,
     )
 
 

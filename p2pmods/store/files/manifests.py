@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from p2pmods.store.datadir.layout import Layout
 
-ENDING: Final = ".manifest"
+MANIFEST_SUFFIX: Final = ".manifest"
 
 
 class ManifestFiles:
@@ -34,11 +34,11 @@ class ManifestFiles:
         """Return the manifest after checking its signatures, or None if it is missing or invalid."""
         return read_manifest(self._layout.modules, module)
 
-    def keep(self, manifest: SignedManifest) -> None:
+    def save(self, manifest: SignedManifest) -> None:
         """Write `manifest`, replacing any existing one. Raises OSError."""
         path = self._path(manifest.manifest.module)
         fs.make_directories(self._layout.data, path.parent)
-        fs.write_whole(path, manifest.note, scratch=self._layout.tmp, is_synced=False)
+        fs.write_atomic(path, manifest.note, scratch=self._layout.tmp, is_synced=False)
 
     def remove(self, module: ModuleVersion) -> None:
         fs.remove(self._path(module))
@@ -49,7 +49,7 @@ class ManifestFiles:
 
 def manifest_name(module: ModuleVersion) -> str:
     """Return the path of a version's manifest, relative to a directory with the layout of a module proxy."""
-    return FileKey(module, FileKind.ZIP).url_path.removesuffix(".zip") + ENDING
+    return FileKey(module, FileKind.ZIP).url_path.removesuffix(".zip") + MANIFEST_SUFFIX
 
 
 def read_manifest(modules: Path, module: ModuleVersion) -> SignedManifest | None:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 _FICLONE: Final = 0x40049409  # linux/fs.h: _IOW(0x94, 9, int)
 
 
-def adopt(source: Path, target: Path) -> None:
+def link_or_copy(source: Path, target: Path) -> None:
     """Create `target` with the contents of `source`, a file in the module cache, and sync it. Raises OSError.
 
     This tries a hard link, then a reflink, then a copy. A hard link shares its inode with the module cache, which is
@@ -75,7 +75,7 @@ def _copy(descriptor: int, target: Path) -> None:
     copy = fs.create(target)
     try:
         if not _reflink(descriptor, copy):
-            for part in fs.windows(descriptor):
+            for part in fs.read_chunks(descriptor):
                 fs.write_all(copy, part)
         fs.sync(copy)
     finally:
@@ -97,7 +97,7 @@ def _reflink(source: int, target: int) -> bool:
 _UNSAFE: Final = re.compile(r"[^A-Za-z0-9@._+-]")
 
 
-def set_aside(layout: Layout, key: FileKey, path: Path, now: float, limits: StoreLimits) -> str | None:
+def move_to_quarantine(layout: Layout, key: FileKey, path: Path, now: float, limits: StoreLimits) -> str | None:
     """Move the file at `path` into quarantine and return its new name.
 
     If it cannot be moved, deletes it and returns None. Raises OSError if that fails too.
@@ -118,11 +118,11 @@ def _prune(directory: Path, limits: StoreLimits) -> None:
     total = 0
     for count, path in enumerate(newest_first, 1):
         total += path.lstat().st_size
-        if count > limits.quarantine_files or (total > limits.quarantine_bytes and count > 1):
+        if count > limits.max_quarantine_files or (total > limits.max_quarantine_bytes and count > 1):
             fs.remove(path)
 
 
-class Evidence:
+class EvidenceDirectory:
     """The directory DATA/evidence, with one subdirectory per conflict.
 
     Its usage is counted once and then cached, because scanning thousands of directories is slow.
@@ -132,10 +132,10 @@ class Evidence:
         self._limits = limits
         self._layout = layout
         self._lock = threading.Lock()
-        self._held: tuple[int, int] | None = None  # (number of conflicts, total bytes), once counted
+        self._usage: tuple[int, int] | None = None  # (number of conflicts, total bytes), once counted
 
-    def keep(
-        self, key: FileKey | str, statement: Mapping[str, Any], blobs: Mapping[str, bytes | Path], now: float
+    def save(
+        self, key: FileKey | str, details: Mapping[str, Any], blobs: Mapping[str, bytes | Path], now: float
     ) -> str | None:
         """Save the evidence of a conflict and return the name of its directory.
 
@@ -150,20 +150,20 @@ class Evidence:
             if final.exists():
                 return name
             count, used = self._count()
-            if count >= self._limits.contradictions:
+            if count >= self._limits.max_conflicts:
                 return None
             staging = self._layout.tmp / f"{name}.evidence"
             shutil.rmtree(staging, ignore_errors=True)
             staging.mkdir(mode=0o700)
-            if used < self._limits.evidence_bytes:
+            if used < self._limits.max_evidence_bytes:
                 for file, blob in blobs.items():
-                    _put(staging / _slug(file), blob)
-            facts = {"file": str(key), "at": now, "sha256": hashes, **statement}
-            _put(staging / "evidence.json", json.dumps(facts, indent=1, sort_keys=True).encode())
+                    _write_blob(staging / _slug(file), blob)
+            facts = {"file": str(key), "at": now, "sha256": hashes, **details}
+            _write_blob(staging / "evidence.json", json.dumps(facts, indent=1, sort_keys=True).encode())
             fs.sync_directory(staging)
             fs.rename(staging, final)
             fs.sync_directory(self._layout.evidence)
-            self._held = count + 1, used + _size(final)
+            self._usage = count + 1, used + _size(final)
             return name
 
     def _count(self) -> tuple[int, int]:
@@ -172,19 +172,23 @@ class Evidence:
         A directory that appears full is counted again, because the user may have deleted some of it.
         """
         limits = self._limits
-        if self._held is None or self._held[0] >= limits.contradictions or self._held[1] >= limits.evidence_bytes:
+        if (
+            self._usage is None
+            or self._usage[0] >= limits.max_conflicts
+            or self._usage[1] >= limits.max_evidence_bytes
+        ):
             entries = list(self._layout.evidence.iterdir())
-            self._held = len(entries), sum(_size(directory) for directory in entries if directory.is_dir())
-        return self._held
+            self._usage = len(entries), sum(_size(directory) for directory in entries if directory.is_dir())
+        return self._usage
 
 
 def _size(directory: Path) -> int:
     return sum(path.lstat().st_size for path in directory.iterdir())
 
 
-def _put(path: Path, blob: bytes | Path) -> None:
+def _write_blob(path: Path, blob: bytes | Path) -> None:
     if isinstance(blob, Path):
-        adopt(blob, path)
+        link_or_copy(blob, path)
         return
     descriptor = fs.create(path)
     try:
@@ -207,7 +211,7 @@ def _sha256(blob: bytes | Path) -> str:
 def hash_file(descriptor: int) -> str:
     """Return the SHA-256 of the whole file, in hex. Raises OSError."""
     hasher = hashlib.sha256()
-    for part in fs.windows(descriptor):
+    for part in fs.read_chunks(descriptor):
         hasher.update(part)
     return hasher.hexdigest()
 

@@ -43,7 +43,7 @@ from p2pmods.sumdb.note import MAX_NOTE, Verifier
 from p2pmods.sumdb.records import MAX_LOOKUP, lookup_path
 from p2pmods.sumdb.tiles import FULL, Tile
 from p2pmods.sumdb.tlog import HASH_SIZE, TreeHead, open_head
-from p2pmods.system.files import sync_directory, write_whole
+from p2pmods.system.files import sync_directory, write_atomic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -51,7 +51,9 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
 
 
-_USUAL_SIZE: Final = 16 << 10  # bytes; few files are larger, and allocating `limit` for every read would be slower
+_TYPICAL_FILE_SIZE: Final = (
+    16 << 10
+)  # bytes; few files are larger, and allocating `limit` for every read would be slower
 
 
 class SumdbDirectory:
@@ -112,8 +114,8 @@ class SumdbDirectory:
         """Return the file's contents, or None if it is missing, unreadable or longer than `limit` bytes."""
         try:
             with fs.stream_regular(path) as file:
-                data = file.read(min(limit, _USUAL_SIZE) + 1)
-                if _USUAL_SIZE < len(data) <= limit:
+                data = file.read(min(limit, _TYPICAL_FILE_SIZE) + 1)
+                if _TYPICAL_FILE_SIZE < len(data) <= limit:
                     data += file.read(limit + 1 - len(data))
         except OSError:
             return None
@@ -136,25 +138,25 @@ class SumdbDirectory:
         return sorted(int(name) for name in names if name.isascii() and name.isdecimal() and len(name) < 4)
 
 
-class BothDirectories(SumdbDirectory):
+class LayeredSumdbDirectory(SumdbDirectory):
     """A view of two directories that reads from `first` and falls back to `second`."""
 
     def __init__(self, first: SumdbDirectory, second: SumdbDirectory) -> None:
         super().__init__(second.root)
-        self._both = (first, second)
+        self._layers = (first, second)
 
     def tiles(self, tile: Tile) -> Iterator[bytes]:
-        for directory in self._both:
+        for directory in self._layers:
             yield from directory.tiles(tile)
 
     def lookup(self, module: ModuleVersion) -> bytes | None:
-        return next((found for layer in self._both if (found := layer.lookup(module)) is not None), None)
+        return next((found for layer in self._layers if (found := layer.lookup(module)) is not None), None)
 
 
-FROZEN: Final = "frozen.json"
+FROZEN_FILE: Final = "frozen.json"
 MAX_HEADS: Final = 1024  # heads listed in heads.json; older heads keep their tiles, so clients are unaffected
-MAX_HEADS_FILE: Final = 16 << 20
-MAX_UNSAVED: Final = 32 << 20  # bytes kept in memory while the disk is full
+MAX_HEADS_FILE_SIZE: Final = 16 << 20
+MAX_UNSAVED_BYTES: Final = 32 << 20  # bytes kept in memory while the disk is full
 
 # A host with an optional port and path, as cmd/go requires. A single letter before a colon would be a Windows drive.
 _NAME: Final = re.compile(
@@ -171,7 +173,7 @@ class DatabaseAlarm:
     evidence: tuple[str, ...]
 
 
-class ChecksumFiles(SumdbDirectory):
+class SumdbFiles(SumdbDirectory):
     """Read and write access to the files of the checksum database `name` in the data directory `data`.
 
     Methods that write block, and may be called in a worker thread.
@@ -186,9 +188,9 @@ class ChecksumFiles(SumdbDirectory):
         self._evidence = data / "evidence"
         self._temporary = data / "tmp"
         self._clock = clock
-        self._waiting = threading.Lock()
+        self._unsaved_lock = threading.Lock()
         self._unsaved: dict[Path, bytes] = {}
-        self.problem: str | None = None
+        self.write_error: str | None = None
 
     def read(self, path: Path | str, limit: int) -> bytes | None:
         """Like `SumdbDirectory.read`, but also return files that have not been written to disk yet."""
@@ -250,7 +252,7 @@ class ChecksumFiles(SumdbDirectory):
             return parse_growth(self.read(self._private / "growth.json", MAX_GROWTH) or b"")
         return LogGrowth()
 
-    def date_head(self, size: int) -> None:
+    def record_head_size(self, size: int) -> None:
         """Record that a verified head of this size was seen today. The next `save_heads` writes it to disk."""
         self.growth = self.growth.with_head(size, self.today)
 
@@ -259,13 +261,13 @@ class ChecksumFiles(SumdbDirectory):
         """The current UTC day, as the ordinal that LogGrowth uses."""
         return datetime.fromtimestamp(self._clock(), UTC).toordinal()
 
-    def save_lookup(self, module: ModuleVersion, answer: bytes) -> None:
+    def save_lookup(self, module: ModuleVersion, response: bytes) -> None:
         """Write a verified lookup response. Its tree head and tiles must already be saved."""
-        self._save({self.lookup_path(module): answer})
+        self._save({self.lookup_path(module): response})
 
     def load_alarm(self) -> DatabaseAlarm | None:
         """Return why the database is frozen, or None if it is not. A corrupt `frozen.json` also counts as frozen."""
-        path = self._private / FROZEN
+        path = self._private / FROZEN_FILE
         if not path.exists():
             return None
         try:
@@ -297,7 +299,7 @@ class ChecksumFiles(SumdbDirectory):
         alarm = DatabaseAlarm(error.reason, self._clock(), tuple(evidence))
         state = {"reason": alarm.reason, "at": alarm.at, "evidence": alarm.evidence}
         with contextlib.suppress(StoreError):
-            self._save({self._private / FROZEN: json.dumps(state, indent=1).encode()})
+            self._save({self._private / FROZEN_FILE: json.dumps(state, indent=1).encode()})
         return alarm
 
     def flush(self) -> None:
@@ -306,7 +308,7 @@ class ChecksumFiles(SumdbDirectory):
             self._save({})
 
     def _listed_notes(self) -> list[bytes]:
-        data = self.read(self._private / "heads.json", MAX_HEADS_FILE)
+        data = self.read(self._private / "heads.json", MAX_HEADS_FILE_SIZE)
         if data is None:
             return []
         try:
@@ -326,21 +328,21 @@ class ChecksumFiles(SumdbDirectory):
         # disk.
         if not self._unsaved and self._write(remaining) is None:
             return
-        with self._waiting:
+        with self._unsaved_lock:
             self._add_unsaved(remaining)
             error = self._write(self._unsaved)
-            self.problem = f"cannot write {error.filename or self.root}: {error.strerror}" if error else None
-            if error and sum(map(len, self._unsaved.values())) > MAX_UNSAVED:
-                raise StoreError(f"failed to save checksum database files: {self.problem}") from error
+            self.write_error = f"cannot write {error.filename or self.root}: {error.strerror}" if error else None
+            if error and sum(map(len, self._unsaved.values())) > MAX_UNSAVED_BYTES:
+                raise StoreError(f"failed to save checksum database files: {self.write_error}") from error
 
     def _defer(self, files: Mapping[Path, bytes]) -> bool:
         """Keep `files` in memory if the disk is low on space and they fit. Evidence is never deferred."""
-        if any(path.parent == self._evidence or path.name == FROZEN for path in files):
+        if any(path.parent == self._evidence or path.name == FROZEN_FILE for path in files):
             return False
         if not is_low_on_space(self._data):
             return False
-        with self._waiting:
-            if sum(map(len, (*self._unsaved.values(), *files.values()))) > MAX_UNSAVED:
+        with self._unsaved_lock:
+            if sum(map(len, (*self._unsaved.values(), *files.values()))) > MAX_UNSAVED_BYTES:
                 return False
             self._add_unsaved(files)
         return True
@@ -367,7 +369,7 @@ class ChecksumFiles(SumdbDirectory):
     def _replace(self, path: Path, data: bytes) -> None:
         self._temporary.mkdir(parents=True, exist_ok=True, mode=0o700)
         path.parent.mkdir(parents=True, exist_ok=True)
-        write_whole(path, data, scratch=self._temporary)
+        write_atomic(path, data, scratch=self._temporary)
 
 
 def _remove_partial_tiles(full_tile: Path) -> None:

@@ -33,29 +33,29 @@ class TempFile:
     low on space only if it is too large for memory, or if the system has no in-memory files.
     """
 
-    __slots__ = ("_closed", "_descriptor", "_max_size", "_spill", "_spills", "path", "size", "synced", "trouble")
+    __slots__ = ("_closed", "_descriptor", "_max_size", "_spill", "_spills", "path", "size", "spill_error", "synced")
 
-    def __init__(self, directory: Path, shortage: str | None = None) -> None:
-        self.path: Path = _name_in(directory)
+    def __init__(self, directory: Path, low_space_reason: str | None = None) -> None:
+        self.path: Path = _unique_path(directory)
         self.size = 0
         self.synced = False
-        self.trouble: StoreError | None = None
+        self.spill_error: StoreError | None = None
         self._spill: IO[bytes] | None = None
-        self._spills = [_on_disk, _in_memory]  # locations not tried yet
+        self._spills = [_create_in_system_temp, _create_in_memory]  # locations not tried yet
         self._descriptor = -1
         self._closed = False
         self._max_size = sys.maxsize  # bytes; a larger file spills to the next location
-        if shortage is not None:
-            if not _has_room_in_system_temp():
-                self._spills.insert(0, _in_memory)
+        if low_space_reason is not None:
+            if not _system_temp_has_space():
+                self._spills.insert(0, _create_in_memory)
                 self._max_size = MAX_IN_MEMORY
             with suppress(StoreError):  # Use the reserve if there is no other location.
-                self._go_elsewhere(StoreError(shortage))
+                self._spill_to_next(StoreError(low_space_reason))
                 return
         try:
             self._descriptor = fs.create(self.path)
         except OSError as error:
-            self._go_elsewhere(fs.store_error("create", self.path, error))
+            self._spill_to_next(fs.store_error("create", self.path, error))
 
     def __enter__(self) -> Self:
         return self
@@ -72,19 +72,19 @@ class TempFile:
     def write_at(self, offset: int, data: bytes) -> None:
         """Write `data` at `offset`. Any gap before it reads as zeros. Raises StoreError if no location has space."""
         self.synced = False
-        if self.trouble is not None and offset + len(data) > self._max_size:
+        if self.spill_error is not None and offset + len(data) > self._max_size:
             self._max_size = sys.maxsize
             with suppress(StoreError):  # The file stays where it is.
-                self._go_elsewhere(self.trouble)
+                self._spill_to_next(self.spill_error)
         while True:
             try:
                 fs.pwrite(self._descriptor, offset, data)
                 break
             except OSError as error:
-                self._go_elsewhere(fs.store_error("write", self.path, error))
+                self._spill_to_next(fs.store_error("write", self.path, error))
         self.size = max(self.size, offset + len(data))
 
-    def cut(self, size: int) -> None:
+    def truncate(self, size: int) -> None:
         """Truncate the file to `size` bytes if it is longer. Raises StoreError."""
         if size < self.size:
             try:
@@ -113,7 +113,7 @@ class TempFile:
 
         It gets a new name, because Windows may reserve the old one while the file is being read.
         """
-        old, fresh = self.path, _name_in(self.path.parent)
+        old, fresh = self.path, _unique_path(self.path.parent)
         descriptor = fs.create(fresh)
         os.close(self._descriptor)
         self._descriptor, self.path = descriptor, fresh
@@ -186,9 +186,9 @@ class TempFile:
         elif self._descriptor >= 0:
             os.close(self._descriptor)
 
-    def _go_elsewhere(self, failure: StoreError) -> None:
+    def _spill_to_next(self, failure: StoreError) -> None:
         """Move the data to the next location that has space for it. Raises `failure` if there is none."""
-        self.trouble = self.trouble or failure
+        self.spill_error = self.spill_error or failure
         while self._spills:
             try:
                 spill = self._spills.pop(0)()
@@ -211,29 +211,31 @@ class TempFile:
     def _copy_to(self, descriptor: int) -> None:
         """Copy the data written so far to `descriptor`. Raises OSError."""
         offset = 0
-        while offset < self.size and (part := fs.pread(self._descriptor, offset, min(fs.WINDOW, self.size - offset))):
+        while offset < self.size and (
+            part := fs.pread(self._descriptor, offset, min(fs.CHUNK_SIZE, self.size - offset))
+        ):
             fs.write_all(descriptor, part)
             offset += len(part)
 
 
-def _name_in(directory: Path) -> Path:
+def _unique_path(directory: Path) -> Path:
     return directory / f"{uuid.uuid4().hex}.part"
 
 
-def _has_room_in_system_temp() -> bool:
+def _system_temp_has_space() -> bool:
     try:
         return not is_low_on_space(Path(tempfile.gettempdir()))
     except OSError:  # No temporary directory is writable.
         return False
 
 
-def _on_disk() -> IO[bytes]:
+def _create_in_system_temp() -> IO[bytes]:
     """Create an anonymous file in the system's temporary directory. Raises OSError."""
     spill: Any = tempfile.TemporaryFile(buffering=0, prefix="p2pmods-")  # noqa: SIM115  # The caller closes it.
     return cast("IO[bytes]", spill)
 
 
-def _in_memory() -> IO[bytes]:
+def _create_in_memory() -> IO[bytes]:
     """Create an in-memory file. Raises OSError, which it always does on systems other than Linux."""
     if sys.platform != "linux":
         raise OSError(errno.ENOSYS, "in-memory files are not supported")

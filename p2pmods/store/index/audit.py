@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey, ModuleVersion
     from p2pmods.store.types import StoredFile
 
-OLD: Final = "audit.old.jsonl"
-MAX_LINE: Final = 64 << 10  # bytes; a typical line has about 400
+OLD_LOG_NAME: Final = "audit.old.jsonl"
+MAX_LINE_LENGTH: Final = 64 << 10  # bytes; a typical line has about 400
 
 
-class Audit:
+class AuditLog:
     """Appends events to the audit log. A failed write never fails the operation that is being logged."""
 
     def __init__(self, path: Path, clock: Callable[[], float]) -> None:
@@ -35,19 +35,19 @@ class Audit:
         self._lock = threading.Lock()
         self._torn = not _ends_with_newline(path)
 
-    def entered(self, stored: StoredFile) -> None:
-        self._write(entry_line(self._clock(), stored))
+    def committed(self, stored: StoredFile) -> None:
+        self._write(commit_line(self._clock(), stored))
 
-    def proved(self, stored: StoredFile) -> None:
+    def evidence_added(self, stored: StoredFile) -> None:
         """Log that a stored file gained evidence."""
-        self._write(_line(self._clock(), "evidence", **_file(stored), evidence=_evidence(stored)))
+        self._write(_line(self._clock(), "evidence", **_file_fields(stored), evidence=_evidence(stored)))
 
     def refused(self, key: FileKey, source: Source, reason: str) -> None:
         self._write(refusal_line(self._clock(), key, source, reason))
 
-    def given(self, key: FileKey, node: str) -> None:
+    def uploaded(self, key: FileKey, node: str) -> None:
         """Log that a private file was uploaded, in whole or in part, to the teammate `node`."""
-        self._write(given_line(self._clock(), _key(key), node))
+        self._write(upload_line(self._clock(), _key_fields(key), node))
 
     def receivers(self, module: ModuleVersion) -> dict[str, float]:
         """Return the nodes that received private files of `module`, each with the Unix time of the first upload.
@@ -57,16 +57,18 @@ class Audit:
         first_upload: dict[str, float] = {}
         with suppress(OSError):
             for entry in read_audit(self._path):
-                if entry.get("event") == "given" and _is_of(entry, module):
+                if entry.get("event") == "given" and _is_about(entry, module):
                     first_upload.setdefault(str(entry.get("to")), float(entry.get("at", 0)))
         return first_upload
 
     def quarantined(self, key: FileKey, reason: str, kept_as: str | None) -> None:
-        self._write(_line(self._clock(), "quarantined", **_key(key), reason=_cut(reason), kept_as=kept_as))
+        self._write(
+            _line(self._clock(), "quarantined", **_key_fields(key), reason=_truncate(reason), kept_as=kept_as)
+        )
 
     def evicted(self, stored: StoredFile, reason: str) -> None:
         """Log that a file was evicted."""
-        self._write(_line(self._clock(), "evicted", **_file(stored), reason=_cut(reason)))
+        self._write(_line(self._clock(), "evicted", **_file_fields(stored), reason=_truncate(reason)))
 
     def marked(self, event: str, module: ModuleVersion, kind: str = "", reason: str = "") -> bool:
         """Log that a mark was set or lifted. Return False if the line could not be written.
@@ -98,7 +100,7 @@ class Audit:
                 stream.seek(offset)
                 fs.write_all(descriptor, (b"\n" if self._torn else b"") + stream.read())
             fs.sync(descriptor)
-            old = self._path.with_name(OLD)
+            old = self._path.with_name(OLD_LOG_NAME)
             fs.remove(old)
             with suppress(OSError):
                 old.hardlink_to(self._path)
@@ -120,26 +122,26 @@ class Audit:
             return not self._torn
 
 
-def entry_line(at: float, stored: StoredFile) -> bytes:
+def commit_line(at: float, stored: StoredFile) -> bytes:
     """Return the line that records the commit of `stored`."""
-    return _line(at, "entered", **_key(stored.key), **stored.facts())
+    return _line(at, "entered", **_key_fields(stored.key), **stored.to_json())
 
 
 def refusal_line(at: float, key: FileKey, source: Source, reason: str) -> bytes:
-    return _line(at, "refused", **_key(key), source=source_to_json(source), reason=_cut(reason))
+    return _line(at, "refused", **_key_fields(key), source=source_to_json(source), reason=_truncate(reason))
 
 
-def given_line(at: float, key: Mapping[str, str], node: str) -> bytes:
+def upload_line(at: float, key: Mapping[str, str], node: str) -> bytes:
     """Return the line that records an upload. `key` has the `path`, `version` and `kind` of a private file."""
     return _line(at, "given", **key, to=node)
 
 
 def mark_line(at: float, event: str, module: ModuleVersion, kind: str, reason: str) -> bytes:
-    return _line(at, event, path=module.path, version=module.version, kind=kind, reason=_cut(reason))
+    return _line(at, event, path=module.path, version=module.version, kind=kind, reason=_truncate(reason))
 
 
 def alarm_line(at: float, event: str, alarm_id: str, text: str = "", evidence: str | None = None) -> bytes:
-    return _line(at, event, id=alarm_id, text=_cut(text), evidence=evidence)
+    return _line(at, event, id=alarm_id, text=_truncate(text), evidence=evidence)
 
 
 def _line(at: float, event: str, **fields: Any) -> bytes:
@@ -154,7 +156,7 @@ def read_audit(path: Path) -> Iterator[dict[str, Any]]:
     except FileNotFoundError:
         return
     with stream:
-        while line := stream.readline(MAX_LINE):
+        while line := stream.readline(MAX_LINE_LENGTH):
             try:
                 entry = json.loads(line)
             except (ValueError, RecursionError):
@@ -163,7 +165,7 @@ def read_audit(path: Path) -> Iterator[dict[str, Any]]:
                 yield entry
 
 
-def _is_of(entry: dict[str, Any], module: ModuleVersion) -> bool:
+def _is_about(entry: dict[str, Any], module: ModuleVersion) -> bool:
     return (entry.get("path"), entry.get("version")) == (module.path, module.version)
 
 
@@ -178,15 +180,15 @@ def _ends_with_newline(path: Path) -> bool:
         return True
 
 
-def _key(key: FileKey) -> dict[str, str]:
+def _key_fields(key: FileKey) -> dict[str, str]:
     return {"path": key.module.path, "version": key.module.version, "kind": key.kind.value}
 
 
-def _file(stored: StoredFile) -> dict[str, Any]:
-    return {**_key(stored.key), "size": stored.size, "sha256": stored.sha256, "h1": stored.h1}
+def _file_fields(stored: StoredFile) -> dict[str, Any]:
+    return {**_key_fields(stored.key), "size": stored.size, "sha256": stored.sha256, "h1": stored.h1}
 
 
-def _cut(text: str) -> str:
+def _truncate(text: str) -> str:
     return text[:2000]  # A reason may quote untrusted input.
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.concurrency.supervision import stop_if_cancelled
 from p2pmods.store.datadir import fs
-from p2pmods.store.index.audit import alarm_line, entry_line, given_line, mark_line, read_audit, refusal_line
+from p2pmods.store.index.audit import alarm_line, commit_line, mark_line, read_audit, refusal_line, upload_line
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -19,17 +19,17 @@ if TYPE_CHECKING:
 
     from p2pmods.store.core import StoreCore
 
-MIN_ROTATED: Final = 16 << 20  # bytes; a smaller log is not rotated
+MIN_ROTATION_SIZE: Final = 16 << 20  # bytes; a smaller log is not rotated
 BYTES_PER_FILE: Final = 2048  # bytes of log allowed per stored file, three times what a compacted log needs
 
 
-def rotate_audit(core: StoreCore, *, least: int = MIN_ROTATED) -> bool:
+def rotate_audit(core: StoreCore, *, min_size: int = MIN_ROTATION_SIZE) -> bool:
     """Compact the log if it is large enough, and return whether it was compacted.
 
     Blocks. If this raises StoreError, the log is unchanged.
     """
     end = core.audit.size()
-    if end <= max(least, core.rows.totals()[1] * BYTES_PER_FILE):
+    if end <= max(min_size, core.rows.totals()[1] * BYTES_PER_FILE):
         return False
     fresh = core.layout.tmp / "audit.jsonl"
     fs.remove(fresh)
@@ -52,22 +52,22 @@ def rotate_audit(core: StoreCore, *, least: int = MIN_ROTATED) -> bool:
 def _current_state(core: StoreCore) -> Iterator[bytes]:
     for mark in core.marks.all():
         yield mark_line(mark.at, mark.state.value, mark.module, mark.kind, mark.reason)
-    for alarm in core.notes.alarms():
+    for alarm in core.side_tables.alarms():
         yield alarm_line(alarm.since, "alarm", alarm.id, alarm.text, alarm.evidence)
         if alarm.acknowledged:
             yield alarm_line(alarm.since, "acknowledged", alarm.id)
-    for refusal in core.notes.all_refusals():
+    for refusal in core.side_tables.all_refusals():
         yield refusal_line(refusal.source.at, refusal.key, refusal.source, refusal.reason)
-    yield from _given(core)
+    yield from _first_uploads(core)
     after = None
-    while page := core.rows.page(after, core.limits.page, in_module_cache=False):
-        yield b"".join(entry_line(row.source.at, row) for row in page if row.sha256 and not row.synthesised)
+    while page := core.rows.page(after, core.limits.page_size, in_module_cache=False):
+        yield b"".join(commit_line(row.source.at, row) for row in page if row.sha256 and not row.synthesized)
         after = page[-1].key
 
 
-def _given(core: StoreCore) -> Iterator[bytes]:
+def _first_uploads(core: StoreCore) -> Iterator[bytes]:
     """Yield a line for the first upload of each private file to each node. Only the log has this information."""
-    first: BoundedDict[tuple[str, str, str, str], float] = BoundedDict(core.limits.receipts)
+    first: BoundedDict[tuple[str, str, str, str], float] = BoundedDict(core.limits.max_receipts)
     for entry in read_audit(core.layout.audit):
         stop_if_cancelled()
         if entry.get("event") == "given":
@@ -75,4 +75,4 @@ def _given(core: StoreCore) -> Iterator[bytes]:
             if upload not in first:
                 first[upload] = float(entry.get("at", 0))
     for (path, version, kind, node), at in first.items():
-        yield given_line(at, {"path": path, "version": version, "kind": kind}, node)
+        yield upload_line(at, {"path": path, "version": version, "kind": kind}, node)

@@ -34,25 +34,25 @@ class TrafficCounters:
         self._database = database
         self._lock = threading.Lock()
         rows = database.read("SELECT start, name, files, bytes FROM counters")
-        self._before: dict[str, FileTraffic] = defaultdict(FileTraffic)
-        self._now: dict[str, FileTraffic] = defaultdict(FileTraffic)
+        self._earlier_runs: dict[str, FileTraffic] = defaultdict(FileTraffic)
+        self._since_start: dict[str, FileTraffic] = defaultdict(FileTraffic)
         self._by_day: dict[tuple[int, str], FileTraffic] = defaultdict(FileTraffic)
         self._unsaved: set[tuple[int, str]] = set()
         for day, name, files, size in rows:
             self._by_day[day, name] = FileTraffic(files, size)
-            self._before[name] += FileTraffic(files, size)
+            self._earlier_runs[name] += FileTraffic(files, size)
 
     def add(self, name: str, files: int, size: int) -> None:
         increment, row = FileTraffic(files, size), (_day(), name)
         with self._lock:
-            self._now[name] += increment
+            self._since_start[name] += increment
             self._by_day[row] += increment
             self._unsaved.add(row)
 
-    def now(self) -> dict[str, FileTraffic]:
+    def since_start(self) -> dict[str, FileTraffic]:
         """Return the counts since the store was opened."""
         with self._lock:
-            return dict(self._now)
+            return dict(self._since_start)
 
     def today(self, name: str) -> FileTraffic:
         """Return the count for `name` since midnight, local time."""
@@ -61,7 +61,9 @@ class TrafficCounters:
     def total(self) -> Mapping[str, FileTraffic]:
         """Return the counts since the store was created."""
         with self._lock:
-            return self._before | {name: self._before[name] + now for name, now in self._now.items()}
+            return self._earlier_runs | {
+                name: self._earlier_runs[name] + now for name, now in self._since_start.items()
+            }
 
     def flush(self) -> None:
         """Save the counters to the index. Raises StoreError, in which case the next flush retries."""

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-VERSION: Final = 1  # PRAGMA user_version; a store with a higher version is not opened
+SCHEMA_VERSION: Final = 1  # PRAGMA user_version; a store with a higher version is not opened
 
 
 def application_id(version: int) -> int:
@@ -50,18 +50,18 @@ def application_id(version: int) -> int:
 # SQL indexes that are added to older databases on open. They quickly find the files of a small module cache next to a
 # large store, the modules published on this node, and the files that need a proof next to a large unverified module
 # cache.
-ADDED: Final = (
+ADDED_INDEXES: Final = (
     "CREATE INDEX IF NOT EXISTS files_in_module_cache ON files (path, version, kind) WHERE place = 1",
     "CREATE INDEX IF NOT EXISTS files_published ON files (path) WHERE source_kind = 'published'",
     "CREATE INDEX IF NOT EXISTS files_to_prove ON files (proof_next) WHERE proven=0 AND kind!='info' AND sha256!=''",
 )
 # The source of each pinned file. Older databases get this table with their first pinned file.
-PINNED: Final = """CREATE TABLE IF NOT EXISTS pinned (
+CREATE_PINNED_TABLE: Final = """CREATE TABLE IF NOT EXISTS pinned (
         path TEXT NOT NULL, version TEXT NOT NULL, kind TEXT NOT NULL, h1 TEXT NOT NULL, peer TEXT NOT NULL,
         at REAL NOT NULL, UNIQUE (path, version, kind, h1)
     )"""
 # When the upstream last allowed each zip. Older databases get this table with their first verdict.
-VERDICTS: Final = """CREATE TABLE IF NOT EXISTS verdicts (
+CREATE_VERDICTS_TABLE: Final = """CREATE TABLE IF NOT EXISTS verdicts (
         path TEXT NOT NULL, version TEXT NOT NULL, upstream TEXT NOT NULL, at REAL NOT NULL,
         PRIMARY KEY (path, version)
     ) WITHOUT ROWID"""
@@ -75,9 +75,9 @@ SCHEMA: Final = (
     "CREATE INDEX files_unverified ON files (place) WHERE sha256 = '' AND fingerprint = ''",
     "CREATE INDEX files_held ON files (path, version, size) WHERE place = 0 AND synthesised = 0",
     "CREATE INDEX files_read ON files (last_read) WHERE place = 0",
-    *ADDED,
-    PINNED,
-    VERDICTS,
+    *ADDED_INDEXES,
+    CREATE_PINNED_TABLE,
+    CREATE_VERDICTS_TABLE,
     """CREATE TABLE marks (
         path TEXT NOT NULL, version TEXT NOT NULL, state TEXT NOT NULL, kind TEXT NOT NULL, reason TEXT NOT NULL,
         at REAL NOT NULL, seal INTEGER NOT NULL, PRIMARY KEY (path, version, state)
@@ -103,7 +103,7 @@ SCHEMA: Final = (
 )
 
 
-def seal_of(*values: object) -> int:
+def row_checksum(*values: object) -> int:
     """Return the CRC-32 of a row's values, for its `seal` column."""
     return zlib.crc32("\0".join(map(str, values)).encode())
 
@@ -111,13 +111,13 @@ def seal_of(*values: object) -> int:
 T = TypeVar("T")
 Row = tuple[Any, ...]
 
-QUERIES_PER_TURN: Final = 64  # quick queries per acquisition of the lock, which take a few milliseconds
+QUERIES_PER_BATCH: Final = 64  # quick queries per acquisition of the lock, which take a few milliseconds
 # seconds to wait for a database that another process has locked
-_BUSY_SECONDS: Final = 5.0
-_BUSY_AGAIN_SECONDS: Final = 0.01  # seconds to wait for a locked database when a write reopens a read-only index
+_BUSY_TIMEOUT: Final = 5.0
+_REOPEN_BUSY_TIMEOUT: Final = 0.01  # seconds to wait for a locked database when a write reopens a read-only index
 # SQLite result codes that do not indicate corruption: PERM, BUSY, LOCKED, NOMEM, READONLY, INTERRUPT, IOERR, FULL and
 # CANTOPEN.
-_NOT_DAMAGE: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 13, 14})
+_NON_CORRUPTION_CODES: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 13, 14})
 _STEPS_PER_CHECK: Final = 100_000  # SQLite instructions between two checks for cancellation
 _CAUSES: Final = {
     5: "it is locked by another program",
@@ -132,7 +132,7 @@ _CAUSES: Final = {
 _FAILURES: Final = (sqlite3.Error, UnicodeDecodeError)
 
 
-class Damaged(Exception):
+class CorruptIndex(Exception):
     """The index is corrupt: it does not contain what was written to it."""
 
 
@@ -142,10 +142,10 @@ def decoding() -> Iterator[None]:
     try:
         yield
     except (ValueError, TypeError, P2pmodsError) as error:
-        raise Damaged("corrupt row") from error
+        raise CorruptIndex("corrupt row") from error
 
 
-class Newer(StoreError):
+class IndexTooNew(StoreError):
     """The index was written by a newer p2pmods."""
 
 
@@ -164,12 +164,12 @@ class Database:
         self.rebuilds = 0
         self.writes = 0  # incremented before and after every transaction, so that caches notice changes
         self._closed = False
-        self.trouble: str | None = None  # why the index is read-only
+        self.read_only_reason: str | None = None  # why the index is read-only
         self._writer: sqlite3.Connection | None
         self._reader: sqlite3.Connection
         try:
             self._writer, self._reader = self._open_or_rebuild()
-        except Newer:
+        except IndexTooNew:
             raise
         except StoreError as error:
             self._fall_back_to_reading(error)
@@ -198,7 +198,7 @@ class Database:
         The lock is released between batches, so that other queries can run.
         """
         remaining = iter(values)
-        while batch := list(itertools.islice(remaining, QUERIES_PER_TURN)):
+        while batch := list(itertools.islice(remaining, QUERIES_PER_BATCH)):
             yield from self.query(
                 lambda connection: [connection.execute(sql, parameters).fetchall() for parameters in batch]
             )
@@ -253,7 +253,7 @@ class Database:
             connection.set_progress_handler(stop_if_cancelled, _STEPS_PER_CHECK)  # An exception aborts the query.
             try:
                 if connection.execute("PRAGMA integrity_check(1)").fetchall() != [("ok",)]:
-                    raise Damaged("integrity check failed")
+                    raise CorruptIndex("integrity check failed")
             finally:
                 connection.close()
                 stop_if_cancelled()
@@ -274,20 +274,20 @@ class Database:
         rebuilds_before = self.rebuilds
         try:
             return work()
-        except Damaged:
+        except CorruptIndex:
             self._rebuild(rebuilds_before)
         except _FAILURES as error:
-            if self._closed or not _is_damage(error):
+            if self._closed or not _is_corruption(error):
                 raise self._store_error(error) from error
             self._rebuild(rebuilds_before)
         try:
             return work()
-        except (Damaged, *_FAILURES) as error:
+        except (CorruptIndex, *_FAILURES) as error:
             raise self._store_error(error) from error
 
-    def _rebuild(self, era: int) -> None:
+    def _rebuild(self, rebuilds_before: int) -> None:
         with self._write_lock, self._read_lock:
-            if self.rebuilds != era:
+            if self.rebuilds != rebuilds_before:
                 return  # Another thread has already rebuilt it.
             self.writes += 1
             self._reader.close()
@@ -311,19 +311,19 @@ class Database:
         """
         if self._closed:
             raise StoreError(f"the index {self._path} is closed")
-        writer, reader = self._open_or_rebuild(_BUSY_AGAIN_SECONDS)
+        writer, reader = self._open_or_rebuild(_REOPEN_BUSY_TIMEOUT)
         with self._read_lock:
             self._reader.close()
-            self._writer, self._reader, self.trouble = writer, reader, None
+            self._writer, self._reader, self.read_only_reason = writer, reader, None
             self.writes += 1
         return writer
 
     def _fall_back_to_reading(self, reason: StoreError) -> None:
         """Open the file read-only, or else rebuild the index in memory. Raises StoreError if both fail."""
-        self._writer, self.trouble = None, str(reason)
+        self._writer, self.read_only_reason = None, str(reason)
         try:
             self._reader = self._open_read_only()
-        except (OSError, Damaged, *_FAILURES):
+        except (OSError, CorruptIndex, *_FAILURES):
             self._reader = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
             try:
                 self._create(self._reader)
@@ -340,30 +340,30 @@ class Database:
         _check_header(self._path)
         journal = self._path.with_name(self._path.name + "-wal")
         if journal.exists() and journal.stat().st_size:
-            raise Damaged("the -wal file has changes that cannot be applied")
+            raise CorruptIndex("the -wal file has changes that cannot be applied")
         # We hold the store's lock, so no other process writes.
         uri = f"{self._path.absolute().as_uri()}?mode=ro&immutable=1"
         reader = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
         try:
-            _check_written(reader, self._path)
+            _check_database(reader, self._path)
         except BaseException:
             reader.close()
             raise
         return reader
 
-    def _open_or_rebuild(self, patience: float = _BUSY_SECONDS) -> tuple[sqlite3.Connection, sqlite3.Connection]:
+    def _open_or_rebuild(self, busy_timeout: float = _BUSY_TIMEOUT) -> tuple[sqlite3.Connection, sqlite3.Connection]:
         if not self._path.exists():
             return self._create_file()
         try:
-            return self._open_existing(patience)
-        except Damaged:
+            return self._open_existing(busy_timeout)
+        except CorruptIndex:
             return self._replace_damaged()
         except _FAILURES as error:
-            if not _is_damage(error):
+            if not _is_corruption(error):
                 raise self._store_error(error) from error
             return self._replace_damaged()
 
-    def _open_existing(self, patience: float) -> tuple[sqlite3.Connection, sqlite3.Connection]:
+    def _open_existing(self, busy_timeout: float) -> tuple[sqlite3.Connection, sqlite3.Connection]:
         _check_header(self._path)
         # Check for write access first. SQLite would silently fall back to read-only, and create -wal and -shm files
         # that cannot be written later.
@@ -371,12 +371,12 @@ class Database:
             os.close(os.open(self._path, os.O_RDWR | getattr(os, "O_NONBLOCK", 0)))
         except OSError as error:
             raise fs.store_error("write the index", self._path, error) from error
-        writer = self._connect(patience)
+        writer = self._connect(busy_timeout)
         try:
-            _check_written(writer, self._path)
+            _check_database(writer, self._path)
             writer.execute("DELETE FROM marks WHERE 0")  # A no-op that fails if the file is not writable.
             with suppress(sqlite3.OperationalError):  # Without space for these indexes, lookups are only slower.
-                for index in ADDED:
+                for index in ADDED_INDEXES:
                     writer.execute(index)
             return writer, self._connect()
         except BaseException:
@@ -401,8 +401,8 @@ class Database:
             for statement in SCHEMA:
                 connection.execute(statement)
             self._build(connection)
-            connection.execute(f"PRAGMA user_version = {VERSION}")
-            connection.execute(f"PRAGMA application_id = {application_id(VERSION)}")
+            connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
+            connection.execute(f"PRAGMA application_id = {application_id(SCHEMA_VERSION)}")
 
         _transaction(writer, fill)
 
@@ -419,15 +419,15 @@ class Database:
             raise self._store_error(error) from error
         return self._create_file()
 
-    def _connect(self, patience: float = _BUSY_SECONDS) -> sqlite3.Connection:
-        connection = sqlite3.connect(self._path, timeout=patience, isolation_level=None, check_same_thread=False)
+    def _connect(self, busy_timeout: float = _BUSY_TIMEOUT) -> sqlite3.Connection:
+        connection = sqlite3.connect(self._path, timeout=busy_timeout, isolation_level=None, check_same_thread=False)
         try:
             connection.execute("PRAGMA journal_mode = WAL")
             # Rows lost in a power failure are restored from the files.
             connection.execute("PRAGMA synchronous = NORMAL")
             connection.execute("PRAGMA fullfsync = ON")  # for macOS; see `system.files.sync`
             connection.execute("PRAGMA cell_size_check = ON")
-            connection.execute(f"PRAGMA busy_timeout = {_BUSY_SECONDS * 1000:.0f}")
+            connection.execute(f"PRAGMA busy_timeout = {_BUSY_TIMEOUT * 1000:.0f}")
         except sqlite3.Error:
             connection.close()
             raise
@@ -438,19 +438,19 @@ class Database:
         return StoreError(f"cannot use the index {self._path}: {_CAUSES.get(code, str(error))}")
 
 
-def _check_written(connection: sqlite3.Connection, path: Path) -> None:
+def _check_database(connection: sqlite3.Connection, path: Path) -> None:
     """Check the database's version and integrity. Raises CorruptIndex, IndexTooNew or sqlite3.Error."""
     (version,) = connection.execute("PRAGMA user_version").fetchone()
     (application,) = connection.execute("PRAGMA application_id").fetchone()
     if application != application_id(version):
-        raise Damaged("invalid header")
-    if version > VERSION:
-        raise Newer(
+        raise CorruptIndex("invalid header")
+    if version > SCHEMA_VERSION:
+        raise IndexTooNew(
             f"{path} was written by a newer p2pmods (store version {version}, but this release supports"
-            f" up to {VERSION})\nhint: upgrade p2pmods, or choose another directory with `--data`"
+            f" up to {SCHEMA_VERSION})\nhint: upgrade p2pmods, or choose another directory with `--data`"
         )
     if connection.execute("PRAGMA quick_check(1)").fetchall() != [("ok",)]:
-        raise Damaged("integrity check failed")
+        raise CorruptIndex("integrity check failed")
 
 
 def _transaction(connection: sqlite3.Connection, work: Callable[[sqlite3.Connection], T]) -> T:
@@ -466,10 +466,10 @@ def _transaction(connection: sqlite3.Connection, work: Callable[[sqlite3.Connect
     return result
 
 
-def _is_damage(error: Exception) -> bool:
+def _is_corruption(error: Exception) -> bool:
     if isinstance(error, (sqlite3.ProgrammingError, sqlite3.InterfaceError)):
         return False
-    return getattr(error, "sqlite_errorcode", 0) & 0xFF not in _NOT_DAMAGE
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF not in _NON_CORRUPTION_CODES
 
 
 def _check_header(path: Path) -> None:
@@ -480,4 +480,4 @@ def _check_header(path: Path) -> None:
     except OSError:
         return  # Connecting will report the error.
     if len(header) != 20 or header[18] not in (1, 2) or header[19] not in (1, 2):
-        raise Damaged("invalid header")
+        raise CorruptIndex("invalid header")

@@ -6,8 +6,8 @@ import itertools
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.index.database import Damaged, Database, Row, decoding, seal_of
-from p2pmods.store.types import FILE_COLUMNS, Amount, HeldZip, StoredFile
+from p2pmods.store.index.database import CorruptIndex, Database, Row, decoding, row_checksum
+from p2pmods.store.types import FILE_COLUMNS, StoredFile, StoredZip, Usage
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -16,16 +16,16 @@ if TYPE_CHECKING:
 
     from p2pmods.store.datadir.layout import Layout
 
-LONGEST_WAIT: Final = 48 * 3600.0  # seconds; a proof is never postponed for longer
-MAX_RECENT: Final = 5_000  # rows cached in memory; any write clears the cache
-_NAMES: Final = (*FILE_COLUMNS, "seal")
-_SELECT: Final = f"SELECT {', '.join(_NAMES)} FROM files"  # noqa: S608 (constants only)
-_CHANGED: Final = ", ".join(f"{name} = excluded.{name}" for name in _NAMES[4:])
+MAX_PROOF_DELAY: Final = 48 * 3600.0  # seconds; a proof is never postponed for longer
+MAX_CACHED_ROWS: Final = 5_000  # rows cached in memory; any write clears the cache
+_COLUMN_NAMES: Final = (*FILE_COLUMNS, "seal")
+_SELECT: Final = f"SELECT {', '.join(_COLUMN_NAMES)} FROM files"  # noqa: S608 (constants only)
+_UPDATE_COLUMNS: Final = ", ".join(f"{name} = excluded.{name}" for name in _COLUMN_NAMES[4:])
 _UPSERT: Final = (
-    f"INSERT INTO files ({', '.join(_NAMES)}, last_read)"  # noqa: S608 (constants only)
+    f"INSERT INTO files ({', '.join(_COLUMN_NAMES)}, last_read)"  # noqa: S608 (constants only)
     # A new file counts as read on arrival.
-    f" VALUES ({', '.join('?' * len(_NAMES))}, ?{_NAMES.index('source_at') + 1})"
-    f" ON CONFLICT DO UPDATE SET {_CHANGED}, proof_next = 0"
+    f" VALUES ({', '.join('?' * len(_COLUMN_NAMES))}, ?{_COLUMN_NAMES.index('source_at') + 1})"
+    f" ON CONFLICT DO UPDATE SET {_UPDATE_COLUMNS}, proof_next = 0"
 )
 # The zips that may be evicted. A version published on this node may exist nowhere else, so it is excluded.
 _ZIPS: Final = (
@@ -55,12 +55,12 @@ _WHERE_KEY: Final = " WHERE path = ? AND version = ? AND kind = ?"
 
 def put_row(connection: sqlite3.Connection, stored: StoredFile) -> None:
     """Insert or replace the row for `stored`. Call this inside a `Database.write` transaction."""
-    connection.execute(_UPSERT, _row_of(stored))
+    connection.execute(_UPSERT, _encode_row(stored))
 
 
-def _row_of(stored: StoredFile) -> Row:
+def _encode_row(stored: StoredFile) -> Row:
     values = [value(stored) for _, value in FILE_COLUMNS.values()]
-    return (*values, seal_of(*values))
+    return (*values, row_checksum(*values))
 
 
 class FileRows:
@@ -78,7 +78,7 @@ class FileRows:
         if in_module_cache:
             return self._read(key, in_module_cache)
         as_of = self._database.writes
-        if as_of != self._recent_as_of or len(self._recent) >= MAX_RECENT:
+        if as_of != self._recent_as_of or len(self._recent) >= MAX_CACHED_ROWS:
             self._recent, self._recent_as_of = {}, as_of
         recent = self._recent
         if key in recent:
@@ -93,17 +93,17 @@ class FileRows:
 
         def query(connection: sqlite3.Connection) -> StoredFile | None:
             row = connection.execute(f"{_SELECT}{_WHERE_KEY} AND place = ?", values).fetchone()
-            return None if row is None else self._stored(row, key)
+            return None if row is None else self._decode_row(row, key)
 
         return self._database.query(query)
 
-    def which_held(self, keys: Sequence[FileKey]) -> set[FileKey]:
+    def filter_stored(self, keys: Sequence[FileKey]) -> set[FileKey]:
         """Return the keys that are in the store, excluding synthesized files."""
         sql = f"SELECT 1 FROM files{_WHERE_KEY} AND place = 0 AND synthesised = 0"  # noqa: S608 (constants only)
         names = ((key.module.path, key.module.version, key.kind.value) for key in keys)
         return {key for key, rows in zip(keys, self._database.read_many(sql, names), strict=True) if rows}
 
-    def which_unproven(self, modules: Sequence[ModuleVersion]) -> set[FileKey]:
+    def filter_unproven(self, modules: Sequence[ModuleVersion]) -> set[FileKey]:
         """Return the `.mod` files and zips of `modules` that are in the store or the module cache without any
         proof.
         """
@@ -132,11 +132,11 @@ class FileRows:
 
     def select(self, where: str, values: tuple[object, ...] = ()) -> list[StoredFile]:
         """Return the rows that match `where`, which must be a constant SQL condition."""
-        return self._database.read_as(self._stored, f"{_SELECT} WHERE {where}", values)
+        return self._database.read_as(self._decode_row, f"{_SELECT} WHERE {where}", values)
 
     def put(self, stored: StoredFile) -> None:
         self._database.write(lambda connection: put_row(connection, stored))
-        self._tell([stored.key])
+        self._notify([stored.key])
 
     def put_many(self, stored: Iterable[StoredFile], *, changed: Collection[FileKey] = ()) -> None:
         """Write many rows in one transaction.
@@ -144,11 +144,11 @@ class FileRows:
         Only the keys in `changed` are passed to `on_change`, because no listener cares about new rows that are not
         verified yet.
         """
-        rows = [_row_of(item) for item in stored]
+        rows = [_encode_row(item) for item in stored]
         self._database.write(lambda connection: connection.executemany(_UPSERT, rows))
-        self._tell(changed)
+        self._notify(changed)
 
-    def _tell(self, keys: Iterable[FileKey]) -> None:
+    def _notify(self, keys: Iterable[FileKey]) -> None:
         if self.on_change is not None:
             self.on_change(keys)
 
@@ -162,7 +162,7 @@ class FileRows:
             row = connection.execute(f"{_SELECT}{_WHERE_KEY} AND place = ?", values).fetchone()
             if row is None:
                 return None
-            before = self._stored(row, key)
+            before = self._decode_row(row, key)
             after = change(before)
             if after != before:
                 put_row(connection, after)
@@ -170,10 +170,10 @@ class FileRows:
 
         after = self._database.write(work)
         if after is not None:
-            self._tell([key])
+            self._notify([key])
         return after
 
-    def replace(self, changes: Iterable[tuple[StoredFile, StoredFile]]) -> None:
+    def update_fingerprints(self, changes: Iterable[tuple[StoredFile, StoredFile]]) -> None:
         """For each pair `(before, after)`, update the size and fingerprint if the row still equals `before`.
 
         This is for files in the store whose status changed but whose contents did not. All updates share one
@@ -181,8 +181,8 @@ class FileRows:
         """
         values = []
         for before, after in changes:
-            *old, old_seal = _row_of(before)
-            values.append((after.size, after.fingerprint, _row_of(after)[-1], *old[:3], old_seal))
+            *old, old_seal = _encode_row(before)
+            values.append((after.size, after.fingerprint, _encode_row(after)[-1], *old[:3], old_seal))
         sql = (
             "UPDATE files SET size = ?, fingerprint = ?, seal = ?"  # noqa: S608 (constants only)
             f"{_WHERE_KEY} AND place = 0 AND seal = ?"
@@ -194,14 +194,14 @@ class FileRows:
         keys = [(s.key.module.path, s.key.module.version, s.key.kind.value, int(s.in_module_cache)) for s in stored]
         sql = f"DELETE FROM files{_WHERE_KEY} AND place = ?"  # noqa: S608 (constants only)
         self._database.write(lambda connection: connection.executemany(sql, keys))
-        self._tell([item.key for item in stored])
+        self._notify([item.key for item in stored])
 
     def forget_module_cache(self, batch: int) -> None:
         """Delete all rows of the module cache, `batch` rows per transaction."""
         while page := self.page(None, batch, in_module_cache=True):
             self.delete(page)
 
-    def of_path(self, path: str) -> list[tuple[str, FileKind, bool]]:
+    def files_for_path(self, path: str) -> list[tuple[str, FileKind, bool]]:
         """Return the version, kind and synthesized flag of each file of a module path in the store."""
 
         def summary(row: Row) -> tuple[str, FileKind, bool]:
@@ -237,9 +237,9 @@ class FileRows:
         """Return the module paths that have a version published on this node."""
         return [path for (path,) in self._read_separately(_PUBLISHED)]
 
-    def in_module_cache(self) -> Amount:
+    def in_module_cache(self) -> Usage:
         """Return totals for the files that only the module cache has. This is slow, as it reads all of their rows."""
-        return Amount(*self._read_separately(_IN_MODULE_CACHE)[0])
+        return Usage(*self._read_separately(_IN_MODULE_CACHE)[0])
 
     def unproven_due(self, limit: int, now: float, wanted: Callable[[str], bool]) -> list[ModuleVersion]:
         """Return up to `limit` module versions whose `.mod` or zip is due for an attempt to get its proof.
@@ -252,7 +252,7 @@ class FileRows:
             due: dict[ModuleVersion, None] = {}
             # Use two queries, so that neither scans the postponed rows in between.
             until_now = connection.execute(f"{sql} <= ? ORDER BY proof_next", (now,))
-            too_far = connection.execute(f"{sql} > ?", (now + LONGEST_WAIT,))  # The clock was set back.
+            too_far = connection.execute(f"{sql} > ?", (now + MAX_PROOF_DELAY,))  # The clock was set back.
             for path, version in itertools.chain(until_now, too_far):
                 with decoding():
                     module = ModuleVersion(path, version)
@@ -279,7 +279,7 @@ class FileRows:
         )
         return dict(rows)
 
-    def read_long_ago(self, limit: int, before: float, after: float) -> list[StoredFile]:
+    def due_for_scrub(self, limit: int, before: float, after: float) -> list[StoredFile]:
         """Return up to `limit` stored files that were last read in full before the Unix time `before`.
 
         If there are none, return those last read after `after`, which exist if the clock was set back.
@@ -287,7 +287,7 @@ class FileRows:
         long_ago = self.select("place = 0 AND last_read < ? ORDER BY last_read LIMIT ?", (before, limit))
         return long_ago or self.select("place = 0 AND last_read > ? ORDER BY last_read LIMIT ?", (after, limit))
 
-    def was_read(self, key: FileKey, at: float) -> None:
+    def record_read(self, key: FileKey, at: float) -> None:
         """Record that the stored file was read in full at the Unix time `at`."""
         values = (at, key.module.path, key.module.version, key.kind.value)
         sql = f"UPDATE files SET last_read = ?{_WHERE_KEY} AND place = 0"  # noqa: S608 (constants only)
@@ -303,18 +303,18 @@ class FileRows:
         sql = f"UPDATE files SET last_requested = ?{_WHERE_KEY} AND place = 0"  # noqa: S608 (constants only)
         self._database.write(lambda connection: connection.executemany(sql, values))
 
-    def zips(self, after: FileKey | None, limit: int) -> list[HeldZip]:
+    def zips(self, after: FileKey | None, limit: int) -> list[StoredZip]:
         """Return up to `limit` verified zips in the store that may be evicted, in key order after `after`."""
         last = (after.module.path, after.module.version) if after else ("", "")
         sql = f"{_ZIPS} AND (path, version) > (?, ?) ORDER BY path, version LIMIT ?"
-        return self._database.read_as(_held_zip, sql, (*last, limit))
+        return self._database.read_as(_decode_zip, sql, (*last, limit))
 
-    def zip(self, key: FileKey) -> HeldZip | None:
+    def zip(self, key: FileKey) -> StoredZip | None:
         """Return the zip `key` if it is in the store and may be evicted, or None."""
         sql = f"{_ZIPS} AND path = ? AND version = ?"
-        return next(iter(self._database.read_as(_held_zip, sql, (key.module.path, key.module.version))), None)
+        return next(iter(self._database.read_as(_decode_zip, sql, (key.module.path, key.module.version))), None)
 
-    def _stored(self, row: Row, key: FileKey | None = None) -> StoredFile:
+    def _decode_row(self, row: Row, key: FileKey | None = None) -> StoredFile:
         named = _checked_columns(row)
         with decoding():
             key = key or FileKey(ModuleVersion(named["path"], named["version"]), FileKind(named["kind"]))
@@ -324,12 +324,12 @@ class FileRows:
 def _checked_columns(row: Row) -> dict[str, Any]:
     """Return the values of a whole row by column name. Raises CorruptIndex if its checksum does not match."""
     *values, seal = row
-    if seal_of(*values) != seal:
-        raise Damaged("corrupt row in table files")
+    if row_checksum(*values) != seal:
+        raise CorruptIndex("corrupt row in table files")
     return dict(zip(FILE_COLUMNS, values, strict=True))
 
 
-def _held_zip(row: Row) -> HeldZip:
+def _decode_zip(row: Row) -> StoredZip:
     path, version, size, sha256, used, is_cached, kind = row
     key = FileKey(ModuleVersion(path, version), FileKind.ZIP)
-    return HeldZip(key, size, sha256, used, bool(is_cached), kind == SourceKind.VCS)
+    return StoredZip(key, size, sha256, used, bool(is_cached), kind == SourceKind.VCS)

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.errors import P2pmodsError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.datadir.layout import VERSIONS, Layout, parse_names
+from p2pmods.store.datadir.layout import VERSIONS_DIR, Layout, parse_names
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.files_table import put_row
 from p2pmods.store.index.side_tables import Mark, WithdrawnState, put_alarm, put_mark, put_refusal
-from p2pmods.store.types import Alarm, RefusedBytes, StoredFile
+from p2pmods.store.types import Alarm, RefusedFile, StoredFile
 from p2pmods.trust.evidence import Source, SourceKind, evidence_from_json, source_from_json
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ _STATES: Final = {event: state for state, lifted in LIFT_EVENTS.items() for even
 
 def rebuild(connection: sqlite3.Connection, layout: Layout, now: float, limits: StoreLimits) -> None:
     """Fill the empty tables of a new index. Raises sqlite3.Error, or OSError if the log cannot be read."""
-    replay = _replayed(layout)
+    replay = _replay_log(layout)
     for key, _ in walk(layout.modules):
         stored = replay.files.get(key) or unknown_file(layout, key, now)
         put_row(connection, stored)
@@ -50,19 +50,19 @@ def rebuild(connection: sqlite3.Connection, layout: Layout, now: float, limits: 
     for alarm in replay.alarms.values():
         put_alarm(connection, alarm)
     for refusal in dict.fromkeys(replay.refusals):  # A rotated log may contain duplicates.
-        put_refusal(connection, refusal, limits.refusals)
+        put_refusal(connection, refusal, limits.max_refusals)
 
 
 def marks_in_log(layout: Layout) -> list[Mark]:
     """Return the marks that are in effect at the end of the audit log. Raises OSError."""
-    return list(_replayed(layout).marks.values())
+    return list(_replay_log(layout).marks.values())
 
 
-def _replayed(layout: Layout) -> Replay:
-    replay = Replay(layout)
+def _replay_log(layout: Layout) -> AuditReplay:
+    replay = AuditReplay(layout)
     for entry in read_audit(layout.audit):
         try:
-            replay.take(entry)
+            replay.apply(entry)
         except (KeyError, TypeError, ValueError, AttributeError, P2pmodsError):
             continue  # Skip a malformed entry.
     return replay
@@ -83,14 +83,14 @@ def walk(modules: Path) -> Iterator[tuple[FileKey, str]]:
     for directory, subdirectories, names in os.walk(root):
         subdirectories[:] = [name for name in subdirectories if name != "sumdb" or directory != root]
         parent, _, last = directory.rpartition(os.sep)
-        if last != VERSIONS:
+        if last != VERSIONS_DIR:
             continue
         subdirectories.clear()
         for key, name in parse_names(parent[len(root) + 1 :].replace(os.sep, "/"), names):
             yield key, f"{directory}{os.sep}{name}"
 
 
-class Replay:
+class AuditReplay:
     """The files, marks, alarms and refusals that result from replaying the audit log."""
 
     def __init__(self, layout: Layout) -> None:
@@ -98,33 +98,33 @@ class Replay:
         self.files: dict[FileKey, StoredFile] = {}
         self.marks: dict[tuple[ModuleVersion, WithdrawnState], Mark] = {}
         self.alarms: dict[str, Alarm] = {}
-        self.refusals: list[RefusedBytes] = []
+        self.refusals: list[RefusedFile] = []
 
-    def take(self, entry: dict[str, Any]) -> None:
+    def apply(self, entry: dict[str, Any]) -> None:
         """Apply one entry of the log.
 
         A malformed entry raises KeyError, TypeError, ValueError, AttributeError or P2pmodsError.
         """
         event, at = entry["event"], float(entry["at"])
         if event in ("alarm", "acknowledged"):
-            self._take_alarm(entry, at)
+            self._apply_alarm(entry, at)
             return
         module = ModuleVersion(entry["path"], entry["version"])
         if event in _STATES:
-            self._take_mark(event, Mark(module, _STATES[event], str(entry["kind"]), str(entry["reason"]), at))
+            self._apply_mark(event, Mark(module, _STATES[event], str(entry["kind"]), str(entry["reason"]), at))
             return
         key = FileKey(module, FileKind(entry["kind"]))
         match event:
             case "entered":
-                self.files[key] = StoredFile.from_facts(key, entry, self._layout)
+                self.files[key] = StoredFile.from_json(key, entry, self._layout)
             case "evidence" if key in self.files and self.files[key].sha256 == entry["sha256"]:
                 self.files[key] = replace(self.files[key], evidence=tuple(map(evidence_from_json, entry["evidence"])))
             case "quarantined" | "evicted":
                 self.files.pop(key, None)
             case "refused":
-                self.refusals.append(RefusedBytes(key, source_from_json(entry["source"]), str(entry["reason"])))
+                self.refusals.append(RefusedFile(key, source_from_json(entry["source"]), str(entry["reason"])))
 
-    def _take_alarm(self, entry: dict[str, Any], at: float) -> None:
+    def _apply_alarm(self, entry: dict[str, Any], at: float) -> None:
         alarm_id = str(entry["id"])
         if entry["event"] == "acknowledged":
             self.alarms[alarm_id] = replace(self.alarms[alarm_id], acknowledged=True)
@@ -135,7 +135,7 @@ class Replay:
         name = str(evidence) if evidence is not None else before.evidence if before is not None else None
         self.alarms[alarm_id] = Alarm(alarm_id, since, str(entry["text"]), name, acknowledged=False)
 
-    def _take_mark(self, event: str, mark: Mark) -> None:
+    def _apply_mark(self, event: str, mark: Mark) -> None:
         if event == LIFT_EVENTS[mark.state]:
             self.marks.pop((mark.module, mark.state), None)
             return

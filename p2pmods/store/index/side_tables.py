@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.errors import Poisoned, Tombstoned, Withdrawn
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.index.database import PINNED, Damaged, Database, seal_of
-from p2pmods.store.types import Alarm, RefusedBytes
+from p2pmods.store.index.database import CREATE_PINNED_TABLE, CorruptIndex, Database, row_checksum
+from p2pmods.store.types import Alarm, RefusedFile
 from p2pmods.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class Mark:
 def put_mark(connection: sqlite3.Connection, mark: Mark) -> None:
     """Insert or replace `mark`. Call this inside a `Database.write` transaction."""
     values = (mark.module.path, mark.module.version, mark.state.value, mark.kind, mark.reason, float(mark.at))
-    connection.execute("INSERT OR REPLACE INTO marks VALUES (?, ?, ?, ?, ?, ?, ?)", (*values, seal_of(*values)))
+    connection.execute("INSERT OR REPLACE INTO marks VALUES (?, ?, ?, ?, ?, ?, ?)", (*values, row_checksum(*values)))
 
 
 class Marks:
@@ -68,43 +68,43 @@ class Marks:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._held: dict[ModuleVersion, dict[WithdrawnState, Mark]] = {}
+        self._marks: dict[ModuleVersion, dict[WithdrawnState, Mark]] = {}
         for mark in database.query(_read_marks):
-            self._held.setdefault(mark.module, {})[mark.state] = mark
+            self._marks.setdefault(mark.module, {})[mark.state] = mark
 
-    def check(self, subject: ModuleVersion | FileKey, *, is_anew: bool = False) -> None:
+    def check(self, subject: ModuleVersion | FileKey, *, is_republish: bool = False) -> None:
         """Raise Poisoned, Withdrawn or Tombstoned if `subject` must not be served, even from the module cache.
 
         `is_republish` ignores a tombstone, because the user may have removed the version in order to publish it
         again.
         """
-        marks = {mark.state: mark for mark in self.of(subject)}
+        marks = {mark.state: mark for mark in self.lookup(subject)}
         if mark := marks.get(WithdrawnState.POISONED):
             raise Poisoned(str(mark.module), mark.reason)
         if mark := marks.get(WithdrawnState.MALWARE) or marks.get(WithdrawnState.BLOCKED):
             raise Withdrawn(str(mark.module), mark.reason, is_malware=mark.state is WithdrawnState.MALWARE)
-        if (mark := marks.get(WithdrawnState.REMOVED)) and not is_anew:
+        if (mark := marks.get(WithdrawnState.REMOVED)) and not is_republish:
             raise Tombstoned(str(mark.module), mark.at)
 
-    def of(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
+    def lookup(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
         """Return all marks on a version, or the marks that apply to one of its files."""
         if isinstance(subject, ModuleVersion):
-            return tuple(self._held.get(subject, {}).values())
-        marks = self.of(subject.module)
+            return tuple(self._marks.get(subject, {}).values())
+        marks = self.lookup(subject.module)
         return marks and tuple(mark for mark in marks if subject.kind in mark.state.kinds)
 
     def all(self) -> list[Mark]:
         """Return every mark that is in effect."""
-        return [mark for marks in self._held.copy().values() for mark in marks.copy().values()]
+        return [mark for marks in self._marks.copy().values() for mark in marks.copy().values()]
 
     def add(self, mark: Mark) -> None:
         """Add a mark. If saving it raises StoreError, it still stays in effect until this process exits."""
-        self._held.setdefault(mark.module, {})[mark.state] = mark
+        self._marks.setdefault(mark.module, {})[mark.state] = mark
         self._database.write(lambda connection: put_mark(connection, mark))
 
     def lift(self, module: ModuleVersion, state: WithdrawnState) -> bool:
         """Remove a mark. Return False if there was none. Raises StoreError."""
-        if state not in self._held.get(module, {}):
+        if state not in self._marks.get(module, {}):
             return False
         self._database.write(
             lambda connection: connection.execute(
@@ -112,28 +112,28 @@ class Marks:
                 (module.path, module.version, state.value),
             )
         )
-        del self._held[module][state]
+        del self._marks[module][state]
         return True
 
 
 def _read_marks(connection: sqlite3.Connection) -> list[Mark]:
     marks = []
     for *values, seal in connection.execute("SELECT * FROM marks"):
-        if seal_of(*values) != seal:
-            raise Damaged("corrupt row in table marks")
+        if row_checksum(*values) != seal:
+            raise CorruptIndex("corrupt row in table marks")
         path, version, state, kind, reason, at = values
         marks.append(Mark(ModuleVersion(path, version), WithdrawnState(state), kind, reason, at))
     return marks
 
 
-def put_refusal(connection: sqlite3.Connection, refusal: RefusedBytes, most: int) -> None:
+def put_refusal(connection: sqlite3.Connection, refusal: RefusedFile, max_rows: int) -> None:
     """Insert `refusal` and keep only the newest `max_rows`. Call this inside a `Database.write` transaction."""
     module, source = refusal.key.module, refusal.source
     cursor = connection.execute(
         "INSERT INTO refusals (path, version, kind, source_kind, source_id, at, reason) VALUES (?, ?, ?, ?, ?, ?, ?)",
         (module.path, module.version, refusal.key.kind.value, *_source_columns(source), refusal.reason),
     )
-    connection.execute("DELETE FROM refusals WHERE id <= ?", ((cursor.lastrowid or 0) - most,))
+    connection.execute("DELETE FROM refusals WHERE id <= ?", ((cursor.lastrowid or 0) - max_rows,))
 
 
 def put_alarm(connection: sqlite3.Connection, alarm: Alarm) -> None:
@@ -149,7 +149,7 @@ def put_alarm(connection: sqlite3.Connection, alarm: Alarm) -> None:
     )
 
 
-class Notes:
+class SideTables:
     """The tables of refusals, sources of pinned files, and alarms.
 
     Every method raises StoreError if the index is unusable.
@@ -161,15 +161,15 @@ class Notes:
         self._alarms: tuple[Alarm, ...] | None = None  # cached copy; no other process writes the table
         self._alarms_written = 0
 
-    def add_refusal(self, refusal: RefusedBytes) -> None:
-        self._database.write(lambda connection: put_refusal(connection, refusal, self._limits.refusals))
+    def add_refusal(self, refusal: RefusedFile) -> None:
+        self._database.write(lambda connection: put_refusal(connection, refusal, self._limits.max_refusals))
 
-    def refusals(self, module: ModuleVersion) -> list[RefusedBytes]:
+    def refusals(self, module: ModuleVersion) -> list[RefusedFile]:
         """Return the refused files of `module`, oldest first."""
         sql = f"{_REFUSALS} WHERE path = ? AND version = ? ORDER BY id"
         return self._database.read_as(_refusal, sql, (module.path, module.version))
 
-    def all_refusals(self) -> list[RefusedBytes]:
+    def all_refusals(self) -> list[RefusedFile]:
         """Return all retained refusals, oldest first."""
         return self._database.read_as(_refusal, f"{_REFUSALS} ORDER BY id")
 
@@ -178,9 +178,9 @@ class Notes:
         values = (key.module.path, key.module.version, key.kind.value, h1, source.id, source.at)
 
         def put(connection: sqlite3.Connection) -> None:
-            connection.execute(PINNED)
+            connection.execute(CREATE_PINNED_TABLE)
             added = connection.execute("INSERT OR REPLACE INTO pinned VALUES (?, ?, ?, ?, ?, ?)", values).lastrowid
-            connection.execute("DELETE FROM pinned WHERE rowid <= ?", ((added or 0) - self._limits.receipts,))
+            connection.execute("DELETE FROM pinned WHERE rowid <= ?", ((added or 0) - self._limits.max_receipts,))
 
         self._database.write(put)
 
@@ -190,7 +190,7 @@ class Notes:
             return []
         sql = "SELECT kind, h1, peer, at FROM pinned WHERE path = ? AND version = ?"
         return self._database.read_as(
-            lambda row: (FileKind(row[0]), row[1], _giver(*row[2:])), sql, (module.path, module.version)
+            lambda row: (FileKind(row[0]), row[1], _pinned_source(*row[2:])), sql, (module.path, module.version)
         )
 
     def all_pinned(self) -> list[tuple[FileKey, str]]:
@@ -230,7 +230,7 @@ class Notes:
         return cached
 
 
-def _giver(name: str, at: float) -> Source:
+def _pinned_source(name: str, at: float) -> Source:
     """Return the source of a pinned file, inferring its kind from `name`.
 
     The name is an upstream's URL, an imported directory, a description of version control, or a node ID, which has
@@ -248,6 +248,6 @@ def _key(path: str, version: str, kind: str) -> FileKey:
     return FileKey(ModuleVersion(path, version), FileKind(kind))
 
 
-def _refusal(row: Sequence[Any]) -> RefusedBytes:
+def _refusal(row: Sequence[Any]) -> RefusedFile:
     *name, source_kind, source_id, at, reason = row
-    return RefusedBytes(_key(*name), Source(SourceKind(source_kind), source_id, at), reason)
+    return RefusedFile(_key(*name), Source(SourceKind(source_kind), source_id, at), reason)

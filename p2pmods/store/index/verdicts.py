@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from p2pmods.errors import StoreError
-from p2pmods.store.index.database import VERDICTS
+from p2pmods.store.index.database import CREATE_VERDICTS_TABLE
 
 if TYPE_CHECKING:
     import sqlite3
@@ -37,11 +37,11 @@ class Verdicts:
         return (
             verdict is not None
             and verdict[0] == upstream
-            and 0 <= self._clock() - verdict[1] < self._limits.verdict_age
+            and 0 <= self._clock() - verdict[1] < self._limits.verdict_ttl
         )
 
     def record(self, module: ModuleVersion, upstream: str) -> None:
-        if len(self._unsaved) < self._limits.verdicts:
+        if len(self._unsaved) < self._limits.max_unsaved_verdicts:
             self._unsaved[module] = upstream, self._clock()
 
     def expire(self, module: ModuleVersion) -> None:
@@ -53,10 +53,10 @@ class Verdicts:
             return
 
         def write(connection: sqlite3.Connection) -> None:
-            connection.execute(VERDICTS)
+            connection.execute(CREATE_VERDICTS_TABLE)
             rows = [(module.path, module.version, *verdict) for module, verdict in unsaved.items()]
             connection.executemany("INSERT OR REPLACE INTO verdicts VALUES (?, ?, ?, ?)", rows)
-            connection.execute("DELETE FROM verdicts WHERE at < ?", (self._clock() - self._limits.verdict_age,))
+            connection.execute("DELETE FROM verdicts WHERE at < ?", (self._clock() - self._limits.verdict_ttl,))
 
         self._database.write(write)
         for module, verdict in unsaved.items():

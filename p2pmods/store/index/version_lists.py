@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.listing import latest
-from p2pmods.store.index.database import Damaged, Database, Row, seal_of
-from p2pmods.store.types import RememberedAnswer
+from p2pmods.store.index.database import CorruptIndex, Database, Row, row_checksum
+from p2pmods.store.types import SavedResponse
 from p2pmods.trust.evidence import Source, SourceKind
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 
-MAX_ANSWER: Final = 16 << 20  # bytes; the longest list on the public mirror is under 1 MiB
+MAX_RESPONSE_SIZE: Final = 16 << 20  # bytes; the longest list on the public mirror is under 1 MiB
 
 
 class UpstreamLists:
@@ -30,39 +30,39 @@ class UpstreamLists:
     the index is unusable.
     """
 
-    def __init__(self, database: Database, most: int) -> None:
-        self._most = most
+    def __init__(self, database: Database, max_responses: int) -> None:
+        self._max_responses = max_responses
         self._database = database
 
-    def remember(self, path: str, query: str, answer: RememberedAnswer) -> None:
+    def save_response(self, path: str, query: str, response: SavedResponse) -> None:
         """Save the response to `query` (such as "list", "@latest" or "main") for `path`, replacing any older one."""
-        if len(answer.body) > MAX_ANSWER:
-            raise StoreError(f"the response for {path} {query} is larger than {MAX_ANSWER} bytes")
-        source = answer.source
+        if len(response.body) > MAX_RESPONSE_SIZE:
+            raise StoreError(f"the response for {path} {query} is larger than {MAX_RESPONSE_SIZE} bytes")
+        source = response.source
         values = (path, query, source.kind.value, source.id, float(source.at))
-        seal = seal_of(*values, zlib.crc32(answer.body))
+        seal = row_checksum(*values, zlib.crc32(response.body))
 
         def write(connection: sqlite3.Connection) -> None:
             connection.execute(
                 "INSERT OR REPLACE INTO answers VALUES (?, ?, ?, ?, ?, ?, ?)",
-                (*values[:2], answer.body, *values[2:], seal),
+                (*values[:2], response.body, *values[2:], seal),
             )
             (count,) = connection.execute("SELECT COUNT(*) FROM answers").fetchone()
-            if count > self._most:
+            if count > self._max_responses:
                 connection.execute(
                     "DELETE FROM answers WHERE (path, query) IN"
                     " (SELECT path, query FROM answers ORDER BY at LIMIT ?)",
-                    (max(1, self._most // 10),),
+                    (max(1, self._max_responses // 10),),
                 )
 
         self._database.write(write)
 
-    def recall(self, path: str, query: str) -> RememberedAnswer | None:
-        def decode(row: Row) -> RememberedAnswer:
+    def load_response(self, path: str, query: str) -> SavedResponse | None:
+        def decode(row: Row) -> SavedResponse:
             body, kind, source_id, at, seal = row
-            if seal_of(path, query, kind, source_id, at, zlib.crc32(body)) != seal:
-                raise Damaged("corrupt row in table answers")
-            return RememberedAnswer(body, Source(SourceKind(kind), source_id, at))
+            if row_checksum(path, query, kind, source_id, at, zlib.crc32(body)) != seal:
+                raise CorruptIndex("corrupt row in table answers")
+            return SavedResponse(body, Source(SourceKind(kind), source_id, at))
 
         sql = "SELECT body, source_kind, source_id, at, seal FROM answers WHERE path = ? AND query = ?"
         return next(iter(self._database.read_as(decode, sql, (path, query))), None)
@@ -72,19 +72,19 @@ class UpstreamLists:
 
         def query(connection: sqlite3.Connection) -> str | None:
             row = connection.execute("SELECT version, seal FROM highest WHERE path = ?", (path,)).fetchone()
-            if row is not None and seal_of(path, row[0]) != row[1]:
-                raise Damaged("corrupt row in table highest")
+            if row is not None and row_checksum(path, row[0]) != row[1]:
+                raise CorruptIndex("corrupt row in table highest")
             return None if row is None else str(row[0])
 
         return self._database.query(query)
 
-    def saw(self, path: str, versions: Iterable[str]) -> bool:
+    def record_versions(self, path: str, versions: Iterable[str]) -> bool:
         """Record `versions`, which must be valid. Return whether the highest version changed."""
         known = self.highest(path)
         highest = latest([*versions, *([known] if known else [])])
         if highest is None or highest == known:
             return False
-        values = (path, highest, seal_of(path, highest))
+        values = (path, highest, row_checksum(path, highest))
         self._database.write(
             lambda connection: connection.execute("INSERT OR REPLACE INTO highest VALUES (?, ?, ?)", values)
         )

@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 
-from p2pmods.concurrency.race import ROUND_TRIP, Attempt, race
+from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, race
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
 T = TypeVar("T")
 
-_REMEMBERED: Final = 30.0  # seconds for which addresses are cached
+_ADDRESS_TTL: Final = 30.0  # seconds for which addresses are cached
 # Seconds without a reply after which a query or dial is repeated. The operating system's own retries back off further
 # each time.
-_AGAIN: Final = 2.0
+_REPEAT_INTERVAL: Final = 2.0
 _MAX_ADDRESSES: Final = 16
 _MAX_THREADS: Final = 100
 
@@ -30,11 +30,11 @@ _MAX_THREADS: Final = 100
 class _Resolution:
     """The cached result of resolving one name."""
 
-    asking: trio.Lock = field(default_factory=trio.Lock)
+    lock: trio.Lock = field(default_factory=trio.Lock)
     addresses: tuple[str, ...] = ()
-    until: float = -math.inf
+    expires_at: float = -math.inf
     failure: OSError | None = None
-    failed: float = -math.inf
+    failed_at: float = -math.inf
 
 
 class NameResolver:
@@ -51,17 +51,17 @@ class NameResolver:
         This has no timeout, so the caller must set one.
         """
         entry_state, started = self._names.setdefault(host, _Resolution()), trio.current_time()
-        async with entry_state.asking:
-            if entry_state.failure is not None and entry_state.failed > started:
+        async with entry_state.lock:
+            if entry_state.failure is not None and entry_state.failed_at > started:
                 raise entry_state.failure.with_traceback(None)
-            if trio.current_time() >= entry_state.until:
+            if trio.current_time() >= entry_state.expires_at:
                 try:
-                    found = await repeated(partial(_ask_resolver, host), close=lambda _: None)
+                    found = await call_hedged(partial(_query_resolver, host), close=lambda _: None)
                 except OSError as error:
-                    entry_state.failure, entry_state.failed = error, trio.current_time()
+                    entry_state.failure, entry_state.failed_at = error, trio.current_time()
                     raise
                 entry_state.addresses = interleaved([str(entry[4][0]) for entry in found])[:_MAX_ADDRESSES]
-                entry_state.until = trio.current_time() + _REMEMBERED
+                entry_state.expires_at = trio.current_time() + _ADDRESS_TTL
         return entry_state.addresses
 
 
@@ -74,33 +74,33 @@ class ResolverThreads(trio.abc.HostnameResolver):
     def __init__(self) -> None:
         self._threads = trio.CapacityLimiter(_MAX_THREADS)
 
-    async def getaddrinfo(self, *question: Any, **named: Any) -> Any:
+    async def getaddrinfo(self, *args: Any, **kwargs: Any) -> Any:
         """Run `socket.getaddrinfo` in a resolver thread."""
-        return await self._run(partial(socket.getaddrinfo, *question, **named))
+        return await self._run(partial(socket.getaddrinfo, *args, **kwargs))
 
-    async def getnameinfo(self, *question: Any, **named: Any) -> Any:
+    async def getnameinfo(self, *args: Any, **kwargs: Any) -> Any:
         """Run `socket.getnameinfo` in a resolver thread."""
-        return await self._run(partial(socket.getnameinfo, *question, **named))
+        return await self._run(partial(socket.getnameinfo, *args, **kwargs))
 
-    async def _run(self, ask: Callable[[], Any]) -> Any:
-        return await trio.to_thread.run_sync(ask, abandon_on_cancel=True, limiter=self._threads)
+    async def _run(self, call: Callable[[], Any]) -> Any:
+        return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._threads)
 
 
-def look_up_names_apart() -> None:
+def use_resolver_threads() -> None:
     """Install `ResolverThreads` for this trio run, unless it already has a custom resolver, as in tests."""
     previous = trio.socket.set_custom_hostname_resolver(ResolverThreads())
     if previous is not None:
         trio.socket.set_custom_hostname_resolver(previous)
 
 
-async def _ask_resolver(host: str) -> list[Any]:
+async def _query_resolver(host: str) -> list[Any]:
     """Return the result of getaddrinfo, and retry if it timed out. Raises OSError."""
     while True:
         started = trio.current_time()
         try:
             return await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
         except socket.gaierror as error:
-            timed_out = trio.current_time() - started > _AGAIN / 2
+            timed_out = trio.current_time() - started > _REPEAT_INTERVAL / 2
             if error.errno != socket.EAI_AGAIN or not timed_out:
                 raise
 
@@ -119,14 +119,14 @@ def interleaved(addresses: list[str]) -> tuple[str, ...]:
 
 async def dial(addresses: tuple[str, ...], port: int) -> trio.SocketStream:
     """Connect to the address that responds first. Raises the last OSError if none does."""
-    attempts = [Attempt(partial(trio.open_tcp_stream, address, port), ROUND_TRIP) for address in addresses]
+    attempts = [Attempt(partial(trio.open_tcp_stream, address, port), DEFAULT_HEAD_START) for address in addresses]
     close: Callable[[trio.SocketStream], None] = lambda stream: stream.socket.close()  # noqa: E731
-    return await repeated(partial(race, attempts, losing=OSError, close=close), close=close)
+    return await call_hedged(partial(race, attempts, recoverable=OSError, close=close), close=close)
 
 
-async def repeated(ask: Callable[[], Awaitable[T]], *, close: Callable[[T], None]) -> T:
+async def call_hedged(call: Callable[[], Awaitable[T]], *, close: Callable[[T], None]) -> T:
     """Start `call` again every two seconds until one of the calls finishes, and return or raise its outcome.
 
     This notices quickly when the network comes back. `close` is called with the results of the other calls.
     """
-    return await race(itertools.repeat(Attempt(ask, _AGAIN)), close=close)
+    return await race(itertools.repeat(Attempt(call, _REPEAT_INTERVAL)), close=close)

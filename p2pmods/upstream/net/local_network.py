@@ -5,8 +5,8 @@ from __future__ import annotations
 import ipaddress
 from typing import Final
 
-_TRANSLATED: Final = ipaddress.IPv6Network("64:ff9b::/96")  # RFC 6052: the last 32 bits are an IPv4 address
-_FAKE: Final = ipaddress.IPv4Network("198.18.0.0/15")
+_NAT64_PREFIX: Final = ipaddress.IPv6Network("64:ff9b::/96")  # RFC 6052: the last 32 bits are an IPv4 address
+_FAKE_IP_RANGE: Final = ipaddress.IPv4Network("198.18.0.0/15")
 
 
 def is_fake_address(text: str) -> bool:
@@ -16,17 +16,17 @@ def is_fake_address(text: str) -> bool:
     benchmarking range (RFC 2544), which no real host has.
     """
     try:
-        return ipaddress.ip_address(text) in _FAKE
+        return ipaddress.ip_address(text) in _FAKE_IP_RANGE
     except ValueError:
         return False
 
 
-def is_inside_name(host: str) -> bool:
+def is_internal_name(host: str) -> bool:
     """Return whether `host` always refers to this machine or this network, whatever it resolves to."""
     return host == "localhost" or host.endswith((".localhost", ".local", ".internal"))
 
 
-def is_for_this_machine(text: str) -> bool:
+def is_machine_local_address(text: str) -> bool:
     """Return whether the address `text` is meaningful only on this machine, and not even to others on the LAN."""
     try:
         address = ipaddress.ip_address(text)
@@ -36,13 +36,13 @@ def is_for_this_machine(text: str) -> bool:
     return address.is_loopback or address.is_unspecified or address.is_link_local or is_fake_address(str(address))
 
 
-def is_inside_address(text: str) -> bool:
+def is_internal_address(text: str) -> bool:
     """Return whether `text` is an address (not a name) that is reachable only from this machine or network."""
     try:
         address = ipaddress.ip_address(text.strip("[]"))
     except ValueError:
         return False
     if isinstance(address, ipaddress.IPv6Address):
-        translated = ipaddress.IPv4Address(int(address) & 0xFFFFFFFF) if address in _TRANSLATED else None
+        translated = ipaddress.IPv4Address(int(address) & 0xFFFFFFFF) if address in _NAT64_PREFIX else None
         address = translated or address.ipv4_mapped or address.sixtofour or address
     return not address.is_global or address.is_multicast

@@ -23,17 +23,17 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.concurrency.request_context import haste, is_command_offline
+from p2pmods.concurrency.request_context import fail_fast_timeout, is_command_offline
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
 
-LEFT_ALONE: Final = 5.0  # seconds without requests to a host after a failure; long enough for two probes
+RETRY_HOLDOFF: Final = 5.0  # seconds without requests to a host after a failure; long enough for two probes
 # seconds for which a captive portal is assumed after its page was seen, unless a file arrives
-PORTAL_FOR: Final = 300.0
-WANTED_FOR: Final = 120.0  # seconds after a failed request during which its host is probed
-SPEAKS_FOR: Final = 5.0  # seconds for which a host's response shows that the network is up
-TRIAL: Final = 10.0  # seconds after which a new attempt may start if the previous one never reports a result
+CAPTIVE_PORTAL_TTL: Final = 300.0
+PROBE_DURATION: Final = 120.0  # seconds after a failed request during which its host is probed
+ONLINE_EVIDENCE_TTL: Final = 5.0  # seconds for which a host's response shows that the network is up
+TRIAL_TIMEOUT: Final = 10.0  # seconds after which a new attempt may start if the previous one never reports a result
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,29 +47,29 @@ class Outage:
     """
 
     since: float
-    tried: float
-    until: float | None = None
+    last_attempt_at: float
+    blocked_until: float | None = None
     waited: float = 0.0
 
 
-class OfflineState:
+class HostReachability:
     """The circuit breakers of all upstream hosts, keyed by `host:port`."""
 
     def __init__(self, *, forced: bool = False) -> None:
         self._forced = forced
         self._outages: dict[str, Outage] = {}
-        self._answered: dict[str, float] = {}  # when each host last responded to a request
-        self._heard: dict[str, float] = {}  # when each host last responded or accepted a connection
-        self._attempts: dict[str, list[float]] = {}  # start times of the connection attempts in progress
-        self._slowest = 0.0  # the longest time in seconds that a step of connecting has taken on this network
-        self._portal_at = -math.inf
-        self._wanted: dict[str, float] = {}
-        self._probed: dict[str, float] = {}
-        self.on_lost: Callable[[], None] = lambda: None  # called when the node goes offline
-        self.on_back: Callable[[], None] = lambda: None  # called when a host responds after the node was offline
+        self._last_response_at: dict[str, float] = {}  # when each host last responded to a request
+        self._last_contact_at: dict[str, float] = {}  # when each host last responded or accepted a connection
+        self._connecting_since: dict[str, list[float]] = {}  # start times of the connection attempts in progress
+        self._slowest_step = 0.0  # the longest time in seconds that a step of connecting has taken on this network
+        self._portal_seen_at = -math.inf
+        self._last_request_at: dict[str, float] = {}
+        self._last_probe_at: dict[str, float] = {}
+        self.on_offline: Callable[[], None] = lambda: None  # called when the node goes offline
+        self.on_online: Callable[[], None] = lambda: None  # called when a host responds after the node was offline
 
     @property
-    def forced(self) -> bool:
+    def is_forced_offline(self) -> bool:
         """Whether the node, or the command that the calling task serves, is in offline mode."""
         return self._forced or is_command_offline()
 
@@ -79,71 +79,77 @@ class OfflineState:
         return f"{'the node' if self._forced else 'this command'} is in offline mode"
 
     @property
-    def offline(self) -> bool:
+    def is_offline(self) -> bool:
         """Whether offline mode is on, or a host is in an outage and no other host has responded recently."""
-        return self.forced or self._is_lost
+        return self.is_forced_offline or self._is_network_down
 
     @property
-    def _is_lost(self) -> bool:
+    def _is_network_down(self) -> bool:
         if not self._outages:
             return False
         newest = max(outage.since for outage in self._outages.values())
-        others = [at for host, at in self._heard.items() if host not in self._outages]
-        return max(others, default=-math.inf) <= newest - SPEAKS_FOR
+        others = [at for host, at in self._last_contact_at.items() if host not in self._outages]
+        return max(others, default=-math.inf) <= newest - ONLINE_EVIDENCE_TTL
 
     @property
     def is_untried(self) -> bool:
         """Whether no upstream host has been contacted yet."""
-        return not self._outages and not self._heard
+        return not self._outages and not self._last_contact_at
 
-    def wait(self, host: str, *, now: float) -> float:
+    def begin_attempt(self, host: str, *, now: float) -> float:
         """Return the seconds until `host` may be tried again, or 0.0 if the caller may send a request now.
 
         After 0.0, the caller must report the result with `failed` or `succeeded`.
         """
-        delay, outage = self.left(host, now=now), self._outages.get(host)
-        if not delay and outage is not None and (outage.until is not None or now >= outage.tried + TRIAL):
+        delay, outage = self.retry_delay(host, now=now), self._outages.get(host)
+        if (
+            not delay
+            and outage is not None
+            and (outage.blocked_until is not None or now >= outage.last_attempt_at + TRIAL_TIMEOUT)
+        ):
             self._outages[host] = Outage(outage.since, now)
         return delay
 
-    def left(self, host: str, *, now: float) -> float:
+    def retry_delay(self, host: str, *, now: float) -> float:
         """Return the same delay as `begin_attempt`, but without starting an attempt."""
-        self._wanted[host] = now
+        self._last_request_at[host] = now
         outage = self._outages.get(host)
         if outage is None:
             return 0.0
-        if outage.until is not None:
-            return max(outage.until - now, 0.0)
-        return max(outage.tried + TRIAL - now, 0.0) if haste() <= outage.waited else 0.0
+        if outage.blocked_until is not None:
+            return max(outage.blocked_until - now, 0.0)
+        return max(outage.last_attempt_at + TRIAL_TIMEOUT - now, 0.0) if fail_fast_timeout() <= outage.waited else 0.0
 
-    def is_out(self, host: str) -> bool:
+    def is_in_outage(self, host: str) -> bool:
         """Return whether `host` is in an outage. Unlike `begin_attempt`, this changes no state."""
         return host in self._outages
 
     @contextmanager
     def connecting(self, host: str, *, now: float) -> Iterator[None]:
         """Record that a connection to `host` is being opened while this block runs."""
-        attempts = self._attempts.setdefault(host, [])
+        attempts = self._connecting_since.setdefault(host, [])
         attempts.append(now)
         try:
             yield
         finally:
             attempts.remove(now)
 
-    def unanswered_since(self, host: str, *, now: float) -> float:
+    def waiting_since(self, host: str, *, now: float) -> float:
         """Return the start time of the oldest attempt that is still waiting for `host`, or `now` if there is none."""
         outage = self._outages.get(host)
-        trial_start = [outage.tried] if outage is not None and outage.until is None else []
-        last_contact = self._heard.get(host, -math.inf)
-        return min((at for at in (*self._attempts.get(host, ()), *trial_start) if at >= last_contact), default=now)
+        trial_start = [outage.last_attempt_at] if outage is not None and outage.blocked_until is None else []
+        last_contact = self._last_contact_at.get(host, -math.inf)
+        return min(
+            (at for at in (*self._connecting_since.get(host, ()), *trial_start) if at >= last_contact), default=now
+        )
 
-    def patience(self, usual: float) -> float:
+    def unresponsive_timeout(self, default: float) -> float:
         """Return the seconds without a reply after which a host is unresponsive: `default`, or more on a slow
         network.
         """
-        return max(usual, min(2 * self._slowest, TRIAL / 2))
+        return max(default, min(2 * self._slowest_step, TRIAL_TIMEOUT / 2))
 
-    def silent(self, host: str, *, started: float, waited: float = 0.0) -> None:
+    def mark_unresponsive(self, host: str, *, started: float, waited: float = 0.0) -> None:
         """Record that the connection attempt that began at `started` has had no reply yet.
 
         `waited` is the timeout after which the attempt gave up, or zero if it continues.
@@ -151,41 +157,41 @@ class OfflineState:
         outage = self._outages.get(host)
         if outage is not None:
             self._outages[host] = replace(outage, waited=max(outage.waited, waited))
-        elif self._answered.get(host, -math.inf) <= started:
-            self._set_out(host, Outage(started, started, waited=waited))
+        elif self._last_response_at.get(host, -math.inf) <= started:
+            self._set_outage(host, Outage(started, started, waited=waited))
 
-    def heard(self, host: str, *, after: float, now: float) -> None:
+    def connected(self, host: str, *, elapsed: float, now: float) -> None:
         """Record that `host` accepted a connection after `elapsed` seconds. It may still fail to answer requests."""
-        self._slowest = max(self._slowest, after)
-        self._heard[host] = now
+        self._slowest_step = max(self._slowest_step, elapsed)
+        self._last_contact_at[host] = now
         outage = self._outages.get(host)
-        if outage is not None and outage.until is None:
+        if outage is not None and outage.blocked_until is None:
             del self._outages[host]
 
     def failed(self, host: str, *, started: float, now: float) -> None:
         """Record that a request that began at `started` could not reach `host`. Concurrent failures count as one."""
-        if self._answered.get(host, -math.inf) > started:
+        if self._last_response_at.get(host, -math.inf) > started:
             return  # another request succeeded after this one began
         outage = self._outages.get(host)
-        if outage is None or outage.until is None or started >= outage.tried:
+        if outage is None or outage.blocked_until is None or started >= outage.last_attempt_at:
             since = started if outage is None else outage.since
-            self._set_out(host, Outage(since, started, now + LEFT_ALONE))
+            self._set_outage(host, Outage(since, started, now + RETRY_HOLDOFF))
 
-    def _set_out(self, host: str, outage: Outage) -> None:
-        was_down = self._is_lost
+    def _set_outage(self, host: str, outage: Outage) -> None:
+        was_down = self._is_network_down
         self._outages[host] = outage
-        if self._is_lost and not was_down:
-            self.on_lost()
+        if self._is_network_down and not was_down:
+            self.on_offline()
 
     def succeeded(self, host: str, *, now: float) -> None:
         """Record a response from `host`. If the node was offline, this ends the outages of all hosts."""
-        was_down = self._is_lost
+        was_down = self._is_network_down
         if was_down and host in self._outages:
             self._outages.clear()
         self._outages.pop(host, None)
-        self._answered[host] = self._heard[host] = now
+        self._last_response_at[host] = self._last_contact_at[host] = now
         if was_down:
-            self.on_back()
+            self.on_online()
 
     def next_to_probe(self, known: Collection[str], *, now: float) -> str | None:
         """Return the least recently probed host in `known` that is in an outage and has had a recent request.
@@ -194,31 +200,31 @@ class OfflineState:
         network is up. Returns None if there is no candidate, or behind a captive portal. The caller must report the
         result with `succeeded` or `failed`.
         """
-        if self.forced or self.is_captive(now=now):
+        if self.is_forced_offline or self.is_captive(now=now):
             return None
         in_outage = [host for host in known if host in self._outages]
-        candidates = [host for host in in_outage if now - self._wanted.get(host, -math.inf) < WANTED_FOR]
-        if candidates and self._is_lost:
-            candidates += [host for host in known if host in self._heard and host not in self._outages]
-        host = min(candidates, key=lambda candidate: self._probed.get(candidate, -math.inf), default=None)
+        candidates = [host for host in in_outage if now - self._last_request_at.get(host, -math.inf) < PROBE_DURATION]
+        if candidates and self._is_network_down:
+            candidates += [host for host in known if host in self._last_contact_at and host not in self._outages]
+        host = min(candidates, key=lambda candidate: self._last_probe_at.get(candidate, -math.inf), default=None)
         if host is not None:
-            self._probed[host] = now
+            self._last_probe_at[host] = now
         return host
 
-    def met_portal(self, *, now: float) -> None:
+    def saw_captive_portal(self, *, now: float) -> None:
         """Record that a response was a captive portal's login page instead of a file."""
-        self._portal_at = now
+        self._portal_seen_at = now
 
-    def delivered(self) -> None:
+    def file_received(self) -> None:
         """Record that a file has arrived, which shows that there is no captive portal."""
-        self._portal_at = -math.inf
+        self._portal_seen_at = -math.inf
 
     def is_captive(self, *, now: float) -> bool:
         """Return whether a login page was seen in the last CAPTIVE_PORTAL_TTL seconds, and no file since."""
-        return now - self._portal_at < PORTAL_FOR
+        return now - self._portal_seen_at < CAPTIVE_PORTAL_TTL
 
     def network_changed(self) -> None:
         """End every outage and forget the captive portal. Call this when a network interface or address changes."""
-        self._portal_at = -math.inf
-        self._slowest = 0.0
+        self._portal_seen_at = -math.inf
+        self._slowest_step = 0.0
         self._outages.clear()

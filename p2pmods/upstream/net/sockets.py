@@ -13,12 +13,12 @@ from typing import Final, Protocol
 
 import trio
 
-from p2pmods.errors import words
+from p2pmods.errors import describe_error
 from p2pmods.protocol.wire.tls import TlsMachine
 
 READ_SIZE: Final = 256 << 10
-DEAD: Final = 10  # seconds without a TCP acknowledgment after which a connection is dropped
-_PROBED: Final = 3  # seconds between keepalive probes on an idle connection
+TCP_DEAD_TIMEOUT: Final = 10  # seconds without a TCP acknowledgment after which a connection is dropped
+_KEEPALIVE_INTERVAL: Final = 3  # seconds between keepalive probes on an idle connection
 _TRIO_CONNECT_ERROR: Final = re.compile(r"Error connecting to \('([^']*)', (\d+)[^)]*\): (.+)")
 
 
@@ -26,7 +26,7 @@ class ConnectFailed(Exception):
     """The connection could not be established, because of TCP, TLS or a web proxy."""
 
 
-class BrokeOff(Exception):
+class ConnectionLost(Exception):
     """The connection closed too early, or the other end violated the protocol."""
 
 
@@ -69,12 +69,12 @@ class TcpStream:
         try:
             count = self._sock.recv_into(self._buffer)
         except BlockingIOError:
-            count = await self._receive_later()
+            count = await self._wait_and_receive()
         else:
             await trio.lowlevel.cancel_shielded_checkpoint()  # a fast sender must not starve other tasks
         return self._buffer[:count]
 
-    async def _receive_later(self) -> int:
+    async def _wait_and_receive(self) -> int:
         while True:
             await trio.lowlevel.wait_readable(self._sock)
             try:
@@ -157,15 +157,15 @@ class TlsStream:
         self._stream.close()
 
 
-def cause(error: BaseException) -> str:
+def root_cause_message(error: BaseException) -> str:
     """Return the message of the operating system or OpenSSL error that is the root cause of `error`."""
     while error.__cause__ is not None:
         error = error.__cause__
     if isinstance(error, BaseExceptionGroup):
-        return cause(error.exceptions[0])
+        return root_cause_message(error.exceptions[0])
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"TLS certificate verification failed: {getattr(error, 'verify_message', error)}"
-    text = words(TimeoutError() if isinstance(error, trio.TooSlowError) else error)
+    text = describe_error(TimeoutError() if isinstance(error, trio.TooSlowError) else error)
     if match := _TRIO_CONNECT_ERROR.fullmatch(text):  # trio prints the address as a Python tuple
         host, port, reason = match.groups()
         return f"cannot connect to {f'[{host}]' if ':' in host else host}:{port}: {reason.lower()}"
@@ -178,7 +178,12 @@ def _enable_keepalive(sock: socket.socket) -> None:
     A read timeout cannot do this, because a live server may take minutes to respond.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    options = {"TCP_KEEPIDLE": DEAD, "TCP_KEEPINTVL": _PROBED, "TCP_KEEPCNT": 3, "TCP_USER_TIMEOUT": DEAD * 1000}
+    options = {
+        "TCP_KEEPIDLE": TCP_DEAD_TIMEOUT,
+        "TCP_KEEPINTVL": _KEEPALIVE_INTERVAL,
+        "TCP_KEEPCNT": 3,
+        "TCP_USER_TIMEOUT": TCP_DEAD_TIMEOUT * 1000,
+    }
     for name, value in options.items():
         if hasattr(socket, name):
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)

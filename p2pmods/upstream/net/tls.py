@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Final
 import truststore
 
 from p2pmods.gocmd.env import go_release
-from p2pmods.protocol.wire.tls import refuse_cuts
-from p2pmods.system.files import reading
+from p2pmods.protocol.wire.tls import reject_truncation
+from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-MAX_BUNDLE: Final = 16 << 20  # bytes read from one file; a typical system bundle has about 220 kB
+MAX_BUNDLE_SIZE: Final = 16 << 20  # bytes read from one file; a typical system bundle has about 220 kB
 
 # The first Go release that reads SSL_CERT_FILE and SSL_CERT_DIR on macOS and Windows too.
-_NAMED_EVERYWHERE: Final = (1, 27)
+_FIRST_GO_WITH_CERT_ENV: Final = (1, 27)
 
 # Like loadSystemRoots in crypto/x509, use the first of these files that can be read, and all the directories.
 _SYSTEM_FILES: Final = (
@@ -44,7 +44,7 @@ _CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CER
 
 def client_context(environ: Mapping[str, str], alpn: Sequence[str]) -> ssl.SSLContext:
     """Return a context that verifies servers. Raises OSError if certificates exist but none can be read."""
-    locations = named_roots(environ)
+    locations = cert_locations(environ)
     context: ssl.SSLContext
     if sys.platform in ("win32", "darwin") and not any(locations):
         context = truststore.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -53,8 +53,8 @@ def client_context(environ: Mapping[str, str], alpn: Sequence[str]) -> ssl.SSLCo
         context.hostname_checks_common_name = False
         # As in Go, every certificate in the pool is a trust anchor.
         context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
-        _trust(context, _read_roots(*locations))
-    refuse_cuts(context)
+        _load_roots(context, _read_roots(*locations))
+    reject_truncation(context)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(_CIPHERS)
     context.options |= _OP_LEGACY_SERVER_CONNECT
@@ -62,10 +62,10 @@ def client_context(environ: Mapping[str, str], alpn: Sequence[str]) -> ssl.SSLCo
     return context
 
 
-def named_roots(environ: Mapping[str, str], platform: str = sys.platform) -> tuple[str, str]:
+def cert_locations(environ: Mapping[str, str], platform: str = sys.platform) -> tuple[str, str]:
     """Return SSL_CERT_FILE and SSL_CERT_DIR, or empty strings if the installed `go` command ignores them."""
     locations = environ.get("SSL_CERT_FILE", ""), environ.get("SSL_CERT_DIR", "")
-    if any(locations) and platform in ("win32", "darwin") and go_release(environ) < _NAMED_EVERYWHERE:
+    if any(locations) and platform in ("win32", "darwin") and go_release(environ) < _FIRST_GO_WITH_CERT_ENV:
         return "", ""
     return locations
 
@@ -84,7 +84,7 @@ def _read_roots(file: str, directories: str) -> list[bytes]:
             failure = failure or error
     for name in directories.split(os.pathsep) if directories else _SYSTEM_DIRECTORIES:
         try:
-            entries = sorted(path for path in Path(name).iterdir() if not _is_second_name(path))  # as in Go
+            entries = sorted(path for path in Path(name).iterdir() if not _is_same_dir_symlink(path))  # as in Go
         except FileNotFoundError:
             continue
         except OSError as error:
@@ -100,7 +100,7 @@ def _read_roots(file: str, directories: str) -> list[bytes]:
     return list(found)
 
 
-def _is_second_name(path: Path) -> bool:
+def _is_same_dir_symlink(path: Path) -> bool:
     """Return whether `path` is a symbolic link within its directory. Many systems have one for each certificate."""
     try:
         return path.is_symlink() and path.readlink().parent == Path()
@@ -111,11 +111,11 @@ def _is_second_name(path: Path) -> bool:
 def _read_certificates(path: Path) -> dict[bytes, None]:
     if path.exists() and not path.is_file():  # opening a pipe would block
         raise IsADirectoryError(f"{path} is not a regular file")
-    with reading(path) as file:
-        return dict.fromkeys(_CERTIFICATE.findall(file.read(MAX_BUNDLE)))
+    with open_for_reading(path) as file:
+        return dict.fromkeys(_CERTIFICATE.findall(file.read(MAX_BUNDLE_SIZE)))
 
 
-def _trust(context: ssl.SSLContext, roots: Sequence[bytes]) -> None:
+def _load_roots(context: ssl.SSLContext, roots: Sequence[bytes]) -> None:
     """Load all certificates at once. If that fails, load them one by one and skip the invalid ones."""
     try:
         if roots:
@@ -123,4 +123,4 @@ def _trust(context: ssl.SSLContext, roots: Sequence[bytes]) -> None:
     except (ssl.SSLError, ValueError):
         if len(roots) > 1:
             for root in roots:
-                _trust(context, [root])
+                _load_roots(context, [root])

@@ -18,7 +18,7 @@ class NetProxies:
 
     http: str = ""
     https: str = ""
-    exceptions: tuple[str, ...] = ()
+    no_proxy: tuple[str, ...] = ()
 
     def proxy_for(self, scheme: str, host: str, port: int | None) -> str | None:
         """Return the URL of the proxy for a request to `scheme://host:port`, or None to connect directly."""
@@ -28,10 +28,10 @@ class NetProxies:
         return proxy if "://" in proxy else f"http://{proxy}"
 
     def _is_direct(self, host: str, port: int) -> bool:
-        address = _address(host)
+        address = _parse_address(host)
         if host == "localhost" or (address is not None and address.is_loopback):
             return True
-        return any(_excepts(entry, host, port, address) for entry in self.exceptions)
+        return any(_matches_no_proxy(entry, host, port, address) for entry in self.no_proxy)
 
 
 def net_proxies(environ: Mapping[str, str]) -> NetProxies:
@@ -44,14 +44,16 @@ def net_proxies(environ: Mapping[str, str]) -> NetProxies:
     return NetProxies(value("HTTP_PROXY"), value("HTTPS_PROXY"), no_proxy)
 
 
-def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def _parse_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     try:
         return ipaddress.ip_address(text.strip("[]"))
     except ValueError:
         return None
 
 
-def _excepts(entry: str, host: str, port: int, address: ipaddress.IPv4Address | ipaddress.IPv6Address | None) -> bool:
+def _matches_no_proxy(
+    entry: str, host: str, port: int, address: ipaddress.IPv4Address | ipaddress.IPv6Address | None
+) -> bool:
     """Return whether one NO_PROXY entry matches the host.
 
     An entry is `*`, an address, a network, or a domain with its subdomains, optionally with a port.
@@ -67,7 +69,7 @@ def _excepts(entry: str, host: str, port: int, address: ipaddress.IPv4Address | 
         entry, _, entry_port = entry.rpartition(":") if not entry.endswith("]") else (entry, "", "")
         if entry_port and entry_port != str(port):
             return False
-    if (entry_address := _address(entry)) is not None:
+    if (entry_address := _parse_address(entry)) is not None:
         return entry_address == address
     name = entry.removeprefix("*")
     if name.startswith("."):  # `.example.com`: subdomains only

@@ -27,52 +27,54 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import structlog
 import trio
 
-from p2pmods.concurrency.request_context import is_in_haste
-from p2pmods.concurrency.waiters import is_awaited, patience
+from p2pmods.concurrency.request_context import is_fail_fast
+from p2pmods.concurrency.waiters import has_waiting_client, timeout_unless_client_waits
 from p2pmods.errors import printable
 from p2pmods.gomod.gosumdb import PUBLIC_NAME
 from p2pmods.gomod.urls import parse_url
 from p2pmods.upstream.errors import (
     CaptivePortal,
-    Silent,
     Unreachable,
+    Unresponsive,
     UpstreamFailed,
     UpstreamRefused,
     UpstreamUnavailable,
 )
-from p2pmods.upstream.limits import RateFloor, UpstreamLimits, Want
-from p2pmods.upstream.net.connect_watchdog import NoAnswer
-from p2pmods.upstream.net.sockets import BrokeOff, ConnectFailed, cause
-from p2pmods.upstream.proxy.anonymity import Anonymity, credentials_refusal, has_login
+from p2pmods.upstream.limits import MinRateCheck, ResourceKind, UpstreamLimits
+from p2pmods.upstream.net.connect_watchdog import ConnectTimeout
+from p2pmods.upstream.net.sockets import ConnectFailed, ConnectionLost, root_cause_message
+from p2pmods.upstream.proxy.anonymity import AnonymityRules, credentials_refusal, has_login
 from p2pmods.upstream.proxy.goauth import GoAuth, Headers
-from p2pmods.upstream.proxy.host_check import Reach, silent
+from p2pmods.upstream.proxy.host_check import HostChecker, unresponsive_error
 from p2pmods.upstream.proxy.hosts import HostStatistics, UpstreamHost
-from p2pmods.upstream.proxy.pool import Connections, proxy_authorization
+from p2pmods.upstream.proxy.pool import ConnectionPool, proxy_authorization
 from p2pmods.upstream.proxy.response import (
     MAX_ERROR_BODY,
     REDIRECTS,
-    TOO_MANY,
+    THROTTLING_STATUSES,
     ResponseHead,
-    TryAgain,
+    Retryable,
     raise_for_status,
     refusal_type,
 )
-from p2pmods.upstream.proxy.retries import Retries
-from p2pmods.upstream.proxy.transfer import BodyStarted, Probe, Transfer
-from p2pmods.upstream.proxy.url import Origin, parse_origin, redirected
-from p2pmods.upstream.sink import SILENT, BytesSink, Sink, TransferListener
+from p2pmods.upstream.proxy.retries import RetrySchedule
+from p2pmods.upstream.proxy.transfer import BodyStarted, RangeProbe, Transfer
+from p2pmods.upstream.proxy.url import RequestUrl, parse_request_url, resolve_redirect
+from p2pmods.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListener
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
-    from p2pmods.upstream.net.connect_watchdog import Contact
-    from p2pmods.upstream.net.reachability import OfflineState
-    from p2pmods.upstream.proxy.client_env import CommandShell
+    from p2pmods.upstream.net.connect_watchdog import ConnectWatchdog
+    from p2pmods.upstream.net.reachability import HostReachability
+    from p2pmods.upstream.proxy.client_env import ClientEnvironment
     from p2pmods.upstream.proxy.http1 import UpstreamConnection
 
 _PROBE_PATH: Final = f"sumdb/{PUBLIC_NAME}/supported"  # `go` sends this to every proxy, so it reveals nothing
-_TWICE: Final = 2  # The number of attempts for failures that a retry rarely fixes, such as a failed connection.
-LONG: Final = 30.0  # seconds without data after which a waiting request is logged
+_PERSISTENT_FAILURE_ATTEMPTS: Final = (
+    2  # The number of attempts for failures that a retry rarely fixes, such as a failed connection.
+)
+SLOW_REQUEST_LOG_DELAY: Final = 30.0  # seconds without data after which a waiting request is logged
 
 T = TypeVar("T")
 
@@ -80,48 +82,48 @@ log = structlog.get_logger()
 
 
 @dataclass(slots=True, eq=False)
-class Request:
+class UpstreamRequest:
     """The state of one request for one file from one upstream, across all attempts."""
 
     path: str
-    origin: Origin
-    want: Want
+    url: RequestUrl
+    kind: ResourceKind
     transfer: Transfer
     host: UpstreamHost
     deadline: float
     goauth: GoAuth
     anonymous: bool = False
-    has_next: bool = False
+    has_fallback: bool = False
     is_public: bool = False  # whether the upstream serves it without credentials
     servers: Sequence[str] | None = None  # see `TransferListener.on_servers`
     # whether the URL had a query, which may be secret and which the server may quote in an error
     is_signed: bool = False
     redirect_target: str | None = None  # the path and query of the last redirect in this attempt
     head: ResponseHead | None = None  # the response to this attempt, once it has arrived
-    takes_goauth: bool = False  # whether GOAUTH may still be asked for new credentials
+    may_renew_credentials: bool = False  # whether GOAUTH may still be asked for new credentials
     is_logged: bool = False  # whether the current wait has been logged
-    lost_until: float = -math.inf  # see `UpstreamLimits.resume_timeout`
+    resume_deadline: float = -math.inf  # see `UpstreamLimits.resume_timeout`
     stalls: int = 0  # see `UpstreamLimits.stall_timeout`
 
-    def is_refused(self, error: UpstreamFailed) -> bool:
+    def is_throttled(self, error: UpstreamFailed) -> bool:
         """Return whether the host throttled the request, with a status or by disconnecting before any response."""
-        return self.head is None or error.attempts[-1].status in TOO_MANY
+        return self.head is None or error.attempts[-1].status in THROTTLING_STATUSES
 
-    def is_hosts_fault(self, error: UpstreamFailed) -> bool:
+    def is_host_failure(self, error: UpstreamFailed) -> bool:
         """Return whether the host itself failed (no connection, or a status such as 503), not just one body."""
         return isinstance(error, Unreachable) or error.attempts[-1].status not in (None, 206, 416)
 
-    def encode(self, origin: Origin, via: str | None) -> bytes:
+    def encode(self, url: RequestUrl, via: str | None) -> bytes:
         """Return the bytes of the HTTP request for `url`, which may be the target of a redirect.
 
         `via` is the URL of the web proxy that receives the request, if any.
         """
-        host = origin.host_header.encode("ascii")
-        target = origin.target.encode("ascii")
+        host = url.host_header.encode("ascii")
+        target = url.target.encode("ascii")
         lines = [b"Host: %b\r\nAccept-Encoding: identity\r\n" % host]
         lines += [b"%b: %b\r\n" % header for header in self.transfer.request_headers()]
-        lines += [f"{name}: {value}\r\n".encode("latin-1") for name, value in origin.credentials]
-        if all(name.lower() != "user-agent" for name, _ in origin.credentials):
+        lines += [f"{name}: {value}\r\n".encode("latin-1") for name, value in url.credentials]
+        if all(name.lower() != "user-agent" for name, _ in url.credentials):
             lines.append(b"User-Agent: p2pmods\r\n")
         if via is not None:
             target = b"http://%b%b" % (host, target)
@@ -142,13 +144,13 @@ class ProxyClient:
 
     def __init__(
         self,
-        offline: OfflineState,
+        reachability: HostReachability,
         *,
         limits: UpstreamLimits | None = None,
         environ: Mapping[str, str] | None = None,
         goauth: Callable[[], str] = str,
         netrc: Mapping[str, Headers] | None = None,
-        strangers: bool = False,
+        public_peers: bool = False,
         random_fraction: Callable[[], float] = random.random,
         clock: Callable[[], float] = time.time,
     ) -> None:
@@ -158,23 +160,23 @@ class ProxyClient:
         anyone, so none of them goes to an internal host.
         """
         environ = os.environ if environ is None else environ
-        self.offline = offline
+        self.reachability = reachability
         self.limits = limits or UpstreamLimits()
-        self._connections = Connections(environ, self.limits.idle)
-        self.reach = Reach(self._connections, offline, self.limits)
+        self._pool = ConnectionPool(environ, self.limits.idle_timeout)
+        self.host_checker = HostChecker(self._pool, reachability, self.limits)
         self._goauth = GoAuth(environ, goauth, netrc=netrc)
-        self._anonymity = Anonymity(self._connections, self._goauth, strangers=strangers)
+        self._anonymity = AnonymityRules(self._pool, self._goauth, public_peers=public_peers)
         self._random = random_fraction
         self._clock = clock
         self._hosts: dict[str, UpstreamHost] = {}
         self._bases: dict[str, str] = {}  # the most recently used proxy URL for each `host:port`
-        self._bodies = 0  # response bodies being received
-        self._waits: dict[Request, float] = {}  # when to log each request that is waiting for data
+        self._active_bodies = 0  # response bodies being received
+        self._log_wait_at: dict[UpstreamRequest, float] = {}  # when to log each request that is waiting for data
 
-    async def get(self, base: str, path: str, want: Want) -> bytes:
+    async def get(self, base: str, path: str, kind: ResourceKind) -> bytes:
         """Return the file at `path` (with Go's case escapes) under the proxy URL `base`. Raises UpstreamFailed."""
         sink = BytesSink()
-        await self.fetch(base, path, want, sink)
+        await self.fetch(base, path, kind, sink)
         return sink.getvalue()
 
     def is_anonymous(self, base: str) -> bool:
@@ -185,13 +187,13 @@ class ProxyClient:
         self,
         base: str,
         path: str,
-        want: Want,
+        kind: ResourceKind,
         sink: Sink,
-        listener: TransferListener = SILENT,
+        listener: TransferListener = NULL_LISTENER,
         *,
         anonymous: bool = False,
-        has_next: bool = False,
-        shell: CommandShell | None = None,
+        has_fallback: bool = False,
+        client_env: ClientEnvironment | None = None,
     ) -> None:
         """Like `get`, but write the file to the empty `sink`. After an error, the sink's content is invalid.
 
@@ -201,55 +203,63 @@ class ProxyClient:
           this one.
         - `client_env` supplies the credentials in place of the node's own environment.
         """
-        transfer = Transfer(parse_origin(base, path, {}).name, want, sink, listener)
-        await self._request(base, path, want, transfer, anonymous=anonymous, has_next=has_next, shell=shell)
+        transfer = Transfer(parse_request_url(base, path, {}).name, kind, sink, listener)
+        await self._request(
+            base, path, kind, transfer, anonymous=anonymous, has_fallback=has_fallback, client_env=client_env
+        )
 
-    async def probe_zip(self, base: str, path: str, method: bytes, shell: CommandShell | None) -> ResponseHead:
+    async def probe_zip(
+        self, base: str, path: str, method: bytes, client_env: ClientEnvironment | None
+    ) -> ResponseHead:
         """Send a RangeProbe for the zip at `path`, and return the successful response.
 
         Server errors are not retried.
         """
-        probe = Probe(parse_origin(base, path, {}).name, method)
-        await self._request(base, path, Want.ZIP, probe, anonymous=False, has_next=True, shell=shell)
+        probe = RangeProbe(parse_request_url(base, path, {}).name, method)
+        await self._request(
+            base, path, ResourceKind.ZIP, probe, anonymous=False, has_fallback=True, client_env=client_env
+        )
         return probe.head
 
     async def _request(
         self,
         base: str,
         path: str,
-        want: Want,
+        kind: ResourceKind,
         transfer: Transfer,
         *,
         anonymous: bool,
-        has_next: bool,
-        shell: CommandShell | None,
+        has_fallback: bool,
+        client_env: ClientEnvironment | None,
     ) -> None:
-        goauth = self._goauth if shell is None else shell.goauth
-        url = parse_origin(base, path, {})
+        goauth = self._goauth if client_env is None else client_env.goauth
+        url = parse_request_url(base, path, {})
         host = self._host(url.authority)
         if anonymous and not self.is_anonymous(base):
             raise credentials_refusal(url)
         self._bases[url.authority] = base
         # Fail fast now, before waiting for a slot.
-        _check_reach(url, self.offline.left(url.authority, now=trio.current_time()))
-        slots = host.zips if want is Want.ZIP else host.for_peers if anonymous else host.small
-        async with host.probes if isinstance(transfer, Probe) else slots:
+        _raise_if_blocked(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
+        slots = host.zip_slots if kind is ResourceKind.ZIP else host.peer_slots if anonymous else host.request_slots
+        async with host.probe_slots if isinstance(transfer, RangeProbe) else slots:
             started = trio.current_time()
-            if anonymous and self.offline.is_out(url.authority):
+            if anonymous and self.reachability.is_in_outage(url.authority):
                 raise Unreachable(url.name, "unreachable")
-            _check_reach(url, self.offline.wait(url.authority, now=started))
+            _raise_if_blocked(url, self.reachability.begin_attempt(url.authority, now=started))
             if anonymous:
-                check = partial(self._anonymity.check_outside, url)  # may have to resolve the name
+                check = partial(self._anonymity.check_not_internal, url)  # may have to resolve the name
                 # If there is a web proxy, the local resolver says nothing about whether the host is reachable.
-                has_proxy = self._connections.proxy_for(url) is not None
-                await _or_silent(url, self.reach.contact(url, is_peers_choice=has_proxy).make(check))
+                has_proxy = self._pool.proxy_for(url) is not None
+                await _await_or_unresponsive(
+                    url, self.host_checker.watchdog(url, is_peer_controlled=has_proxy).watch(check)
+                )
             elif credentials := await self._credentials(url, goauth):
-                url = parse_origin(base, path, credentials)
-            deadline = started + self.limits.total(want)
-            request = Request(path, url, want, transfer, host, deadline, goauth, anonymous)
-            request.has_next = has_next
+                url = parse_request_url(base, path, credentials)
+            deadline = started + self.limits.total_timeout(kind)
+            request = UpstreamRequest(path, url, kind, transfer, host, deadline, goauth, anonymous)
+            request.has_fallback = has_fallback
             request.is_public = self.is_anonymous(base)
-            request.takes_goauth = not anonymous and url.scheme == "https" and not parse_url(base).user
+            request.may_renew_credentials = not anonymous and url.scheme == "https" and not parse_url(base).user
             try:
                 with suppress(BodyStarted):
                     await self._fetch_with_retries(request)
@@ -258,50 +268,52 @@ class ProxyClient:
                 raise
             self._record_result(request, None, started)
 
-    async def sends_login(self, base: str, shell: CommandShell | None = None) -> bool:
+    async def sends_login(self, base: str, client_env: ClientEnvironment | None = None) -> bool:
         """Return whether requests to the proxy at `base` carry credentials for it. Raises UpstreamFailed."""
-        url = parse_origin(base, "", {})
-        credentials = await self._credentials(url, self._goauth if shell is None else shell.goauth)
+        url = parse_request_url(base, "", {})
+        credentials = await self._credentials(url, self._goauth if client_env is None else client_env.goauth)
         return has_login(base, credentials)
 
-    async def is_inside(self, base: str) -> bool:
+    async def is_internal(self, base: str) -> bool:
         """Return whether the proxy at `base` is known to be on an internal network."""
         try:
-            return await self.reach.is_inside(parse_origin(base, "", {}))
+            return await self.host_checker.is_internal(parse_request_url(base, "", {}))
         except UpstreamFailed:
             return False
 
     @property
     def authorities(self) -> frozenset[str]:
         """The `host:port` of every host contacted so far."""
-        return frozenset(self._bases).union(self.reach.visited)
+        return frozenset(self._bases).union(self.host_checker.external_hosts)
 
     async def probe(self, authority: str) -> None:
         """Request _PROBE_PATH from a previously contacted host, and tell `reachability` whether it responds."""
         if authority not in self._bases:
-            await self.reach.probe(authority)
+            await self.host_checker.probe(authority)
             return
         started = trio.current_time()
-        url = parse_origin(self._bases[authority], _PROBE_PATH, self._goauth.known() or {})
-        transfer = Transfer(url.name, Want.SUMDB, BytesSink())
-        deadline = started + self.limits.total(Want.SUMDB)
+        url = parse_request_url(self._bases[authority], _PROBE_PATH, self._goauth.cached() or {})
+        transfer = Transfer(url.name, ResourceKind.SUMDB, BytesSink())
+        deadline = started + self.limits.total_timeout(ResourceKind.SUMDB)
         error: UpstreamFailed | None = None
         try:
             host = self._host(authority)
-            await self._attempt(Request(_PROBE_PATH, url, Want.SUMDB, transfer, host, deadline, self._goauth))
-        except TryAgain as retryable:
+            await self._attempt(
+                UpstreamRequest(_PROBE_PATH, url, ResourceKind.SUMDB, transfer, host, deadline, self._goauth)
+            )
+        except Retryable as retryable:
             error = retryable.error
         except UpstreamFailed as failure:
             error = failure
         if isinstance(error, Unreachable):
-            self.offline.failed(authority, started=started, now=trio.current_time())
+            self.reachability.failed(authority, started=started, now=trio.current_time())
         else:
-            self.offline.succeeded(authority, now=trio.current_time())
+            self.reachability.succeeded(authority, now=trio.current_time())
 
     def log_long_waits(self) -> None:
         """Log each request that has received nothing for SLOW_REQUEST_LOG_DELAY seconds."""
         now = trio.current_time()
-        for request, log_at in self._waits.items():
+        for request, log_at in self._log_wait_at.items():
             if now >= log_at:
                 self._log_wait(request, f"upstream {'download stalled' if request.head else 'is slow to respond'}")
 
@@ -311,271 +323,281 @@ class ProxyClient:
 
     def network_changed(self) -> None:
         """Reset the circuit breakers and idle connections, after this machine has slept or changed its addresses."""
-        self.offline.network_changed()
-        self._connections.network_changed()
+        self.reachability.network_changed()
+        self._pool.network_changed()
 
     def close(self) -> None:
         """Close all idle connections."""
-        self._connections.close()
+        self._pool.close()
 
     def _host(self, authority: str) -> UpstreamHost:
         if authority not in self._hosts:
             self._hosts[authority] = UpstreamHost(authority, self.limits)
         return self._hosts[authority]
 
-    async def _credentials(self, origin: Origin, goauth: GoAuth) -> Mapping[str, Headers]:
+    async def _credentials(self, url: RequestUrl, goauth: GoAuth) -> Mapping[str, Headers]:
         """Return the credentials for the user's own requests to `url`, keyed by URL prefix.
 
         A slow GOAUTH command may be waiting for the network, so this checks in the meantime whether the host
         responds. Raises Unresponsive or UpstreamRefused.
         """
-        if origin.scheme != "https":
+        if url.scheme != "https":
             return {}
         try:
-            known = goauth.known()
-            return await self.reach.during(origin, goauth.prepare) if known is None else known
+            known = goauth.cached()
+            return await self.host_checker.run_checked(url, goauth.prepare) if known is None else known
         except ValueError as error:
             raise UpstreamRefused("GOAUTH", str(error)) from error
 
-    def _record_result(self, request: Request, error: UpstreamFailed | None, started: float) -> None:
-        authority, now = request.origin.authority, trio.current_time()
+    def _record_result(self, request: UpstreamRequest, error: UpstreamFailed | None, started: float) -> None:
+        authority, now = request.url.authority, trio.current_time()
         if isinstance(error, Unreachable):
             # A peer could choose a request that times out, in order to make this host look unreachable.
             if request.anonymous:
                 request.host.failed(error)
                 return
             if isinstance(error, CaptivePortal):
-                self.offline.met_portal(now=now)
+                self.reachability.saw_captive_portal(now=now)
             # Under `fail_fast`, the connection attempt may still succeed for other requests.
-            if not (isinstance(error, Silent) and is_in_haste()):
-                self.offline.failed(authority, started=started, now=now)
-            self._connections.forget(authority)
+            if not (isinstance(error, Unresponsive) and is_fail_fast()):
+                self.reachability.failed(authority, started=started, now=now)
+            self._pool.forget(authority)
         else:
-            self.offline.succeeded(authority, now=now)
+            self.reachability.succeeded(authority, now=now)
         if error is None:
-            self.offline.delivered()
+            self.reachability.file_received()
             request.host.succeeded(at=self._clock())
         elif request.transfer.method != b"HEAD":  # Many proxies lack HEAD, so a GET follows and is counted instead.
             request.host.failed(error)
 
-    async def _fetch_with_retries(self, request: Request) -> None:
+    async def _fetch_with_retries(self, request: UpstreamRequest) -> None:
         """Retry with backoff until the file is complete, the attempts are used up, or the deadline has passed."""
-        retries = Retries(self.limits, request.host.load, self._random)
+        retries = RetrySchedule(self.limits, request.host.concurrency, self._random)
         while True:
             try:
-                return await self._attempt_in_turn(request, retries)
-            except TryAgain as retryable:
-                now, client_is_waiting = trio.current_time(), is_awaited() and not request.anonymous
-                is_connection_lost = client_is_waiting and now < request.lost_until
-                is_in_outage = isinstance(retryable.error, Unreachable) and self.offline.is_out(
-                    request.origin.authority
+                return await self._attempt_with_slot(request, retries)
+            except Retryable as retryable:
+                now, client_is_waiting = trio.current_time(), has_waiting_client() and not request.anonymous
+                is_connection_lost = client_is_waiting and now < request.resume_deadline
+                is_in_outage = isinstance(retryable.error, Unreachable) and self.reachability.is_in_outage(
+                    request.url.authority
                 )
-                delay = retries.pause_after(
+                delay = retries.next_delay(
                     retryable,
-                    most=1 if request.has_next and request.is_hosts_fault(retryable.error) else retryable.attempts,
-                    is_refusal=request.is_refused(retryable.error),
-                    is_line_lost=is_connection_lost,
+                    max_attempts=1
+                    if request.has_fallback and request.is_host_failure(retryable.error)
+                    else retryable.max_attempts,
+                    is_throttled=request.is_throttled(retryable.error),
+                    is_connection_lost=is_connection_lost,
                 )
                 if delay is None or (is_in_outage and not is_connection_lost):
                     raise retryable.error from retryable
                 if now + delay >= request.deadline and not client_is_waiting:
                     raise retryable.error from retryable
                 if retryable.delay:
-                    request.transfer.limited()
+                    request.transfer.on_rate_limited()
                 await trio.sleep(delay)
                 request.host.retries += 1
 
-    async def _attempt_in_turn(self, request: Request, retries: Retries) -> None:
-        async with request.host.load.slots:
+    async def _attempt_with_slot(self, request: UpstreamRequest, retries: RetrySchedule) -> None:
+        async with request.host.concurrency.slots:
             try:
                 await self._attempt(request)
-            except TryAgain as retryable:
-                if request.is_refused(retryable.error):
-                    retries.refused(now=trio.current_time())
+            except Retryable as retryable:
+                if request.is_throttled(retryable.error):
+                    retries.record_throttled(now=trio.current_time())
                 raise
 
-    async def _attempt(self, request: Request) -> None:
+    async def _attempt(self, request: UpstreamRequest) -> None:
         try:
             while True:
                 try:
-                    return await self._exchange_logged_in(request)
+                    return await self._exchange_with_auth(request)
                 except _Stalled:
                     request.stalls += 1
-        except NoAnswer as error:
-            raise silent(request.origin, error) from error
+        except ConnectTimeout as error:
+            raise unresponsive_error(request.url, error) from error
         except ConnectFailed as error:
-            raise TryAgain(Unreachable(request.origin.name, _words(error)), attempts=_TWICE) from error
-        except BrokeOff as error:
+            raise Retryable(
+                Unreachable(request.url.name, _describe(error)), max_attempts=_PERSISTENT_FAILURE_ATTEMPTS
+            ) from error
+        except ConnectionLost as error:
             if request.head is not None and isinstance(error.__cause__, TimeoutError):
-                request.lost_until = trio.current_time() + self.limits.outage
-            raise TryAgain(UpstreamUnavailable(request.origin.name, f"connection lost: {_words(error)}")) from error
+                request.resume_deadline = trio.current_time() + self.limits.resume_timeout
+            raise Retryable(UpstreamUnavailable(request.url.name, f"connection lost: {_describe(error)}")) from error
 
-    async def _exchange_logged_in(self, request: Request) -> None:
+    async def _exchange_with_auth(self, request: UpstreamRequest) -> None:
         try:
             await self._exchange(request)
         except UpstreamFailed:
-            if not await self._log_in(request):
+            if not await self._renew_credentials(request):
                 raise
             try:
                 await self._exchange(request)
             finally:
-                await request.goauth.confirm(request.origin.url, request.head.status if request.head else 0)
+                await request.goauth.confirm(request.url.full_url, request.head.status if request.head else 0)
 
-    async def _log_in(self, request: Request) -> bool:
+    async def _renew_credentials(self, request: UpstreamRequest) -> bool:
         """After a 4xx response, ask GOAUTH once for new credentials, like cmd/go/internal/web.get.
 
         Returns False if there are none.
         """
         head = request.head
-        if not request.takes_goauth or head is None or not 400 <= head.status < 500:
+        if not request.may_renew_credentials or head is None or not 400 <= head.status < 500:
             return False
-        request.takes_goauth = False
+        request.may_renew_credentials = False
         started = trio.current_time()
-        credentials = await request.goauth.renew(request.origin.url, head, request.origin.credentials)
+        credentials = await request.goauth.renew(request.url.full_url, head, request.url.credentials)
         request.deadline += trio.current_time() - started
         if credentials is None:
             return False
-        request.origin = replace(request.origin, credentials=credentials)
+        request.url = replace(request.url, credentials=credentials)
         return True
 
-    async def _exchange(self, request: Request) -> None:
+    async def _exchange(self, request: UpstreamRequest) -> None:
         """Send the request, follow redirects, and receive the final response."""
-        url, request.head = request.origin, None
+        url, request.head = request.url, None
         servers: list[str] = []
         is_public = request.is_public
-        for _ in range(self.limits.redirects + 1):
-            connection, head = await self._ask(request, url)
+        for _ in range(self.limits.max_redirects + 1):
+            connection, head = await self._send(request, url)
             servers.append(connection.server)
-            is_public &= not url.credentials and self._connections.proxy_for(url) is None
+            is_public &= not url.credentials and self._pool.proxy_for(url) is None
             try:
                 request.is_signed = "?" in url.target
-                request.redirect_target = None if url is request.origin else url.target
+                request.redirect_target = None if url is request.url else url.target
                 if head.status not in REDIRECTS:
                     request.servers = servers if is_public else None
                     await self._receive_body(request, head, connection)
                     return
-                with self._deadline(request, self.limits.silence):
+                with self._deadline(request, self.limits.read_timeout):
                     await connection.read_start(MAX_ERROR_BODY)  # drain it, so that the connection can be reused
             finally:
-                self._connections.put_back(url, connection)
-            url = redirected(url, head.headers.get("location", ""), request.origin)
+                self._pool.release(url, connection)
+            url = resolve_redirect(url, head.headers.get("location", ""), request.url)
             if request.anonymous:
                 check = partial(self._anonymity.check_redirect, url)
-                await _or_silent(url, self._contact(request, url).make(check))
-        raise UpstreamUnavailable(request.origin.name, f"stopped after {self.limits.redirects} redirects")
+                await _await_or_unresponsive(url, self._watchdog(request, url).watch(check))
+        raise UpstreamUnavailable(request.url.name, f"stopped after {self.limits.max_redirects} redirects")
 
     @contextmanager
-    def _deadline(self, request: Request, seconds: float) -> Iterator[None]:
+    def _deadline(self, request: UpstreamRequest, seconds: float) -> Iterator[None]:
         """Time out after `seconds` or at the request's deadline, whichever comes first.
 
         Neither applies while a client is waiting. The block then lasts for as long as the host is alive.
         """
         started = trio.current_time()
         seconds = max(min(seconds, request.deadline - started), 0.0)
-        self._waits[request] = started + LONG
+        self._log_wait_at[request] = started + SLOW_REQUEST_LOG_DELAY
         try:
-            with trio.move_on_after(seconds) if request.anonymous else patience(seconds) as scope:
+            with trio.move_on_after(seconds) if request.anonymous else timeout_unless_client_waits(seconds) as scope:
                 yield
         finally:
-            del self._waits[request]
+            del self._log_wait_at[request]
         if scope.cancelled_caught:
-            raise self._too_late(request)
+            raise self._timeout_error(request)
         request.deadline += max(trio.current_time() - started - seconds, 0.0)
 
-    def _too_late(self, request: Request) -> Exception:
-        name, limits = request.origin.name, self.limits
+    def _timeout_error(self, request: UpstreamRequest) -> Exception:
+        name, limits = request.url.name, self.limits
         if trio.current_time() >= request.deadline:
-            total = limits.total(request.want)
+            total = limits.total_timeout(request.kind)
             return UpstreamUnavailable(name, f"download timed out after {total:.0f} s")
         if request.head is None:
-            return Unreachable(name, f"timed out after {limits.answer:.0f} s waiting for a response")
-        error = UpstreamUnavailable(name, f"download timed out: no data for {limits.silence:.0f} s")
-        return TryAgain(error, attempts=_TWICE)
+            return Unreachable(name, f"timed out after {limits.response_timeout:.0f} s waiting for a response")
+        error = UpstreamUnavailable(name, f"download timed out: no data for {limits.read_timeout:.0f} s")
+        return Retryable(error, max_attempts=_PERSISTENT_FAILURE_ATTEMPTS)
 
-    def _contact(self, request: Request, origin: Origin) -> Contact:
-        is_redirected = origin is not request.origin
-        return self.reach.contact(request.origin, is_peers_choice=request.anonymous and is_redirected)
+    def _watchdog(self, request: UpstreamRequest, url: RequestUrl) -> ConnectWatchdog:
+        is_redirected = url is not request.url
+        return self.host_checker.watchdog(request.url, is_peer_controlled=request.anonymous and is_redirected)
 
-    async def _ask(self, request: Request, origin: Origin) -> tuple[UpstreamConnection, ResponseHead]:
+    async def _send(self, request: UpstreamRequest, url: RequestUrl) -> tuple[UpstreamConnection, ResponseHead]:
         """Send the request, and return the connection and the response head. The caller must `release` the
         connection.
         """
         request.head, request.is_logged = None, False
-        data = request.encode(origin, self._connections.web_proxy_for(origin))
-        watchdog = self._contact(request, origin)
-        acquired = await self._connections.take(origin, watchdog)
-        with self._deadline(request, self.limits.answer):
-            connection, request.head = await self._connections.ask(acquired, origin, data, watchdog, request.host)
+        data = request.encode(url, self._pool.forwarding_proxy_for(url))
+        watchdog = self._watchdog(request, url)
+        acquired = await self._pool.acquire(url, watchdog)
+        with self._deadline(request, self.limits.response_timeout):
+            connection, request.head = await self._pool.send_request(acquired, url, data, watchdog, request.host)
         request.is_logged = False
-        request.host.told(request.head.headers, at=self._clock())
-        if request.head.status not in TOO_MANY:
-            request.host.load.accept(now=trio.current_time())
+        request.host.record_date(request.head.headers, at=self._clock())
+        if request.head.status not in THROTTLING_STATUSES:
+            request.host.concurrency.record_accepted(now=trio.current_time())
         return connection, request.head
 
-    async def _receive_body(self, request: Request, head: ResponseHead, connection: UpstreamConnection) -> None:
+    async def _receive_body(
+        self, request: UpstreamRequest, head: ResponseHead, connection: UpstreamConnection
+    ) -> None:
         if head.status not in (200, 206):
             await self._raise_error_status(request, head, connection)
         request.transfer.begin(head)
-        request.transfer.comes_from(request.servers)
-        rate_check = RateFloor(self.limits, now=trio.current_time())
-        self._bodies += 1
-        request.host.load.bodies += 1
+        request.transfer.on_servers(request.servers)
+        rate_check = MinRateCheck(self.limits, now=trio.current_time())
+        self._active_bodies += 1
+        request.host.concurrency.bodies += 1
         try:
             while data := await self._read(request, connection):
                 request.host.received += len(data)
                 request.transfer.receive(data)
-                if not rate_check.receive(len(data), sharers=self._bodies, now=trio.current_time()):
+                if not rate_check.receive(len(data), concurrent_bodies=self._active_bodies, now=trio.current_time()):
                     self._on_slow_body(request)
         finally:
-            self._bodies -= 1
-            request.host.load.bodies -= 1
+            self._active_bodies -= 1
+            request.host.concurrency.bodies -= 1
         request.transfer.finish()
 
-    async def _read(self, request: Request, connection: UpstreamConnection) -> bytes:
-        stall_timeout = self.limits.stall * 2**request.stalls if request.transfer.is_soon_resumed else math.inf
-        with trio.move_on_after(stall_timeout), self._deadline(request, self.limits.silence):
+    async def _read(self, request: UpstreamRequest, connection: UpstreamConnection) -> bytes:
+        stall_timeout = (
+            self.limits.stall_timeout * 2**request.stalls if request.transfer.is_cheap_to_resume else math.inf
+        )
+        with trio.move_on_after(stall_timeout), self._deadline(request, self.limits.read_timeout):
             return await connection.read()
         raise _Stalled
 
-    def _on_slow_body(self, request: Request) -> None:
-        if request.anonymous or not is_awaited():
-            min_rate_kib = self.limits.floor >> 10
-            slow = UpstreamUnavailable(request.origin.name, f"download aborted: slower than {min_rate_kib} KiB/s")
-            raise TryAgain(slow, attempts=_TWICE)
+    def _on_slow_body(self, request: UpstreamRequest) -> None:
+        if request.anonymous or not has_waiting_client():
+            min_rate_kib = self.limits.min_rate >> 10
+            slow = UpstreamUnavailable(request.url.name, f"download aborted: slower than {min_rate_kib} KiB/s")
+            raise Retryable(slow, max_attempts=_PERSISTENT_FAILURE_ATTEMPTS)
         self._log_wait(request, "upstream download is slow")
 
-    def _log_wait(self, request: Request, event: str) -> None:
+    def _log_wait(self, request: UpstreamRequest, event: str) -> None:
         """Log that a client is being kept waiting, at most once for each response head and once for each body."""
         if not request.is_logged:
             request.is_logged = True
-            log.info(event, upstream=request.origin.name, file=request.path)
+            log.info(event, upstream=request.url.name, file=request.path)
 
-    async def _raise_error_status(self, request: Request, head: ResponseHead, connection: UpstreamConnection) -> None:
+    async def _raise_error_status(
+        self, request: UpstreamRequest, head: ResponseHead, connection: UpstreamConnection
+    ) -> None:
         if head.status == 416:
-            request.transfer.refuse_range()
-        with self._deadline(request, self.limits.silence):
+            request.transfer.range_not_satisfiable()
+        with self._deadline(request, self.limits.read_timeout):
             text = await connection.read_start(MAX_ERROR_BODY)
         raise_for_status(
-            request.origin.name,
+            request.url.name,
             head,
             b"" if request.is_signed else text,
-            had_credentials=bool(request.origin.credentials),
+            had_credentials=bool(request.url.credentials),
             refusal=refusal_type(head, text, request.path, request.redirect_target),
         )
 
 
-def _check_reach(origin: Origin, wait: float) -> None:
-    if wait:
-        raise Silent(origin.name, f"unreachable (next attempt in {wait:.0f} s)")
+def _raise_if_blocked(url: RequestUrl, retry_delay: float) -> None:
+    if retry_delay:
+        raise Unresponsive(url.name, f"unreachable (next attempt in {retry_delay:.0f} s)")
 
 
-async def _or_silent(origin: Origin, work: Awaitable[T]) -> T:
+async def _await_or_unresponsive(url: RequestUrl, work: Awaitable[T]) -> T:
     """Await `work`, and convert a ConnectTimeout into Unresponsive."""
     try:
         return await work
-    except NoAnswer as error:
-        raise silent(origin, error) from error
+    except ConnectTimeout as error:
+        raise unresponsive_error(url, error) from error
 
 
-def _words(error: Exception) -> str:
-    return printable(cause(error))
+def _describe(error: Exception) -> str:
+    return printable(root_cause_message(error))

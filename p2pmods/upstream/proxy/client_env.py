@@ -20,22 +20,22 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.goauth import GoAuth
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
-MAX_ENVIRON: Final = 6 << 20  # bytes; Linux cannot start a program with more (see bprm_stack_limits)
+MAX_ENVIRON_SIZE: Final = 6 << 20  # bytes; Linux cannot start a program with more (see bprm_stack_limits)
 
 # A weak reference, because tasks that a request starts may outlive the session.
-_OF_THIS_TASK: Final[ContextVar[weakref.ref[CommandShell] | None]] = ContextVar("command_shell", default=None)
+_OF_THIS_TASK: Final[ContextVar[weakref.ref[ClientEnvironment] | None]] = ContextVar("command_shell", default=None)
 # The `go` command runs one download per processor.
 MAX_DOWNLOADS: Final = min(max(os.cpu_count() or 1, 4), 16)
 _numbers: Final = count(1)
 
 
-class CommandShell:
+class ClientEnvironment:
     """The environment of one client command. `is_private` reports whether the user has marked a module path private.
 
     Instances compare by identity, because one client may have access to modules that another does not.
@@ -46,8 +46,8 @@ class CommandShell:
         self.is_private = is_private
         self.number = next(_numbers)
         # Separate circuit breakers, because this client's proxies or prompts may fail or hang while others work.
-        self.offline = OfflineState()
-        self.places = trio.CapacityLimiter(MAX_DOWNLOADS)
+        self.reachability = HostReachability()
+        self.limiter = trio.CapacityLimiter(MAX_DOWNLOADS)
         self.go_settings: Mapping[str, str] | None = None  # cached here by VersionControl after it has run `go env`
 
     def __repr__(self) -> str:
@@ -72,22 +72,22 @@ def parse_environ(table: Any) -> dict[str, str]:
         size = sum(len(f"{name}={value}".encode("utf-8", "surrogateescape")) + 1 for name, value in table.items())
     except UnicodeEncodeError as error:
         raise ValueError("environ contains an invalid variable") from error
-    if size > MAX_ENVIRON:
-        raise ValueError(f"environ is larger than {MAX_ENVIRON >> 20} MiB")
+    if size > MAX_ENVIRON_SIZE:
+        raise ValueError(f"environ is larger than {MAX_ENVIRON_SIZE >> 20} MiB")
     return table
 
 
 @contextmanager
-def command_shell(shell: CommandShell | None) -> Iterator[None]:
+def client_environment(client_env: ClientEnvironment | None) -> Iterator[None]:
     """Mark this block, and the tasks started in it, as serving a client with this environment."""
-    token = _OF_THIS_TASK.set(None if shell is None else weakref.ref(shell))
+    token = _OF_THIS_TASK.set(None if client_env is None else weakref.ref(client_env))
     try:
         yield
     finally:
         _OF_THIS_TASK.reset(token)
 
 
-def shell_for(path: str) -> CommandShell | None:
+def client_env_for(path: str) -> ClientEnvironment | None:
     """Return the environment of the client that the calling task serves if module `path` is private, else None."""
     reference = _OF_THIS_TASK.get()
     client_env = None if reference is None else reference()

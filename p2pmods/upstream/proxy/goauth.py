@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.subprocesses import Overrun, run_bounded
-from p2pmods.errors import printable, words
+from p2pmods.concurrency.subprocesses import LimitExceeded, run_bounded
+from p2pmods.errors import describe_error, printable
 from p2pmods.store.datadir.fs import stream_regular
 from p2pmods.system.programs import look_path
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from p2pmods.upstream.proxy.response import ResponseHead
 
 
-MAX_NETRC: Final = 1 << 20
+MAX_NETRC_SIZE: Final = 1 << 20
 
 Headers = tuple[tuple[str, str], ...]  # (name, value) pairs that contain credentials; never log or display them
 
@@ -89,19 +89,19 @@ def read_netrc(path: Path) -> dict[str, Headers]:
     """Parse the netrc file at `path`. Like the `go` command, treat an unreadable file as empty."""
     try:
         with stream_regular(path) as file:
-            return parse_netrc(file.read(MAX_NETRC).decode("utf-8", "replace"))
+            return parse_netrc(file.read(MAX_NETRC_SIZE).decode("utf-8", "replace"))
     except OSError:
         return {}
 
 
-def has_credentials_below(credentials: Mapping[str, Headers], place: str) -> bool:
+def has_credentials_below(credentials: Mapping[str, Headers], url_prefix: str) -> bool:
     """Return whether there are credentials for any path under `url_prefix`."""
-    return any(key.startswith(f"{place.rstrip('/')}/") for key in credentials)
+    return any(key.startswith(f"{url_prefix.rstrip('/')}/") for key in credentials)
 
 
-def find_credentials(credentials: Mapping[str, Headers], place: str) -> Headers:
+def find_credentials(credentials: Mapping[str, Headers], url_prefix: str) -> Headers:
     """Return the headers for the longest match of `url_prefix`, comparing whole path elements."""
-    prefix = place.rstrip("/")
+    prefix = url_prefix.rstrip("/")
     while prefix not in credentials:
         prefix, slash, _ = prefix.rpartition("/")
         if not slash:
@@ -114,20 +114,20 @@ _URL: Final = re.compile(r"(?:[A-Za-z][A-Za-z0-9+.-]*://|/)[^\x00-\x20\x7f]*")
 _NAME: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 # Headers that a command may not set, because net/http ignores them or they are specific to one request.
-_OURS: Final = frozenset(
+_RESERVED_HEADERS: Final = frozenset(
     {"host", "connection", "content-length", "transfer-encoding", "trailer", "range", "if-range", "accept-encoding"}
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Method:
+class AuthMethod:
     """One entry of GOAUTH: `netrc`, `git` with its working directory, or a `command` with its arguments."""
 
     kind: str
-    words: tuple[str, ...] = ()
+    args: tuple[str, ...] = ()
 
 
-def parse_goauth(text: str) -> tuple[Method, ...]:
+def parse_goauth(text: str) -> tuple[AuthMethod, ...]:
     """Return the methods in order of precedence, or none for `off`. Raises ValueError if `go` would reject the
     value.
     """
@@ -139,17 +139,17 @@ def parse_goauth(text: str) -> tuple[Method, ...]:
     return ()
 
 
-def _parse_method(text: str) -> Method:
+def _parse_method(text: str) -> AuthMethod:
     kind, *rest = text.split() or [""]
     if not kind:
         raise ValueError("empty command")
     if kind in ("off", "netrc"):
-        return Method(kind)
+        return AuthMethod(kind)
     if kind != "git":
-        return Method("command", _split(text))
+        return AuthMethod("command", _split(text))
     if len(rest) != 1 or not Path(rest[0]).is_absolute() or not Path(rest[0]).is_dir():
         raise ValueError("git requires the absolute path of an existing directory")
-    return Method(kind, (rest[0],))
+    return AuthMethod(kind, (rest[0],))
 
 
 def _split(text: str) -> tuple[str, ...]:
@@ -175,10 +175,10 @@ def parse_credentials(output: bytes) -> dict[str, Headers]:
     lines.reverse()
     credentials: dict[str, Headers] = {}
     while lines:
-        url_prefixes = [_parse_place(line) for line in _take_block(lines)]
+        url_prefixes = [_parse_url_line(line) for line in _take_block(lines)]
         headers = [_parse_header(line) for line in _take_block(lines)]
         credentials |= dict.fromkeys(
-            url_prefixes, tuple(header for header in headers if header[0].lower() not in _OURS)
+            url_prefixes, tuple(header for header in headers if header[0].lower() not in _RESERVED_HEADERS)
         )
     return credentials
 
@@ -192,13 +192,13 @@ def _take_block(lines: list[str]) -> list[str]:
     raise ValueError("output is missing a blank line")
 
 
-def _parse_place(line: str) -> str:
+def _parse_url_line(line: str) -> str:
     if not _URL.fullmatch(line):
         raise ValueError("output has an invalid URL line")
-    return place_of(line)
+    return url_prefix_for(line)
 
 
-def place_of(url: str) -> str:
+def url_prefix_for(url: str) -> str:
     """Return the key under which the credentials for `url` are stored: `host[:port]/path`, as in netrc."""
     return url.removeprefix("https://").rstrip("/")
 
@@ -210,7 +210,7 @@ def _parse_header(line: str) -> tuple[str, str]:
     return name, value.strip()
 
 
-def format_answer(head: ResponseHead) -> bytes:
+def format_response(head: ResponseHead) -> bytes:
     """Format the status line and headers of a response for a command's standard input."""
     lines = [f"HTTP/1.1 {head.status} {head.phrase}"]
     lines += [f"{'-'.join(part.capitalize() for part in name.split('-'))}: {v}" for name, v in head.headers.items()]
@@ -228,11 +228,11 @@ def parse_git_credential(output: bytes) -> tuple[str, str]:
     return f"{fields['protocol']}://{fields['host']}{path}", value
 
 
-DEADLINE: Final = 60.0  # seconds, while no client is waiting; the command may prompt the user
+COMMAND_TIMEOUT: Final = 60.0  # seconds, while no client is waiting; the command may prompt the user
 MAX_OUTPUT: Final = 1 << 20
-MAX_PLACES: Final = 1000  # cached per command; beyond that, its next output replaces them all
-MAX_COMMANDS: Final = 8
-FRESH: Final = 60.0  # minimum seconds between runs of the commands without a URL
+MAX_URL_PREFIXES: Final = 1000  # cached per command; beyond that, its next output replaces them all
+MAX_CONCURRENT_COMMANDS: Final = 8
+REFRESH_INTERVAL: Final = 60.0  # minimum seconds between runs of the commands without a URL
 
 log = structlog.get_logger()
 
@@ -251,101 +251,101 @@ class GoAuth:
         self._environ = environ
         self._setting = setting
         self._fixed_netrc = netrc
-        self._text: str | None = None
-        self._methods: tuple[Method, ...] = ()
-        self._problem = ""
+        self._last_setting: str | None = None
+        self._methods: tuple[AuthMethod, ...] = ()
+        self._setting_error = ""
         self._netrc: Mapping[str, Headers] = {}
-        self._netrc_seen: tuple[int, ...] = ()
-        self._command_output: dict[Method, dict[str, Headers]] = {}
-        self._asked = False  # whether the commands have been run without a URL
-        self._asked_at = 0.0
+        self._netrc_stat: tuple[int, ...] = ()
+        self._command_output: dict[AuthMethod, dict[str, Headers]] = {}
+        self._has_run = False  # whether the commands have been run without a URL
+        self._last_run_at = 0.0
         # Credentials from Git that have yet to be approved or rejected, keyed by URL prefix.
         self._unconfirmed: dict[str, tuple[str, bytes]] = {}
         self._credentials: dict[str, Headers] = {}
         self._logged: set[tuple[str, str]] = set()
-        self._one_at_a_time = trio.Lock()
-        self._limiter = trio.CapacityLimiter(MAX_COMMANDS)
+        self._lock = trio.Lock()
+        self._limiter = trio.CapacityLimiter(MAX_CONCURRENT_COMMANDS)
 
-    def known(self) -> Mapping[str, Headers] | None:
+    def cached(self) -> Mapping[str, Headers] | None:
         """Return the credentials if they are available without running a command, else None."""
         self._reload_settings()
-        is_known = self._asked or all(method.kind != "command" for method in self._methods)
-        return self._credentials if is_known and not self._problem else None
+        is_known = self._has_run or all(method.kind != "command" for method in self._methods)
+        return self._credentials if is_known and not self._setting_error else None
 
     async def prepare(self) -> Mapping[str, Headers]:
         """Return the credentials for one of the user's own requests, running the commands if necessary.
 
         Raises ValueError if `go` would reject the value of GOAUTH.
         """
-        known = self.known()
-        if self._problem:
-            raise ValueError(self._problem)
+        known = self.cached()
+        if self._setting_error:
+            raise ValueError(self._setting_error)
         if known is not None:
             return known
-        async with self._one_at_a_time:
-            if not self._asked:
+        async with self._lock:
+            if not self._has_run:
                 await self._run_commands()
         return self._credentials
 
-    async def renew(self, url: str, answer: ResponseHead, sent: Headers) -> Headers | None:
+    async def renew(self, url: str, response: ResponseHead, sent: Headers) -> Headers | None:
         """Return new credentials after a 4xx `response` to a request for `url` with the headers `sent`, or None."""
         self._reload_settings()
-        if self._problem or all(method.kind == "netrc" for method in self._methods):
+        if self._setting_error or all(method.kind == "netrc" for method in self._methods):
             return None
         # When a login expires, many requests get a 401 at once. The lock makes the command prompt the user only once.
-        async with self._one_at_a_time if answer.status == 401 else self._limiter:
-            found = find_credentials(self._credentials, place_of(url))
+        async with self._lock if response.status == 401 else self._limiter:
+            found = find_credentials(self._credentials, url_prefix_for(url))
             if found != sent:
                 return found
-            if self._asked and trio.current_time() - self._asked_at > FRESH:
+            if self._has_run and trio.current_time() - self._last_run_at > REFRESH_INTERVAL:
                 await self._run_commands()
-            await self._run_commands(url, format_answer(answer))
-            found = find_credentials(self._credentials, place_of(url))
+            await self._run_commands(url, format_response(response))
+            found = find_credentials(self._credentials, url_prefix_for(url))
         return None if found == sent else found
 
     async def confirm(self, url: str, status: int) -> None:
         """Tell Git's credential helpers whether the upstream accepted their credentials for `url`."""
         for url_prefix, (directory, output) in list(self._unconfirmed.items()):
-            if f"{place_of(url)}/".startswith(f"{url_prefix}/") and status in (200, 401):
+            if f"{url_prefix_for(url)}/".startswith(f"{url_prefix}/") and status in (200, 401):
                 del self._unconfirmed[url_prefix]
                 verb = "approve" if status == 200 else "reject"
-                with contextlib.suppress(ValueError, Overrun, OSError):
+                with contextlib.suppress(ValueError, LimitExceeded, OSError):
                     await self._run(["git", "credential", verb], stdin=output, directory=directory)
 
-    async def _run_commands(self, url: str = "", answer: bytes = b"") -> None:
+    async def _run_commands(self, url: str = "", response: bytes = b"") -> None:
         """Run all commands, passing them `url` if it is set. If a command fails, its earlier output stays in use."""
         for method in reversed(self._methods):
             try:
                 if method.kind == "command":
-                    output = await self._run([*method.words, *([url] if url else [])], stdin=answer)
+                    output = await self._run([*method.args, *([url] if url else [])], stdin=response)
                     found = parse_credentials(output)
                 elif method.kind == "git" and url:
-                    found = await self._ask_git(url, method.words[0])
+                    found = await self._git_credential_fill(url, method.args[0])
                 else:
                     continue
-            except (ValueError, Overrun, OSError) as error:
-                self._log_failure(method, words(error))
+            except (ValueError, LimitExceeded, OSError) as error:
+                self._log_failure(method, describe_error(error))
             else:
                 previous = self._command_output.get(method, {}) if url else {}
-                self._command_output[method] = {**previous, **found} if len(previous) < MAX_PLACES else found
+                self._command_output[method] = {**previous, **found} if len(previous) < MAX_URL_PREFIXES else found
         if not url:
-            self._asked, self._asked_at = True, trio.current_time()
+            self._has_run, self._last_run_at = True, trio.current_time()
         self._merge_methods()
 
-    def _log_failure(self, method: Method, reason: str) -> None:
+    def _log_failure(self, method: AuthMethod, reason: str) -> None:
         """Log each failure once, without the command's arguments and output, which may contain a secret."""
-        name = "git" if method.kind == "git" else printable(Path(method.words[0]).name)
+        name = "git" if method.kind == "git" else printable(Path(method.args[0]).name)
         if (name, reason) not in self._logged:
             self._logged.add((name, reason))
             log.warning("failed to get credentials from GOAUTH command", command=name, reason=reason)
 
-    async def _ask_git(self, url: str, directory: str) -> dict[str, Headers]:
+    async def _git_credential_fill(self, url: str, directory: str) -> dict[str, Headers]:
         output = await self._run(["git", "credential", "fill"], stdin=f"url={url}\n".encode(), directory=directory)
         prefix, value = parse_git_credential(output)
         if not url.startswith(prefix):
             raise ValueError("the credentials are for a different URL")
-        self._unconfirmed[place_of(prefix)] = directory, output
-        return {place_of(prefix): authorization(value)}
+        self._unconfirmed[url_prefix_for(prefix)] = directory, output
+        return {url_prefix_for(prefix): authorization(value)}
 
     async def _run(self, command: Sequence[str], *, stdin: bytes, directory: str | None = None) -> bytes:
         """Run a program in the user's environment and return its output. Raises ValueError, LimitExceeded or
@@ -358,10 +358,10 @@ class GoAuth:
             [program, *command[1:]],
             cwd=None if directory is None else Path(directory),
             env=self._environ,
-            deadline=DEADLINE,
+            timeout=COMMAND_TIMEOUT,
             max_output=MAX_OUTPUT,
             stdin=stdin,
-            may_leave_some=True,  # such as git-credential-cache--daemon
+            allow_daemons=True,  # such as git-credential-cache--daemon
         )
         if done.status != 0:
             raise ValueError(f"exit status {done.status}")
@@ -370,13 +370,19 @@ class GoAuth:
     def _reload_settings(self) -> None:
         """Reload GOAUTH and netrc if they have changed."""
         text = self._setting()
-        if text != self._text:
-            self._text, self._command_output, self._logged, self._asked, self._problem = text, {}, set(), False, ""
+        if text != self._last_setting:
+            self._last_setting, self._command_output, self._logged, self._has_run, self._setting_error = (
+                text,
+                {},
+                set(),
+                False,
+                "",
+            )
             try:
                 self._methods = parse_goauth(text)
             except ValueError as error:
-                self._methods, self._problem = (), str(error)
-            self._netrc, self._netrc_seen = {}, ()
+                self._methods, self._setting_error = (), str(error)
+            self._netrc, self._netrc_stat = {}, ()
             self._merge_methods()
         if any(method.kind == "netrc" for method in self._methods):
             self._reload_netrc()
@@ -393,13 +399,13 @@ class GoAuth:
             path = netrc_path(self._environ, Path(home), windows=is_windows)
             status = path.stat()
         except (OSError, RuntimeError):  # no file, or no home directory
-            if self._netrc_seen:
-                self._netrc_seen, self._netrc = (), {}
+            if self._netrc_stat:
+                self._netrc_stat, self._netrc = (), {}
                 self._merge_methods()
             return
         signature = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-        if signature != self._netrc_seen:
-            self._netrc_seen, self._netrc = signature, read_netrc(path)
+        if signature != self._netrc_stat:
+            self._netrc_stat, self._netrc = signature, read_netrc(path)
             self._merge_methods()
 
     def _merge_methods(self) -> None:

@@ -8,108 +8,115 @@ from typing import TYPE_CHECKING, NoReturn, TypeVar
 import trio
 
 from p2pmods.concurrency.race import Attempt, race
-from p2pmods.concurrency.request_context import is_in_haste
+from p2pmods.concurrency.request_context import is_fail_fast
 from p2pmods.errors import printable
-from p2pmods.upstream.errors import Silent, UpstreamFailed
-from p2pmods.upstream.net.connect_watchdog import Contact, NoAnswer
-from p2pmods.upstream.net.local_network import is_inside_address, is_inside_name
-from p2pmods.upstream.net.reachability import OfflineState
-from p2pmods.upstream.net.sockets import ConnectFailed, cause
-from p2pmods.upstream.proxy.url import parse_origin
+from p2pmods.upstream.errors import Unresponsive, UpstreamFailed
+from p2pmods.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
+from p2pmods.upstream.net.local_network import is_internal_address, is_internal_name
+from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.sockets import ConnectFailed, root_cause_message
+from p2pmods.upstream.proxy.url import parse_request_url
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
     from p2pmods.upstream.limits import UpstreamLimits
-    from p2pmods.upstream.proxy.pool import Connections
-    from p2pmods.upstream.proxy.url import Origin
+    from p2pmods.upstream.proxy.pool import ConnectionPool
+    from p2pmods.upstream.proxy.url import RequestUrl
 
 T = TypeVar("T")
 
 
-class Reach:
+class HostChecker:
     """Opens test connections to hosts, and reports the results to the circuit breakers that all requests share."""
 
-    def __init__(self, connections: Connections, offline: OfflineState, limits: UpstreamLimits) -> None:
-        self._connections = connections
-        self._offline = offline
+    def __init__(self, pool: ConnectionPool, reachability: HostReachability, limits: UpstreamLimits) -> None:
+        self._pool = pool
+        self._reachability = reachability
         self._limits = limits
-        self._visited: dict[str, Origin] = {}  # keyed by `host:port`
+        self._external_hosts: dict[str, RequestUrl] = {}  # keyed by `host:port`
 
     @property
-    def visited(self) -> Collection[str]:
+    def external_hosts(self) -> Collection[str]:
         """The hosts that have been passed to `run_external`."""
-        return self._visited.keys()
+        return self._external_hosts.keys()
 
-    def contact(self, origin: Origin, *, is_peers_choice: bool = False) -> Contact:
+    def watchdog(self, url: RequestUrl, *, is_peer_controlled: bool = False) -> ConnectWatchdog:
         """Return a watchdog for one connection attempt for a request to `url`.
 
         Set `is_peer_controlled` if a peer could have chosen the redirect target. A timeout is then not recorded,
         because the peer could use it to make the host look unreachable.
         """
-        reachability, limits = OfflineState() if is_peers_choice else self._offline, self._limits
-        return Contact(reachability, origin.authority, silence=limits.unanswered, patience=limits.connect)
+        reachability, limits = HostReachability() if is_peer_controlled else self._reachability, self._limits
+        return ConnectWatchdog(
+            reachability,
+            url.authority,
+            unresponsive_timeout=limits.unresponsive_timeout,
+            connect_timeout=limits.connect_timeout,
+        )
 
-    async def is_inside(self, origin: Origin) -> bool:
+    async def is_internal(self, url: RequestUrl) -> bool:
         """Return whether `url` is known to be on an internal network."""
-        if self._connections.proxy_for(origin) is not None:  # only the web proxy may be able to resolve the name
-            return is_inside_name(origin.host) or is_inside_address(origin.host)
-        if self._offline.is_out(origin.authority):  # do not make the caller wait for DNS
+        if self._pool.proxy_for(url) is not None:  # only the web proxy may be able to resolve the name
+            return is_internal_name(url.host) or is_internal_address(url.host)
+        if self._reachability.is_in_outage(url.authority):  # do not make the caller wait for DNS
             return False
         try:
-            return await self.contact(origin).make(partial(self._connections.is_inside, origin))
-        except (OSError, NoAnswer):
+            return await self.watchdog(url).watch(partial(self._pool.is_internal, url))
+        except (OSError, ConnectTimeout):
             return False
 
-    async def during(self, origin: Origin, work: Callable[[], Awaitable[T]]) -> T:
+    async def run_checked(self, url: RequestUrl, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work`, which may be blocked on the host of `url`, and raise Unresponsive if that host does not
         respond.
         """
-        return await race([Attempt(work, self._limits.unanswered), Attempt(partial(self._fail_if_silent, origin))])
+        return await race(
+            [Attempt(work, self._limits.unresponsive_timeout), Attempt(partial(self._fail_if_unresponsive, url))]
+        )
 
-    async def visit(self, host: str, work: Callable[[], Awaitable[T]]) -> T:
+    async def run_external(self, host: str, work: Callable[[], Awaitable[T]]) -> T:
         """Like `run_checked`, for an external program that connects to `host` by itself.
 
         If the host does not respond, later requests to it fail at once.
         """
-        url, started = parse_origin(f"https://{host}", "", {}), trio.current_time()
-        self._visited[url.authority] = url
+        url, started = parse_request_url(f"https://{host}", "", {}), trio.current_time()
+        self._external_hosts[url.authority] = url
         try:
-            return await self.during(url, work)
-        except Silent:
-            if not is_in_haste():
-                self._offline.failed(url.authority, started=started, now=trio.current_time())
+            return await self.run_checked(url, work)
+        except Unresponsive:
+            if not is_fail_fast():
+                self._reachability.failed(url.authority, started=started, now=trio.current_time())
             raise
 
     async def probe(self, authority: str) -> None:
         """Tell `reachability` whether one of the `external_hosts` accepts connections."""
         started = trio.current_time()
         try:
-            await self._look(self._visited[authority])
-        except Silent:
-            self._offline.failed(authority, started=started, now=trio.current_time())
+            await self._try_connect(self._external_hosts[authority])
+        except Unresponsive:
+            self._reachability.failed(authority, started=started, now=trio.current_time())
         else:
-            self._offline.succeeded(authority, now=trio.current_time())
+            self._reachability.succeeded(authority, now=trio.current_time())
 
-    async def _fail_if_silent(self, origin: Origin) -> NoReturn:
-        await self._look(origin)
+    async def _fail_if_unresponsive(self, url: RequestUrl) -> NoReturn:
+        await self._try_connect(url)
         await trio.sleep_forever()
 
-    async def _look(self, origin: Origin) -> None:
+    async def _try_connect(self, url: RequestUrl) -> None:
         """Connect to the host, and raise Unresponsive if it does not respond.
 
         Other failures are ignored. For example, the external program may trust a certificate that the node does not.
         """
         try:
-            connection = await self._connections.connect(origin, self.contact(origin))
-        except NoAnswer as error:
-            raise silent(origin, error) from error
+            connection = await self._pool.connect(url, self.watchdog(url))
+        except ConnectTimeout as error:
+            raise unresponsive_error(url, error) from error
         except (ConnectFailed, UpstreamFailed):
             pass
         else:
-            self._connections.put_back(origin, connection)
+            self._pool.release(url, connection)
 
 
-def silent(origin: Origin, error: NoAnswer) -> Silent:
+def unresponsive_error(url: RequestUrl, error: ConnectTimeout) -> Unresponsive:
     """Convert a ConnectTimeout into the corresponding upstream error."""
-    return Silent(origin.name, printable(cause(error)))
+    return Unresponsive(url.name, printable(root_cause_message(error)))

@@ -30,14 +30,14 @@ class HostProbe:
         async with open_tasks() as nursery:
             task_status.started()
             while True:
-                await trio.sleep(self._client.limits.probe_every * (1 + self._random() / 4))
+                await trio.sleep(self._client.limits.probe_interval * (1 + self._random() / 4))
                 self._client.log_long_waits()
                 now = trio.current_time()
-                host = self._client.offline.next_to_probe(self._client.authorities, now=now)
+                host = self._client.reachability.next_to_probe(self._client.authorities, now=now)
                 if host is not None:
                     # Do not wait for the response, because this probe's packets may have been lost in the outage.
                     nursery.start_soon(self._probe, host)
 
     async def _probe(self, host: str) -> None:
-        with trio.move_on_after(self._client.limits.probe):
+        with trio.move_on_after(self._client.limits.probe_timeout):
             await self._client.probe(host)

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.concurrency.backoff import FailureLog
-from p2pmods.concurrency.waiters import demand_check
+from p2pmods.concurrency.waiters import waiting_client_check
 from p2pmods.errors import NotFound
-from p2pmods.upstream.net.sockets import DEAD
+from p2pmods.upstream.net.sockets import TCP_DEAD_TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from p2pmods.upstream.limits import UpstreamLimits
 
 
-RISE: Final = 1.0  # seconds without rejections before a lowered concurrency limit doubles
-LONGEST_RISE: Final = 60.0
-TOGETHER: Final = 1.0  # rejections at most this many seconds apart are assumed to have the same cause
+INCREASE_DELAY: Final = 1.0  # seconds without rejections before a lowered concurrency limit doubles
+MAX_INCREASE_DELAY: Final = 60.0
+REJECTION_WINDOW: Final = 1.0  # rejections at most this many seconds apart are assumed to have the same cause
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,42 +56,42 @@ class RequestSlots:
     A request that a client is waiting for gets a free slot before a prefetch does.
     """
 
-    def __init__(self, total: int, within: RequestSlots | None = None) -> None:
+    def __init__(self, total: int, parent: RequestSlots | None = None) -> None:
         self._total = total
         self._free = total  # negative if `resize` has lowered the total below the number in use
         # each with a function that reports whether a client is waiting for it
         self._waiting: dict[trio.Event, Callable[[], bool]] = {}
-        self._within = within
+        self._parent = parent
 
     async def __aenter__(self) -> None:
         if self._free > 0:
             self._free -= 1
         else:
             await self._wait_for_turn()
-        if self._within is not None:
+        if self._parent is not None:
             try:
-                await self._within.__aenter__()
+                await self._parent.__aenter__()
             except BaseException:
-                self._pass_on()
+                self._release()
                 raise
 
     async def __aexit__(self, *_: object) -> None:
-        if self._within is not None:
-            await self._within.__aexit__()
-        self._pass_on()
+        if self._parent is not None:
+            await self._parent.__aexit__()
+        self._release()
 
     async def _wait_for_turn(self) -> None:
         turn = trio.Event()
-        self._waiting[turn] = demand_check()
+        self._waiting[turn] = waiting_client_check()
         try:
             await turn.wait()
         except trio.Cancelled:
             if self._waiting.pop(turn, None) is None:  # the slot was granted at the same moment
-                self._pass_on()
+                self._release()
             raise
 
     @property
-    def taken(self) -> int:
+    def in_use(self) -> int:
         return self._total - self._free
 
     def resize(self, total: int) -> None:
@@ -100,9 +100,9 @@ class RequestSlots:
         self._total = total
         while self._free > 0 and self._waiting:
             self._free -= 1
-            self._pass_on()
+            self._release()
 
-    def _pass_on(self) -> None:
+    def _release(self) -> None:
         if not self._waiting or self._free < 0:
             self._free += 1
             return
@@ -111,7 +111,7 @@ class RequestSlots:
         turn.set()
 
 
-class HostLoad:
+class AdaptiveConcurrency:
     """An adaptive concurrency limit for a host that throttles its clients.
 
     Some hosts accept only a few connections, and reject all others with 429, 503 or a reset. After several
@@ -122,44 +122,44 @@ class HostLoad:
     clock.
     """
 
-    def __init__(self, most: int) -> None:
-        self.slots = RequestSlots(most)
+    def __init__(self, max_limit: int) -> None:
+        self.slots = RequestSlots(max_limit)
         self.bodies = 0  # response bodies being received
         self.accepted = 0  # requests that the host has accepted so far
-        self._most = self.allowed = most
-        self._since = -math.inf  # when `limit` last changed
-        self._refused = -math.inf  # when a request was last rejected
-        self._pause = RISE
-        self._has_risen = False
+        self._max_limit = self.limit = max_limit
+        self._changed_at = -math.inf  # when `limit` last changed
+        self._rejected_at = -math.inf  # when a request was last rejected
+        self._increase_delay = INCREASE_DELAY
+        self._has_increased = False
 
-    def serves_others(self, *, since: int) -> bool:
+    def is_serving_others(self, *, since: int) -> bool:
         """Return whether the host is sending a body now, or has accepted a request since `accepted` equaled
         `since`.
         """
         return self.bodies > 0 or self.accepted > since
 
-    def accept(self, *, now: float) -> None:
+    def record_accepted(self, *, now: float) -> None:
         """Record that the host answered a request without throttling it."""
         self.accepted += 1
-        if self.allowed < self._most and now >= max(self._since, self._refused) + self._pause:
-            self._has_risen = True
-            self._allow(min(2 * self.allowed, self._most), now)
+        if self.limit < self._max_limit and now >= max(self._changed_at, self._rejected_at) + self._increase_delay:
+            self._has_increased = True
+            self._set_limit(min(2 * self.limit, self._max_limit), now)
 
-    def refuse(self, *, now: float) -> None:
+    def record_rejected(self, *, now: float) -> None:
         """Record the first rejection of a request, which must still hold its slot.
 
         An isolated rejection does not lower the limit, because it may be specific to that file.
         """
-        is_isolated, self._refused = now > self._refused + TOGETHER, now
-        others = self.slots.taken - 1
+        is_isolated, self._rejected_at = now > self._rejected_at + REJECTION_WINDOW, now
+        others = self.slots.in_use - 1
         if is_isolated or not others:
             return
-        if self._has_risen:
-            self._has_risen, self._pause = False, min(2 * self._pause, LONGEST_RISE)
-        self._allow(min(others, self.allowed), now)
+        if self._has_increased:
+            self._has_increased, self._increase_delay = False, min(2 * self._increase_delay, MAX_INCREASE_DELAY)
+        self._set_limit(min(others, self.limit), now)
 
-    def _allow(self, count: int, now: float) -> None:
-        self.allowed, self._since = count, now
+    def _set_limit(self, count: int, now: float) -> None:
+        self.limit, self._changed_at = count, now
         self.slots.resize(count)
 
 
@@ -168,13 +168,15 @@ class UpstreamHost:
 
     def __init__(self, authority: str, limits: UpstreamLimits) -> None:
         self._limits = limits
-        self.small = RequestSlots(limits.small)
-        self.zips = RequestSlots(limits.zips)
-        self.for_peers = RequestSlots(limits.for_peers, self.small)
-        self.probes = RequestSlots(limits.zip_probes)
-        self.load = HostLoad(limits.small + limits.zips + limits.zip_probes)
-        self.races = trio.CapacityLimiter(limits.races)
-        self.race_after = limits.race_after
+        self.request_slots = RequestSlots(limits.max_concurrent_requests)
+        self.zip_slots = RequestSlots(limits.max_concurrent_zips)
+        self.peer_slots = RequestSlots(limits.max_requests_for_peers, self.request_slots)
+        self.probe_slots = RequestSlots(limits.max_concurrent_zip_probes)
+        self.concurrency = AdaptiveConcurrency(
+            limits.max_concurrent_requests + limits.max_concurrent_zips + limits.max_concurrent_zip_probes
+        )
+        self.hedge_limiter = trio.CapacityLimiter(limits.max_hedged_requests)
+        self.hedge_delay = limits.hedge_delay
         self.received = 0
         self.retries = 0
         self._authority = authority
@@ -186,15 +188,15 @@ class UpstreamHost:
         self._last_success: float | None = None
         self._clock_error: float | None = None
 
-    def raced(self, seconds: float, *, won: bool) -> None:
+    def update_hedge_delay(self, seconds: float, *, reused_won: bool) -> None:
         """Adapt `hedge_delay` after a request on a reused connection got a response in `seconds`.
 
         `reused_won` is false if the response came on the new connection instead, because the reused one was dead.
         """
-        if not won:
-            self.race_after = self._limits.race_after
-        elif seconds >= self.race_after:
-            self.race_after = min(2 * seconds, DEAD)
+        if not reused_won:
+            self.hedge_delay = self._limits.hedge_delay
+        elif seconds >= self.hedge_delay:
+            self.hedge_delay = min(2 * seconds, TCP_DEAD_TIMEOUT)
 
     def succeeded(self, *, at: float) -> None:
         """Record that a file was received at Unix time `at`."""
@@ -203,7 +205,7 @@ class UpstreamHost:
         self._last_failure = None
         self._log.succeeded(upstream=self._authority)
 
-    def told(self, headers: Mapping[str, str], *, at: float) -> None:
+    def record_date(self, headers: Mapping[str, str], *, at: float) -> None:
         """Estimate the clock error from the headers of a response that arrived at Unix time `at`.
 
         A cache keeps the Date of its copy and adds an Age header (RFC 9111, section 4.2.3).

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import httptools
 
-from p2pmods.upstream.net.sockets import BrokeOff
-from p2pmods.upstream.proxy.response import TOO_MANY, ResponseHead
+from p2pmods.upstream.net.sockets import ConnectionLost
+from p2pmods.upstream.proxy.response import THROTTLING_STATUSES, ResponseHead
 
 if TYPE_CHECKING:
     from p2pmods.upstream.net.sockets import Stream
 
 # The maximum bytes of the status line and headers, including interim (1xx) responses. It also limits trailers.
-MAX_HEAD: Final = 1 << 20
+MAX_HEAD_SIZE: Final = 1 << 20
 
 _END_OF_HEAD: Final = re.compile(rb"\r?\n\r?\n")
 _SPACE_BEFORE_COLON: Final = re.compile(rb"^([^\s:]+)[ \t]+:", re.MULTILINE)
@@ -36,8 +36,8 @@ class _Parser:
         self.keeps_alive = False
         self.pieces: list[bytes] = []
         self._headers: list[tuple[bytes, bytes]] = []
-        self._fed = 0  # bytes since the last piece of the body: headers, trailers and chunk extensions
-        self._size = 0
+        self._framing_bytes = 0  # bytes since the last piece of the body: headers, trailers and chunk extensions
+        self._header_bytes = 0
         self._parser: Any = None
         self._begin()
 
@@ -51,30 +51,30 @@ class _Parser:
         )
 
     def feed(self, data: memoryview) -> None:
-        is_first = not self._fed
-        self._fed += len(data)
+        is_first = not self._framing_bytes
+        self._framing_bytes += len(data)
         try:
             try:
                 self._parser.feed_data(data)
             except httptools.HttpParserError:
-                if not is_first or self.head is not None or (repaired := mend_head(bytes(data))) == data:
+                if not is_first or self.head is not None or (repaired := repair_head(bytes(data))) == data:
                     raise
                 self._headers.clear()
-                self._size = 0
+                self._header_bytes = 0
                 self._begin()
                 self._parser.feed_data(repaired)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             if not self.is_complete:
-                raise BrokeOff(f"invalid HTTP response: {error}") from error
+                raise ConnectionLost(f"invalid HTTP response: {error}") from error
             self.has_extra_bytes = True
-        if self._size > MAX_HEAD or (not self.is_complete and self._fed > MAX_HEAD):
-            raise BrokeOff(f"response headers exceed {MAX_HEAD} bytes")
+        if self._header_bytes > MAX_HEAD_SIZE or (not self.is_complete and self._framing_bytes > MAX_HEAD_SIZE):
+            raise ConnectionLost(f"response headers exceed {MAX_HEAD_SIZE} bytes")
 
-    def end(self) -> None:
+    def feed_eof(self) -> None:
         """Handle the end of the connection. Raises ConnectionLost if the response is incomplete."""
         framed = self.head is None or not {"content-length", "transfer-encoding"}.isdisjoint(self.head.headers)
         if not self.is_complete and framed:
-            raise BrokeOff("unexpected EOF")
+            raise ConnectionLost("unexpected EOF")
         self.is_complete = True
         self.keeps_alive = False
 
@@ -90,23 +90,23 @@ class _Parser:
     def on_header(self, name: bytes, value: bytes) -> None:
         if self.head is None:
             self._headers.append((name, value))
-            self._size += len(name) + len(value)
+            self._header_bytes += len(name) + len(value)
 
     def on_headers_complete(self) -> None:
         status = self._parser.get_status_code()
         if self.is_complete or status < 200:
             self._headers.clear()  # an interim response; the final one follows
             return
-        self._fed = 0
+        self._framing_bytes = 0
         self.head = ResponseHead.parse(status, self._headers)
         # With both headers it is unclear where the response ends, so do not reuse the connection.
         is_unambiguous = not {"content-length", "transfer-encoding"} <= self.head.headers.keys()
         # A server that throttled this connection may go on rejecting every request on it.
-        self.keeps_alive = is_unambiguous and status not in TOO_MANY and self._parser.should_keep_alive()
+        self.keeps_alive = is_unambiguous and status not in THROTTLING_STATUSES and self._parser.should_keep_alive()
         self.is_complete = self._is_head
 
     def on_body(self, piece: bytes) -> None:
-        self._fed = 0
+        self._framing_bytes = 0
         if self.is_complete:
             self.has_extra_bytes = True
         else:
@@ -116,7 +116,7 @@ class _Parser:
         self.is_complete = self.head is not None
 
 
-def mend_head(data: bytes) -> bytes:
+def repair_head(data: bytes) -> bytes:
     """Return `data` without spaces before header colons and without duplicate header lines (such as
     Content-Length).
     """
@@ -159,14 +159,14 @@ class UpstreamConnection:
         """Return whether an idle connection is still open and has received nothing."""
         return self._stream.is_quiet()
 
-    async def ask(self, request: bytes) -> ResponseHead:
+    async def send_request(self, request: bytes) -> ResponseHead:
         """Send a complete request that has no body, and return the response head."""
         self.close_parser()
         parser = self._parser = _Parser(is_head=request.startswith(b"HEAD "))
         try:
             await self._stream.send(request)
         except OSError as error:  # includes ssl.SSLError
-            raise BrokeOff from error
+            raise ConnectionLost from error
         while parser.head is None:
             await self._feed(parser)
         return parser.head
@@ -180,22 +180,22 @@ class UpstreamConnection:
         pieces, parser.pieces = parser.pieces, []
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
-    async def read_start(self, most: int) -> bytes:
+    async def read_start(self, max_bytes: int) -> bytes:
         """Return up to the first `max_bytes` bytes of the body. If it is longer, the connection cannot be reused."""
         start = bytearray()
-        while len(start) < most and (piece := await self.read()):
+        while len(start) < max_bytes and (piece := await self.read()):
             start += piece
-        return bytes(start[:most])
+        return bytes(start[:max_bytes])
 
     async def _feed(self, parser: _Parser) -> None:
         try:
             data = await self._stream.receive()
         except OSError as error:
-            raise BrokeOff from error
+            raise ConnectionLost from error
         if data:
             parser.feed(data)
         else:
-            parser.end()
+            parser.feed_eof()
 
     def close_parser(self) -> None:
         if self._parser is not None:

@@ -10,21 +10,28 @@ from urllib.parse import unquote
 import trio
 
 from p2pmods.concurrency.race import Attempt, race
-from p2pmods.concurrency.request_context import is_in_haste
+from p2pmods.concurrency.request_context import is_fail_fast
 from p2pmods.errors import printable
 from p2pmods.gomod.urls import Url, parse_url
 from p2pmods.upstream.errors import Unreachable, UpstreamRefused
-from p2pmods.upstream.net.connect_watchdog import Contact, NoAnswer
+from p2pmods.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
 from p2pmods.upstream.net.dial import NameResolver, dial
-from p2pmods.upstream.net.local_network import is_inside_address, is_inside_name
-from p2pmods.upstream.net.sockets import BrokeOff, ConnectFailed, Stream, TcpStream, TlsStream, cause
+from p2pmods.upstream.net.local_network import is_internal_address, is_internal_name
+from p2pmods.upstream.net.sockets import (
+    ConnectFailed,
+    ConnectionLost,
+    Stream,
+    TcpStream,
+    TlsStream,
+    root_cause_message,
+)
 from p2pmods.upstream.net.socks import connect_through
 from p2pmods.upstream.net.tls import client_context
 from p2pmods.upstream.net.web_proxy import NetProxies, net_proxies
 from p2pmods.upstream.proxy.goauth import basic_auth
 from p2pmods.upstream.proxy.http1 import UpstreamConnection
-from p2pmods.upstream.proxy.response import TOO_MANY, ResponseHead
-from p2pmods.upstream.proxy.url import Origin, split_host
+from p2pmods.upstream.proxy.response import THROTTLING_STATUSES, ResponseHead
+from p2pmods.upstream.proxy.url import RequestUrl, split_host
 
 if TYPE_CHECKING:
     import ssl
@@ -33,123 +40,128 @@ if TYPE_CHECKING:
     from p2pmods.upstream.proxy.hosts import UpstreamHost
 
 _SCHEMES: Final = ("http", "https")  # the schemes that an upstream may use
-_Answered = tuple[UpstreamConnection, ResponseHead]
+_Response = tuple[UpstreamConnection, ResponseHead]
 _PROXY_PORTS: Final = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
 
 
-class Connections:
+class ConnectionPool:
     """Opens and pools connections. The trusted certificates and the web proxies are taken from `environ`."""
 
-    def __init__(self, environ: Mapping[str, str], idle_for: float) -> None:
-        self._idle_for = idle_for
+    def __init__(self, environ: Mapping[str, str], idle_timeout: float) -> None:
+        self._idle_timeout = idle_timeout
         self._environ = environ
         self._proxies: NetProxies = net_proxies(environ)
-        self._names = NameResolver()
+        self._resolver = NameResolver()
         self._context: ssl.SSLContext | None = None
         self._idle: dict[tuple[str, str], list[UpstreamConnection]] = {}
         self._is_closed = False
 
-    def proxy_for(self, origin: Origin) -> str | None:
+    def proxy_for(self, url: RequestUrl) -> str | None:
         """Return the URL of the web proxy for `url`, or None."""
-        return self._proxies.proxy_for(origin.scheme, origin.host, origin.port)
+        return self._proxies.proxy_for(url.scheme, url.host, url.port)
 
-    def web_proxy_for(self, origin: Origin) -> str | None:
+    def forwarding_proxy_for(self, url: RequestUrl) -> str | None:
         """Return the web proxy that receives the request itself instead of tunneling it, or None.
 
         This is the case only for plain HTTP through a proxy that is not SOCKS.
         """
-        via = self.proxy_for(origin) if origin.scheme == "http" else None
+        via = self.proxy_for(url) if url.scheme == "http" else None
         return None if via is None or via.lower().startswith("socks5") else via
 
-    def sends_no_proxy_password(self, origin: Origin) -> bool:
+    def sends_no_proxy_password(self, url: RequestUrl) -> bool:
         """Return whether `url` can be reached without sending a password to a web proxy."""
-        via = self.proxy_for(origin)
+        via = self.proxy_for(url)
         try:
-            return via is None or not _read_proxy(via)[1].user
+            return via is None or not _parse_proxy_url(via)[1].user
         except ValueError:
             return False
 
-    async def is_inside(self, origin: Origin) -> bool:
+    async def is_internal(self, url: RequestUrl) -> bool:
         """Return whether `url` is on an internal network. Raises OSError if the name cannot be resolved locally."""
-        if is_inside_name(origin.host):
+        if is_internal_name(url.host):
             return True
-        return any(map(is_inside_address, await self._names.resolve(origin.host)))
+        return any(map(is_internal_address, await self._resolver.resolve(url.host)))
 
-    async def take(self, origin: Origin, contact: Contact) -> UpstreamConnection:
+    async def acquire(self, url: RequestUrl, watchdog: ConnectWatchdog) -> UpstreamConnection:
         """Return a connection for `send_request`: an idle one if possible, or else a new one from `connect`."""
-        return self._take_idle(origin) or await self.connect(origin, contact)
+        return self._take_idle(url) or await self.connect(url, watchdog)
 
-    async def ask(
-        self, taken: UpstreamConnection, origin: Origin, request: bytes, contact: Contact, host: UpstreamHost
-    ) -> _Answered:
+    async def send_request(
+        self,
+        connection: UpstreamConnection,
+        url: RequestUrl,
+        request: bytes,
+        watchdog: ConnectWatchdog,
+        host: UpstreamHost,
+    ) -> _Response:
         """Send a complete request, and return the connection that was used and the response head.
 
         The caller must `release` that connection. The other end of an idle connection may be gone, so if a reused
         `connection` is slow to respond, a hedged request on a new connection races it. Raises ConnectionLost and the
         errors of `connect`.
         """
-        if taken.is_new:
-            return await _asked(taken, request)
+        if connection.is_new:
+            return await _send_or_close(connection, request)
         started = trio.current_time()
 
-        async def on_idle() -> _Answered | NoAnswer:
-            return await _asked(taken, request)
+        async def on_idle() -> _Response | ConnectTimeout:
+            return await _send_or_close(connection, request)
 
-        async def on_new() -> _Answered | NoAnswer:
+        async def on_new() -> _Response | ConnectTimeout:
             try:
-                async with host.races:
-                    response = await _asked(await self.connect(origin, contact), request)
-            except NoAnswer as timeout:
-                if is_in_haste():
+                async with host.hedge_limiter:
+                    response = await _send_or_close(await self.connect(url, watchdog), request)
+            except ConnectTimeout as timeout:
+                if is_fail_fast():
                     return timeout  # neither connection has shown any sign of life
                 raise
-            if response[1].status in TOO_MANY:  # this says nothing about the reused connection
+            if response[1].status in THROTTLING_STATUSES:  # this says nothing about the reused connection
                 response[0].close()
-                raise BrokeOff(f"server returned HTTP {response[1].status}")
+                raise ConnectionLost(f"server returned HTTP {response[1].status}")
             return response
 
         first = await race(
-            [Attempt(on_idle, host.race_after), Attempt(on_new)],
-            losing=Exception,
-            close=lambda result: None if isinstance(result, NoAnswer) else result[0].close(),
+            [Attempt(on_idle, host.hedge_delay), Attempt(on_new)],
+            recoverable=Exception,
+            close=lambda result: None if isinstance(result, ConnectTimeout) else result[0].close(),
         )
-        if isinstance(first, NoAnswer):
+        if isinstance(first, ConnectTimeout):
             raise first
-        host.raced(trio.current_time() - started, won=first[0] is taken)
+        host.update_hedge_delay(trio.current_time() - started, reused_won=first[0] is connection)
         return first
 
-    def _take_idle(self, origin: Origin) -> UpstreamConnection | None:
-        idle = self._idle.get((origin.scheme, origin.authority), [])
+    def _take_idle(self, url: RequestUrl) -> UpstreamConnection | None:
+        idle = self._idle.get((url.scheme, url.authority), [])
         while idle:
             connection = idle.pop()
-            if trio.current_time() - connection.idle_since < self._idle_for and connection.is_quiet():
+            if trio.current_time() - connection.idle_since < self._idle_timeout and connection.is_quiet():
                 return connection
             connection.close()
         return None
 
-    async def connect(self, origin: Origin, contact: Contact) -> UpstreamConnection:
+    async def connect(self, url: RequestUrl, watchdog: ConnectWatchdog) -> UpstreamConnection:
         """Open a new connection under `watchdog`. The caller must `release` it.
 
         Raises ConnectFailed, or Unreachable or UpstreamRefused if the settings are unusable.
         """
         try:
-            stream = await contact.make(partial(self._open, origin, contact), close=lambda stream: stream.close())
+            stream = await watchdog.watch(partial(self._open, url, watchdog), close=lambda stream: stream.close())
             return UpstreamConnection(stream)
-        except (OSError, BrokeOff) as error:
-            raise ConnectFailed(cause(error)) from error
+        except (OSError, ConnectionLost) as error:
+            raise ConnectFailed(root_cause_message(error)) from error
 
-    def put_back(self, origin: Origin, connection: UpstreamConnection) -> None:
+    def release(self, url: RequestUrl, connection: UpstreamConnection) -> None:
         """Return a connection to the pool after its request has finished or was abandoned."""
         self._close_stale()
         if self._is_closed or not connection.is_reusable:
             connection.close()
             return
         connection.idle_since = trio.current_time()
-        self._idle.setdefault((origin.scheme, origin.authority), []).append(connection)
+        self._idle.setdefault((url.scheme, url.authority), []).append(connection)
 
     def _close_stale(self) -> None:
         for idle in self._idle.values():  # each list is ordered by idle_since
-            while idle and trio.current_time() - idle[0].idle_since >= self._idle_for:
+            while idle and trio.current_time() - idle[0].idle_since >= self._idle_timeout:
                 idle.pop(0).close()
 
     def forget(self, authority: str) -> None:
@@ -162,7 +174,7 @@ class Connections:
         """Clear the DNS cache and close all idle connections, whose local address may have disappeared without
         notice.
         """
-        self._names = NameResolver()
+        self._resolver = NameResolver()
         for idle in self._idle.values():
             for connection in idle:
                 connection.close()
@@ -173,46 +185,46 @@ class Connections:
         self._is_closed = True
         self.network_changed()
 
-    async def _open(self, origin: Origin, contact: Contact) -> Stream:
-        via = self.proxy_for(origin)
+    async def _open(self, url: RequestUrl, watchdog: ConnectWatchdog) -> Stream:
+        via = self.proxy_for(url)
         if via is None:
-            stream = await self._dial(origin.host, origin.port, contact)
+            stream = await self._dial(url.host, url.port, watchdog)
         else:
-            stream = await self._dial_proxy(via, origin, contact)
-        contact.answered()
-        return await self._start_tls(stream, origin, origin.host) if origin.scheme == "https" else stream
+            stream = await self._dial_proxy(via, url, watchdog)
+        watchdog.step_done()
+        return await self._start_tls(stream, url, url.host) if url.scheme == "https" else stream
 
-    async def _dial(self, host: str, port: int, contact: Contact) -> Stream:
-        addresses = await self._names.resolve(host)
-        contact.answered(by_host=False)
+    async def _dial(self, host: str, port: int, watchdog: ConnectWatchdog) -> Stream:
+        addresses = await self._resolver.resolve(host)
+        watchdog.step_done(by_host=False)
         stream = await dial(addresses, port)
         return TcpStream(socket.socket(fileno=stream.socket.detach()))
 
-    async def _dial_proxy(self, via: str, origin: Origin, contact: Contact) -> Stream:
+    async def _dial_proxy(self, via: str, url: RequestUrl, watchdog: ConnectWatchdog) -> Stream:
         """Return a stream to the web proxy `via`. For HTTPS or SOCKS, the stream is a tunnel to `url`."""
         try:
-            scheme, parts = _read_proxy(via)
+            scheme, parts = _parse_proxy_url(via)
             host, port = split_host(parts.host)
         except ValueError as error:
-            raise UpstreamRefused(origin.name, f"invalid HTTP_PROXY or HTTPS_PROXY: {error}") from error
-        stream = await self._dial(host, port or _PROXY_PORTS[scheme], contact)
-        contact.answered(by_host=False)
+            raise UpstreamRefused(url.name, f"invalid HTTP_PROXY or HTTPS_PROXY: {error}") from error
+        stream = await self._dial(host, port or _PROXY_PORTS[scheme], watchdog)
+        watchdog.step_done(by_host=False)
         if scheme.startswith("socks5"):
             try:
-                await connect_through(stream, origin.host, origin.port, _login(parts.user))
+                await connect_through(stream, url.host, url.port, _parse_userinfo(parts.user))
             except BaseException:
                 stream.close()
                 raise
             return stream
         if scheme == "https":
-            stream = await self._start_tls(stream, origin, host)
-        if origin.scheme == "https":
-            await _tunnel(stream, origin, proxy_authorization(via))
+            stream = await self._start_tls(stream, url, host)
+        if url.scheme == "https":
+            await _tunnel(stream, url, proxy_authorization(via))
         return stream
 
-    async def _start_tls(self, stream: Stream, origin: Origin, host: str) -> Stream:
+    async def _start_tls(self, stream: Stream, url: RequestUrl, host: str) -> Stream:
         try:
-            context = self._tls_context(origin.name)
+            context = self._tls_context(url.name)
             # Like crypto/tls, drop a trailing dot, which names in certificates do not have.
             secured = TlsStream(stream, context, host.rstrip("."))
             await secured.handshake()
@@ -232,16 +244,16 @@ class Connections:
         return self._context
 
 
-async def _asked(connection: UpstreamConnection, request: bytes) -> _Answered:
+async def _send_or_close(connection: UpstreamConnection, request: bytes) -> _Response:
     """Send `request`, and return the connection and the response head. Close the connection on any error."""
     try:
-        return connection, await connection.ask(request)
+        return connection, await connection.send_request(request)
     except BaseException:
         connection.close()
         raise
 
 
-def _read_proxy(via: str) -> tuple[str, Url]:
+def _parse_proxy_url(via: str) -> tuple[str, Url]:
     """Return the scheme and the other parts of a web proxy's URL. Raises ValueError."""
     scheme, _, rest = via.partition("://")
     if scheme.lower() not in _PROXY_PORTS:
@@ -249,7 +261,7 @@ def _read_proxy(via: str) -> tuple[str, Url]:
     return scheme.lower(), parse_url(f"http://{rest}")
 
 
-def _login(user: str) -> tuple[str, str] | None:
+def _parse_userinfo(user: str) -> tuple[str, str] | None:
     """Return the username and password in the userinfo part of a URL, or None if it is empty."""
     login, _, password = user.partition(":")
     return (unquote(login), unquote(password)) if user else None
@@ -257,16 +269,18 @@ def _login(user: str) -> tuple[str, str] | None:
 
 def proxy_authorization(via: str) -> bytes:
     """Return the Proxy-Authorization header line for the credentials in a web proxy's URL, or b"" if it has none."""
-    login = _login(_read_proxy(via)[1].user)
+    login = _parse_userinfo(_parse_proxy_url(via)[1].user)
     return b"" if login is None else f"Proxy-Authorization: {basic_auth(*login)}\r\n".encode("ascii")
 
 
-async def _tunnel(stream: Stream, origin: Origin, authorization: bytes) -> None:
+async def _tunnel(stream: Stream, url: RequestUrl, authorization: bytes) -> None:
     """Ask the web proxy to connect `stream` to `url`, with CONNECT. Raises ConnectFailed or ConnectionLost."""
     connection = UpstreamConnection(stream)
-    target = origin.authority.encode("ascii")
+    target = url.authority.encode("ascii")
     try:
-        head = await connection.ask(b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (target, target, authorization))
+        head = await connection.send_request(
+            b"CONNECT %b HTTP/1.1\r\nHost: %b\r\n%b\r\n" % (target, target, authorization)
+        )
         if not 200 <= head.status < 300:
             raise ConnectFailed(f"the HTTP proxy rejected CONNECT with status {head.status}")
     except BaseException:

@@ -19,7 +19,7 @@ from p2pmods.upstream.errors import (
     UpstreamRefused,
     UpstreamUnavailable,
 )
-from p2pmods.upstream.limits import Want
+from p2pmods.upstream.limits import ResourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -28,23 +28,23 @@ MAX_ERROR_BODY: Final = 4 << 10  # bytes read from the body of an error response
 MAX_DETAIL: Final = 648  # characters of that body to show, the same number as the `go` command shows
 REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _TRANSIENT: Final = frozenset({408, 425, 429, 500, 502, 503, 504})
-TOO_MANY: Final = frozenset({429, 503})  # sent by a server that accepts no more requests or connections
+THROTTLING_STATUSES: Final = frozenset({429, 503})  # sent by a server that accepts no more requests or connections
 _REFUSALS: Final = frozenset({401, 403, 451})
 _MALWARE_NOTICE: Final = b"considers this module to be malicious"  # the wording of the public mirror
 _WEB_PAGE: Final = "returned an HTML page instead of the file (captive portal or login page?)"
 
 
-class TryAgain(Exception):
+class Retryable(Exception):
     """Tells the retry loop that `error` may be temporary.
 
     `max_attempts` is the number of attempts that this kind of failure is worth, and `delay` is the value of
     Retry-After in seconds.
     """
 
-    def __init__(self, error: UpstreamFailed, *, attempts: int = 1 << 30, delay: float = 0.0) -> None:
+    def __init__(self, error: UpstreamFailed, *, max_attempts: int = 1 << 30, delay: float = 0.0) -> None:
         super().__init__(str(error))
         self.error = error
-        self.attempts = attempts
+        self.max_attempts = max_attempts
         self.delay = delay
 
 
@@ -120,7 +120,7 @@ def raise_for_status(
         raise refusal(source, reason, status=status)
     error = UpstreamUnavailable(source, reason, status=status)
     if status in _TRANSIENT:
-        raise TryAgain(error, delay=_retry_after(head))
+        raise Retryable(error, delay=_retry_after(head))
     raise error
 
 
@@ -146,13 +146,15 @@ def error_detail(content_type: str, body: bytes) -> str:
     return printable("; ".join(line for line in lines if line), MAX_DETAIL)
 
 
-def check_start(source: str, want: Want, start: bytes) -> None:
+def check_body_start(source: str, kind: ResourceKind, start: bytes) -> None:
     """Raise an error if a 200 response whose body begins with `start` cannot be the requested file."""
     text = start.removeprefix(b"\xef\xbb\xbf").lstrip()
     # No zip or text file of the module proxy protocol begins with "<", but the hashes in a tile may.
-    if text[:9].lower().startswith((b"<!doctype", b"<html")) or (text.startswith(b"<") and want is not Want.SUMDB):
+    if text[:9].lower().startswith((b"<!doctype", b"<html")) or (
+        text.startswith(b"<") and kind is not ResourceKind.SUMDB
+    ):
         raise CaptivePortal(source, _WEB_PAGE, status=200)
-    if want is Want.ZIP and not b"PK".startswith(start[:2]):
+    if kind is ResourceKind.ZIP and not b"PK".startswith(start[:2]):
         raise UpstreamUnavailable(source, "invalid response: not a zip file", status=200)
-    if want is Want.INFO and text and not text.startswith(b"{"):
+    if kind is ResourceKind.INFO and text and not text.startswith(b"{"):
         raise UpstreamUnavailable(source, "invalid response: not JSON", status=200)

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.errors import MalformedData
 from p2pmods.gomod.info import parse_info
 from p2pmods.upstream.errors import UpstreamFailed, UpstreamRefused, UpstreamUnavailable
-from p2pmods.upstream.limits import Want
-from p2pmods.upstream.proxy.response import ResponseHead, TryAgain, check_start
-from p2pmods.upstream.sink import SILENT, BytesSink
+from p2pmods.upstream.limits import ResourceKind
+from p2pmods.upstream.proxy.response import ResponseHead, Retryable, check_body_start
+from p2pmods.upstream.sink import NULL_LISTENER, BytesSink
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 _CONTENT_RANGE: Final = re.compile(r"bytes ([0-9]{1,15})-([0-9]{1,15})/([0-9]{1,15})")
 # Content encodings that change the bytes. Others do not, such as the `aws-chunked` that some object stores keep from
 # the upload.
-_PACKED: Final = frozenset({"gzip", "x-gzip", "deflate", "compress", "x-compress", "br", "zstd"})
-_START: Final = 64  # bytes examined to recognize the type of a body
-PIECE: Final = 256 << 10  # bytes decompressed at a time
+_COMPRESSED_ENCODINGS: Final = frozenset({"gzip", "x-gzip", "deflate", "compress", "x-compress", "br", "zstd"})
+_SNIFF_SIZE: Final = 64  # bytes examined to recognize the type of a body
+GUNZIP_CHUNK_SIZE: Final = 256 << 10  # bytes decompressed at a time
 _GZIP: Final = 16 + zlib.MAX_WBITS
 MAX_DRAINED: Final = 64 << 10  # bytes of an unwanted body that are read so that the connection can be reused
 
@@ -37,9 +37,11 @@ class Transfer:
 
     method = b"GET"
 
-    def __init__(self, source: str, want: Want, sink: Sink, listener: TransferListener = SILENT) -> None:
+    def __init__(
+        self, source: str, kind: ResourceKind, sink: Sink, listener: TransferListener = NULL_LISTENER
+    ) -> None:
         self.source = source
-        self._want = want
+        self._kind = kind
         self._sink = sink
         self._listener = listener
         self._start = bytearray()
@@ -49,21 +51,21 @@ class Transfer:
         self._has_ranges = False
 
     @property
-    def is_soon_resumed(self) -> bool:
+    def is_cheap_to_resume(self) -> bool:
         """Whether a new connection would lose little, because the file is small or the server supports ranges."""
-        return self._want is not Want.ZIP or (self._has_ranges and self._total is not None)
+        return self._kind is not ResourceKind.ZIP or (self._has_ranges and self._total is not None)
 
-    def comes_from(self, servers: Sequence[str] | None) -> None:
+    def on_servers(self, servers: Sequence[str] | None) -> None:
         """See `TransferListener.on_servers`."""
-        self._listener.comes_from(servers)
+        self._listener.on_servers(servers)
 
-    def limited(self) -> None:
+    def on_rate_limited(self) -> None:
         """See `TransferListener.on_rate_limited`."""
-        self._listener.limited()
+        self._listener.on_rate_limited()
 
     def request_headers(self) -> list[tuple[bytes, bytes]]:
         """Return the Range headers for the rest of a zip, if part of it has arrived and its total length is known."""
-        if self._want is not Want.ZIP or not self._sink.size or self._total is None:
+        if self._kind is not ResourceKind.ZIP or not self._sink.size or self._total is None:
             return []
         headers = [(b"Range", b"bytes=%d-" % self._sink.size)]
         if self._validator is not None:
@@ -74,7 +76,7 @@ class Transfer:
         """Process the head of a 200 or 206 response."""
         encoding = head.headers.get("content-encoding", "").strip().lower()
         is_gzip = encoding in ("gzip", "x-gzip")
-        if not is_gzip and not _PACKED.isdisjoint(re.split("[ ,]+", encoding)):
+        if not is_gzip and not _COMPRESSED_ENCODINGS.isdisjoint(re.split("[ ,]+", encoding)):
             raise UpstreamUnavailable(self.source, "invalid response: unsupported Content-Encoding", status=200)
         self._gunzip = None
         if is_gzip and head.length != 0:  # Some object stores send gzip without being asked, and `go` accepts it.
@@ -87,16 +89,16 @@ class Transfer:
             self._total = head.length
             self._validator = _validator(head)
         self._has_ranges = head.has_ranges
-        if (self._total or 0) > self._want.cap:
+        if (self._total or 0) > self._kind.max_size:
             raise self._too_large(self._total)
-        self._listener.expects(self._total)
+        self._listener.on_response(self._total)
 
     def _resume(self, head: ResponseHead) -> None:
         match = _CONTENT_RANGE.fullmatch(head.headers.get("content-range", ""))
         first, _, total = map(int, match.groups()) if match else (-1, -1, -1)
         if not self._sink.size or first != self._sink.size or total != self._total:
             self._restart()
-            raise TryAgain(
+            raise Retryable(
                 UpstreamUnavailable(self.source, "cannot resume download: wrong Content-Range", status=206)
             )
 
@@ -105,28 +107,28 @@ class Transfer:
         self._start.clear()
         self._sink.restart()
 
-    def refuse_range(self) -> None:
+    def range_not_satisfiable(self) -> None:
         """Handle a 416 response: discard what has arrived, and raise Retryable."""
         self._restart()
-        raise TryAgain(UpstreamUnavailable(self.source, "cannot resume download: range not satisfiable", status=416))
+        raise Retryable(UpstreamUnavailable(self.source, "cannot resume download: range not satisfiable", status=416))
 
     def receive(self, data: bytes) -> None:
         """Process one chunk of the body."""
         if self._gunzip is None:
-            self._take(data)
+            self._append(data)
         else:
             try:
-                for piece in self._gunzip.unpack(data):
-                    self._take(piece)
+                for piece in self._gunzip.decompress(data):
+                    self._append(piece)
             except zlib.error as error:
                 raise UpstreamUnavailable(self.source, "invalid response: malformed gzip data", status=200) from error
 
-    def _take(self, data: bytes) -> None:
-        if len(self._start) < _START or self._want is Want.INFO:
-            self._start += data if self._want is Want.INFO else data[:_START]
-            check_start(self.source, self._want, bytes(self._start[:_START]))
+    def _append(self, data: bytes) -> None:
+        if len(self._start) < _SNIFF_SIZE or self._kind is ResourceKind.INFO:
+            self._start += data if self._kind is ResourceKind.INFO else data[:_SNIFF_SIZE]
+            check_body_start(self.source, self._kind, bytes(self._start[:_SNIFF_SIZE]))
         size = self._sink.size + len(data)
-        if size > self._want.cap:
+        if size > self._kind.max_size:
             raise self._too_large(None)
         if self._total is not None and size > self._total:
             raise self._wrong_length(size)
@@ -135,19 +137,19 @@ class Transfer:
     def finish(self) -> None:
         """Check that the file is complete, now that the body has ended."""
         if self._gunzip is not None and not self._gunzip.is_complete:
-            raise TryAgain(UpstreamUnavailable(self.source, "invalid response: truncated gzip data"))
+            raise Retryable(UpstreamUnavailable(self.source, "invalid response: truncated gzip data"))
         if self._total is not None and self._sink.size != self._total:
             raise self._wrong_length(self._sink.size)
-        if self._want is Want.ZIP and self._sink.size < 4:
+        if self._kind is ResourceKind.ZIP and self._sink.size < 4:
             raise UpstreamUnavailable(self.source, "invalid response: not a zip file", status=200)
-        if self._want is Want.INFO:
+        if self._kind is ResourceKind.INFO:
             try:
                 parse_info(bytes(self._start))
             except MalformedData as error:
                 raise UpstreamUnavailable(self.source, f"invalid response: {error}", status=200) from error
 
-    def _wrong_length(self, size: int) -> TryAgain:
-        return TryAgain(UpstreamUnavailable(self.source, f"wrong length: got {size} bytes, expected {self._total}"))
+    def _wrong_length(self, size: int) -> Retryable:
+        return Retryable(UpstreamUnavailable(self.source, f"wrong length: got {size} bytes, expected {self._total}"))
 
     def _too_large(self, size: int | None) -> UpstreamFailed:
         """Return the error for an oversized file.
@@ -155,8 +157,8 @@ class Transfer:
         A file that exceeds one of Go's own limits is refused permanently, because no `go` command would accept it.
         """
         actual = "" if size is None else f" of {size} bytes"
-        reason = f"{self._want.value[0]} file{actual} exceeds the limit of {self._want.cap} bytes"
-        error_type = UpstreamRefused if self._want in (Want.ZIP, Want.MOD) else UpstreamUnavailable
+        reason = f"{self._kind.value[0]} file{actual} exceeds the limit of {self._kind.max_size} bytes"
+        error_type = UpstreamRefused if self._kind in (ResourceKind.ZIP, ResourceKind.MOD) else UpstreamUnavailable
         return error_type(self.source, reason, status=200)
 
 
@@ -178,18 +180,18 @@ class Gunzip:
         self._member = zlib.decompressobj(_GZIP)
         self.is_complete = False  # whether the last member is complete
 
-    def unpack(self, data: bytes) -> Iterator[bytes]:
+    def decompress(self, data: bytes) -> Iterator[bytes]:
         """Yield the decompressed bytes of `data` in chunks. Raises zlib.error."""
         while data:
             if self._member.eof:
                 self._member = zlib.decompressobj(_GZIP)
-            piece = self._member.decompress(data, PIECE)
+            piece = self._member.decompress(data, GUNZIP_CHUNK_SIZE)
             data = self._member.unused_data or self._member.unconsumed_tail
             if piece:
                 yield piece
             # zlib may still have buffered output after it has consumed all input.
-            while len(piece) == PIECE and not data and not self._member.eof:
-                piece = self._member.decompress(b"", PIECE)
+            while len(piece) == GUNZIP_CHUNK_SIZE and not data and not self._member.eof:
+                piece = self._member.decompress(b"", GUNZIP_CHUNK_SIZE)
                 if piece:
                     yield piece
         self.is_complete = self._member.eof
@@ -199,7 +201,7 @@ class BodyStarted(Exception):
     """The proxy has started to send a large body. The probe has succeeded, and its connection will be closed."""
 
 
-class Probe(Transfer):
+class RangeProbe(Transfer):
     """A request that checks whether a proxy serves a zip, without downloading it.
 
     It is a HEAD request, or a GET request for the first byte. After it succeeds, `head` is the response.
@@ -208,7 +210,7 @@ class Probe(Transfer):
     head: ResponseHead
 
     def __init__(self, source: str, method: bytes) -> None:
-        super().__init__(source, Want.ZIP, BytesSink())
+        super().__init__(source, ResourceKind.ZIP, BytesSink())
         self.method = method
         self._is_start_checked = False
 
@@ -221,7 +223,9 @@ class Probe(Transfer):
 
     def receive(self, data: bytes) -> None:
         if not self._is_start_checked:
-            check_start(self.source, Want.ZIP, data[:64])  # a captive portal's login page is not an approval
+            check_body_start(
+                self.source, ResourceKind.ZIP, data[:64]
+            )  # a captive portal's login page is not an approval
             self._is_start_checked = True
         if self.head.length is None or self.head.length > MAX_DRAINED:
             raise BodyStarted

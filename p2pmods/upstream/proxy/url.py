@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 
 
 _PORTS: Final = {"http": 80, "https": 443}
-_AS_IS: Final = "/!:@&=+$,;~*()?%'[]"  # not quoted in a Location, which is already percent-encoded
+_SAFE_CHARS: Final = "/!:@&=+$,;~*()?%'[]"  # not quoted in a Location, which is already percent-encoded
 
 
 @dataclass(frozen=True, slots=True)
-class Origin:
+class RequestUrl:
     """The parsed URL of a request, with the credentials to send.
 
     `target` is the path and query as they are sent. `name` identifies the upstream in messages. Credentials appear in
@@ -40,7 +40,7 @@ class Origin:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
-    def url(self) -> str:
+    def full_url(self) -> str:
         """The full URL, including a query that may be secret."""
         return f"{self.scheme}://{self.host_header}{self.target}"
 
@@ -55,14 +55,14 @@ class Origin:
         return host if self.explicit_port is None else f"{host}:{self.port}"
 
 
-def parse_origin(url: str, path: str, known: Mapping[str, Headers]) -> Origin:
+def parse_request_url(base: str, path: str, known_credentials: Mapping[str, Headers]) -> RequestUrl:
     """Return the URL for `path` (with Go's case escapes, not yet percent-encoded) under the upstream URL `base`.
 
     `known_credentials` is keyed by URL prefix. Raises UpstreamRefused for a URL that the `go` command would not use:
     one with another scheme, or with credentials but no TLS.
     """
     try:
-        parts = parse_url(url)
+        parts = parse_url(base)
         host, port = split_host(parts.host)
     except ValueError as error:
         raise UpstreamRefused("upstream", f"invalid proxy URL: {error}") from error
@@ -76,36 +76,36 @@ def parse_origin(url: str, path: str, known: Mapping[str, Headers]) -> Origin:
         login, _, password = parts.user.partition(":")
         credentials = authorization(basic_auth(unquote(login), unquote(password)))
     elif parts.scheme == "https":
-        credentials = find_credentials(known, parts.host + target)
+        credentials = find_credentials(known_credentials, parts.host + target)
     if parts.query:  # `go` appends the query of the proxy's URL to every request
-        target += f"?{quote(parts.query, safe=_AS_IS)}"
+        target += f"?{quote(parts.query, safe=_SAFE_CHARS)}"
     name = parts.redacted.rstrip("/")
-    return Origin(name, parts.scheme, host, port or _PORTS[parts.scheme], target, credentials)
+    return RequestUrl(name, parts.scheme, host, port or _PORTS[parts.scheme], target, credentials)
 
 
-def redirected(origin: Origin, location: str, first: Origin) -> Origin:
+def resolve_redirect(current: RequestUrl, location: str, first: RequestUrl) -> RequestUrl:
     """Return the target of a redirect from `current`. `first` is the URL at the start of the redirect chain.
 
     As in net/http, credentials go only to the host of `first` and its subdomains, and once a redirect has dropped
     them, they are not restored. Raises UpstreamUnavailable for an invalid URL, or a redirect from HTTPS to HTTP.
     """
     try:
-        resolved = urlsplit(urljoin(origin.url, location))
+        resolved = urlsplit(urljoin(current.full_url, location))
         parts = parse_url(resolved._replace(query="", fragment="").geturl())
         host, port = split_host(parts.host)
         query = resolved.query  # signed queries may have thousands of characters; the header size limit bounds them
     except ValueError as error:
-        raise UpstreamUnavailable(origin.name, f"invalid redirect URL: {error}") from error
-    if parts.scheme != origin.scheme and parts.scheme != "https":
+        raise UpstreamUnavailable(current.name, f"invalid redirect URL: {error}") from error
+    if parts.scheme != current.scheme and parts.scheme != "https":
         raise UpstreamUnavailable(
-            origin.name, f"refusing to follow a redirect from {origin.scheme} to {parts.scheme}"
+            current.name, f"refusing to follow a redirect from {current.scheme} to {parts.scheme}"
         )
-    target = quote((parts.path or "/") + (f"?{query}" if query else ""), safe=_AS_IS)
-    new = Origin(origin.name, parts.scheme, host, port or _PORTS[parts.scheme], target)
-    return replace(new, credentials=origin.credentials) if _is_same_or_below(new.host, first.host) else new
+    target = quote((parts.path or "/") + (f"?{query}" if query else ""), safe=_SAFE_CHARS)
+    new = RequestUrl(current.name, parts.scheme, host, port or _PORTS[parts.scheme], target)
+    return replace(new, credentials=current.credentials) if _is_domain_or_subdomain(new.host, first.host) else new
 
 
-def _is_same_or_below(host: str, parent: str) -> bool:
+def _is_domain_or_subdomain(host: str, parent: str) -> bool:
     """Return whether `host` is `parent` or a subdomain of it, like isDomainOrSubdomain in net/http."""
     return host == parent or (":" not in host and host.endswith(f".{parent}"))
 

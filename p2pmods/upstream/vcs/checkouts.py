@@ -32,11 +32,11 @@ class Checkout:
     owner: int = 0
     users: int = 0
     idle_since: float = 0.0
-    spoilt: bool = False
-    turn: trio.Lock = field(default_factory=trio.Lock)
+    is_tainted: bool = False
+    lock: trio.Lock = field(default_factory=trio.Lock)
 
     @property
-    def empty(self) -> Path:
+    def work_dir(self) -> Path:
         """The working directory for the `go` command. It is empty, so that no project's go.mod is found."""
         return self.directory / "empty"
 
@@ -51,14 +51,14 @@ class Checkouts:
     It keeps at most `max_idle` idle checkouts, each for `idle_timeout` seconds.
     """
 
-    def __init__(self, parent: Path, *, keep: float, most: int) -> None:
+    def __init__(self, parent: Path, *, idle_timeout: float, max_idle: int) -> None:
         """`parent` must not be shared, because the first use deletes whatever an earlier process left there."""
         self._parent = parent
-        self._keep = keep
-        self._most = most
-        self._held: dict[tuple[str, int], Checkout] = {}  # keyed by module path and owner
-        self._spoilt: list[Checkout] = []
-        self._sweeping = trio.Lock()
+        self._idle_timeout = idle_timeout
+        self._max_idle = max_idle
+        self._checkouts: dict[tuple[str, int], Checkout] = {}  # keyed by module path and owner
+        self._tainted: list[Checkout] = []
+        self._sweep_lock = trio.Lock()
         self._swept = False
 
     @asynccontextmanager
@@ -69,36 +69,36 @@ class Checkouts:
         different credentials, the same path may lead to a different repository.
         """
         await self._sweep()
-        checkout = await self._take_turn(path, owner)
+        checkout = await self._acquire(path, owner)
         try:
             yield checkout
         finally:
-            checkout.turn.release()
-            self._leave(checkout)
+            checkout.lock.release()
+            self._drop_user(checkout)
             with trio.CancelScope(shield=True):
                 await self.expire()
 
-    async def _take_turn(self, path: str, owner: int) -> Checkout:
+    async def _acquire(self, path: str, owner: int) -> Checkout:
         while True:
-            checkout = self._held.get((path, owner))
-            if checkout is None or checkout.spoilt:
-                checkout = self._held[path, owner] = Checkout(path, self._make_directory(), owner)
+            checkout = self._checkouts.get((path, owner))
+            if checkout is None or checkout.is_tainted:
+                checkout = self._checkouts[path, owner] = Checkout(path, self._make_directory(), owner)
             checkout.users += 1
             try:
-                await checkout.turn.acquire()
+                await checkout.lock.acquire()
             except BaseException:
-                self._leave(checkout)
+                self._drop_user(checkout)
                 raise
-            if not checkout.spoilt:
+            if not checkout.is_tainted:
                 return checkout
-            checkout.turn.release()
-            self._leave(checkout)
+            checkout.lock.release()
+            self._drop_user(checkout)
 
-    def _leave(self, checkout: Checkout) -> None:
+    def _drop_user(self, checkout: Checkout) -> None:
         checkout.users -= 1
         checkout.idle_since = trio.current_time()
-        if checkout.spoilt and not checkout.users:
-            self._spoilt.append(checkout)
+        if checkout.is_tainted and not checkout.users:
+            self._tainted.append(checkout)
 
     def _make_directory(self) -> Path:
         try:
@@ -109,7 +109,7 @@ class Checkouts:
             ) from error
 
     async def _sweep(self) -> None:
-        async with self._sweeping:
+        async with self._sweep_lock:
             if not self._swept:
                 await trio.to_thread.run_sync(sweep, self._parent)
                 self._swept = True
@@ -117,24 +117,28 @@ class Checkouts:
     async def expire(self) -> None:
         """Remove the checkouts that are tainted, have been idle for too long, or exceed `max_idle`."""
         now = trio.current_time()
-        idle = sorted((c for c in self._held.values() if not c.users), key=lambda c: c.idle_since)
-        excess = max(len(idle) - self._most, 0)
-        tainted, self._spoilt = self._spoilt, []
-        await self._remove(tainted + idle[:excess] + [c for c in idle[excess:] if now - c.idle_since >= self._keep])
+        idle = sorted((c for c in self._checkouts.values() if not c.users), key=lambda c: c.idle_since)
+        excess = max(len(idle) - self._max_idle, 0)
+        tainted, self._tainted = self._tainted, []
+        await self._remove(
+            tainted + idle[:excess] + [c for c in idle[excess:] if now - c.idle_since >= self._idle_timeout]
+        )
 
     def next_expiry(self) -> float:
         """Return the trio time at which the next checkout expires, or infinity if none is idle."""
-        return min((c.idle_since + self._keep for c in self._held.values() if not c.users), default=float("inf"))
+        return min(
+            (c.idle_since + self._idle_timeout for c in self._checkouts.values() if not c.users), default=float("inf")
+        )
 
     async def aclose(self) -> None:
         """Remove all checkouts, even those in use."""
-        await self._remove(list(self._held.values()))
+        await self._remove(list(self._checkouts.values()))
 
     async def _remove(self, checkouts: list[Checkout]) -> None:
         for checkout in checkouts:
             key = checkout.path, checkout.owner
-            if self._held.get(key) is checkout:
-                del self._held[key]
+            if self._checkouts.get(key) is checkout:
+                del self._checkouts[key]
         with trio.CancelScope(shield=True):
             for checkout in checkouts:
                 await trio.to_thread.run_sync(remove_tree, checkout.directory)

@@ -15,39 +15,39 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import structlog
 import trio
 
-from p2pmods.concurrency.subprocesses import Completed, Overrun, run_bounded
+from p2pmods.concurrency.subprocesses import Completed, LimitExceeded, run_bounded
 from p2pmods.errors import MalformedData, UserError
-from p2pmods.gocmd.env import program_in
+from p2pmods.gocmd.env import go_in_goroot
 from p2pmods.gomod.info import Info, format_info
 from p2pmods.gomod.listing import format_list
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import check_path
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.system.files import reading
-from p2pmods.upstream.errors import Silent, Unreachable, UpstreamFailed, UpstreamRefused, UpstreamUnavailable
-from p2pmods.upstream.limits import Want
-from p2pmods.upstream.proxy.client_env import MAX_DOWNLOADS, CommandShell, shell_for
+from p2pmods.system.files import open_for_reading
+from p2pmods.upstream.errors import Unreachable, Unresponsive, UpstreamFailed, UpstreamRefused, UpstreamUnavailable
+from p2pmods.upstream.limits import ResourceKind
+from p2pmods.upstream.proxy.client_env import MAX_DOWNLOADS, ClientEnvironment, client_env_for
 from p2pmods.upstream.vcs.checkouts import Checkout, Checkouts
 from p2pmods.upstream.vcs.env import (
+    client_go_environment,
     go_environment,
     read_git_http_config,
     read_go_settings,
-    shell_environment,
     toolchain_environment,
 )
-from p2pmods.upstream.vcs.errors import SOURCE, HostRule, NeedsNewerGo, explain
+from p2pmods.upstream.vcs.errors import SOURCE, InternalHostGuard, NeedsNewerGo, classify_error
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 
-    from p2pmods.upstream.net.reachability import OfflineState
-    from p2pmods.upstream.proxy.host_check import Reach
+    from p2pmods.upstream.net.reachability import HostReachability
+    from p2pmods.upstream.proxy.host_check import HostChecker
     from p2pmods.upstream.sink import Sink
 
 _MAX_OUTPUT: Final = 8 << 20  # bytes; more than the version list of the largest repository
 _READ_SIZE: Final = 1 << 20
 _NO_GO: Final = "the `go` command is required but was not found"
-LONG: Final = 30.0  # seconds after which a run of the `go` command is logged as slow
+SLOW_RUN_LOG_DELAY: Final = 30.0  # seconds after which a run of the `go` command is logged as slow
 
 T = TypeVar("T")
 
@@ -58,14 +58,16 @@ log = structlog.get_logger()
 class VcsLimits:
     """The limits for downloads from version control. Times are in seconds."""
 
-    deadline: float = 600.0  # for one run of `go`, including a clone, while no client is waiting
-    at_once: int = MAX_DOWNLOADS  # In the node's own environment. Each client environment has its own limit.
-    keep: float = 60.0
-    most: int = 6
+    run_timeout: float = 600.0  # for one run of `go`, including a clone, while no client is waiting
+    max_concurrent_runs: int = (
+        MAX_DOWNLOADS  # In the node's own environment. Each client environment has its own limit.
+    )
+    checkout_idle_timeout: float = 60.0
+    max_idle_checkouts: int = 6
 
 
 @dataclass(frozen=True, slots=True)
-class _Go:
+class _GoCommand:
     """A `go` executable, and overrides for its usual environment."""
 
     command: Path
@@ -85,15 +87,15 @@ class VersionControl:
         go: Path | None,
         temp_dir: Path,
         *,
-        offline: OfflineState,
+        reachability: HostReachability,
         limits: VcsLimits | None = None,
-        hosts: HostRule | None = None,
+        hosts: InternalHostGuard | None = None,
         vcs_credentials: bool = False,
         environ: Mapping[str, str] | None = None,
         extra_env: Mapping[str, str] | None = None,
         settings: Callable[[Mapping[str, str]], Mapping[str, str]] = read_go_settings,
-        node: Callable[[], str] = str,
-        reach: Reach | None = None,
+        node_url: Callable[[], str] = str,
+        host_checker: HostChecker | None = None,
     ) -> None:
         """`settings` reads Go's settings from an environment. It is called in a thread, once per environment.
 
@@ -101,21 +103,23 @@ class VersionControl:
         host, which Git would wait a long time for.
         """
         self._go = go
-        self._offline = offline
+        self._reachability = reachability
         self._limits = limits or VcsLimits()
         self._environ = os.environ if environ is None else environ
-        self._hosts = hosts or HostRule(environ=self._environ)
+        self._hosts = hosts or InternalHostGuard(environ=self._environ)
         self._credentials = vcs_credentials
         self._extra_env = extra_env
-        self._ask_settings = settings
-        self._node = node
-        self._reach = reach
+        self._read_go_settings = settings
+        self._node_url = node_url
+        self._host_checker = host_checker
         self._settings: Mapping[str, str] | None = None
         self._git_http: tuple[tuple[str, str], ...] = ()
-        self._places = trio.CapacityLimiter(self._limits.at_once)
-        self._checkouts = Checkouts(temp_dir, keep=self._limits.keep, most=self._limits.most)
+        self._limiter = trio.CapacityLimiter(self._limits.max_concurrent_runs)
+        self._checkouts = Checkouts(
+            temp_dir, idle_timeout=self._limits.checkout_idle_timeout, max_idle=self._limits.max_idle_checkouts
+        )
         self.runs = 0  # how many times the `go` command has been run
-        self._began: dict[Checkout, float] = {}  # for the runs in progress
+        self._run_started_at: dict[Checkout, float] = {}  # for the runs in progress
 
     async def fetch_file(self, key: FileKey, sink: Sink) -> None:
         """Download one file of a module version into an empty sink."""
@@ -131,11 +135,11 @@ class VersionControl:
                     if newer is None:
                         raise
                     await self._run(checkout, client_env, [*arguments, module], newer)
-            await self._deliver(file, Want[key.kind.name], sink)
+            await self._deliver(file, ResourceKind[key.kind.name], sink)
 
     async def versions(self, path: str) -> bytes:
         """Return the body of `@v/list`, including retracted versions."""
-        output = await self._ask(path, "latest", "-versions", "-retracted")
+        output = await self._go_list(path, "latest", "-versions", "-retracted")
         versions = output.get("Versions") or []
         if not isinstance(versions, list) or not all(isinstance(version, str) for version in versions):
             raise UpstreamUnavailable(SOURCE, "unexpected output from `go`: invalid Versions field")
@@ -143,7 +147,7 @@ class VersionControl:
 
     async def query(self, path: str, query: str) -> bytes:
         """Return the `.info` for `latest`, a branch, a tag or a commit hash."""
-        output = await self._ask(path, query)
+        output = await self._go_list(path, query)
         version, time, origin = output.get("Version"), output.get("Time"), output.get("Origin")
         try:
             return format_info(Info(str(version or ""), time, origin))
@@ -155,7 +159,9 @@ class VersionControl:
         task_status.started()
         try:
             while True:
-                await trio.sleep_until(min(self._checkouts.next_expiry(), trio.current_time() + self._limits.keep))
+                await trio.sleep_until(
+                    min(self._checkouts.next_expiry(), trio.current_time() + self._limits.checkout_idle_timeout)
+                )
                 await self._checkouts.expire()
                 self._log_long_runs()
         finally:
@@ -163,9 +169,9 @@ class VersionControl:
 
     def _log_long_runs(self) -> None:
         """Log each slow run once, because clients may be waiting. A host may need minutes to pack a repository."""
-        for checkout, started in self._began.items():
-            if trio.current_time() - started >= LONG:
-                self._began[checkout] = math.inf
+        for checkout, started in self._run_started_at.items():
+            if trio.current_time() - started >= SLOW_RUN_LOG_DELAY:
+                self._run_started_at[checkout] = math.inf
                 log.info("version control download is slow", module=checkout.path)
 
     async def aclose(self) -> None:
@@ -173,37 +179,44 @@ class VersionControl:
         await self._checkouts.aclose()
 
     @asynccontextmanager
-    async def _checkout(self, path: str) -> AsyncIterator[tuple[Checkout, CommandShell | None]]:
+    async def _checkout(self, path: str) -> AsyncIterator[tuple[Checkout, ClientEnvironment | None]]:
         check_path(path)
-        client_env = shell_for(path)
+        client_env = client_env_for(path)
         if client_env is None:
             if self._go is None:
                 raise UpstreamUnavailable(SOURCE, _NO_GO)
-            self._check_reach(self._offline, path)
-            await self._visit(path, partial(self._hosts.check, path))
+            self._check_reachable(self._reachability, path)
+            await self._run_checked(path, partial(self._hosts.check, path))
         async with self._checkouts.use(path, client_env.number if client_env is not None else 0) as checkout:
             yield checkout, client_env
 
-    async def _ask(self, path: str, query: str, *flags: str) -> dict[str, Any]:
+    async def _go_list(self, path: str, query: str, *flags: str) -> dict[str, Any]:
         async with self._checkout(path) as (checkout, client_env):
             result = await self._run(checkout, client_env, ["list", "-m", "-json", *flags, f"{path}@{query}"])
         return _parse(result.stdout)
 
     async def _run(
-        self, checkout: Checkout, shell: CommandShell | None, arguments: list[str], go: _Go | None = None
+        self,
+        checkout: Checkout,
+        client_env: ClientEnvironment | None,
+        arguments: list[str],
+        go: _GoCommand | None = None,
     ) -> Completed:
-        host, reachability = _host_of(checkout.path), self._offline if shell is None else shell.offline
-        async with self._places if shell is None else shell.places:
+        host, reachability = (
+            _host_of(checkout.path),
+            self._reachability if client_env is None else client_env.reachability,
+        )
+        async with self._limiter if client_env is None else client_env.limiter:
             started = trio.current_time()
-            self._check_reach(reachability, checkout.path)
+            self._check_reachable(reachability, checkout.path)
             self.runs += 1
-            self._began[checkout] = started
+            self._run_started_at[checkout] = started
             try:
-                start = partial(self._start, checkout, shell, arguments, go)
-                result = await (self._visit(checkout.path, start) if shell is None else start())
-                await self._check_result(result, checkout, shell)
+                start = partial(self._start, checkout, client_env, arguments, go)
+                result = await (self._run_checked(checkout.path, start) if client_env is None else start())
+                await self._check_result(result, checkout, client_env)
             except UpstreamFailed as failure:
-                if isinstance(failure, Silent):
+                if isinstance(failure, Unresponsive):
                     pass  # already recorded by the code that raised it
                 elif isinstance(failure, Unreachable):
                     reachability.failed(host, started=started, now=trio.current_time())
@@ -211,35 +224,35 @@ class VersionControl:
                     reachability.succeeded(host, now=trio.current_time())
                 raise
             finally:
-                self._began.pop(checkout, None)
+                self._run_started_at.pop(checkout, None)
             reachability.succeeded(host, now=trio.current_time())
         return result
 
-    def _check_reach(self, offline: OfflineState, path: str) -> None:
+    def _check_reachable(self, reachability: HostReachability, path: str) -> None:
         """Raise Unresponsive if the circuit breaker for the host of module `path` is open."""
-        if delay := offline.wait(_host_of(path), now=trio.current_time()):
-            raise Silent(SOURCE, f"{path.partition('/')[0]} is unreachable (next attempt in {delay:.0f} s)")
+        if delay := reachability.begin_attempt(_host_of(path), now=trio.current_time()):
+            raise Unresponsive(SOURCE, f"{path.partition('/')[0]} is unreachable (next attempt in {delay:.0f} s)")
 
-    async def _visit(self, path: str, work: Callable[[], Awaitable[T]]) -> T:
+    async def _run_checked(self, path: str, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work`, and raise Unresponsive if the host of module `path` does not respond.
 
         The check is skipped if the user's Git configuration is in effect, because it may route the connection
         elsewhere.
         """
         has_custom_route = self._credentials or any(key.lower().endswith("proxy") for key, _ in self._git_http)
-        if self._reach is None or has_custom_route:
+        if self._host_checker is None or has_custom_route:
             return await work()
-        return await self._reach.visit(path.partition("/")[0], work)
+        return await self._host_checker.run_external(path.partition("/")[0], work)
 
     async def _start(
-        self, checkout: Checkout, shell: CommandShell | None, arguments: list[str], go: _Go | None
+        self, checkout: Checkout, client_env: ClientEnvironment | None, arguments: list[str], go: _GoCommand | None
     ) -> Completed:
-        settings = await self._read_settings(shell)
-        go = go or self._usual_go(settings)
+        settings = await self._read_settings(client_env)
+        go = go or self._default_go(settings)
         if go is None:
             raise UpstreamUnavailable(SOURCE, _NO_GO)
-        if shell is not None:
-            env = shell_environment(checkout.directory, shell.environ)
+        if client_env is not None:
+            env = client_go_environment(checkout.directory, client_env.environ)
         else:
             env = go_environment(
                 checkout.directory,
@@ -250,33 +263,33 @@ class VersionControl:
                 credentials=self._credentials,
                 extra=self._extra_env,
             )
-        timeout = self._limits.deadline
+        timeout = self._limits.run_timeout
         try:
             return await run_bounded(
                 [go.command, *arguments],
-                cwd=checkout.empty,
+                cwd=checkout.work_dir,
                 env={**env, **go.environ},
-                deadline=timeout,
+                timeout=timeout,
                 max_output=_MAX_OUTPUT,
-                may_leave_some=shell is not None,  # such as git-credential-cache--daemon
+                allow_daemons=client_env is not None,  # such as git-credential-cache--daemon
             )
-        except Overrun as error:
-            checkout.spoilt = True  # Git leaves its lock files behind
+        except LimitExceeded as error:
+            checkout.is_tainted = True  # Git leaves its lock files behind
             raise Unreachable(SOURCE, f"the `go` command was killed: {error}") from error
         except OSError as error:
             raise UpstreamUnavailable(SOURCE, f"cannot start {go.command}: {error.strerror}") from error
         except BaseException:
-            checkout.spoilt = True
+            checkout.is_tainted = True
             raise
 
-    def _usual_go(self, settings: Mapping[str, str]) -> _Go | None:
+    def _default_go(self, settings: Mapping[str, str]) -> _GoCommand | None:
         """Return the `go` command in GOROOT. The one on PATH may be a version manager's shim that fails in a
         checkout.
         """
-        command = program_in(settings.get("GOROOT", "")) or self._go
-        return None if command is None else _Go(command, {})
+        command = go_in_goroot(settings.get("GOROOT", "")) or self._go
+        return None if command is None else _GoCommand(command, {})
 
-    def _newer_go(self, needed: str, path: str, settings: Mapping[str, str]) -> _Go | None:
+    def _newer_go(self, needed: str, path: str, settings: Mapping[str, str]) -> _GoCommand | None:
         """Return a `go` command for a module that requires Go `needed`, or None.
 
         Prefer a toolchain that the user has already downloaded. Otherwise, if GOTOOLCHAIN allows switching, use the
@@ -284,55 +297,59 @@ class VersionControl:
         """
         toolchains = Path(settings.get("GOMODCACHE") or "/nowhere", "golang.org").glob("toolchain@v0.0.1-go*")
         version, goroot = max(
-            ((_numbers(directory.name), str(directory)) for directory in toolchains), default=((), "")
+            ((_toolchain_version(directory.name), str(directory)) for directory in toolchains), default=((), "")
         )
-        command = program_in(goroot)
-        if version >= _numbers(f"-go{needed}") and command is not None:
-            return _Go(command, {})
-        default = self._usual_go(settings)
-        if settings.get("GOTOOLCHAIN") == "local" or default is None or not self._node():
+        command = go_in_goroot(goroot)
+        if version >= _toolchain_version(f"-go{needed}") and command is not None:
+            return _GoCommand(command, {})
+        default = self._default_go(settings)
+        if settings.get("GOTOOLCHAIN") == "local" or default is None or not self._node_url():
             return None
-        return _Go(default.command, toolchain_environment(self._node(), path, settings))
+        return _GoCommand(default.command, toolchain_environment(self._node_url(), path, settings))
 
-    async def _read_settings(self, shell: CommandShell | None) -> Mapping[str, str]:
+    async def _read_settings(self, client_env: ClientEnvironment | None) -> Mapping[str, str]:
         """Return Go's settings in `client_env`, or in the node's own environment if it is None."""
-        cached = self._settings if shell is None else shell.go_settings
+        cached = self._settings if client_env is None else client_env.go_settings
         if cached is not None:
             return cached
         try:
-            if shell is not None:
-                shell.go_settings = await trio.to_thread.run_sync(self._ask_settings, shell.environ)
-                return shell.go_settings
-            settings = await trio.to_thread.run_sync(self._ask_settings, self._environ)
+            if client_env is not None:
+                client_env.go_settings = await trio.to_thread.run_sync(self._read_go_settings, client_env.environ)
+                return client_env.go_settings
+            settings = await trio.to_thread.run_sync(self._read_go_settings, self._environ)
             self._git_http = await trio.to_thread.run_sync(read_git_http_config, self._environ)
         except UserError as error:
             raise UpstreamUnavailable(SOURCE, str(error)) from error
         self._settings = settings
         return settings
 
-    async def _check_result(self, result: Completed, checkout: Checkout, shell: CommandShell | None) -> None:
+    async def _check_result(
+        self, result: Completed, checkout: Checkout, client_env: ClientEnvironment | None
+    ) -> None:
         directory = str(checkout.directory)
         if result.status != 0:
             output = _parse(result.stdout) if result.stdout.strip() else {}
             error = output.get("Error")
             text = error if isinstance(error, str) else result.stderr.decode("utf-8", "replace")
-            has_login = shell is not None or self._credentials
+            has_login = client_env is not None or self._credentials
             private = (self._settings or {}).get("GOPRIVATE", "")
-            raise explain(text, directory, "" if has_login else self._hosts.cure_for_login(checkout.path, private))
+            raise classify_error(
+                text, directory, "" if has_login else self._hosts.login_advice(checkout.path, private)
+            )
         origin = _parse(result.stdout).get("Origin")
-        if shell is None and isinstance(origin, dict) and isinstance(origin.get("URL"), str):
+        if client_env is None and isinstance(origin, dict) and isinstance(origin.get("URL"), str):
             try:
                 await self._hosts.check_url(origin["URL"], checkout.path)
             except UpstreamFailed:
-                checkout.spoilt = True  # the next request would find the refused content there
+                checkout.is_tainted = True  # the next request would find the refused content there
                 raise
 
-    async def _deliver(self, file: Path, want: Want, sink: Sink) -> None:
+    async def _deliver(self, file: Path, kind: ResourceKind, sink: Sink) -> None:
         if not file.is_file():
             raise UpstreamUnavailable(SOURCE, f"the `go` command produced no {file.suffix} file")
-        if file.stat().st_size > want.cap:
+        if file.stat().st_size > kind.max_size:
             raise UpstreamRefused(SOURCE, f"the {file.suffix} file produced by `go` is too large")
-        with reading(file) as opened:
+        with open_for_reading(file) as opened:
             while data := await trio.to_thread.run_sync(opened.read, _READ_SIZE):
                 sink.write(data)
 
@@ -342,7 +359,7 @@ def _host_of(path: str) -> str:
     return f"{path.partition('/')[0]}:443"
 
 
-def _numbers(toolchain: str) -> tuple[int, ...]:
+def _toolchain_version(toolchain: str) -> tuple[int, ...]:
     """Return the version in a toolchain's name, such as (1, 27, 1) for `…-go1.27.1.linux-amd64`."""
     version = re.match(r"[0-9.]*", toolchain.partition("-go")[2])
     return tuple(int(number) for number in version[0].split(".") if number) if version else ()

@@ -18,7 +18,7 @@ from p2pmods.system.programs import invocation
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-_ALWAYS: Final = (
+_INHERITED_VARIABLES: Final = (
     "PATH",
     *("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"),
     *("ALL_PROXY", "all_proxy"),  # read by Git, but not by `go`
@@ -26,7 +26,7 @@ _ALWAYS: Final = (
     *("SYSTEMROOT", "SYSTEMDRIVE", "COMSPEC", "PATHEXT", "WINDIR"),  # Windows programs need these to start
 )
 # Needed by SSH, credential helpers and netrc, if the user allows them to be used.
-_CREDENTIALS: Final = (
+_CREDENTIAL_VARIABLES: Final = (
     *("HOME", "USER", "LOGNAME", "USERPROFILE", "HOMEDRIVE", "HOMEPATH", "USERNAME", "APPDATA", "LOCALAPPDATA"),
     *("XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "DBUS_SESSION_BUS_ADDRESS", "SSH_AUTH_SOCK", "NETRC"),
     *("GIT_SSH", "GIT_SSH_COMMAND", "GIT_SSH_VARIANT"),
@@ -46,12 +46,12 @@ _GIT_HTTP_KEYS: Final = frozenset(
 )
 # Removed from a client's environment: its working directory, GOROOT (the node runs the `go` command from that
 # directory), and the variables that make Git print passwords.
-_LEFT_OUT: Final = re.compile("(OLD)?PWD|GOROOT|GIT_(TRACE|CURL_VERBOSE).*", re.DOTALL)
+_EXCLUDED_VARIABLES: Final = re.compile("(OLD)?PWD|GOROOT|GIT_(TRACE|CURL_VERBOSE).*", re.DOTALL)
 MAX_GIT_CONFIG: Final = 1 << 20
-GIT_DEADLINE: Final = 10.0  # seconds
+GIT_CONFIG_TIMEOUT: Final = 10.0  # seconds
 
-_RULES: Final = ("GOVCS", "GOINSECURE", "GOPRIVATE")
-_GO_SETTINGS: Final = (*_RULES, "GOAUTH", "GOROOT", "GOMODCACHE", "GOSUMDB")  # read from the user's `go`
+_VCS_SETTINGS: Final = ("GOVCS", "GOINSECURE", "GOPRIVATE")
+_GO_SETTINGS: Final = (*_VCS_SETTINGS, "GOAUTH", "GOROOT", "GOMODCACHE", "GOSUMDB")  # read from the user's `go`
 
 
 def read_go_settings(environ: Mapping[str, str]) -> dict[str, str]:
@@ -80,31 +80,31 @@ def go_environment(
     GIT_CONFIG_* entries are appended to the others.
     """
     home, extra = str(directory), dict(extra or {})
-    config = [*_GIT_CONFIG, *git_http, *_take_git_config(extra)]
+    config = [*_GIT_CONFIG, *git_http, *_pop_git_config(extra)]
     if credentials:
-        config += _take_git_config(dict(environ))
-    env = {name: environ[name] for name in _ALWAYS if name in environ}
+        config += _pop_git_config(dict(environ))
+    env = {name: environ[name] for name in _INHERITED_VARIABLES if name in environ}
     env |= {"HOME": home, "USERPROFILE": home, "LOCALAPPDATA": home, "APPDATA": home}
     env |= {name: str(directory / "tmp") for name in ("TMPDIR", "TMP", "TEMP")}
-    env |= _direct_to(directory) | {"GOENV": "off", "GOAUTH": "off", "GOTELEMETRY": "off"}
+    env |= _direct_overrides(directory) | {"GOENV": "off", "GOAUTH": "off", "GOTELEMETRY": "off"}
     # Here GOPRIVATE only defines `private` in GOVCS. GONOPROXY and GOSUMDB above disable its other effects.
-    env |= {name: settings[name] for name in _RULES if settings.get(name)}
+    env |= {name: settings[name] for name in _VCS_SETTINGS if settings.get(name)}
     env |= {"GIT_ALLOW_PROTOCOL": "https:ssh:http" if is_insecure else "https:ssh", "GIT_CONFIG_NOSYSTEM": "1"}
     env |= {"GIT_TERMINAL_PROMPT": "0", "GIT_LFS_SKIP_SMUDGE": "1"}
     if credentials:
-        env |= {name: environ[name] for name in _CREDENTIALS if name in environ}
+        env |= {name: environ[name] for name in _CREDENTIAL_VARIABLES if name in environ}
         env |= {"GOAUTH": settings.get("GOAUTH") or "netrc"}
         del env["GIT_CONFIG_NOSYSTEM"]  # credential helpers are often set in the system configuration
     return env | _git_config(config) | extra
 
 
-def shell_environment(directory: Path, environ: Mapping[str, str]) -> dict[str, str]:
+def client_go_environment(directory: Path, environ: Mapping[str, str]) -> dict[str, str]:
     """Return a client's `environ`, adapted so that `go` downloads one module directly into `directory`.
 
     Everything that controls access to private modules, including Go's own settings, stays as the client has it.
     """
-    env = {name: value for name, value in environ.items() if not _LEFT_OUT.fullmatch(name)}
-    env |= _direct_to(directory)
+    env = {name: value for name, value in environ.items() if not _EXCLUDED_VARIABLES.fullmatch(name)}
+    env |= _direct_overrides(directory)
     count = env.get("GIT_CONFIG_COUNT") or "0"
     if re.fullmatch("[0-9]{1,9}", count):  # otherwise leave it to Git to report the invalid value
         for index, (key, value) in enumerate(_GIT_CONFIG, int(count)):
@@ -113,7 +113,7 @@ def shell_environment(directory: Path, environ: Mapping[str, str]) -> dict[str, 
     return env
 
 
-def _direct_to(directory: Path) -> dict[str, str]:
+def _direct_overrides(directory: Path) -> dict[str, str]:
     """Return the variables that force `go` to download directly and to write only under `directory`."""
     return {
         "GOPATH": str(directory / "gp"),
@@ -144,7 +144,7 @@ def read_git_http_config(environ: Mapping[str, str]) -> tuple[tuple[str, str], .
             env=dict(environ),
             stdin=subprocess.DEVNULL,
             capture_output=True,
-            timeout=GIT_DEADLINE,
+            timeout=GIT_CONFIG_TIMEOUT,
             check=False,
         )
     except (OSError, RuntimeError, subprocess.SubprocessError):
@@ -171,6 +171,6 @@ def _git_config(config: Sequence[tuple[str, str]]) -> dict[str, str]:
     return env
 
 
-def _take_git_config(extra: dict[str, str]) -> list[tuple[str, str]]:
+def _pop_git_config(extra: dict[str, str]) -> list[tuple[str, str]]:
     count = int(extra.pop("GIT_CONFIG_COUNT", "0"))
     return [(extra.pop(f"GIT_CONFIG_KEY_{i}"), extra.pop(f"GIT_CONFIG_VALUE_{i}")) for i in range(count)]

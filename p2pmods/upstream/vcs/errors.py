@@ -19,7 +19,7 @@ from p2pmods.upstream.errors import (
     UpstreamRefused,
     UpstreamUnavailable,
 )
-from p2pmods.upstream.net.local_network import is_fake_address, is_inside_address, is_inside_name
+from p2pmods.upstream.net.local_network import is_fake_address, is_internal_address, is_internal_name
 from p2pmods.upstream.net.web_proxy import net_proxies
 
 if TYPE_CHECKING:
@@ -27,12 +27,12 @@ if TYPE_CHECKING:
 
 
 _SOURCE: Final = "version control"
-_MAX_WORDS_BEFORE_HINT: Final = 250  # `go` prints only the start of an error, and the hint must fit
+_MAX_CHARS_BEFORE_HINT: Final = 250  # `go` prints only the start of an error, and the hint must fit
 _INTERNAL_RULE: Final = "which is allowed only for modules in GOPRIVATE or GONOPROXY"
 _URL: Final = re.compile(r"(?:([a-z+]+)://)?(?:[^/]*@)?(\[[^\]]*\]|[^/:]*)", re.IGNORECASE)
 
 
-class HostRule:
+class InternalHostGuard:
     """Keeps version control away from internal hosts, except for paths in `allowed`, the user's private patterns.
 
     An attacker may choose a module path, and `go` would connect to its host from inside this network (SSRF). So the
@@ -65,7 +65,7 @@ class HostRule:
         if match and not self._allowed.matches(path):
             await self._check_host((match[1] or "ssh").lower(), match[2].lower().rstrip("."))
 
-    def cure_for_login(self, path: str, patterns: str) -> str:
+    def login_advice(self, path: str, patterns: str) -> str:
         """Return the advice to show after a Git authentication error. `patterns` is the user's GOPRIVATE.
 
         The `go` command would need that setting even without the node, because the checksum database has no private
@@ -77,18 +77,18 @@ class HostRule:
         return f"if the repository is private, run `go env -w GOPRIVATE={patterns}`"
 
     async def _check_host(self, scheme: str, host: str) -> None:
-        _refuse_inside(host, [host])
+        _refuse_internal(host, [host])
         is_proxied = scheme == "https" and self._proxies.proxy_for(scheme, host, None) is not None
         if host and not is_proxied:
-            _refuse_inside(host, await self._resolve(host))
+            _refuse_internal(host, await self._resolve(host))
 
 
-def _refuse_inside(host: str, addresses: Iterable[str]) -> None:
+def _refuse_internal(host: str, addresses: Iterable[str]) -> None:
     advice = "if you trust this host, add the module's path to GOPRIVATE"
     for text in addresses:
-        if is_inside_name(text):
+        if is_internal_name(text):
             raise UpstreamRefused(_SOURCE, f"{host} is an internal host name, {_INTERNAL_RULE}", advice=advice)
-        if is_inside_address(text) and (text == host or not is_fake_address(text)):
+        if is_internal_address(text) and (text == host or not is_fake_address(text)):
             reason = f"{host} resolves to the internal address {text}, {_INTERNAL_RULE}"
             raise UpstreamRefused(_SOURCE, reason, advice=advice)
 
@@ -104,7 +104,7 @@ async def resolve_host(host: str) -> list[str]:
 
 SOURCE: Final = "version control"
 
-_MAX_WORDS: Final = 400
+_MAX_MESSAGE_CHARS: Final = 400
 
 
 class NeedsNewerGo(UpstreamUnavailable):
@@ -121,7 +121,7 @@ _NEWER_GO: Final = re.compile(r"requires go >= ([0-9][0-9A-Za-z.]*)")
 _NO_GIT: Final = re.compile(r"executable file not found")
 
 # The error class for messages from `go`, Git, curl and SSH in the C locale. The first match wins.
-_MEANINGS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]] = tuple(
+_ERROR_PATTERNS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]] = tuple(
     (kind, re.compile(words, re.IGNORECASE))
     for kind, words in (
         (NeedsNewerGo, _NEWER_GO.pattern),
@@ -144,7 +144,7 @@ _MEANINGS: Final[tuple[tuple[type[UpstreamFailed], re.Pattern[str]], ...]] = tup
         (UpstreamNotFound, r"no go-import meta tag|unrecognized import path|not a valid object"),
     )
 )
-_NAMES: Final = re.compile(r"(?<!\S)(?!i/o\b)\S*/\S*")  # removed before matching
+_PATHS_AND_URLS: Final = re.compile(r"(?<!\S)(?!i/o\b)\S*/\S*")  # removed before matching
 _NOISE: Final = (
     "go: downloading",
     "Please make sure",
@@ -155,34 +155,34 @@ _NOISE: Final = (
     "If this is a private repository, see",
 )
 # The prefix that `go` puts before a program's output: the module, which the caller already names, and the command.
-_BEFORE: Final = re.compile(
+_GO_PREFIX: Final = re.compile(
     r"\A(?:go: )?(?:(?:[^\s:]+@|module )[^\s:]+: )?"
     r"(?:(?:invalid version: )?(?:git|hg|svn|bzr|fossil) .*: exit status \d+:\n)?"
 )
 
 
-_NO_LOGIN: Final = re.compile(
+_AUTH_FAILURE: Final = re.compile(
     r"could not read (username|password)|authentication failed|access denied|permission denied|repository not found"
     r"|401 unauthorized|403 forbidden|returned error: 40[13]",
     re.IGNORECASE,
 )
 
 
-def explain(text: str, directory: str, login: str = "") -> UpstreamFailed:
+def classify_error(text: str, directory: str, auth_advice: str = "") -> UpstreamFailed:
     """Return the error for `text`, which is the `Error` field or the stderr of the `go` command.
 
     The temporary `directory` is removed from the message. If authentication may have failed, the error carries
     `auth_advice`.
     """
     text = re.sub(rf" in {re.escape(directory)}[^\s:]*", "", text).replace(directory, "…")
-    lines = [line.strip() for line in _BEFORE.sub("", text).split("\n")]
+    lines = [line.strip() for line in _GO_PREFIX.sub("", text).split("\n")]
     summary = "; ".join(line for line in dict.fromkeys(lines) if line and not line.startswith(_NOISE))
-    message = printable(summary, _MAX_WORDS) or "the `go` command failed with no error message"
+    message = printable(summary, _MAX_MESSAGE_CHARS) or "the `go` command failed with no error message"
     if _NO_GIT.search(text):
         message = f"git is not installed: {message}"
-    advice = login if _NO_LOGIN.search(text) else ""
+    advice = auth_advice if _AUTH_FAILURE.search(text) else ""
     if advice:
-        message = f"cannot access the repository: {printable(message, _MAX_WORDS_BEFORE_HINT)}"
-    plain = _NAMES.sub(" ", text)
-    kinds = (kind for kind, pattern in _MEANINGS if pattern.search(plain))
+        message = f"cannot access the repository: {printable(message, _MAX_CHARS_BEFORE_HINT)}"
+    plain = _PATHS_AND_URLS.sub(" ", text)
+    kinds = (kind for kind, pattern in _ERROR_PATTERNS if pattern.search(plain))
     return next(kinds, UpstreamUnavailable)(SOURCE, message, advice=advice)

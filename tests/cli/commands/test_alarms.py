@@ -10,7 +10,7 @@ from unittest.mock import ANY
 
 import pytest
 
-from p2pmods.alarms.raising import Alarms, Contradiction, Receivers
+from p2pmods.alarms.raising import Alarms, ChecksumMismatch, UnprovenDeliveries
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -48,12 +48,12 @@ def forged(module: ModuleVersion, source: str = "https://mirror.example", *clien
 
     def step(store: Store) -> None:
         key = FileKey(module, FileKind.ZIP)
-        receivers = Receivers(lambda: 1e9)
+        receivers = UnprovenDeliveries(lambda: 1e9)
         for client in clients:
-            receivers.note(key, client)
+            receivers.record(key, client)
         proof = SumdbProof("sum.example", 942, 71_999_284)
-        found = Contradiction(key, STATED, FOUND, proof, Source(SourceKind.UPSTREAM, source, 1e9))
-        Alarms(store, receivers).contradicted(found, b"evil")
+        found = ChecksumMismatch(key, STATED, FOUND, proof, Source(SourceKind.UPSTREAM, source, 1e9))
+        Alarms(store, receivers).checksum_mismatch(found, b"evil")
 
     return step
 
@@ -133,7 +133,7 @@ def test_alarm_is_raised_even_if_the_evidence_cannot_be_saved(data: Path, monkey
     def full(*_: object) -> None:
         raise StoreError("the disk is full")
 
-    monkeypatch.setattr(Store, "keep_contradiction", full)
+    monkeypatch.setattr(Store, "save_conflict", full)
     change(data, forged(WIDGET))
     [alarm] = listed()
     output = alarms("show", alarm["short"]).out
@@ -163,7 +163,7 @@ def alike() -> tuple[str, str, str]:
     """Return four hex digits, and the names of two alarms whose short IDs start with them."""
     seen: dict[str, str] = {}
     for name in map(str, itertools.count()):
-        start = Alarm(name, 0, "", None, acknowledged=False).short[:4]
+        start = Alarm(name, 0, "", None, acknowledged=False).short_id[:4]
         if start in seen:
             return start, seen[start], name
         seen[start] = name

@@ -12,7 +12,7 @@ import pytest
 
 from p2pmods.cli.commands import check as check_command
 from p2pmods.cli.go import required_files
-from p2pmods.cli.go.required_files import needs_of
+from p2pmods.cli.go.required_files import find_required_files
 from p2pmods.errors import UserError
 from p2pmods.gocmd.project import find_go_files
 from p2pmods.gomod.module import FileKind
@@ -314,7 +314,7 @@ def test_a_toolchain_on_the_path_is_not_downloaded(
     files = find_go_files(project.root, {})
     assert files is not None
     environ = {"PATH": str(home), "GOTOOLCHAIN": "auto"}
-    monkeypatch.setattr(required_files, "go_of_machine", lambda _environ: required_files.no_go())
-    assert needs_of(files, environ).toolchain == "go1.99.1"
+    monkeypatch.setattr(required_files, "installed_go", lambda _environ: required_files.no_go())
+    assert find_required_files(files, environ).toolchain == "go1.99.1"
     script(home / "go1.99.1", "")
-    assert needs_of(files, environ).toolchain is None
+    assert find_required_files(files, environ).toolchain is None

@@ -23,7 +23,7 @@ from p2pmods.cli.doctor.disk_checks import check_disk
 from p2pmods.cli.doctor.node_checks import node_findings
 from p2pmods.config.load import load_config
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
-from p2pmods.system.files import remote_kind
+from p2pmods.system.files import network_file_system_type
 from tests.cli.runner import p2pmods_here
 from tests.cli.world import GREET, World, read_until
 
@@ -167,12 +167,12 @@ def test_goproxy_that_does_not_reach_the_node_is_reported(home: Path) -> None:
     node: Any = SimpleNamespace(api="http://127.0.0.1:3070")
     other_node: Any = SimpleNamespace(api="http://127.0.0.1:4000")
     go_settings = {"GOPROXY": "http://127.0.0.1:3070|direct"}
-    assert check_goproxy(config, go_settings, node).cure is None
-    assert re.search("`p2pmods up`.*`p2pmods service install`", check_goproxy(config, go_settings, None).cure or "")
-    assert "`p2pmods stop`" in (check_goproxy(config, go_settings, other_node).cure or "")
-    assert check_goproxy(config_of(home, listen="127.0.0.1:4000"), go_settings, other_node).cure == "p2pmods setup"
-    assert check_goproxy(config, {"GOPROXY": "direct"}, node).cure == "p2pmods setup"
-    assert check_goproxy(config_of(home, cooldown="7d"), go_settings, node).cure == "p2pmods setup --strict"
+    assert check_goproxy(config, go_settings, node).remedy is None
+    assert re.search("`p2pmods up`.*`p2pmods service install`", check_goproxy(config, go_settings, None).remedy or "")
+    assert "`p2pmods stop`" in (check_goproxy(config, go_settings, other_node).remedy or "")
+    assert check_goproxy(config_of(home, listen="127.0.0.1:4000"), go_settings, other_node).remedy == "p2pmods setup"
+    assert check_goproxy(config, {"GOPROXY": "direct"}, node).remedy == "p2pmods setup"
+    assert check_goproxy(config_of(home, cooldown="7d"), go_settings, node).remedy == "p2pmods setup --strict"
 
 
 def config_of(data: Path, **settings: str) -> Config:
@@ -209,7 +209,7 @@ def report_of(**changes: Any) -> dict[str, Any]:
 
 
 def wrong_in(report: dict[str, Any], config: Config) -> list[Finding]:
-    return [finding for finding in node_findings(report, config) if finding.cure is not None]
+    return [finding for finding in node_findings(report, config) if finding.remedy is not None]
 
 
 INSPECTED = [{"host": "proxy.example:443", "reason": "certificate verify failed: self-signed certificate in chain"}]
@@ -251,7 +251,7 @@ def test_each_problem_in_the_node_status_has_a_remedy(
     assert wrong_in(report_of(), config) == []
     [finding] = wrong_in(report_of(**changes), config)
     assert finding.name == name
-    assert remedy in (finding.cure or "")
+    assert remedy in (finding.remedy or "")
 
 
 def test_deliberate_or_transient_states_are_not_problems(home: Path) -> None:
@@ -269,22 +269,22 @@ def test_deliberate_or_transient_states_are_not_problems(home: Path) -> None:
 def test_network_file_system_is_distinguished_from_local_mounts_below_it(tmp_path: Path) -> None:
     mounts = tmp_path / "mountinfo"
     mounts.write_text(MOUNTS)
-    assert remote_kind(Path("/home/my files/data"), mounts) == "nfs4"
-    assert remote_kind(Path("/home/my files/local/data"), mounts) is None
-    assert remote_kind(Path("/home/mine"), mounts) is None
+    assert network_file_system_type(Path("/home/my files/data"), mounts) == "nfs4"
+    assert network_file_system_type(Path("/home/my files/local/data"), mounts) is None
+    assert network_file_system_type(Path("/home/mine"), mounts) is None
 
 
 def test_full_slow_or_unwritable_disk_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert check_disk(tmp_path, None).cure is None
-    assert check_disk(tmp_path / "not yet" / "there", None).cure is None
-    assert "free up" in (check_disk(tmp_path, "No space left on device").cure or "")
-    monkeypatch.setattr(disk_checks, "write_time", lambda _: 3.0)
+    assert check_disk(tmp_path, None).remedy is None
+    assert check_disk(tmp_path / "not yet" / "there", None).remedy is None
+    assert "free up" in (check_disk(tmp_path, "No space left on device").remedy or "")
+    monkeypatch.setattr(disk_checks, "time_small_write", lambda _: 3.0)
     assert "took 3.0 s" in check_disk(tmp_path, None).text
 
     def unwritable(_: Path) -> float:
         raise PermissionError(13, os.strerror(13))
 
-    monkeypatch.setattr(disk_checks, "write_time", unwritable)
+    monkeypatch.setattr(disk_checks, "time_small_write", unwritable)
     assert "cannot write" in check_disk(tmp_path, None).text
     monkeypatch.setattr(disk_checks.shutil, "disk_usage", lambda _: SimpleNamespace(free=10_000_000))
     assert "only 10 MB" in check_disk(tmp_path, None).text

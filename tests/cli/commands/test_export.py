@@ -13,7 +13,7 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.cli.commands.import_ import FILES_PER_STEP
+from p2pmods.cli.commands.import_ import BATCH_SIZE
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.files.manifests import manifest_name
@@ -202,7 +202,7 @@ async def test_toolchain_is_imported_only_with_its_checksum_record(
     toolchain = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.99.0.plan9-arm")
     world.add(toolchain)
     monkeypatch.setattr(
-        "p2pmods.cli.modules.get_with_go.find_go_itself", lambda _: pytest.fail("its packages are loaded")
+        "p2pmods.cli.modules.get_with_go.find_real_go", lambda _: pytest.fail("its packages are loaded")
     )
     done = await world.p2pmods("export", stick, str(toolchain))
     assert done.status == 0, done.err
@@ -288,7 +288,7 @@ async def test_unplugged_drive_ends_the_import_and_keeps_imported_files(
     world: World, elsewhere: Elsewhere, stick: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
-    for number in range(FILES_PER_STEP - 1):  # These sort first, and almost fill the first batch.
+    for number in range(BATCH_SIZE - 1):  # These sort first, and almost fill the first batch.
         module = ModuleVersion("a.example/early", f"v1.0.{number}")
         info = stick / FileKey(module, FileKind.INFO).url_path
         info.parent.mkdir(parents=True, exist_ok=True)

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from p2pmods.cli.client.node_lease import _environment, node_command
-from p2pmods.cli.commands.peers import human_offered, human_peers
+from p2pmods.cli.commands.peers import format_offered, format_peers
 from p2pmods.cli.report.live_status import status_line
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.reports import row, squeezed
@@ -279,24 +279,24 @@ def test_control_characters_from_peers_are_escaped() -> None:
     peer = {"node_id": EVIL, "address": EVIL, "state": EVIL, "rtt_ms": None, "given": counts, "received": counts}
     file = {"module": EVIL, "version": "v1.0.0", "kind": "zip", "bytes": 5}
     output = [
-        *human_peers({"mesh": mesh(), "peers": [peer, {**peer, "state": "dead", "rtt_ms": 1.0}]}, EVIL),
-        *human_offered({"mesh": mesh(), "files": [file], "bytes": 5}),
-        *human_peers({"mesh": {"state": "off", "problem": EVIL}, "peers": []}, None),
+        *format_peers({"mesh": mesh(), "peers": [peer, {**peer, "state": "dead", "rtt_ms": 1.0}]}, EVIL),
+        *format_offered({"mesh": mesh(), "files": [file], "bytes": 5}),
+        *format_peers({"mesh": {"state": "off", "problem": EVIL}, "peers": []}, None),
     ]
     assert "\x1b" not in "\n".join(output)
 
 
 def test_suspended_uploads_are_not_blamed_on_verification() -> None:
     why = "the connection is metered"
-    output = human_offered({"mesh": mesh(reluctance=why), "files": [], "bytes": 0})
+    output = format_offered({"mesh": mesh(reluctance=why), "files": [], "bytes": 0})
     assert output == [f"Nothing is offered because uploads are suspended ({why})."]
-    assert "verified" in human_offered({"mesh": mesh(reluctance=None), "files": [], "bytes": 0})[0]
+    assert "verified" in format_offered({"mesh": mesh(reluctance=None), "files": [], "bytes": 0})[0]
 
 
 def test_offered_counts_go_mod_files_without_a_zip_separately() -> None:
     names = (("a", "mod"), ("a", "zip"), ("b", "mod"), ("c", "mod"))
     files = [{"module": module, "version": "v1.0.0", "kind": kind, "bytes": 5} for module, kind in names]
-    total = human_offered({"mesh": mesh(), "files": files, "bytes": 20})[-1]
+    total = format_offered({"mesh": mesh(), "files": files, "bytes": 20})[-1]
     assert "1 module and the go.mod files of 2 other versions" in total
 
 

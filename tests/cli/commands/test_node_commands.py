@@ -530,16 +530,16 @@ def _finish(process: subprocess.Popen[str]) -> int:
 
 
 def test_demo_suggests_a_command_that_can_be_pasted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    from p2pmods.cli.commands.demo import typed
+    from p2pmods.cli.commands.demo import invocation
 
     program = tmp_path / "a venv" / "p2pmods"
     script(program, "")
     monkeypatch.setenv("PATH", "")
     monkeypatch.chdir(tmp_path)
-    assert typed("a venv/p2pmods").strip("'\"") == str(program)
-    assert typed("/site-packages/p2pmods/__main__.py") == "p2pmods"
+    assert invocation("a venv/p2pmods").strip("'\"") == str(program)
+    assert invocation("/site-packages/p2pmods/__main__.py") == "p2pmods"
     monkeypatch.setenv("PATH", str(program.parent))
-    assert typed("a venv/p2pmods") == "p2pmods"
+    assert invocation("a venv/p2pmods") == "p2pmods"
 
 
 async def test_two_runs_that_start_at_once_share_a_node(world: World) -> None:

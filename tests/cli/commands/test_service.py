@@ -18,10 +18,10 @@ import pytest
 import trio
 
 from p2pmods.cli.commands import service
-from p2pmods.cli.commands.service import lasting_program
+from p2pmods.cli.commands.service import permanent_executable
 from p2pmods.cli.service.managers import launchd_agent, logon_task, service_manager, systemd_unit
-from p2pmods.cli.service.settings import MAX_LOG, ServiceSettings, kept_environment, open_log, write_settings
-from p2pmods.cli.service.systemd_unit import unit_of
+from p2pmods.cli.service.settings import MAX_LOG_SIZE, ServiceSettings, environment_to_save, open_log, write_settings
+from p2pmods.cli.service.systemd_unit import find_systemd_unit
 from p2pmods.errors import UserError
 from tests.cli.runner import is_one_error, p2pmods_here
 from tests.cli.world import World, read_until
@@ -174,13 +174,13 @@ async def test_stop_ends_a_foreground_node(world: World) -> None:
 def test_unit_that_would_restart_the_node_is_identified(unit: Path, tmp_path: Path) -> None:
     (tmp_path / "17").mkdir()
     (tmp_path / "17" / "cgroup").write_text("0::/system.slice/p2pmods-seed.service\n")
-    found = unit_of(17, tmp_path)
+    found = find_systemd_unit(17, tmp_path)
     assert found is not None
-    assert "will restart" in found.what_follows
-    assert "`systemctl stop p2pmods-seed.service`" in found.what_follows
+    assert "will restart" in found.after_stop_message
+    assert "`systemctl stop p2pmods-seed.service`" in found.after_stop_message
     (tmp_path / "18").mkdir()  # A process in a terminal that is itself a service.
     (tmp_path / "18" / "cgroup").write_text("0::/user.slice/user@7.service/app.slice/terminal.service\n")
-    assert unit_of(18, tmp_path) is None
+    assert find_systemd_unit(18, tmp_path) is None
 
 
 @on_linux
@@ -190,9 +190,9 @@ def test_unit_of_the_standalone_binary_is_found_through_the_parent_process(
     (tmp_path / "21").mkdir()
     (tmp_path / "21" / "cgroup").write_text("0::/system.slice/p2pmods-seed.service\n")
     (tmp_path / "21" / "stat").write_text("21 (p2p) mods) S 17 17 17 0 -1")
-    assert unit_of(21, tmp_path) is None
+    assert find_systemd_unit(21, tmp_path) is None
     monkeypatch.setattr(sys, "frozen", True, raising=False)
-    assert unit_of(21, tmp_path) is not None
+    assert find_systemd_unit(21, tmp_path) is not None
 
 
 @on_linux
@@ -206,15 +206,15 @@ def test_standalone_binary_in_a_cache_cannot_be_a_service(
 
 def test_program_in_a_cache_cannot_be_a_service() -> None:
     with pytest.raises(UserError, match="uv tool install"):
-        lasting_program("/home/u/.cache/uv/archive-v0/x/bin/python", Path("/home/u/.cache/uv/archive-v0/x"))
+        permanent_executable("/home/u/.cache/uv/archive-v0/x/bin/python", Path("/home/u/.cache/uv/archive-v0/x"))
     installed = "/home/u/.local/share/uv/tools/p2pmods/bin/python"
-    assert lasting_program(installed, Path(installed).parents[1]) == Path(installed)
+    assert permanent_executable(installed, Path(installed).parents[1]) == Path(installed)
 
 
 def test_only_setting_variables_are_saved() -> None:
     settings = {"P2PMODS_SWARM": "a", "GOPROXY": "b", "https_proxy": "c", "PATH": "d", "SSL_CERT_FILE": "e"}
     others = {"GOOGLE_APPLICATION_CREDENTIALS": "f", "HOME": "g", "AWS_SECRET_ACCESS_KEY": "h", "SSH_AUTH_SOCK": "i"}
-    assert kept_environment({**settings, **others}) == settings
+    assert environment_to_save({**settings, **others}) == settings
 
 
 ODD = 'a "b" \\c\nExecStartPre=/bin/false\r\u2028[Install]\x85 \udcff%h é'
@@ -348,7 +348,7 @@ def test_service_log_stays_bounded_and_keeps_the_latest_lines(tmp_path: Path) ->
     with open_log(log) as opened:
         for number in range(4000):
             opened.write(f"{number:999}\n")
-            assert log.stat().st_size <= MAX_LOG + 1000
+            assert log.stat().st_size <= MAX_LOG_SIZE + 1000
     lines = log.read_text().splitlines()
     assert [int(line) for line in lines] == list(range(4000 - len(lines), 4000))
     assert len(lines) >= 500

@@ -16,7 +16,7 @@ from p2pmods.cli.commands import setup as setup_command
 from p2pmods.cli.go.goprivate import add_to_go, route_private
 from p2pmods.cli.go.goproxy import read_env_file
 from p2pmods.config import load_config
-from p2pmods.config.joined_swarms import OwnSwarm, new_secret, write_own_swarms
+from p2pmods.config.joined_swarms import PrivateSwarm, new_secret, write_joined_swarms
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.hints import command_line, quoted
@@ -215,7 +215,7 @@ def test_setup_adds_team_patterns_to_goprivate_and_undo_removes_them(
 ) -> None:
     go_env(go_command, "-w", "GOPRIVATE=mine.example")
     data.mkdir()
-    write_own_swarms(data, [OwnSwarm("office", new_secret(), patterns=Patterns("*.corp.example"))])
+    write_joined_swarms(data, [PrivateSwarm("office", new_secret(), patterns=Patterns("*.corp.example"))])
     assert command_line("go", "env", "-w", "GOPRIVATE=mine.example,*.corp.example") in p2pmods_here("setup").out
     assert go_env(go_command, "GOPRIVATE") == "mine.example,*.corp.example"
     undone = p2pmods_here("setup", "--undo").out
@@ -322,12 +322,15 @@ def test_go_env_file_may_have_crlf_line_endings(tmp_path: Path) -> None:
 @pytest.mark.parametrize("before", ["", f"GOPROXY={COMPANY}\nGOPRIVATE=mine.example\n", "GONOPROXY=mine.example\n"])
 def test_the_printed_undo_command_restores_all_settings(data: Path, env_file: Path, before: str, joins: str) -> None:
     env_file.write_text(before)
-    expected, team = read_env_file(env_file), OwnSwarm("office", new_secret(), patterns=Patterns("*.corp.example"))
+    expected, team = (
+        read_env_file(env_file),
+        PrivateSwarm("office", new_secret(), patterns=Patterns("*.corp.example")),
+    )
     data.mkdir()
-    write_own_swarms(data, [team] if joins == "before" else [])
+    write_joined_swarms(data, [team] if joins == "before" else [])
     printed = p2pmods_here("setup", "--strict").out
-    write_own_swarms(data, [team])
-    route_private(data, os.environ, is_alone=True)
+    write_joined_swarms(data, [team])
+    route_private(data, os.environ, is_only_proxy=True)
     subprocess.run(printed.partition("without p2pmods:")[2].splitlines()[0], shell=True, check=True)
     assert read_env_file(env_file) == expected
 
@@ -340,9 +343,9 @@ def test_print_shows_the_complete_undo_of_a_strict_setup(env_file: Path) -> None
 
 
 def test_undo_keeps_the_private_paths_that_were_there_before_the_setup(data: Path, env_file: Path) -> None:
-    team = OwnSwarm("office", new_secret(), patterns=Patterns("*.corp.example"))
+    team = PrivateSwarm("office", new_secret(), patterns=Patterns("*.corp.example"))
     data.mkdir()
-    write_own_swarms(data, [team])
+    write_joined_swarms(data, [team])
     add_to_go(data, team.patterns, os.environ)
     for command in (["setup", "--strict"], ["setup", "--strict"], ["setup", "--undo"]):
         assert p2pmods_here(*command).status == 0

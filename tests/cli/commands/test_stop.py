@@ -73,7 +73,7 @@ async def test_node_at_its_connection_limit_finishes_downloads_and_stops(
     monkeypatch.setattr(service, "STOP_NOTICE_DELAY", 0)
     with world.started("up") as process, ExitStack() as stack:
         url = await url_of(world, process)
-        clients = [stack.enter_context(request_zip(url)) for _ in range(ServerLimits().connections)]
+        clients = [stack.enter_context(request_zip(url)) for _ in range(ServerLimits().max_connections)]
         await held.requested.wait()
 
         async def release() -> None:
@@ -96,7 +96,7 @@ async def test_a_stopping_node_is_not_reported_as_gone_and_a_second_signal_ends_
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held = HeldResponse(world)
-    monkeypatch.setattr(service, "STOP_DEADLINE", signals.DUPLICATE_WINDOW)
+    monkeypatch.setattr(service, "STOP_TIMEOUT", signals.DUPLICATE_WINDOW)
     with world.started("up") as process, request_zip(await url_of(world, process)):
         await held.requested.wait()
         process.send_signal(signal.SIGTERM)
@@ -105,4 +105,4 @@ async def test_a_stopping_node_is_not_reported_as_gone_and_a_second_signal_ends_
         assert stopped.status == 1
         assert f"a p2pmods process is using {world.data}" in stopped.err
         process.send_signal(signal.SIGTERM)
-        assert await trio.to_thread.run_sync(process.wait, ServerLimits().grace_stall / 2) == 0
+        assert await trio.to_thread.run_sync(process.wait, ServerLimits().shutdown_stall_timeout / 2) == 0

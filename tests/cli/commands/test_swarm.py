@@ -13,7 +13,7 @@ import trio
 
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.main import run
-from p2pmods.config.joined_swarms import parse_invitation
+from p2pmods.config.joined_swarms import parse_invite
 from p2pmods.hints import command_line
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.reports import is_one_error
@@ -92,7 +92,7 @@ async def test_create_and_join_give_access_to_the_cache_of_a_teammate(world: Wor
 async def test_invite_without_a_running_node_has_the_address_of_the_next_start(ann: Person, bob: Person) -> None:
     created = await ann.types("swarm", "create", "office")
     assert "not running" in created.out
-    [peer] = parse_invitation(created.out.splitlines()[-1]).peers
+    [peer] = parse_invite(created.out.splitlines()[-1]).peers
     assert (await bob.types("swarm", "join", created.out.splitlines()[-1])).status == 0
     with ann.up() as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
@@ -121,7 +121,7 @@ async def test_rotate_sends_the_secret_to_online_teammates_and_others_rejoin(
         assert "sent it to 1 online teammate." in changed.out.splitlines()[0]
         new = changed.out.splitlines()[-1]
         shown = (await ann.types("swarm", "invite", "office")).out.splitlines()[-1]
-        assert parse_invitation(shown).secret == parse_invitation(new).secret != parse_invitation(old).secret
+        assert parse_invite(shown).secret == parse_invite(new).secret != parse_invite(old).secret
         assert "Joined team office" in (await cat.types("swarm", "join", new)).out, "it replaces the old secret"
         refused = await ann.types("swarm", "join", old)
         assert "in a different team with that name" in refused.err, "the old invite no longer works"
@@ -132,16 +132,16 @@ async def test_rotate_sends_the_secret_to_online_teammates_and_others_rejoin(
         revoked_id = json.loads((await bob.types("status", "--json")).out)["node_id"]
         changed = await ann.types("swarm", "rotate", "office", "--without", revoked_id[:8])
         assert re.fullmatch(rf"Revoked .*\b{revoked_id[:8]}\b.*", changed.out.splitlines()[0])
-        assert parse_invitation((await bob.types("swarm", "invite", "office")).out.splitlines()[-1]).secret == (
-            parse_invitation(shown).secret
+        assert parse_invite((await bob.types("swarm", "invite", "office")).out.splitlines()[-1]).secret == (
+            parse_invite(shown).secret
         )
 
 
 async def test_rotate_without_a_running_node_applies_at_the_next_start(ann: Person) -> None:
-    old = parse_invitation((await ann.types("swarm", "create", "office")).out.splitlines()[-1])
+    old = parse_invite((await ann.types("swarm", "create", "office")).out.splitlines()[-1])
     changed = await ann.types("swarm", "rotate", "office")
     assert "0 online teammates" in changed.out
-    assert parse_invitation(changed.out.splitlines()[-1]).secret != old.secret
+    assert parse_invite(changed.out.splitlines()[-1]).secret != old.secret
     assert (await ann.types("swarm", "rotate", "office", "--without", "abc")).status == 1
 
 
@@ -276,13 +276,13 @@ async def test_patterns_of_an_existing_team_change_only_with_the_private_flag(an
         (("--private", ""), ""),
     ):
         created = await ann.types("swarm", "create", "office", *arguments, GOPRIVATE="other.example")
-        assert str(parse_invitation(created.out.splitlines()[-1]).patterns) == found
+        assert str(parse_invite(created.out.splitlines()[-1]).patterns) == found
         assert [swarm_entry["patterns"] for swarm_entry in await ann.swarms()] == [found]
 
 
 async def test_invite_without_patterns_keeps_the_existing_ones(ann: Person) -> None:
     created = await ann.types("swarm", "create", "office", "--private", "git.corp.example")
-    swarm = parse_invitation(created.out.splitlines()[-1])
+    swarm = parse_invite(created.out.splitlines()[-1])
     assert (await ann.types("swarm", "join", f"office:{swarm.secret.hex()}")).status == 0
     assert [swarm_entry["patterns"] for swarm_entry in await ann.swarms()] == ["git.corp.example"]
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.cli.commands.uninstall import removal_of_program
-from p2pmods.cli.service.systemd_unit import Unit
+from p2pmods.cli.commands.uninstall import program_removal_command
+from p2pmods.cli.service.systemd_unit import SystemdUnit
 from tests.cli.commands.test_service import SYSTEMCTL
 from tests.cli.runner import p2pmods_here
 from tests.cli.world import GREET, World, read_until
@@ -199,8 +199,8 @@ async def test_uninstall_stops_a_running_node(world: World) -> None:
 
 
 async def test_node_that_systemd_would_restart_is_left_running(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    seed = Unit("p2pmods-seed.service", "systemctl", "always")
-    monkeypatch.setattr("p2pmods.cli.commands.uninstall.unit_of", lambda _pid: seed)
+    seed = SystemdUnit("p2pmods-seed.service", "systemctl", "always")
+    monkeypatch.setattr("p2pmods.cli.commands.uninstall.find_systemd_unit", lambda _pid: seed)
     with world.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
         done = await world.p2pmods("uninstall", "--yes")
@@ -228,10 +228,10 @@ def test_removal_command_matches_the_installer(
     (prefix / marker).write_text("")
     monkeypatch.setattr(sys, "prefix", str(prefix))
     monkeypatch.setattr("importlib.util.find_spec", lambda _name: True)
-    assert removal_of_program() == expected
+    assert program_removal_command() == expected
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     monkeypatch.setattr(sys, "executable", "/home/ada/my p2pmods")
-    assert removal_of_program() == "rm '/home/ada/my p2pmods'"
+    assert program_removal_command() == "rm '/home/ada/my p2pmods'"
 
 
 def test_line_in_a_shell_startup_file_is_pointed_out(home: Path) -> None:

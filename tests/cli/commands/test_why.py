@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from p2pmods.cli.commands.why import human
+from p2pmods.cli.commands.why import format_why
 from tests.cli.reports import squeezed
 
 H1 = "h1:w5fcysjrx7yqtD/aO+QwRjYZOKnaM9Uh2b40tElTs3Y="
@@ -25,7 +25,7 @@ def refused(at: float, *, source: dict[str, Any] = MIRROR, reason: str = "a bomb
 
 def said(**parts: Any) -> str:
     empty: dict[str, Any] = {"files": [], "refused": [], "marks": [], "alarms": []}
-    return squeezed("\n".join(human({"module": "example.com/a", "version": "v1.0.0"} | empty | parts)))
+    return squeezed("\n".join(format_why({"module": "example.com/a", "version": "v1.0.0"} | empty | parts)))
 
 
 def test_verified_file_shows_its_record_and_source() -> None:

@@ -115,7 +115,7 @@ def test_unavailable_test_dependency_of_a_module_is_not_a_failure(upstream: Modu
 def test_without_the_go_command_dependencies_come_from_go_mod(
     upstream: ModuleFiles, home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(get_with_go, "find_go_itself", lambda _environ: None)
+    monkeypatch.setattr(get_with_go, "find_real_go", lambda _environ: None)
     assert get_command.get({}, [A], as_json=False) == 0
     assert held(home) == {"a", "b", "t"}
     assert "`go` command not found" in capsys.readouterr().err
@@ -159,7 +159,7 @@ def test_version_queries_in_an_untidy_go_mod_are_resolved(
     (project / "go.mod").write_text(f"module example.com/main\n\ngo 1.21\n\nrequire example.com/a {query}\n")
     before = contents(project)
     if not has_go:
-        monkeypatch.setattr(get_with_go, "find_go_itself", lambda _environ: None)
+        monkeypatch.setattr(get_with_go, "find_real_go", lambda _environ: None)
     status, report = get()
     assert (status, report["failed"]) == (0, [])
     assert contents(project) == before

@@ -130,4 +130,4 @@ def test_search_skips_names_that_cannot_be_modules(tmp_path: Path) -> None:
     (tmp_path / "a.com" / "loop").symlink_to(tmp_path)
     assert list(map(str, ProxyTree(tmp_path).module_files())) == ["a.com/Big@v1.0.0.mod"]
     with pytest.raises(UserError, match="too many files"):
-        ProxyTree(tmp_path).module_files(most=5)
+        ProxyTree(tmp_path).module_files(max_entries=5)

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from p2pmods.cli.client.sessions import reason_of
+from p2pmods.cli.client.sessions import parse_error_text
 from p2pmods.cli.report.failures import MAX_CAUSES, failure_lines, missing_text
-from p2pmods.cli.report.session_summary import last_lines, origins, summary
+from p2pmods.cli.report.session_summary import sources_text, summary, summary_lines
 
 NONE = {"count": 0, "sources": {}, "peers": 0, "private": 0, "unproven": 0}
 
@@ -65,13 +65,13 @@ def test_the_summary_has_count_source_size_time_and_verification() -> None:
     ],
 )
 def test_summary_names_the_sources(found: Any, text: str) -> None:
-    assert origins(found) == text
+    assert sources_text(found) == text
 
 
 def test_a_peer_that_sent_only_metadata_is_not_counted() -> None:
     found = report(peer=3, givers=givers(2, teammates=2))
     found["zips"]["peers"] = 1
-    assert origins(found) == "3 modules from 1 teammate"
+    assert sources_text(found) == "3 modules from 1 teammate"
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_an_older_node_has_no_zip_counts_and_lists_probes() -> None:
     del old["zips"], old["go_mods"]
     assert summary(old) == "6 module versions from 1 peer (4.8 MB, 2 s), all verified"
     missing = [failure(f"{path}@v1.0.0.info", "temporarily unavailable") for path in ("a.example", "a.example/b")]
-    text = "\n".join(last_lines(old | {"missing": missing}, 1))
+    text = "\n".join(summary_lines(old | {"missing": missing}, 1))
     assert B in text
     assert "a.example@" not in text
 
@@ -116,30 +116,30 @@ def test_an_older_node_has_no_zip_counts_and_lists_probes() -> None:
     ],
 )
 def test_summary_reflects_the_exit_status(found: Any, status: int, words: list[str]) -> None:
-    (line,) = last_lines(found, status)
+    (line,) = summary_lines(found, status)
     assert [word for word in words if word not in line] == []
 
 
 def test_summary_time_excludes_compilation() -> None:
-    assert "(4.8 MB, 3 s)" in last_lines(report(upstream=6) | {"elapsed_s": 100.0, "waited_s": 3.2})[0]
+    assert "(4.8 MB, 3 s)" in summary_lines(report(upstream=6) | {"elapsed_s": 100.0, "waited_s": 3.2})[0]
 
 
 def test_fresh_run_does_not_suggest_fresh() -> None:
-    assert "--fresh" not in last_lines(report(), fresh=True)[0]
+    assert "--fresh" not in summary_lines(report(), fresh=True)[0]
 
 
 def test_summary_names_versions_hidden_by_the_cooldown() -> None:
     names = [f"a.example/{name}@v1.0.0" for name in "bcdefgh"]
-    held_back, last = last_lines(report(upstream=1) | {"held_back": names[:1]})
+    held_back, last = summary_lines(report(upstream=1) | {"held_back": names[:1]})
     assert held_back.endswith(f"cooldown: {B}")
     assert last.endswith("all verified")
-    assert last_lines(report() | {"held_back": names})[0].endswith("a.example/f@v1.0.0 and 2 more")
+    assert summary_lines(report() | {"held_back": names})[0].endswith("a.example/f@v1.0.0 and 2 more")
 
 
 def test_failure_lists_the_module_each_response_and_a_hint() -> None:
     tried = [["module cache", "not cached"], ["one", "404"], ["two", "refused\x1b[2J"]]
     missing = [failure(f"{B}.{kind}", tried=tried, advice="try\x1b this") for kind in ("info", "mod", "zip")]
-    assert last_lines(report() | {"missing": [*missing, failure(f"sumdb lookup/{B}")]}, 1) == [
+    assert summary_lines(report() | {"missing": [*missing, failure(f"sumdb lookup/{B}")]}, 1) == [
         f"p2pmods: cannot download {B}: not found",
         "  one: 404",
         "  two: refused\\x1b[2J",
@@ -181,7 +181,7 @@ def test_the_report_ends_with_a_fitting_hint(missing: Any, is_offline: bool, wor
 
 
 def test_the_hint_in_an_error_body_stays_on_its_own_line() -> None:
-    reason = reason_of(f"p2pmods: {B}: not found\nproxy: 404\nhint: try this\n")
+    reason = parse_error_text(f"p2pmods: {B}: not found\nproxy: 404\nhint: try this\n")
     assert failure_lines([{"name": B, "reason": reason}]) == [
         f"p2pmods: cannot download {B}: not found; proxy: 404",
         "hint: try this",

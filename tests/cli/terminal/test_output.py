@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.cli.commands.peers import human_peers
-from p2pmods.cli.terminal.output import FailureLine, shown, wrapped
+from p2pmods.cli.commands.peers import format_peers
+from p2pmods.cli.terminal.output import FailureLine, render, wrapped
 
 NODE = "b5wn2tiphpxfhj7gvtykvzxg7yzhj66h34ba4fsvzpjv4chschlq"
 
@@ -28,11 +28,11 @@ def columns(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_table_row_wraps_below_its_last_column() -> None:
     line = f"        from    peer {NODE}, 2026-11-25 21:24:47"
-    assert shown(line, Terminal()).splitlines() == [
+    assert render(line, Terminal()).splitlines() == [
         f"        from    peer {NODE},",
         "                2026-11-25 21:24:47",
     ]
-    assert shown(line, io.StringIO()) == line
+    assert render(line, io.StringIO()) == line
 
 
 def test_sentence_wraps_with_a_hanging_indent() -> None:
@@ -54,13 +54,13 @@ def test_wrapping_terminates_and_loses_no_word(line: str, width: int) -> None:
 
 def test_failures_are_red_only_on_a_color_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     line = FailureLine("1 ALARM")
-    assert shown(line, Terminal()) == "\x1b[31m1 ALARM\x1b[0m"
-    assert shown("1 module", Terminal()) == "1 module"
-    assert shown(line, io.StringIO()) == "1 ALARM"
+    assert render(line, Terminal()) == "\x1b[31m1 ALARM\x1b[0m"
+    assert render("1 module", Terminal()) == "1 module"
+    assert render(line, io.StringIO()) == "1 ALARM"
     for name, value in (("NO_COLOR", "1"), ("TERM", "dumb")):
         with monkeypatch.context() as patch:
             patch.setenv(name, value)
-            assert shown(line, Terminal()) == "1 ALARM"
+            assert render(line, Terminal()) == "1 ALARM"
 
 
 def test_peers_table_fits_the_terminal_width() -> None:
@@ -69,7 +69,7 @@ def test_peers_table_fits_the_terminal_width() -> None:
     peer["address"] = "192.168.1.20:38125"
     mesh = {"state": "on", "swarm": "public", "role": "director", "mdns": True, "offered": 0}
     report = {"mesh": mesh, "peers": [{**peer, "given": counts, "received": counts}]}
-    narrow, medium, wide = (human_peers(report, "10.0.0.1:3071", width)[-1] for width in (80, 100, None))
+    narrow, medium, wide = (format_peers(report, "10.0.0.1:3071", width)[-1] for width in (80, 100, None))
     assert len(narrow) <= 80 < len(medium) <= 100 < len(wide)
     assert "1,201 files" in wide
     assert medium.split()[-5:] == ["181", "MB", "181", "MB", "0.1.0"]

@@ -127,13 +127,13 @@ def test_bottom_row_is_released_to_a_full_screen_program(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     row = BottomRow()
-    monkeypatch.setattr("p2pmods.cli.terminal.status_bar._is_free", lambda: False)
+    monkeypatch.setattr("p2pmods.cli.terminal.status_bar._is_terminal_available", lambda: False)
     row.show("waiting")
     assert capfd.readouterr().err == ""
-    monkeypatch.setattr("p2pmods.cli.terminal.status_bar._is_free", lambda: True)
+    monkeypatch.setattr("p2pmods.cli.terminal.status_bar._is_terminal_available", lambda: True)
     row.show("waiting")
     assert "waiting" in capfd.readouterr().err
-    monkeypatch.setattr("p2pmods.cli.terminal.status_bar._is_free", lambda: False)
+    monkeypatch.setattr("p2pmods.cli.terminal.status_bar._is_terminal_available", lambda: False)
     row.show("still waiting")
     cleared = capfd.readouterr().err
     assert "\x1b[r" in cleared, "the scrolling region is reset"

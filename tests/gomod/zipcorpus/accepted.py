@@ -8,7 +8,7 @@ from pathlib import Path
 from struct import pack
 from typing import TYPE_CHECKING, Any
 
-from p2pmods.testing.modzips import Crafted, Ending, craft_zip, deflate
+from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, deflate
 from tests.gomod.zipcorpus.case import A_GO, ELSEWHERE, EVIL_GO, GO_MOD, GOOD, LIKE_A_SIGNATURE, PREFIX, Case
 
 if TYPE_CHECKING:
@@ -31,43 +31,47 @@ def written_by_tools() -> Iterator[Case]:
 
 
 def accepted() -> Iterator[Case]:
-    def valid(name: str, *entries: Crafted, ending: Ending | None = None) -> Case:
+    def valid(name: str, *entries: CraftedEntry, ending: ArchiveDefects | None = None) -> Case:
         files = tuple((e.name.removeprefix(PREFIX), e.content) for e in entries if not e.name.endswith(b"/"))
         return Case(name, craft_zip(entries, ending), files=files)
 
-    yield valid("as-go-writes-it", GO_MOD, A_GO, Crafted(PREFIX + b"sub/b.go", b"package sub\n" * 999))
-    yield valid("empty-file", Crafted(PREFIX + b"empty"))
-    yield valid("stored", Crafted(PREFIX + b"a.go", GOOD, method=0))
-    yield valid("not-streamed", Crafted(PREFIX + b"a.go", GOOD, streamed=False))
-    yield valid("stored-not-streamed", Crafted(PREFIX + b"a.go", GOOD, method=0, streamed=False))
+    yield valid("as-go-writes-it", GO_MOD, A_GO, CraftedEntry(PREFIX + b"sub/b.go", b"package sub\n" * 999))
+    yield valid("empty-file", CraftedEntry(PREFIX + b"empty"))
+    yield valid("stored", CraftedEntry(PREFIX + b"a.go", GOOD, method=0))
+    yield valid("not-streamed", CraftedEntry(PREFIX + b"a.go", GOOD, streamed=False))
+    yield valid("stored-not-streamed", CraftedEntry(PREFIX + b"a.go", GOOD, method=0, streamed=False))
     filled = {"crc": zlib.crc32(GOOD), "packed": len(deflate(GOOD)), "size": len(GOOD)}
     yield valid("streamed-with-filled-header", replace(A_GO, local=filled))
-    yield valid("directory-entry", Crafted(PREFIX + b"sub/", method=0, streamed=False), A_GO)
-    yield valid("directory-entry-as-go-writes-files", Crafted(PREFIX + b"sub/"), A_GO)
-    yield valid("directory-entry-after-its-file", Crafted(PREFIX + b"sub/a.go"), Crafted(PREFIX + b"sub/"))
-    yield valid("root-directory-entry", Crafted(PREFIX, method=0, streamed=False), A_GO)
-    yield valid("directory-named-go.mod", Crafted(PREFIX + b"sub/go.mod/"), Crafted(PREFIX + b"x/go.mod/a.go", GOOD))
+    yield valid("directory-entry", CraftedEntry(PREFIX + b"sub/", method=0, streamed=False), A_GO)
+    yield valid("directory-entry-as-go-writes-files", CraftedEntry(PREFIX + b"sub/"), A_GO)
+    yield valid("directory-entry-after-its-file", CraftedEntry(PREFIX + b"sub/a.go"), CraftedEntry(PREFIX + b"sub/"))
+    yield valid("root-directory-entry", CraftedEntry(PREFIX, method=0, streamed=False), A_GO)
+    yield valid(
+        "directory-named-go.mod", CraftedEntry(PREFIX + b"sub/go.mod/"), CraftedEntry(PREFIX + b"x/go.mod/a.go", GOOD)
+    )
     yield valid("symlink-mode", replace(A_GO, central={"made": 0x0314, "external": 0xA1FF0000}))
     yield valid("times", replace(A_GO, local=_times(13), central=_times(5)))
     yield valid("owner", replace(A_GO, central={"extra": pack("<HHBBHBH", 0x7875, 7, 1, 2, 0, 2, 0)}))
-    yield valid("name-not-ascii", Crafted(PREFIX + "größe/日本.go".encode(), GOOD))
+    yield valid("name-not-ascii", CraftedEntry(PREFIX + "größe/日本.go".encode(), GOOD))
     utf8_unmarked = {"flags": 0x0008}
     yield valid(
         "name-not-ascii-and-not-marked",
-        Crafted(PREFIX + "é.go".encode(), GOOD, local=utf8_unmarked, central=utf8_unmarked),
+        CraftedEntry(PREFIX + "é.go".encode(), GOOD, local=utf8_unmarked, central=utf8_unmarked),
     )
-    yield valid("end-record-signature-in-content", Crafted(PREFIX + b"x", b"PK\x05\x06" + bytes(18), method=0))
-    yield valid("whole-zip-as-content", Crafted(PREFIX + b"x.zip", craft_zip([EVIL_GO]), method=0))
+    yield valid("end-record-signature-in-content", CraftedEntry(PREFIX + b"x", b"PK\x05\x06" + bytes(18), method=0))
+    yield valid("whole-zip-as-content", CraftedEntry(PREFIX + b"x.zip", craft_zip([EVIL_GO]), method=0))
     yield valid("deflated-with-hard-try-flag", replace(A_GO, local={"flags": 10}, central={"flags": 10}))
-    many = [Crafted(PREFIX + b"%d" % i, method=0, streamed=False) for i in range(0xFFFF)]
+    many = [CraftedEntry(PREFIX + b"%d" % i, method=0, streamed=False) for i in range(0xFFFF)]
     yield valid("zip64-from-65535-entries", *many)
-    yield valid("65535-entries-without-zip64", *many, ending=Ending(zip64=False))
+    yield valid("65535-entries-without-zip64", *many, ending=ArchiveDefects(zip64=False))
     yield valid("no-files")
-    yield valid("comment", GO_MOD, A_GO, ending=Ending(comment=b"hello"))
-    yield valid("longest-comment", GO_MOD, A_GO, ending=Ending(comment=b"PK" * 0x7FFF))
-    yield valid("trailing-byte", GO_MOD, A_GO, ending=Ending(after=b"\0"))
-    yield valid("comment-and-trailing-newlines", GO_MOD, A_GO, ending=Ending(comment=b"hello", after=b"\r\n\r\n"))
-    yield valid("directory-twice", Crafted(PREFIX + b"sub/"), A_GO, Crafted(PREFIX + b"sub/"))
+    yield valid("comment", GO_MOD, A_GO, ending=ArchiveDefects(comment=b"hello"))
+    yield valid("longest-comment", GO_MOD, A_GO, ending=ArchiveDefects(comment=b"PK" * 0x7FFF))
+    yield valid("trailing-byte", GO_MOD, A_GO, ending=ArchiveDefects(after=b"\0"))
+    yield valid(
+        "comment-and-trailing-newlines", GO_MOD, A_GO, ending=ArchiveDefects(comment=b"hello", after=b"\r\n\r\n")
+    )
+    yield valid("directory-twice", CraftedEntry(PREFIX + b"sub/"), A_GO, CraftedEntry(PREFIX + b"sub/"))
 
 
 def accepted_headers() -> Iterator[Case]:
@@ -111,7 +115,7 @@ def accepted_headers() -> Iterator[Case]:
     yield valid("sizes-in-zip64-extra", local=elsewhere, central=elsewhere)
     yield valid("size-in-zip64-extra", central={"size": ELSEWHERE, "extra": pack("<HHQ", 1, 8, len(GOOD))})
     yield valid("offset-in-zip64-extra", central={"offset": ELSEWHERE, "extra": pack("<HHQ", 1, 8, 0)})
-    zip64_ending = craft_zip([GO_MOD, A_GO], Ending(zip64=True))
+    zip64_ending = craft_zip([GO_MOD, A_GO], ArchiveDefects(zip64=True))
     yield Case("zip64-not-needed", zip64_ending, files=TREE[:2])
     yield Case("zip64-not-asked-for", zip64_ending[:-22] + craft_zip([GO_MOD, A_GO])[-22:], files=TREE[:2])
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from struct import pack
 from typing import TYPE_CHECKING
 
-from p2pmods.testing.modzips import Crafted, craft_zip, deflate
+from p2pmods.testing.modzips import CraftedEntry, craft_zip, deflate
 from tests.gomod.zipcorpus.case import A_GO, ELSEWHERE, EVIL, GO_MOD, GOOD, LIKE_A_SIGNATURE, MIB, PREFIX, Case
 
 if TYPE_CHECKING:
@@ -37,10 +37,10 @@ def local_headers() -> Iterator[Case]:
     )
     yield local("sizes-in-no-zip64-extra", sizes, size=ELSEWHERE, packed=ELSEWHERE)
     beyond: dict[str, int | bytes] = {"packed": 1000, "size": 1000}
-    reaching = Crafted(PREFIX + b"a.go", GOOD, method=0, streamed=False, local=beyond, central=beyond)
+    reaching = CraftedEntry(PREFIX + b"a.go", GOOD, method=0, streamed=False, local=beyond, central=beyond)
     yield Case("content-reaches-into-the-directory", craft_zip([reaching]), "overlaps the central directory")
     yield local("extra-swallows-content", "overlap|reaches into|malformed", extra=pack("<HH", 0x5455, 4000))
-    unstreamed = Crafted(PREFIX + b"a.go", GOOD, streamed=False)
+    unstreamed = CraftedEntry(PREFIX + b"a.go", GOOD, streamed=False)
     zeroed: dict[str, int | bytes] = {"crc": 0, "packed": 0, "size": 0}
     yield Case("local-sizes-missing", craft_zip([replace(unstreamed, local=zeroed)]), sizes)
     bad_signature = bytearray(craft_zip([A_GO]))
@@ -74,7 +74,7 @@ def contents() -> Iterator[Case]:
     packed = deflate(GOOD)
     yield raw("crc-wrong", deflate(EVIL), "CRC mismatch")
     yield raw("crc-zero-unchecked-by-go", deflate(EVIL), "data descriptor|CRC mismatch|CRC or size", crc=0)
-    zero_crc = Crafted(PREFIX + b"a.go", GOOD, streamed=False, local={"crc": 0}, central={"crc": 0})
+    zero_crc = CraftedEntry(PREFIX + b"a.go", GOOD, streamed=False, local={"crc": 0}, central={"crc": 0})
     yield Case("crc-zero", craft_zip([zero_crc]), "CRC mismatch")
     yield raw("deflate-cut", packed[:-1], length)
     yield raw("deflate-followed-by-bytes", packed + b"hidden", length)
@@ -85,22 +85,22 @@ def contents() -> Iterator[Case]:
     yield raw("deflate-distance-too-far", b"\x03\xf2\x01" + bytes(4), "malformed deflate|deflate data length")
     yield raw("size-smaller-than-content", packed, "descriptor|deflate data length|CRC or size", size=5)
     yield raw("size-larger-than-content", packed, "descriptor|deflate data length|CRC or size", size=50)
-    entries = [Crafted(PREFIX + b"a.go", GOOD, raw=deflate(GOOD + EVIL))]
+    entries = [CraftedEntry(PREFIX + b"a.go", GOOD, raw=deflate(GOOD + EVIL))]
     yield Case("content-longer-than-size", craft_zip(entries), length)
-    entries = [Crafted(PREFIX + b"a.go", GOOD + EVIL, raw=packed)]
+    entries = [CraftedEntry(PREFIX + b"a.go", GOOD + EVIL, raw=packed)]
     yield Case("content-shorter-than-size", craft_zip(entries), length)
     # An incomplete set of Huffman codes. Some inflaters accept it and produce "uuu", but Go and zlib do not.
     incomplete = bytes.fromhex("0d000104000004") + bytes(14) + b"\x04" + bytes(15) + bytes.fromhex("200080")
     yield Case(
-        "deflate-incomplete-codes", craft_zip([Crafted(PREFIX + b"a.go", b"uuu", raw=incomplete)]), "malformed"
+        "deflate-incomplete-codes", craft_zip([CraftedEntry(PREFIX + b"a.go", b"uuu", raw=incomplete)]), "malformed"
     )
-    bomb = Crafted(PREFIX + b"a.go", GOOD, raw=deflate(bytes(64 * MIB)))
+    bomb = CraftedEntry(PREFIX + b"a.go", GOOD, raw=deflate(bytes(64 * MIB)))
     yield Case("bomb-behind-a-small-size", craft_zip([bomb]), length)
-    stored = Crafted(PREFIX + b"a.go", GOOD, method=0, raw=GOOD + b"more")
+    stored = CraftedEntry(PREFIX + b"a.go", GOOD, method=0, raw=GOOD + b"more")
     yield Case("stored-with-two-sizes", craft_zip([stored]), "different compressed and uncompressed sizes")
-    content_in_directory = Crafted(PREFIX + b"sub/", b"hidden", method=0)
+    content_in_directory = CraftedEntry(PREFIX + b"sub/", b"hidden", method=0)
     yield Case("directory-entry-with-content", craft_zip([content_in_directory]), "directory entry contains data")
-    packed_directory = Crafted(PREFIX + b"sub/", b"", raw=b"hidden", method=0)
+    packed_directory = CraftedEntry(PREFIX + b"sub/", b"", raw=b"hidden", method=0)
     yield Case(
         "directory-entry-with-packed-content",
         craft_zip([packed_directory]),
@@ -120,7 +120,7 @@ def sizes() -> Iterator[Case]:
     )
 
 
-def _zeros_entry(name: bytes, size: int) -> Crafted:
+def _zeros_entry(name: bytes, size: int) -> CraftedEntry:
     """Return an entry of `size` zeros, compressed without holding them all in memory."""
     stream, crc, raw = zlib.compressobj(wbits=-zlib.MAX_WBITS), 0, b""
     for at in range(0, size, MIB):
@@ -130,7 +130,7 @@ def _zeros_entry(name: bytes, size: int) -> Crafted:
     raw += stream.flush()
     right: dict[str, int | bytes] = {"crc": crc, "packed": len(raw), "size": size}
     descriptor = pack("<4s3I", b"PK\x07\x08", crc, len(raw), size)
-    return Crafted(PREFIX + name, raw=raw, descriptor=descriptor, central=right)
+    return CraftedEntry(PREFIX + name, raw=raw, descriptor=descriptor, central=right)
 
 
 def _zeros(name: bytes, size: int) -> tuple[bytes, str, tuple[tuple[bytes, bytes], ...]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.testing.modzips import Crafted, craft_zip
+from p2pmods.testing.modzips import CraftedEntry, craft_zip
 from tests.gomod.zipcorpus.case import A_GO, EVIL, GOOD, PREFIX, Case
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ def names() -> Iterator[Case]:
         (b"GO.MOD", "must be lower case"),
         (b"Go.mod", "must be lower case"),
     ):
-        yield Case(f"name-{_label(name)}", craft_zip([Crafted(PREFIX + name, GOOD)]), reason)
+        yield Case(f"name-{_label(name)}", craft_zip([CraftedEntry(PREFIX + name, GOOD)]), reason)
     for name in (
         b"a.go",
         b"example.com/m@v1.0.1/a.go",
@@ -46,7 +46,7 @@ def names() -> Iterator[Case]:
         b"/" + PREFIX,
         b"EXAMPLE.com/m@v1.0.0/a",
     ):
-        yield Case(f"whole-name-{_label(name)}", craft_zip([Crafted(name, GOOD)]), "does not start with")
+        yield Case(f"whole-name-{_label(name)}", craft_zip([CraftedEntry(name, GOOD)]), "does not start with")
     for first, second in (
         ("a.go", "a.go"),
         ("a.go", "A.go"),
@@ -64,9 +64,9 @@ def names() -> Iterator[Case]:
         ("\u1e9b", "\u1e61"),
         ("\ufb05", "\ufb06"),
     ):
-        pair = [Crafted(PREFIX + first.encode()), Crafted(PREFIX + second.encode())]
+        pair = [CraftedEntry(PREFIX + first.encode()), CraftedEntry(PREFIX + second.encode())]
         yield Case(f"pair-{_label(first.encode())}-{_label(second.encode())}", craft_zip(pair), "duplicate name")
-    yield Case("second-entry-elsewhere", craft_zip([A_GO, Crafted(b"evil.go", EVIL)]), "does not start with")
+    yield Case("second-entry-elsewhere", craft_zip([A_GO, CraftedEntry(b"evil.go", EVIL)]), "does not start with")
 
 
 def _label(name: bytes) -> str:

@@ -6,7 +6,7 @@ from dataclasses import replace
 from struct import pack
 from typing import TYPE_CHECKING
 
-from p2pmods.testing.modzips import Crafted, Ending, craft_zip, deflate, make_module_zip
+from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, deflate, make_module_zip
 from tests.gomod.zipcorpus.case import A_GO, ELSEWHERE, EVIL, EVIL_GO, GO_MOD, GOOD, MODULE, PREFIX, Case
 
 if TYPE_CHECKING:
@@ -28,29 +28,31 @@ def endings() -> Iterator[Case]:
     yield Case("cut-in-content", whole[:70], end)
     yield Case("first-byte-lost", whole[1:], outside)
     yield Case("locator-without-its-start", b"PK\6\7" + craft_zip([]), outside)
-    yield Case("comment-cut-off", craft_zip(both, Ending(comment=b"hello"))[:-1], "truncated archive comment")
-    yield Case("comment-with-local-header", craft_zip(both, Ending(comment=evil[:90])), behind)
-    yield Case("comment-ends-in-a-signature", craft_zip(both, Ending(comment=b"PK\5\6")), end)
+    yield Case("comment-cut-off", craft_zip(both, ArchiveDefects(comment=b"hello"))[:-1], "truncated archive comment")
+    yield Case("comment-with-local-header", craft_zip(both, ArchiveDefects(comment=evil[:90])), behind)
+    yield Case("comment-ends-in-a-signature", craft_zip(both, ArchiveDefects(comment=b"PK\5\6")), end)
     yield Case("trailing-directory", whole + evil[evil.index(b"PK\1\2") : -22], behind)
     yield Case("trailing-bytes-without-end", whole + bytes(65 << 10), end)
-    yield Case("comment-with-end-record", craft_zip(both, Ending(comment=craft_zip([])[:22])), outside)
-    yield Case("comment-with-whole-zip", craft_zip(both, Ending(comment=evil)), outside)
+    yield Case("comment-with-end-record", craft_zip(both, ArchiveDefects(comment=craft_zip([])[:22])), outside)
+    yield Case("comment-with-whole-zip", craft_zip(both, ArchiveDefects(comment=evil)), outside)
     yield Case("two-zips-in-a-row", whole + evil, outside)
     yield Case("end-record-twice", whole + whole[-22:], outside)
-    yield Case("prefix", craft_zip(both, Ending(before=b"#!/bin/sh\n")), outside)
+    yield Case("prefix", craft_zip(both, ArchiveDefects(before=b"#!/bin/sh\n")), outside)
     yield Case("prefix-in-first-gap", craft_zip([replace(GO_MOD, before=b"#!/bin/sh\n"), A_GO]), "leave a gap")
     yield Case(
         "gap-before-directory",
-        craft_zip(both, Ending(before_directory=b"gap")),
+        craft_zip(both, ArchiveDefects(before_directory=b"gap")),
         "the last entry and the central directory",
     )
-    yield Case("gap-after-directory", craft_zip(both, Ending(after_directory=b"gap")), outside)
-    yield Case("directory-offset-low", craft_zip(both, Ending(shift=-1)), outside)
-    yield Case("directory-offset-high", craft_zip(both, Ending(shift=1)), outside)
-    yield Case("too-few-counted", craft_zip(both, Ending(count=1)), "longer than its entries")
-    yield Case("too-many-counted", craft_zip(both, Ending(count=3)), "shorter than its entries")
-    yield Case("count-modulo-65536", craft_zip(both, Ending(count=2 + 65536, zip64=True)), "shorter than its entries")
-    deferring = craft_zip(both, Ending(zip64=True))
+    yield Case("gap-after-directory", craft_zip(both, ArchiveDefects(after_directory=b"gap")), outside)
+    yield Case("directory-offset-low", craft_zip(both, ArchiveDefects(shift=-1)), outside)
+    yield Case("directory-offset-high", craft_zip(both, ArchiveDefects(shift=1)), outside)
+    yield Case("too-few-counted", craft_zip(both, ArchiveDefects(count=1)), "longer than its entries")
+    yield Case("too-many-counted", craft_zip(both, ArchiveDefects(count=3)), "shorter than its entries")
+    yield Case(
+        "count-modulo-65536", craft_zip(both, ArchiveDefects(count=2 + 65536, zip64=True)), "shorter than its entries"
+    )
+    deferring = craft_zip(both, ArchiveDefects(zip64=True))
     count, length, offset = (2, 2), deferring.index(b"PK\6\6") - len(whole_entries), len(whole_entries)
     for name, fields, reason in (
         ("count-differs", (1, 1, ELSEWHERE, ELSEWHERE), "does not match the zip64 end record"),
@@ -59,9 +61,9 @@ def endings() -> Iterator[Case]:
         ("for-the-length-alone", (*count, ELSEWHERE, offset), "for the directory size only"),
     ):
         yield Case(f"zip64-{name}", deferring[:-14] + pack("<2H2IH", *fields, 0), reason)
-    yield Case("zip64-locator-elsewhere", craft_zip(both, Ending(zip64=True, locator=0)), "zip64 locator")
+    yield Case("zip64-locator-elsewhere", craft_zip(both, ArchiveDefects(zip64=True, locator=0)), "zip64 locator")
     yield Case("several-disks", whole[:-18] + b"\1" + whole[-17:], "multi-disk")
-    hidden = craft_zip([replace(EVIL_GO, before=whole[:-22])], Ending(before_directory=b""))
+    hidden = craft_zip([replace(EVIL_GO, before=whole[:-22])], ArchiveDefects(before_directory=b""))
     yield Case("second-archive-before-the-directory", hidden, "leave a gap")
 
 
@@ -80,7 +82,7 @@ def directories() -> Iterator[Case]:
         yield Case(name, craft_zip([replace(A_GO, local=both_flags, central=both_flags)]), reason)
     for method in (1, 9, 12, 14, 93, 99):
         yield Case(
-            f"method-{method}", craft_zip([Crafted(PREFIX + b"a.go", GOOD, method=method)]), f"method {method}"
+            f"method-{method}", craft_zip([CraftedEntry(PREFIX + b"a.go", GOOD, method=method)]), f"method {method}"
         )
     yield refused("entry-on-other-disk", "multi-disk", disk=1)
     yield refused("extra-unicode-path", "0x7075", extra=pack("<HHBI", 0x7075, 9, 1, 0) + b"b.go")
@@ -110,7 +112,7 @@ def directories() -> Iterator[Case]:
     yield refused("offset-inside-other-entry", "overlap", offset=1)
     yield refused("offset-in-the-directory", "overlap", offset=130)
     yield refused("offset-behind-everything", "overlap", offset=1 << 30)
-    entries = [Crafted(PREFIX + b"a", GOOD), Crafted(PREFIX + b"b", GOOD)]
+    entries = [CraftedEntry(PREFIX + b"a", GOOD), CraftedEntry(PREFIX + b"b", GOOD)]
     good = craft_zip(entries)
     start = good.index(b"PK\x01\x02")
     length = (len(good) - 22 - start) // 2
@@ -123,5 +125,5 @@ def directories() -> Iterator[Case]:
     for name, at, replacement in (("signature-wrong", 0, b"PK\1\1"), ("name-runs-over-the-end", 28, b"\xff\xff")):
         patched = good[: start + length + at] + replacement + good[start + length + at + len(replacement) :]
         yield Case(f"directory-{name}", patched, "malformed central directory header")
-    twice = [Crafted(PREFIX + b"a", GOOD), Crafted(PREFIX + b"b", GOOD, central={"offset": 0})]
+    twice = [CraftedEntry(PREFIX + b"a", GOOD), CraftedEntry(PREFIX + b"b", GOOD, central={"offset": 0})]
     yield Case("two-names-for-one-content", craft_zip(twice), "overlap")

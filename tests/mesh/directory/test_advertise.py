@@ -29,7 +29,7 @@ def told(scene: Scene) -> dict[bytes, Holding]:
     holdings: dict[bytes, Holding] = {}
     for message in scene.eve.heard:
         if isinstance(message, Advert):
-            if message.begins:
+            if message.starts_log:
                 holdings.clear()
             for key in message.removed:
                 holdings.pop(key, None)
@@ -58,7 +58,7 @@ async def test_verified_files_are_advertised(scene: Scene) -> None:
     data = scene.world.zips[module]
     key = key_of_file(SWARM, FileKey(module, FileKind.ZIP))
     assert told(scene)[key] == Holding(key, digest(data), len(data))
-    assert set(scene.mesh.offers.offered()) == {FileKey(module, kind) for kind in KINDS}
+    assert set(scene.mesh.store_advertiser.offered()) == {FileKey(module, kind) for kind in KINDS}
 
 
 async def remove(ann: Client, module: ModuleVersion) -> None:
@@ -82,7 +82,7 @@ async def test_deleted_files_are_withdrawn(scene: Scene, take_away: Callable[...
     await wait_told(scene, keys(module) | keys(other))
     await take_away(scene.ann, module)  # type: ignore[misc]
     await wait_told(scene, keys(other))
-    assert set(scene.mesh.offers.offered()) == {FileKey(other, kind) for kind in KINDS}
+    assert set(scene.mesh.store_advertiser.offered()) == {FileKey(other, kind) for kind in KINDS}
 
 
 async def test_evicted_zip_is_advertised_again_once_refetched(scene: Scene) -> None:
@@ -95,7 +95,7 @@ async def test_evicted_zip_is_advertised_again_once_refetched(scene: Scene) -> N
     [found] = [candidate for candidate in store.zips_page(None)[0] if candidate.key.module == module]
     assert await trio.to_thread.run_sync(store.evict, found, "a test") > 0
     await wait_told(scene, keys(module, FileKind.MOD) | keys(other))
-    assert FileKey(module, FileKind.ZIP) not in scene.mesh.offers.offered()
+    assert FileKey(module, FileKind.ZIP) not in scene.mesh.store_advertiser.offered()
     await hold(scene, module)
     await wait_told(scene, keys(module) | keys(other))
 

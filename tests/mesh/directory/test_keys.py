@@ -6,12 +6,12 @@ import pytest
 
 from p2pmods.errors import P2pmodsError
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.mesh.directory.keys import key_of_file, key_of_name, name_of
+from p2pmods.mesh.directory.keys import directory_name, key_of_file, key_of_name
 from tests.world import SWARM, WIDGET
 
 
 def test_metadata_files_share_a_name_and_the_zip_has_its_own() -> None:
-    names = {kind: name_of(FileKey(WIDGET, kind)) for kind in FileKind}
+    names = {kind: directory_name(FileKey(WIDGET, kind)) for kind in FileKind}
     assert names[FileKind.ZIP] == "example.org/acme/widget@v1.0.0"
     assert names[FileKind.MOD] == names[FileKind.INFO] == "example.org/acme/widget@v1.0.0/go.mod"
 
@@ -19,7 +19,7 @@ def test_metadata_files_share_a_name_and_the_zip_has_its_own() -> None:
 @pytest.mark.parametrize("kind", list(FileKind))
 def test_key_of_name_matches_key_of_file(kind: FileKind) -> None:
     key = FileKey(WIDGET, kind)
-    assert key_of_name(SWARM, name_of(key)) == key_of_file(SWARM, key)
+    assert key_of_name(SWARM, directory_name(key)) == key_of_file(SWARM, key)
     assert len(key_of_file(SWARM, key)) == 16
 
 

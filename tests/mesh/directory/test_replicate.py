@@ -12,11 +12,11 @@ import trio
 from p2pmods.errors import PeerError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory import replicate
-from p2pmods.mesh.directory.keys import key_of_file, name_of
-from p2pmods.mesh.directory.replicate import AGAIN, ASK_TIME, SEEDS, Replication
+from p2pmods.mesh.directory.keys import directory_name, key_of_file
+from p2pmods.mesh.directory.replicate import REQUEST_TIMEOUT, RETRY_DELAY, SEEDS_PER_FILE, Replication
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.protocol.directory.limits import SeedLimits
-from p2pmods.protocol.directory.messages import MAX_ENTRUSTED, Advertised, Entrust, Entrusted
+from p2pmods.protocol.directory.messages import MAX_REPLICATE_FILES, AdvertAck, Replicate, ReplicateAck
 from p2pmods.protocol.directory.rendezvous import Rendezvous, View, homes
 from p2pmods.protocol.identity.key import node_id
 from tests.mesh.world import KEYS, SWARM
@@ -66,7 +66,7 @@ class Case:
         self.own_record.seeds = frozenset(seeds)
         self.nursery.start_soon(self.replication.run)
 
-    async def _request(self, node: str, message: Entrust, *, deadline: float, not_at: frozenset[str]) -> Any:
+    async def _request(self, node: str, message: Replicate, *, deadline: float, not_at: frozenset[str]) -> Any:
         await trio.lowlevel.checkpoint()
         assert deadline > trio.current_time()
         self.asked.append((node, message.files))
@@ -74,10 +74,10 @@ class Case:
         if node in self.deaf:
             raise PeerError(node, "does not answer")
         self.hosts.setdefault(node, self.dials.get(node, LAN))
-        accepted = min(len(message.files), self.rooms.get(node, MAX_ENTRUSTED))
+        accepted = min(len(message.files), self.rooms.get(node, MAX_REPLICATE_FILES))
         if node in self.rooms:
             self.rooms[node] -= accepted
-        return SimpleNamespace(message=self.answer or Entrusted(accepted), discard=trio.lowlevel.checkpoint)
+        return SimpleNamespace(message=self.answer or ReplicateAck(accepted), discard=trio.lowlevel.checkpoint)
 
     def told(self, node: str) -> list[str]:
         return [name for to, names in self.asked if to == node for name in names]
@@ -96,12 +96,12 @@ async def test_files_are_announced_once_in_bounded_messages(autojump_clock: Mock
         case.replication.fetched(zip_of(number))
     case.begin(BOB)
     await trio.sleep(60)
-    assert case.told(BOB) == [name_of(zip_of(number)) for number in range(150)]
+    assert case.told(BOB) == [directory_name(zip_of(number)) for number in range(150)]
     assert [len(names) for _, names in case.asked] == [64, 64, 22]
     case.replication.fetched(zip_of(150))
     case.replication.fetched(zip_of(150))
     await trio.sleep(1)
-    assert case.told(BOB)[150:] == [name_of(zip_of(150))]
+    assert case.told(BOB)[150:] == [directory_name(zip_of(150))]
 
 
 async def test_each_file_is_announced_to_two_seeds(autojump_clock: MockClock, case: Case) -> None:
@@ -113,8 +113,8 @@ async def test_each_file_is_announced_to_two_seeds(autojump_clock: MockClock, ca
     assert case.told(ANN) == case.told(FAY) == []
     for number in range(40):
         key = key_of_file(SWARM, zip_of(number))
-        notified = {node for node in seeds if name_of(zip_of(number)) in case.told(node)}
-        assert notified == set(homes(key, [BOB, EVE, DAN], SEEDS))
+        notified = {node for node in seeds if directory_name(zip_of(number)) in case.told(node)}
+        assert notified == set(homes(key, [BOB, EVE, DAN], SEEDS_PER_FILE))
 
 
 async def test_late_seed_learns_of_earlier_files(autojump_clock: MockClock, case: Case) -> None:
@@ -123,12 +123,12 @@ async def test_late_seed_learns_of_earlier_files(autojump_clock: MockClock, case
     await trio.sleep(60)
     assert case.asked == []
     case.own_record.seeds = frozenset([BOB])
-    await trio.sleep(replicate.EVERY + 1)
-    assert case.told(BOB) == [name_of(zip_of(1))]
+    await trio.sleep(replicate.POLL_INTERVAL + 1)
+    assert case.told(BOB) == [directory_name(zip_of(1))]
 
 
 async def test_seed_must_be_a_director(autojump_clock: MockClock, case: Case) -> None:
-    case.rendezvous.see(View(frozenset([ANN])))
+    case.rendezvous.set_view(View(frozenset([ANN])))
     case.replication.fetched(zip_of(1))
     case.begin(BOB)
     await trio.sleep(60)
@@ -136,12 +136,12 @@ async def test_seed_must_be_a_director(autojump_clock: MockClock, case: Case) ->
 
 
 async def test_only_the_newest_files_are_remembered(autojump_clock: MockClock, case: Case) -> None:
-    case = replace(case, limits=SeedLimits(named=100))
+    case = replace(case, limits=SeedLimits(max_remembered_files=100))
     for number in range(250):
         case.replication.fetched(zip_of(number))
     case.begin(BOB)
     await trio.sleep(60)
-    assert case.told(BOB) == [name_of(zip_of(number)) for number in range(150, 250)]
+    assert case.told(BOB) == [directory_name(zip_of(number)) for number in range(150, 250)]
 
 
 async def test_too_long_names_are_skipped(autojump_clock: MockClock, case: Case) -> None:
@@ -149,34 +149,34 @@ async def test_too_long_names_are_skipped(autojump_clock: MockClock, case: Case)
     case.replication.fetched(zip_of(1))
     case.begin(BOB)
     await trio.sleep(60)
-    assert case.told(BOB) == [name_of(zip_of(1))]
+    assert case.told(BOB) == [directory_name(zip_of(1))]
 
 
 async def test_unresponsive_seed_is_retried_later(autojump_clock: MockClock, case: Case) -> None:
     case.deaf.add(BOB)
     case.replication.fetched(zip_of(1))
     case.begin(BOB, EVE)
-    await trio.sleep(AGAIN - 1)
-    assert case.told(EVE) == [name_of(zip_of(1))]
+    await trio.sleep(RETRY_DELAY - 1)
+    assert case.told(EVE) == [directory_name(zip_of(1))]
     assert len(case.told(BOB)) == 1
     case.deaf.clear()
-    await trio.sleep(AGAIN)
+    await trio.sleep(RETRY_DELAY)
     assert len(case.told(BOB)) == 2
-    await trio.sleep(10 * AGAIN)
+    await trio.sleep(10 * RETRY_DELAY)
     assert len(case.told(BOB)) == 2
 
 
 async def test_slow_seed_delays_no_other(autojump_clock: MockClock, case: Case) -> None:
-    case.slow[BOB] = ASK_TIME
+    case.slow[BOB] = REQUEST_TIMEOUT
     case.replication.fetched(zip_of(1))
     case.begin(BOB, EVE)
     await trio.sleep(1)
     case.replication.fetched(zip_of(2))
     await trio.sleep(1)
-    assert case.told(EVE) == [name_of(zip_of(1)), name_of(zip_of(2))]
-    assert case.told(BOB) == [name_of(zip_of(1))]
-    await trio.sleep(2 * ASK_TIME)
-    assert case.told(BOB) == [name_of(zip_of(1)), name_of(zip_of(2))]
+    assert case.told(EVE) == [directory_name(zip_of(1)), directory_name(zip_of(2))]
+    assert case.told(BOB) == [directory_name(zip_of(1))]
+    await trio.sleep(2 * REQUEST_TIMEOUT)
+    assert case.told(BOB) == [directory_name(zip_of(1)), directory_name(zip_of(2))]
 
 
 async def test_full_seed_gets_the_rest_later(autojump_clock: MockClock, case: Case) -> None:
@@ -184,24 +184,24 @@ async def test_full_seed_gets_the_rest_later(autojump_clock: MockClock, case: Ca
     for number in range(20):
         case.replication.fetched(zip_of(number))
     case.begin(BOB)
-    await trio.sleep(AGAIN - 1)
-    assert case.told(BOB) == [name_of(zip_of(number)) for number in range(20)]
+    await trio.sleep(RETRY_DELAY - 1)
+    assert case.told(BOB) == [directory_name(zip_of(number)) for number in range(20)]
     case.rooms[BOB] = 100
-    await trio.sleep(AGAIN)
-    assert case.told(BOB)[20:] == [name_of(zip_of(number)) for number in range(10, 20)]
-    await trio.sleep(10 * AGAIN)
+    await trio.sleep(RETRY_DELAY)
+    assert case.told(BOB)[20:] == [directory_name(zip_of(number)) for number in range(10, 20)]
+    await trio.sleep(10 * RETRY_DELAY)
     assert len(case.told(BOB)) == 30
 
 
-@pytest.mark.parametrize("answer", [Entrusted(2), Advertised(bytes(8), None)], ids=["too-many", "another"])
+@pytest.mark.parametrize("answer", [ReplicateAck(2), AdvertAck(bytes(8), None)], ids=["too-many", "another"])
 async def test_malformed_response_delays_the_next_try(autojump_clock: MockClock, case: Case, answer: object) -> None:
     case.answer = answer
     case.replication.fetched(zip_of(1))
     case.begin(BOB)
-    await trio.sleep(AGAIN - 1)
+    await trio.sleep(RETRY_DELAY - 1)
     assert len(case.asked) == 1
     case.answer = None
-    await trio.sleep(AGAIN)
+    await trio.sleep(RETRY_DELAY)
     assert len(case.asked) == 2
 
 
@@ -214,8 +214,8 @@ async def test_public_swarm_announces_nothing_to_remote_seeds(autojump_clock: Mo
             case.hosts.update({EVE: WAN, BOB: LAN})
         case.replication.fetched(zip_of(1))
         case.begin(BOB, EVE)
-        await trio.sleep(10 * AGAIN)
-        assert case.told(BOB) == [name_of(zip_of(1))]
+        await trio.sleep(10 * RETRY_DELAY)
+        assert case.told(BOB) == [directory_name(zip_of(1))]
         assert case.told(EVE) == []
         nursery.cancel_scope.cancel()
 
@@ -229,8 +229,8 @@ async def test_remote_seeds_are_not_ranked_in_the_public_swarm(
         for key in files:
             case.replication.fetched(key)
         case.begin(BOB, EVE, DAN, FAY)
-        await trio.sleep(10 * AGAIN)
-        assert case.told(BOB) == [name_of(key) for key in files]
+        await trio.sleep(10 * RETRY_DELAY)
+        assert case.told(BOB) == [directory_name(key) for key in files]
         nursery.cancel_scope.cancel()
 
 
@@ -239,10 +239,10 @@ async def test_moved_seed_is_dropped_on_the_public_swarm(autojump_clock: MockClo
         case = Case(nursery, is_public=True, hosts={BOB: LAN})
         case.replication.fetched(zip_of(1))
         case.begin(BOB, EVE)
-        await trio.sleep(AGAIN)
+        await trio.sleep(RETRY_DELAY)
         case.hosts[BOB] = WAN
         case.replication.fetched(zip_of(2))
-        await trio.sleep(10 * AGAIN)
-        assert case.told(BOB) == [name_of(zip_of(1))]
-        assert case.told(EVE) == [name_of(zip_of(1)), name_of(zip_of(2))]
+        await trio.sleep(10 * RETRY_DELAY)
+        assert case.told(BOB) == [directory_name(zip_of(1))]
+        assert case.told(EVE) == [directory_name(zip_of(1)), directory_name(zip_of(2))]
         nursery.cancel_scope.cancel()

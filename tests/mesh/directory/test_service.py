@@ -10,33 +10,33 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError
-from p2pmods.mesh.directory.forwarding import Through
+from p2pmods.mesh.directory.forwarding import DirectorForwarding
 from p2pmods.mesh.directory.keys import key_of_name
 from p2pmods.mesh.directory.service import REFUSED, DirectoryClient, DirectoryServer
-from p2pmods.mesh.links.adaptive_timeout import Pace
+from p2pmods.mesh.links.adaptive_timeout import AdaptiveTimeout
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.adverts import Advertiser
-from p2pmods.protocol.directory.bans import EXCLUDED_FOR, Strikes
+from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
 from p2pmods.protocol.directory.home import LeaseHome
-from p2pmods.protocol.directory.lease import grant_terms
-from p2pmods.protocol.directory.leaves import LeafHoldings
+from p2pmods.protocol.directory.lease import sign_lease
+from p2pmods.protocol.directory.leaves import LeafIndex
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
-    DATABASE,
     FAILED,
+    HAS_SUMDB,
     PROXY,
     UPLOADS,
-    Ability,
+    ActiveDownload,
     Advert,
-    Advertised,
-    BeingFetched,
+    AdvertAck,
+    Capabilities,
     Claim,
-    Found,
     Grant,
     Holding,
     Location,
     Lookup,
+    LookupReply,
     Providers,
     Release,
     Renew,
@@ -45,10 +45,10 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous, View
-from p2pmods.protocol.directory.slow_peer import PatienceLimits, ReceiveRate
+from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
-from p2pmods.protocol.transfer.limits import ReceivingLimits
+from p2pmods.protocol.transfer.limits import DownloadLimits
 from tests.mesh.world import KEYS, SWARM
 
 if TYPE_CHECKING:
@@ -56,8 +56,8 @@ if TYPE_CHECKING:
 
 ANN, BOB, EVE = (node_id(key) for key in KEYS[:3])
 MODULE = "example.org/acme/widget@v1.0.0"
-KEY = SWARM.key_of(MODULE)
-ABLE = Ability(PROXY, DATABASE | UPLOADS, 0)
+KEY = SWARM.directory_key(MODULE)
+ABLE = Capabilities(PROXY, HAS_SUMDB | UPLOADS, 0)
 
 
 def record_of(number: int) -> bytes:
@@ -71,7 +71,7 @@ class FakeLinks:
     def __init__(self) -> None:
         self.handlers: dict[type, Any] = {}
         self.ends_at = "10.9.0.2"
-        self.pace = Pace()
+        self.pace = AdaptiveTimeout()
         self.asked: list[tuple[str, object]] = []
         self.told: list[tuple[str, object]] = []
         self.says: object = PeerError("", "does not answer")
@@ -130,8 +130,8 @@ class Case:
             holdings,
             Random(2),
             lambda name: key_of_name(SWARM, name),
-            ReceiveRate(PatienceLimits()).is_line_slow,
-            Strikes(seconds=EXCLUDED_FOR),
+            ReceiveRate(SlowPeerLimits()).is_uplink_slow,
+            BanList(duration=SHORT_BAN_DURATION),
         )
         self.advertiser = Advertiser(bytes(8), record_of(0), rendezvous)
         self.server = DirectoryServer(
@@ -141,7 +141,7 @@ class Case:
             holdings,
             lambda name: key_of_name(SWARM, name),
             self.policy,
-            LeafHoldings(self.advertiser, holdings.book, Random(3), DirectoryLimits()),
+            LeafIndex(self.advertiser, holdings.book, Random(3), DirectoryLimits()),
             limits,
         )
         self.client = DirectoryClient(
@@ -152,7 +152,7 @@ class Case:
             self.advertiser,
             self.policy,
             lambda node, stop: self.stops.append((node, stop)),
-            Through(self.links, rendezvous, lambda _node: None, ReceivingLimits()),
+            DirectorForwarding(self.links, rendezvous, lambda _node: None, DownloadLimits()),
         )
 
     async def ask(self, message: object, peer: str = EVE) -> Any:
@@ -178,7 +178,7 @@ async def test_first_claimant_gets_the_lease_and_the_next_waits(autojump_clock: 
     assert isinstance(first, Grant)
     assert first.terms.fetcher == EVE
     second = await case.ask(claim(1), BOB)
-    assert second == Wait(BeingFetched(EVE, first.terms.token, 0), limited=False, record=record_of(2))
+    assert second == Wait(ActiveDownload(EVE, first.terms.token, 0), limited=False, record=record_of(2))
 
 
 async def test_invalid_claim_is_refused(autojump_clock: MockClock, case: Case) -> None:
@@ -191,7 +191,7 @@ async def test_invalid_claim_is_refused(autojump_clock: MockClock, case: Case) -
 
 
 async def test_waiting_claims_are_limited(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    case = Case((ANN, BOB), DirectoryLimits(claims=2))
+    case = Case((ANN, BOB), DirectoryLimits(max_pending_claims=2))
     case.links.says = None  # Bob never says whether Ann may grant the lease.
     await nursery.start(case.client.run)
     modules = [f"example.org/acme/widget@v1.0.{number}" for number in range(3)]
@@ -211,9 +211,9 @@ async def test_waiting_claims_are_limited(autojump_clock: MockClock, nursery: tr
 async def test_lookup_finds_advertised_files(autojump_clock: MockClock, case: Case) -> None:
     holding = Holding(KEY, bytes(32), 3)
     answer = await case.ask(Advert(b"\1" * 8, 0, True, record_of(2), (holding,), ()))
-    assert answer == Advertised(b"\1" * 8, 1)
+    assert answer == AdvertAck(b"\1" * 8, 1)
     found = await case.ask(Lookup((MODULE, "nonsense", "example.org/none@v1.0.0")), BOB)
-    assert isinstance(found, Found)
+    assert isinstance(found, LookupReply)
     assert [holder.node for holder in found.locations[0].holders] == [EVE]
     assert found.locations[1:] == (Location((), None), Location((), None))
     assert found.records == (record_of(2),)
@@ -230,19 +230,19 @@ async def test_lookup_names_the_fetcher_during_its_lease(autojump_clock: MockClo
     grant = await case.ask(claim())
     await case.ask(Renew(KEY, grant.terms, 100, False, record_of(2)))
     found = await case.ask(Lookup((MODULE,)), BOB)
-    assert found.locations[0].growing == BeingFetched(EVE, grant.terms.token, 100)
+    assert found.locations[0].download == ActiveDownload(EVE, grant.terms.token, 100)
     await trio.sleep(60)
-    assert (await case.ask(Lookup((MODULE,)), BOB)).locations[0].growing is None
+    assert (await case.ask(Lookup((MODULE,)), BOB)).locations[0].download is None
 
 
 async def test_release_by_another_node_is_ignored(autojump_clock: MockClock, case: Case) -> None:
     grant = await case.ask(claim())
     await case.ask(Renew(KEY, grant.terms, 100, False, record_of(2)))
     await case.ask(Release(KEY, grant.terms.token, FAILED), BOB)
-    await case.ask(Renew(KEY, grant_terms(KEYS[5], KEY, BOB, bytes(16)), 1 << 20, False, record_of(1)), BOB)
+    await case.ask(Renew(KEY, sign_lease(KEYS[5], KEY, BOB, bytes(16)), 1 << 20, False, record_of(1)), BOB)
     await case.ask(Renew(KEY, grant.terms, 1 << 20, False, b"\xc1"))  # an invalid record
     found = await case.ask(Lookup((MODULE,)), BOB)
-    assert found.locations[0].growing == BeingFetched(EVE, grant.terms.token, 100)
+    assert found.locations[0].download == ActiveDownload(EVE, grant.terms.token, 100)
     assert case.server._home._renewals.forged == 1
 
 
@@ -255,7 +255,7 @@ async def test_stop_is_passed_on_with_its_sender(autojump_clock: MockClock, case
 async def test_requests_to_itself_need_no_link(autojump_clock: MockClock, case: Case) -> None:
     holding = Holding(KEY, bytes(32), 3)
     advert = Advert(b"\1" * 8, 0, True, record_of(0), (holding,), ())
-    assert await case.client.ask(Ask(1, ANN, advert, 1.0)) == Advertised(b"\1" * 8, 1)
+    assert await case.client.ask(Ask(1, ANN, advert, 1.0)) == AdvertAck(b"\1" * 8, 1)
     found = await case.client.ask(Ask(2, ANN, Lookup((MODULE,)), 1.0))
     assert [holder.node for holder in found.locations[0].holders] == [ANN]
     await case.client.tell(Tell(ANN, Stop(KEY, bytes(16), None, None)))
@@ -277,11 +277,11 @@ async def test_missing_response_is_none(autojump_clock: MockClock, case: Case) -
 async def test_rejected_advert_is_repeated(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     case = Case((ANN, BOB))
     await nursery.start(case.client.run)
-    case.advertiser.hold(Holding(KEY, bytes(32), 3))
-    case.client.nudge()
+    case.advertiser.advertise(Holding(KEY, bytes(32), 3))
+    case.client.wake()
     await wait_all_tasks_blocked()
     assert [type(message) for _, message in case.links.asked] == [Advert]
-    case.links.says = Advertised(bytes(8), 1)
+    case.links.says = AdvertAck(bytes(8), 1)
     await trio.sleep(10)
     assert [node for node, _ in case.links.asked] == [BOB, BOB]
     assert [holder.node for holder in case.server.holders(KEY)] == [ANN]  # Advertising to itself needs no link.
@@ -289,15 +289,15 @@ async def test_rejected_advert_is_repeated(autojump_clock: MockClock, nursery: t
 
 async def test_new_home_gets_adverts_when_directors_change(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     case = Case()
-    case.links.says = Advertised(bytes(8), 1)
+    case.links.says = AdvertAck(bytes(8), 1)
     await nursery.start(case.client.run)
-    case.advertiser.hold(Holding(KEY, bytes(32), 3))
-    case.client.nudge()
+    case.advertiser.advertise(Holding(KEY, bytes(32), 3))
+    case.client.wake()
     await wait_all_tasks_blocked()
     assert case.links.asked == []
-    case.rendezvous.see(View(frozenset([ANN, BOB])))
+    case.rendezvous.set_view(View(frozenset([ANN, BOB])))
     case.advertiser.directors_changed()
-    case.client.nudge()
+    case.client.wake()
     await wait_all_tasks_blocked()
     assert [node for node, _ in case.links.asked] == [BOB]
 
@@ -314,7 +314,7 @@ async def test_waiting_claims_end_after_a_sleep(autojump_clock: MockClock, nurse
     async with trio.open_nursery() as asking:
         asking.start_soon(ask)
         await wait_all_tasks_blocked()
-        case.server.wake()
+        case.server.on_resume()
     assert answers == [(REFUSED, "slept")]
 
 
@@ -329,9 +329,9 @@ async def test_stopped_directory_sends_nothing(autojump_clock: MockClock) -> Non
 
 async def test_dead_provider_is_forgotten_after_a_minute(autojump_clock: MockClock, case: Case) -> None:
     case.table.add(BOB, Holding(KEY, bytes(32), 1), now=trio.current_time())
-    case.table.died(BOB, now=trio.current_time())
-    case.server.nudge()
-    await trio.sleep(DirectoryLimits().dead_for - 1)
-    assert len(case.server._holdings.table) == 1
+    case.table.mark_dead(BOB, now=trio.current_time())
+    case.server.wake()
+    await trio.sleep(DirectoryLimits().dead_provider_ttl - 1)
+    assert len(case.server._provider_records.table) == 1
     await trio.sleep(2)
-    assert len(case.server._holdings.table) == 0
+    assert len(case.server._provider_records.table) == 0

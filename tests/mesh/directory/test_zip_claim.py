@@ -13,7 +13,7 @@ from trio.testing import wait_all_tasks_blocked
 from p2pmods.errors import PeerError, Unavailable
 from p2pmods.mesh.directory.zip_claim import ClaimDriver
 from p2pmods.protocol.directory.actions import Ask, Tell
-from p2pmods.protocol.directory.claimant import FetchFrom, GoUpstream, Settle
+from p2pmods.protocol.directory.claimant import CancelTransfers, FetchFrom, GoUpstream
 from p2pmods.protocol.directory.messages import Stop
 
 if TYPE_CHECKING:
@@ -154,12 +154,12 @@ async def test_cancel_transfers_cancels_the_download(autojump_clock: MockClock, 
 
     async def move() -> None:
         await wait_all_tasks_blocked()
-        case.machine.says["moved"] = [NOTICE, Settle()]
-        case.claim.moved()
+        case.machine.says["moved"] = [NOTICE, CancelTransfers()]
+        case.claim.on_network_changed()
         await wait_all_tasks_blocked()
         assert case.ended == [FIRST]
         case.machine.says["stopped"] = [ALONE]
-        case.claim.stopped("home", Stop(bytes(16), bytes(16), None, None))
+        case.claim.on_stop("home", Stop(bytes(16), bytes(16), None, None))
 
     case.nursery.start_soon(move)
     assert await case.obtain({}) == "upstream"
@@ -168,8 +168,8 @@ async def test_cancel_transfers_cancels_the_download(autojump_clock: MockClock, 
 
 
 async def test_cancel_transfers_drops_a_pending_decision(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["moved"] = [FIRST, Settle()]
-    case.claim.moved()
+    case.machine.says["moved"] = [FIRST, CancelTransfers()]
+    case.claim.on_network_changed()
     case.machine.says["handle_timer"] = [ALONE]
     case.run()
     assert await case.obtain({}) == "upstream"
@@ -182,7 +182,7 @@ async def test_polling_checks_the_timers_early(autojump_clock: MockClock, case: 
     async def poll_later() -> None:
         await wait_all_tasks_blocked()
         case.machine.says["handle_timer"] = [ALONE]
-        case.claim.look()
+        case.claim.wake()
 
     case.nursery.start_soon(poll_later)
     with trio.fail_after(1):
@@ -204,7 +204,7 @@ async def test_requests_are_sent_and_responses_returned(case: Case, answer: obje
     case.directory.answer = answer
     case.run()
     assert await case.obtain({b"1": "the zip"}) == "the zip"
-    assert [ask.ask for ask in case.directory.asked] == [7]
+    assert [ask.ask_id for ask in case.directory.asked] == [7]
 
 
 async def test_timer_is_updated_by_events(autojump_clock: MockClock, case: Case) -> None:
@@ -215,7 +215,7 @@ async def test_timer_is_updated_by_events(autojump_clock: MockClock, case: Case)
     start = trio.current_time()
     case.machine.says["wake"] = [NOTICE]
     case.machine.says["handle_timer"] = [FIRST]
-    case.claim.wake()
+    case.claim.on_resume()
     assert await case.obtain({b"1": "the zip"}) == "the zip"
     assert trio.current_time() - start < 100
 
@@ -239,7 +239,7 @@ async def test_finished_claim_is_not_reported_as_failed(autojump_clock: MockCloc
 async def test_nothing_starts_after_the_end(autojump_clock: MockClock, case: Case) -> None:
     case.claim.finished(None)
     case.machine.says["wake"] = [Ask(1, "home", "claim", 1.0), NOTICE, FIRST]
-    case.claim.wake()
+    case.claim.on_resume()
     await wait_all_tasks_blocked()
     assert case.directory.asked == []
     assert case.directory.told == []
@@ -248,7 +248,7 @@ async def test_nothing_starts_after_the_end(autojump_clock: MockClock, case: Cas
 async def test_bytes_and_stops_reach_the_machine(autojump_clock: MockClock, case: Case) -> None:
     case.claim.received(10)
     case.claim.progress(20, 20, 0)
-    case.claim.stopped("home", "stop")  # type: ignore[arg-type]
+    case.claim.on_stop("home", "stop")  # type: ignore[arg-type]
     assert case.machine.heard == ["received", "progress", "stopped"]
 
 

@@ -14,7 +14,7 @@ import time
 
 import trio
 
-from p2pmods.mesh.discovery.interfaces import Presence, presence, read_interfaces
+from p2pmods.mesh.discovery.interfaces import LocalAddresses, read_interfaces, select_addresses
 from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 
@@ -30,11 +30,11 @@ def say(*words: object) -> None:
 async def main(node_id: str, tag: str, port: int) -> None:
     mdns = Mdns(node_id, tag)
 
-    def local_addresses() -> Presence:
-        return presence(read_interfaces(), "", port)
+    def local_addresses() -> LocalAddresses:
+        return select_addresses(read_interfaces(), "", port)
 
     def on_change() -> None:
-        mdns.move(local_addresses())
+        mdns.on_network_changed(local_addresses())
         say("at", *local_addresses().announced)
 
     watch = MachineWatch(on_wake=lambda: None, on_change=on_change)
@@ -43,7 +43,7 @@ async def main(node_id: str, tag: str, port: int) -> None:
         await listen(mdns, watch, local_addresses())
 
 
-async def listen(mdns: Mdns, watch: MachineWatch, here: Presence) -> None:
+async def listen(mdns: Mdns, watch: MachineWatch, here: LocalAddresses) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)
         nursery.start_soon(mdns.run, here)

@@ -10,17 +10,17 @@ import pytest
 
 from p2pmods.mesh.discovery.candidates import (
     HEAD_START,
-    LAST_RETRY,
-    LOOK_AGAIN,
     MAX_DIALING,
     MAX_PER_HOST,
     MAX_PER_NODE,
+    MAX_RETRY_DELAY,
     MAX_TRIES,
+    RECHECK_DELAY,
     AddressSource,
     Candidates,
     DialAttempt,
 )
-from p2pmods.protocol.roles.discovery_effort import EAGER, SATED, Looking
+from p2pmods.protocol.roles.discovery_effort import FAST_DIAL_INTERVAL, SLOW_DIAL_INTERVAL, DiscoveryEffort
 from tests.mesh.samples import ANN, BOB, EVE, at, node
 
 NEAR, FAR, PEER = at("10.0.0.2:4000"), at("172.16.0.2:4000"), at("peer.example.com:4000")
@@ -32,7 +32,7 @@ class Table(Candidates):
     def __init__(self) -> None:
         self.members: set[str] = set()
         super().__init__(ANN, is_member=self.members.__contains__, entropy=random.Random(1))
-        self.move(frozenset({at("10.0.0.1:4000")}), lambda host: host.startswith("10."), now=0.0)
+        self.on_network_changed(frozenset({at("10.0.0.1:4000")}), lambda host: host.startswith("10."), now=0.0)
 
     def hint(
         self, text: str, node_id: str | None = BOB, origin: AddressSource = AddressSource.MDNS, *, now: float = 0.0
@@ -82,7 +82,7 @@ def test_dials_are_staggered_and_only_a_few_run_at_once() -> None:
         table.hint(f"10.0.1.{n}:1", node(str(n)))
     starts = [now for now, _ in table.starts()]
     assert len(starts) == MAX_DIALING == table.dialing
-    assert all(later - earlier >= EAGER - 1e-6 for earlier, later in itertools.pairwise(starts))
+    assert all(later - earlier >= FAST_DIAL_INTERVAL - 1e-6 for earlier, later in itertools.pairwise(starts))
     assert table.next_time() == math.inf
 
 
@@ -104,7 +104,7 @@ def test_retries_back_off_exponentially_with_jitter() -> None:
         waits.append(table.next_time() - now)
         assert table.next_attempt(now=table.next_time() - 0.001) is None
         now = table.next_time()
-    for wait, middle in zip(waits, (1, 2, 4, 8, 16, 32, *[LAST_RETRY] * 6), strict=True):
+    for wait, middle in zip(waits, (1, 2, 4, 8, 16, 32, *[MAX_RETRY_DELAY] * 6), strict=True):
         assert 0.75 * middle <= wait <= 1.25 * middle
     assert len(set(waits[6:])) > 1
 
@@ -135,9 +135,9 @@ def test_members_are_dialed_only_after_disconnecting() -> None:
     table.members.add(BOB)
     table.add(NEAR, AddressSource.MDNS, BOB, now=0)
     assert table.next_attempt(now=0) is None
-    assert table.next_time() == LOOK_AGAIN
+    assert table.next_time() == RECHECK_DELAY
     table.members.clear()
-    assert table.next_attempt(now=LOOK_AGAIN) == DialAttempt(NEAR, BOB)
+    assert table.next_attempt(now=RECHECK_DELAY) == DialAttempt(NEAR, BOB)
 
 
 def test_disconnected_configured_peer_is_dialed_again() -> None:
@@ -158,7 +158,7 @@ def test_configured_peer_also_found_by_mdns_is_dialed_once() -> None:
     table.add(NEAR, AddressSource.CONFIGURED, None, now=0)
     table.add(NEAR, AddressSource.MDNS, BOB, now=0)
     assert table.next_attempt(now=0) == DialAttempt(NEAR, None)
-    assert table.next_attempt(now=EAGER) is None
+    assert table.next_attempt(now=FAST_DIAL_INTERVAL) is None
 
 
 def test_own_addresses_are_never_dialed() -> None:
@@ -167,7 +167,7 @@ def test_own_addresses_are_never_dialed() -> None:
     table.hint("10.0.0.2:4000", ANN)
     table.hint("10.0.0.1:4000", None, AddressSource.CONFIGURED)
     assert len(table) == 0
-    table.move(frozenset({NEAR}), lambda _: True, now=0)
+    table.on_network_changed(frozenset({NEAR}), lambda _: True, now=0)
     table.hint("10.0.0.2:4000", BOB)
     assert table.starts() == []
 
@@ -188,7 +188,7 @@ def test_network_change_resets_failures() -> None:
     assert attempt is not None
     table.failed(attempt, now=0)
     table.hint("10.0.0.2:1", EVE, now=0.5)
-    table.move(frozenset(), lambda host: host == FAR.host, now=0.5)
+    table.on_network_changed(frozenset(), lambda host: host == FAR.host, now=0.5)
     assert [host for _, host in table.starts(since=0.5)] == [FAR.host, "10.0.0.2"]
 
 
@@ -261,7 +261,7 @@ def test_failing_addresses_make_room_for_new_ones() -> None:
     table.failed(attempt, now=0)  # The dial finishes after its entry was dropped.
     hosts = set()
     for n in range(600):
-        attempt = table.next_attempt(now=n * EAGER + 0.01 * n)
+        attempt = table.next_attempt(now=n * FAST_DIAL_INTERVAL + 0.01 * n)
         if attempt:
             hosts.add(attempt.address.host)
             table.succeeded(attempt, attempt.expect or "", now=n)
@@ -292,30 +292,30 @@ def test_announced_node_is_unresponsive_only_if_all_its_addresses_fail() -> None
             table.succeeded(attempt, EVE, now=now)
         else:
             table.failed(attempt, now=now)
-    assert table.silent == 1
+    assert table.unresponsive_count == 1
     table.members.add(BOB)  # Bob has dialed this node.
-    assert table.silent == 0
+    assert table.unresponsive_count == 0
 
 
 def test_node_with_enough_links_dials_slowly_and_drops_stale_hints() -> None:
     table = Table()
-    table.looking = Looking(pause=SATED)
+    table.effort = DiscoveryEffort(dial_interval=SLOW_DIAL_INTERVAL)
     for number in range(2, 8):
         table.hint(f"10.0.0.{number}:1", node(str(number)))
-    assert [when for when, _ in table.starts(until=1000)] == [0, SATED, 2 * SATED]
+    assert [when for when, _ in table.starts(until=1000)] == [0, SLOW_DIAL_INTERVAL, 2 * SLOW_DIAL_INTERVAL]
 
 
 def test_leaf_in_a_large_cluster_dials_only_configured_peers() -> None:
     table = Table()
     table.hint("10.0.0.2:1")
-    table.looking = Looking(pause=math.inf)
+    table.effort = DiscoveryEffort(dial_interval=math.inf)
     table.hint("peer.example.com:1", None, AddressSource.CONFIGURED)
     assert table.starts() == [(0, "peer.example.com")]
 
 
 def test_limit_on_concurrent_mdns_dials_does_not_block_configured_peers() -> None:
     table = Table()
-    table.looking = Looking(at_once=2)
+    table.effort = DiscoveryEffort(max_concurrent_dials=2)
     for number in range(2, 8):
         table.hint(f"10.0.0.{number}:1", node(str(number)))
     assert len(table.starts()) == 2

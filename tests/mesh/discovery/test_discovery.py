@@ -13,7 +13,7 @@ import trio.testing
 from p2pmods.config.values import Address
 from p2pmods.errors import Unavailable
 from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.discovery.known_peers import KnownPeer, KnownPeers
 from p2pmods.mesh.discovery.mdns import Hint
 from p2pmods.protocol.identity.records import Endpoint
@@ -22,9 +22,9 @@ from tests.mesh.samples import ANN, BOB, EVE, at, interface, node
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.mesh.discovery.interfaces import Presence
+    from p2pmods.mesh.discovery.interfaces import LocalAddresses
 
-HERE = presence([interface("eth0", InterfaceKind.WIRED, "10.0.0.1/24")], "", 4000)
+HERE = select_addresses([interface("eth0", InterfaceKind.WIRED, "10.0.0.1/24")], "", 4000)
 BOBS = at("10.0.0.2:4000")
 
 
@@ -215,11 +215,11 @@ async def test_unreachable_configured_address_is_reported(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(discovery.run, HERE)
         await trio.sleep(20)
-        reasons = dict(discovery.statistics().unreached)
+        reasons = dict(discovery.statistics().unreachable)
         assert reasons == {unresponsive: "timed out after 5 s", missing: "[Errno 111] Connection refused"}
         network.nodes[missing] = EVE
         await trio.sleep(60)
-        assert [address for address, _ in discovery.statistics().unreached] == [unresponsive]
+        assert [address for address, _ in discovery.statistics().unreachable] == [unresponsive]
         nursery.cancel_scope.cancel()
     warnings = [
         line for line in capsys.readouterr().out.splitlines() if "failed to connect to a peer address" in line
@@ -249,7 +249,7 @@ async def test_offline_start_keeps_remembered_members(autojump_clock: trio.testi
         await trio.sleep(3600)
         assert discovery.statistics().candidates == 0
         network.nodes[BOBS] = BOB
-        discovery.move(HERE)
+        discovery.on_network_changed(HERE)
         await trio.sleep(0.1)
         assert network.members == {BOB}
         nursery.cancel_scope.cancel()
@@ -297,19 +297,19 @@ async def test_dns_is_queried_once_on_each_network(
 ) -> None:
     network, queries = Network({BOBS: BOB}), []
 
-    async def ask(here: Presence) -> tuple[Address, ...]:
+    async def ask(here: LocalAddresses) -> tuple[Address, ...]:
         await trio.lowlevel.checkpoint()
         queries.append(here)
         return (BOBS,)
 
-    discovery = network.discovery(AddressSources(service=ask))
+    discovery = network.discovery(AddressSources(dns_lookup=ask))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(discovery.run, HERE)
         await trio.sleep(100)
         assert queries == [HERE]
         assert network.members == {BOB}
-        elsewhere = presence([interface("eth0", InterfaceKind.WIRED, "10.0.7.1/24")], "", 4000)
-        discovery.move(elsewhere)
+        elsewhere = select_addresses([interface("eth0", InterfaceKind.WIRED, "10.0.7.1/24")], "", 4000)
+        discovery.on_network_changed(elsewhere)
         await trio.sleep(100)
         assert queries == [HERE, elsewhere]
         nursery.cancel_scope.cancel()
@@ -329,10 +329,10 @@ async def test_configured_peer_that_dialed_us_is_not_reported_as_unreachable(
     await run_for(30, discovery)
     network.members.add(EVE)
     discovery.met(EVE, [Endpoint(BOBS.host, BOBS.port + 1)])
-    assert [address for address, _ in discovery.statistics().unreached] == [configured]
+    assert [address for address, _ in discovery.statistics().unreachable] == [configured]
     network.members.add(BOB)
     discovery.met(BOB, [] if was_reached else [Endpoint(BOBS.host, BOBS.port)])
-    assert discovery.statistics().unreached == ()
+    assert discovery.statistics().unreachable == ()
 
 
 @pytest.mark.parametrize(
@@ -358,7 +358,7 @@ async def test_only_announced_nodes_that_were_never_reachable_count_as_unrespons
         "announces": lambda: send.send_nowait(Hint(BOB, (BOBS,))),
         "says goodbye": lambda: discovery.withdrawn(BOB),
         "was linked": lambda: discovery.met(BOB),
-        "we move": lambda: discovery.move(HERE),
+        "we move": lambda: discovery.on_network_changed(HERE),
         "drops": lambda: None,
     }
     async with trio.open_nursery() as nursery:
@@ -367,5 +367,5 @@ async def test_only_announced_nodes_that_were_never_reachable_count_as_unrespons
             await trio.sleep(1)
             events[event]()
         await trio.sleep(40)
-        assert discovery.statistics().silent == silent
+        assert discovery.statistics().unresponsive_count == silent
         nursery.cancel_scope.cancel()

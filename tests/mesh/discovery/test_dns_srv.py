@@ -19,15 +19,15 @@ import trio
 from p2pmods.config import load_config
 from p2pmods.mesh.discovery import dns_srv
 from p2pmods.mesh.discovery.dns_srv import MAX_ADDRESSES, MAX_DOMAINS, MAX_TARGETS
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from tests.mesh.samples import at, interface
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
     from pathlib import Path
 
-LAN = presence([interface("eth0", InterfaceKind.WIRED, "10.0.0.1/24")], "", 4000)
-LOOPBACK = presence([interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8")], "", 4000)
+LAN = select_addresses([interface("eth0", InterfaceKind.WIRED, "10.0.0.1/24")], "", 4000)
+LOOPBACK = select_addresses([interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8")], "", 4000)
 NAME = "_p2pmods._tcp.example.org."
 
 
@@ -94,7 +94,7 @@ async def name_server(*records: str, **settings: Any) -> AsyncIterator[NameServe
         nursery.cancel_scope.cancel()
 
 
-named_nodes = partial(dns_srv.named_nodes, lifetime=0.5)
+named_nodes = partial(dns_srv.lookup_srv_peers, lifetime=0.5)
 HOSTS = {"seed.example.org": ["10.0.0.9"], "other.example.org": ["10.0.0.8", "fd00::8"]}
 
 

@@ -152,7 +152,7 @@ def test_kind_by_name(name: str, kind: InterfaceKind) -> None:
 
 
 def test_only_wired_wifi_and_lan_kinds_count_as_lan() -> None:
-    assert {kind for kind in InterfaceKind if kind.is_ordinary} == {
+    assert {kind for kind in InterfaceKind if kind.is_lan} == {
         InterfaceKind.WIRED,
         InterfaceKind.WIFI,
         InterfaceKind.LAN,
@@ -189,7 +189,7 @@ def test_windows_kind_depends_on_adapter_type_and_mac_address(description, adapt
 
 
 def test_windows_without_a_physical_card_uses_its_virtual_adapter():
-    assert kind_on_windows("Hyper-V Virtual Ethernet Adapter", SOFTWARE, [SOFTWARE]).is_ordinary
+    assert kind_on_windows("Hyper-V Virtual Ethernet Adapter", SOFTWARE, [SOFTWARE]).is_lan
 
 
 def test_the_address_of_an_unplugged_card_is_not_announced(monkeypatch):
@@ -198,8 +198,8 @@ def test_the_address_of_an_unplugged_card_is_not_announced(monkeypatch):
     monkeypatch.setattr(
         interfaces, "windows_adapters", lambda: {1: replace(CARD, is_up=False), 2: RADIO, 3: SOFTWARE}
     )
-    local, _ = interfaces.current_presence(None, 3071)
-    assert (local.announced, local.tunnels) == (("10.0.2.1",), {"10.0.3.1"})
+    local, _ = interfaces.read_local_addresses(None, 3071)
+    assert (local.announced, local.vpn_addresses) == (("10.0.2.1",), {"10.0.3.1"})
 
 
 @pytest.mark.windows("its table of adapters")

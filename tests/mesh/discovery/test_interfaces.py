@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import ifaddr
 import pytest
 
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, on_mains, presence, read_interfaces, record_flags
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, on_mains, read_interfaces, record_flags, select_addresses
 from p2pmods.protocol.identity.records import MAINS, MAX_ENDPOINTS, WIRED
 from tests.mesh.samples import interface
 
@@ -22,7 +22,7 @@ DOCKER = interface("docker0", InterfaceKind.BRIDGE, "172.17.0.1/16")
 
 
 def published(*interfaces: object, listen: str = "") -> list[str]:
-    return [endpoint.host for endpoint in presence(interfaces, listen, 4000).endpoints]  # type: ignore[arg-type]
+    return [endpoint.host for endpoint in select_addresses(interfaces, listen, 4000).endpoints]  # type: ignore[arg-type]
 
 
 def test_only_lans_are_published_wired_first() -> None:
@@ -41,8 +41,8 @@ def test_only_the_listening_address_is_published() -> None:
 
 def test_loopback_is_published_without_alternatives() -> None:
     assert published(LO, VPN, DOCKER) == ["127.0.0.1", "::1"]
-    assert presence([LO, VPN], "", 4000).is_loopback_only
-    assert not presence([LO, ETH], "", 4000).is_loopback_only
+    assert select_addresses([LO, VPN], "", 4000).is_loopback_only
+    assert not select_addresses([LO, ETH], "", 4000).is_loopback_only
 
 
 def test_chosen_interface_is_published() -> None:
@@ -56,56 +56,56 @@ def test_endpoints_are_limited() -> None:
 
 
 def test_one_multicast_address_per_interface() -> None:
-    assert presence([LO, ETH, WIFI, VPN, DOCKER], "", 4000).multicast == ("192.168.1.5", "192.168.2.5")
-    assert presence([LO, VPN], "", 4000).multicast == ("127.0.0.1",)
+    assert select_addresses([LO, ETH, WIFI, VPN, DOCKER], "", 4000).multicast == ("192.168.1.5", "192.168.2.5")
+    assert select_addresses([LO, VPN], "", 4000).multicast == ("127.0.0.1",)
 
 
 def test_announced_addresses_match_the_record() -> None:
-    local = presence([LO, ETH, WIFI], "", 4000)
+    local = select_addresses([LO, ETH, WIFI], "", 4000)
     assert local.announced == tuple(endpoint.host for endpoint in local.endpoints)
 
 
 def test_network_with_link_local_addresses_only() -> None:
-    local = presence([LO, interface("eth0", InterfaceKind.WIRED, "fe80::5/64")], "", 4000)
+    local = select_addresses([LO, interface("eth0", InterfaceKind.WIRED, "fe80::5/64")], "", 4000)
     assert local.endpoints == ()
     assert local.announced == local.multicast == ("fe80::5",)
 
 
 def test_is_on_local_subnet() -> None:
-    local = presence([LO, ETH, VPN], "", 4000)
-    assert local.is_near("192.168.1.77")
-    assert local.is_near("fe80::1%3")
-    assert not local.is_near("192.168.2.77")
-    assert not local.is_near("10.8.0.9")
-    assert not local.is_near("example.com")
+    local = select_addresses([LO, ETH, VPN], "", 4000)
+    assert local.is_on_local_subnet("192.168.1.77")
+    assert local.is_on_local_subnet("fe80::1%3")
+    assert not local.is_on_local_subnet("192.168.2.77")
+    assert not local.is_on_local_subnet("10.8.0.9")
+    assert not local.is_on_local_subnet("example.com")
 
 
 def test_vpn_addresses_exclude_the_listening_address() -> None:
     other = interface("wg0", InterfaceKind.VPN, "10.99.0.2/24", "fd00::2/64")
-    assert presence([LO, ETH, VPN, other], "", 4000).tunnels == {"10.8.0.2", "10.99.0.2", "fd00::2"}
-    assert presence([LO, ETH, VPN, other], "10.99.0.2", 4000).tunnels == {"10.8.0.2", "fd00::2"}
-    assert presence([LO, ETH], "", 4000).tunnels == frozenset()
+    assert select_addresses([LO, ETH, VPN, other], "", 4000).vpn_addresses == {"10.8.0.2", "10.99.0.2", "fd00::2"}
+    assert select_addresses([LO, ETH, VPN, other], "10.99.0.2", 4000).vpn_addresses == {"10.8.0.2", "fd00::2"}
+    assert select_addresses([LO, ETH], "", 4000).vpn_addresses == frozenset()
 
 
 def test_container_interfaces_do_not_change_local_addresses() -> None:
     veth = interface("veth1a2b", InterfaceKind.CONTAINER, "fe80::7/64")
-    assert presence([LO, ETH, DOCKER, veth], "", 4000) == presence([LO, ETH], "", 4000)
-    assert presence([LO, ETH, WIFI], "", 4000) != presence([LO, ETH], "", 4000)
-    assert presence([LO, ETH, VPN], "", 4000) != presence([LO, ETH], "", 4000)
+    assert select_addresses([LO, ETH, DOCKER, veth], "", 4000) == select_addresses([LO, ETH], "", 4000)
+    assert select_addresses([LO, ETH, WIFI], "", 4000) != select_addresses([LO, ETH], "", 4000)
+    assert select_addresses([LO, ETH, VPN], "", 4000) != select_addresses([LO, ETH], "", 4000)
 
 
 def test_is_interface_unchanged() -> None:
-    before = presence([LO, ETH, WIFI], "", 4000)
+    before = select_addresses([LO, ETH, WIFI], "", 4000)
     without_scopes = interface("eth0", InterfaceKind.WIRED, "192.168.1.5/24", "fd00::5/64")
-    now = presence([LO, without_scopes, WIFI, VPN], "", 4000)
-    assert now.is_same_at("192.168.2.5", before)
-    assert now.is_same_at("::1", before)
+    now = select_addresses([LO, without_scopes, WIFI, VPN], "", 4000)
+    assert now.is_interface_unchanged("192.168.2.5", before)
+    assert now.is_interface_unchanged("::1", before)
     # The interface has changed, for example by going down and up again.
-    assert not now.is_same_at("192.168.1.5", before)
-    assert not now.is_same_at("10.8.0.2", before)
-    assert not now.is_same_at("fe80::5%eth0", before)
-    assert not now.is_same_at("", before)
-    assert before.is_same_at("fe80::5%eth0", before)
+    assert not now.is_interface_unchanged("192.168.1.5", before)
+    assert not now.is_interface_unchanged("10.8.0.2", before)
+    assert not now.is_interface_unchanged("fe80::5%eth0", before)
+    assert not now.is_interface_unchanged("", before)
+    assert before.is_interface_unchanged("fe80::5%eth0", before)
 
 
 def test_this_machine_has_a_loopback_interface() -> None:

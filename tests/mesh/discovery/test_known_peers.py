@@ -8,7 +8,7 @@ import pytest
 
 from p2pmods.errors import StoreError
 from p2pmods.mesh.discovery import known_peers
-from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, keep
+from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, save_or_log
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.codec import encode_part
 from tests.mesh.samples import ANN, BOB, captured_log, node
@@ -96,7 +96,7 @@ def test_write_failure_is_only_logged(data: Path, monkeypatch: pytest.MonkeyPatc
     with pytest.raises(StoreError, match="the disk is full"):
         remembered.write(())
     logs = captured_log(monkeypatch, known_peers)
-    keep(remembered, ())
+    save_or_log(remembered, ())
     assert len(logs) == 1
     assert remembered.read() == MEMBERS
 

@@ -15,21 +15,21 @@ import zeroconf
 import zeroconf.asyncio
 
 from p2pmods.config.values import Address
-from p2pmods.errors import words
+from p2pmods.errors import describe_error
 from p2pmods.mesh.discovery import mdns as mdns_module
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, Presence, presence, read_interfaces
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, LocalAddresses, read_interfaces, select_addresses
 from p2pmods.mesh.discovery.mdns import (
-    MAX_WAITING,
+    MAX_QUEUED_HINTS,
     SERVICE,
     Hint,
     Mdns,
     ThreadBridge,
     instance_name,
-    text_of,
+    txt_record,
 )
 from p2pmods.mesh.limits import DiscoveryLimits
-from p2pmods.protocol.identity.key import id_of_public
-from p2pmods.protocol.roles.discovery_effort import Looking
+from p2pmods.protocol.identity.key import id_from_public_key
+from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
 from tests.mesh.samples import captured_log, interface
 from tests.polling import wait_until
 
@@ -37,16 +37,16 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
 
 PATIENCE = 20.0  # seconds; each step normally takes about 0.1 s
-NOWHERE = presence([interface("tun0", InterfaceKind.VPN, "10.8.0.2/24")], "", 4000)
+NOWHERE = select_addresses([interface("tun0", InterfaceKind.VPN, "10.8.0.2/24")], "", 4000)
 
 
-def here(port: int) -> Presence:
-    return presence(read_interfaces(), "127.0.0.1", port)
+def here(port: int) -> LocalAddresses:
+    return select_addresses(read_interfaces(), "127.0.0.1", port)
 
 
 def somebody() -> str:
     """Return a unique node ID, because tests run in parallel."""
-    return id_of_public(secrets.token_bytes(32))
+    return id_from_public_key(secrets.token_bytes(32))
 
 
 @pytest.fixture
@@ -115,14 +115,14 @@ async def test_swarms_do_not_see_each_other(tag: str) -> None:
 async def test_node_is_found_again_after_its_address_changes(tag: str) -> None:
     async with announced(tag, 4001) as (ann, _), announced(tag, 4002) as (bob, bobs_id):
         assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
-        bob.move(here(4003))
+        bob.on_network_changed(here(4003))
         assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4003))
 
 
 async def test_node_finds_the_others_again_after_a_network_change(tag: str) -> None:
     async with announced(tag, 4001) as (ann, _), announced(tag, 4002) as (_, bobs_id):
         assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
-        ann.move(here(4001))  # as after a resume from sleep
+        ann.on_network_changed(here(4001))  # as after a resume from sleep
         assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
 
 
@@ -167,16 +167,16 @@ async def test_stopping_node_withdraws_its_announcement(tag: str) -> None:
 async def test_own_and_malformed_announcements_are_ignored(tag: str, liar: Liar) -> None:
     async with announced(tag, 4001) as (ann, anns_id), announced(tag, 4002) as (_, bobs_id):
         assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
-        liar.say(anns_id, text_of(tag))
-        liar.say("printer", text_of(tag))
-        liar.say(eve := somebody(), text_of(tag), name=eve[:-4].encode() + b"\x1b[2J")
-        liar.say(eve := somebody(), text_of(tag), name=eve[:-2].encode() + b"\xff\x00")
-        liar.say(somebody(), text_of(tag), port=0)
-        liar.say(somebody(), text_of(tag), host="8.8.8.8")
-        liar.say(somebody(), {**text_of(tag), "x": b"y" * 200, "z": b"y" * 200})
+        liar.say(anns_id, txt_record(tag))
+        liar.say("printer", txt_record(tag))
+        liar.say(eve := somebody(), txt_record(tag), name=eve[:-4].encode() + b"\x1b[2J")
+        liar.say(eve := somebody(), txt_record(tag), name=eve[:-2].encode() + b"\xff\x00")
+        liar.say(somebody(), txt_record(tag), port=0)
+        liar.say(somebody(), txt_record(tag), host="8.8.8.8")
+        liar.say(somebody(), {**txt_record(tag), "x": b"y" * 200, "z": b"y" * 200})
         liar.say(somebody(), {"s": tag})
         last = somebody()
-        liar.say(last, text_of(tag))
+        liar.say(last, txt_record(tag))
         assert await heard(ann) == (last, Address("127.0.0.1", 4666))
         assert ann.statistics().problem == ""
 
@@ -187,9 +187,9 @@ async def test_real_node_is_found_despite_a_flood(tag: str, liar: Liar) -> None:
             await heard(ann)
             await heard(bob)
         for _ in range(500):
-            liar.say(somebody(), text_of(tag))
+            liar.say(somebody(), txt_record(tag))
         await wait_until(lambda: ann.statistics().dropped > 0)
-        assert ann.hints.statistics().current_buffer_used <= MAX_WAITING
+        assert ann.hints.statistics().current_buffer_used <= MAX_QUEUED_HINTS
         async with announced(tag, 4003) as (eve, _):
             with trio.fail_after(PATIENCE):
                 while (await heard(eve))[0] != anns_id:
@@ -200,10 +200,10 @@ async def test_real_node_is_found_despite_a_flood(tag: str, liar: Liar) -> None:
 async def test_lookups_during_a_flood_are_rate_limited(tag: str, liar: Liar) -> None:
     async with announced(tag, 4001) as (eve, _), announced(tag, 4003):
         await heard(eve)
-        async with announced(tag, 4002, looks_burst=2, looks_per_second=0) as (ann, _):
+        async with announced(tag, 4002, announcements_burst=2, announcements_per_second=0) as (ann, _):
             await heard(ann)
             for _ in range(10):
-                liar.say(somebody(), text_of(tag))
+                liar.say(somebody(), txt_record(tag))
             await wait_until(lambda: eve.statistics().hints == 12)
             assert ann.statistics().hints <= 2
 
@@ -226,13 +226,13 @@ async def test_address_queries_are_limited(tag: str, liar: Liar, monkeypatch: py
         await heard(ann)
         monkeypatch.setattr(zeroconf.asyncio, "AsyncServiceInfo", UnresponsiveServiceInfo)
         for _ in range(40):
-            liar.say(somebody(), text_of(tag))
+            liar.say(somebody(), txt_record(tag))
         await wait_until(lambda: len(known) >= 80)  # Both nodes check their caches.
-    assert len(queries) == 2 * DiscoveryLimits().asking
+    assert len(queries) == 2 * DiscoveryLimits().max_queries
 
 
 async def test_announcements_are_resolved_again_later(tag: str) -> None:
-    async with announced(tag, 4001, second_look=0.05) as (ann, _), announced(tag, 4002) as (_, bobs_id):
+    async with announced(tag, 4001, recheck_interval=0.05) as (ann, _), announced(tag, 4002) as (_, bobs_id):
         for _ in range(5):
             assert (await heard(ann))[0] == bobs_id
 
@@ -254,11 +254,11 @@ def test_hints_are_bounded_while_trio_is_busy() -> None:
     dropped: list[int] = []
     bridge = ThreadBridge(trio_token, lambda: None, received.append, lambda: dropped.append(1))  # type: ignore[arg-type]
     for _ in range(1000):
-        bridge.heard(Hint(somebody(), ()))
+        bridge.report_hint(Hint(somebody(), ()))
     assert len(trio_token.later) == 2
     for call, args in trio_token.later:
         call(*args)
-    assert len(received) == MAX_WAITING
+    assert len(received) == MAX_QUEUED_HINTS
     assert dropped
 
 
@@ -283,9 +283,9 @@ async def test_missing_multicast_is_logged_once_and_retried(
     failing = Refusing(error)
     monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", failing)
     logs = captured_log(monkeypatch, mdns_module)
-    async with announced(tag, 4001, try_again=0.001) as (ann, _):
+    async with announced(tag, 4001, retry_delay=0.001) as (ann, _):
         await wait_until(lambda: failing.calls >= 3)
-        assert ann.statistics().problem == words(error)
+        assert ann.statistics().problem == describe_error(error)
     assert [entry["log_level"] for entry in logs if entry["log_level"] != "debug"] == ["warning"]
 
 
@@ -306,7 +306,7 @@ async def test_interfaces_without_multicast_are_reported(tag: str, monkeypatch: 
     async with announced(tag, 4001) as (ann, _):
         await wait_until(lambda: ann.statistics().problem == "no network interface supports multicast")
         monkeypatch.undo()
-        ann.move(here(4001))
+        ann.on_network_changed(here(4001))
         async with announced(tag, 4002) as (_, bobs_id):
             assert (await heard(ann))[0] == bobs_id
             assert ann.statistics().problem == ""
@@ -314,18 +314,18 @@ async def test_interfaces_without_multicast_are_reported(tag: str, monkeypatch: 
 
 async def test_no_session_without_an_interface(autojump_clock: trio.testing.MockClock, tag: str) -> None:
     mdns = Mdns(somebody(), tag)
-    with trio.move_on_after(10 * DiscoveryLimits().try_again):
+    with trio.move_on_after(10 * DiscoveryLimits().retry_delay):
         await mdns.run(NOWHERE)
     assert "no network interface" in mdns.statistics().problem
 
 
 async def test_node_responds_to_queries_only_while_it_announces_itself(tag: str) -> None:
     async with announced(tag, 4001) as (ann, anns_id):
-        ann.look(Looking(announces=False, listens=False))
+        ann.set_effort(DiscoveryEffort(announces=False, listens=False))
         await wait_until(lambda: ann._session is None)
         async with announced(tag, 4002) as (bob, bobs_id):
-            ann.look(Looking(announces=False))
+            ann.set_effort(DiscoveryEffort(announces=False))
             assert (await heard(ann))[0] == bobs_id
             assert bob.statistics().hints == 0
-            ann.look(Looking())
+            ann.set_effort(DiscoveryEffort())
             assert (await heard(bob))[0] == anns_id

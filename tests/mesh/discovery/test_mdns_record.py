@@ -9,34 +9,34 @@ from hypothesis import given
 from hypothesis import strategies as st
 from zeroconf import ServiceInfo
 
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.discovery.mdns import (
     MAX_ADDRESSES,
-    MAX_TEXT,
+    MAX_TXT_SIZE,
     SERVICE,
-    hint_of,
     instance_name,
-    node_id_of,
-    says_swarm,
-    text_of,
+    make_hint,
+    matches_swarm,
+    parse_instance_name,
+    txt_record,
 )
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from tests.mesh.samples import ANN, BOB, interface
 
-LAN = presence([interface("eth0", InterfaceKind.WIRED, "198.51.100.5/24", "2001:db8:1::5/64")], "", 4000)
-LOOPBACK = presence([interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8")], "", 4000)
+LAN = select_addresses([interface("eth0", InterfaceKind.WIRED, "198.51.100.5/24", "2001:db8:1::5/64")], "", 4000)
+LOOPBACK = select_addresses([interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8")], "", 4000)
 
 
 def believed(*hosts: str, port: int = 4000) -> list[str]:
-    hint = hint_of(BOB, hosts, port, LAN)
+    hint = make_hint(BOB, hosts, port, LAN)
     return [address.host for address in hint.addresses] if hint else []
 
 
 def test_instance_name_has_only_the_node_id() -> None:
     assert instance_name(ANN) == f"{ANN}.{SERVICE}"
     assert len(ANN) <= 63
-    assert node_id_of(instance_name(ANN)) == ANN
-    assert node_id_of(instance_name(ANN).upper()) == ANN
+    assert parse_instance_name(instance_name(ANN)) == ANN
+    assert parse_instance_name(instance_name(ANN).upper()) == ANN
 
 
 @pytest.mark.parametrize(
@@ -55,26 +55,26 @@ def test_instance_name_has_only_the_node_id() -> None:
     ],
 )
 def test_foreign_names_have_no_node_id(name: str) -> None:
-    assert node_id_of(name) is None
+    assert parse_instance_name(name) is None
 
 
 @given(st.text())
 def test_any_name_is_parsed_safely(name: str) -> None:
-    found = node_id_of(f"{name}.{SERVICE}")
+    found = parse_instance_name(f"{name}.{SERVICE}")
     assert found is None or found == name.lower()
 
 
 def test_txt_record_hides_the_swarms_name() -> None:
     office = Swarm("office", bytes(32))
-    text = {key.encode(): value for key, value in text_of(office.discovery_tag).items()}
-    assert says_swarm(text, office.discovery_tag)
-    assert not says_swarm(text, PUBLIC.discovery_tag)
+    text = {key.encode(): value for key, value in txt_record(office.discovery_tag).items()}
+    assert matches_swarm(text, office.discovery_tag)
+    assert not matches_swarm(text, PUBLIC.discovery_tag)
     assert "office" not in str(text)
-    assert sum(len(key) + len(value) + 2 for key, value in text.items()) <= MAX_TEXT
+    assert sum(len(key) + len(value) + 2 for key, value in text.items()) <= MAX_TXT_SIZE
 
 
 def test_protocol_docs_show_the_actual_txt_record() -> None:
-    info = ServiceInfo(SERVICE, instance_name(ANN), properties=text_of(PUBLIC.discovery_tag))
+    info = ServiceInfo(SERVICE, instance_name(ANN), properties=txt_record(PUBLIC.discovery_tag))
     page = (Path(__file__).parents[3] / "docs" / "protocol" / "membership.md").read_text("utf-8")
     assert info.text.hex(" ") in page
     assert f"`{PUBLIC.discovery_tag}`" in page
@@ -85,7 +85,7 @@ def test_protocol_docs_show_the_actual_txt_record() -> None:
     [{}, {b"v": b"2", b"s": b"tag"}, {b"v": b"1"}, {b"v": b"1", b"s": None}, {b"v": None, b"s": b"tag"}],
 )
 def test_other_version_or_tag_is_ignored(text: dict[bytes, bytes | None]) -> None:
-    assert not says_swarm(text, "tag")
+    assert not matches_swarm(text, "tag")
 
 
 def test_local_and_private_addresses_are_accepted() -> None:
@@ -103,7 +103,7 @@ def test_public_addresses_are_rejected() -> None:
 
 def test_loopback_addresses_are_rejected() -> None:
     assert believed("127.0.0.1", "::1", "127.9.9.9") == []
-    hint = hint_of(BOB, ["127.0.0.1"], 4000, LOOPBACK)
+    hint = make_hint(BOB, ["127.0.0.1"], 4000, LOOPBACK)
     assert hint is not None  # Several nodes on a machine without a network can still find each other.
 
 

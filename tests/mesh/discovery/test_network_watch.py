@@ -35,7 +35,7 @@ class Machine:
             on_wake=self.woke,
             on_change=self.changed,
             detector=self.detector(),
-            look=self.look,
+            read_fingerprint=self.look,
         )
 
     def look(self) -> object:

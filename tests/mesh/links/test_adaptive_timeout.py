@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from p2pmods.errors import PeerRefused, PeerSilent
-from p2pmods.mesh.links.adaptive_timeout import PROMPT, RECENT, SLOWEST, Pace
+from p2pmods.errors import PeerRefused, PeerTimeout
+from p2pmods.mesh.links.adaptive_timeout import BASE_LATENCY, MAX_LATENCY, SAMPLE_TTL, AdaptiveTimeout
 from p2pmods.mesh.links.dialer import HEAD_START
 from p2pmods.protocol.wire import mux
 from tests.mesh.world import Echo, Unheard, ask, world
@@ -19,17 +19,17 @@ from tests.polling import wait_until
         ([], 1),
         ([0.001, 0.002], 1),
         ([0.001, 0.002, 9], 1),
-        ([0.001] * 100 + [1, 1], 1 / PROMPT),
+        ([0.001] * 100 + [1, 1], 1 / BASE_LATENCY),
         ([1] * 100 + [0.001, 0.001], 1),
-        ([900] * 3, SLOWEST / PROMPT),
+        ([900] * 3, MAX_LATENCY / BASE_LATENCY),
     ],
 )
 def test_median_of_last_three_responses_scales_timeouts_until_it_expires(took, stretch):
-    timeout = Pace()
+    timeout = AdaptiveTimeout()
     for seconds in took:
-        timeout.answered(asked=-seconds, now=0)
-    assert timeout.stretch(now=RECENT) == stretch
-    assert timeout.stretch(now=RECENT + 1) == 1
+        timeout.record_response(sent_at=-seconds, now=0)
+    assert timeout.factor(now=SAMPLE_TTL) == stretch
+    assert timeout.factor(now=SAMPLE_TTL + 1) == 1
 
 
 def answer_when(links, event):
@@ -45,12 +45,12 @@ async def test_late_response_to_an_abandoned_request_extends_later_timeouts(tmp_
         ann, bob, may_respond = await w.start(), await w.start(), trio.Event()
         answer_when(bob, may_respond)
         await ask(ann, bob)
-        with pytest.raises(PeerSilent):
-            await ann.ask(bob.node_id, Unheard(), 2 * PROMPT)
-        assert ann.pace.stretch(now=trio.current_time()) == 1  # Bob might be dead.
+        with pytest.raises(PeerTimeout):
+            await ann.ask(bob.node_id, Unheard(), 2 * BASE_LATENCY)
+        assert ann.adaptive_timeout.factor(now=trio.current_time()) == 1  # Bob might be dead.
         may_respond.set()
-        await wait_until(lambda: ann.pace.usual(now=trio.current_time()))
-        assert ann.pace.stretch(now=trio.current_time()) >= 2
+        await wait_until(lambda: ann.adaptive_timeout.median_latency(now=trio.current_time()))
+        assert ann.adaptive_timeout.factor(now=trio.current_time()) >= 2
 
 
 async def test_request_in_flight_waits_longer_when_other_responses_are_late(tmp_path, nursery):
@@ -59,7 +59,7 @@ async def test_request_in_flight_waits_longer_when_other_responses_are_late(tmp_
         answer_when(bob, may_respond)
 
         async def congest():
-            ann.pace.answered(asked=trio.current_time() - SLOWEST, now=trio.current_time())
+            ann.adaptive_timeout.record_response(sent_at=trio.current_time() - MAX_LATENCY, now=trio.current_time())
             await trio.sleep(0.7)
             may_respond.set()
 
@@ -89,7 +89,9 @@ async def test_slow_dial_on_a_congested_network_needs_no_introduction(tmp_path, 
             introduced.set()
 
         ann.may_dial, ann.introduce = check_slowly, introduce
-        ann.pace.answered(asked=trio.current_time() - SLOWEST * is_jammed, now=trio.current_time())
+        ann.adaptive_timeout.record_response(
+            sent_at=trio.current_time() - MAX_LATENCY * is_jammed, now=trio.current_time()
+        )
         await ask(ann, bob)
         assert introduced.is_set() != is_jammed
 
@@ -98,9 +100,9 @@ async def test_slow_ping_on_a_congested_network_does_not_close_the_link(tmp_path
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         await ask(ann, bob)
-        monkeypatch.setattr(mux, "EAGER_IDLE", 0.0)
-        monkeypatch.setattr(mux, "EAGER_PATIENCE", 1.0)
-        ann.pace.answered(asked=trio.current_time() - SLOWEST, now=trio.current_time())
+        monkeypatch.setattr(mux, "ACTIVE_PING_INTERVAL", 0.0)
+        monkeypatch.setattr(mux, "ACTIVE_PONG_TIMEOUT", 1.0)
+        ann.adaptive_timeout.record_response(sent_at=trio.current_time() - MAX_LATENCY, now=trio.current_time())
         bobs_link = bob.table.find(ann.node_id)
         bobs_link._is_blocked = True
         w.nursery.start_soon(ask, ann, bob)

@@ -9,11 +9,11 @@ import pytest
 import trio
 
 from p2pmods.errors import PeerError
-from p2pmods.mesh.links.sockets import contexts
+from p2pmods.mesh.links.sockets import tls_contexts
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.codec import encode
-from p2pmods.protocol.wire.frames import LENGTH, PREFACE, FrameDecoder, FrameKind, encode_frame, encode_head
+from p2pmods.protocol.wire.frames import LENGTH, PREFACE, FrameDecoder, FrameKind, encode_frame, encode_header
 from tests.mesh.world import KEYS, SWARM, Echo, Want, ask, soon, world
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ class Wire:
 @asynccontextmanager
 async def eve_who(w: World, acts: Callable[[Wire], Awaitable[None]]) -> AsyncIterator[str]:
     """Run Eve and yield her node ID. Each connection to her is passed to `script`, and closed when that returns."""
-    context = contexts(SWARM, EVE, w.directory).server
+    context = tls_contexts(SWARM, EVE, w.directory).server
 
     async def serve(stream: trio.SocketStream) -> None:
         secure = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
@@ -83,16 +83,16 @@ async def test_peer_dies_at_99_percent_of_a_body(tmp_path: Path) -> None:
         assert await anext(response) == bytes(99)
         with pytest.raises(PeerError, match="connection closed"):
             await anext(response)
-        assert ann.statistics().held == 0
+        assert ann.statistics().reserved_bytes == 0
         assert ann.linked() == frozenset()
 
 
 @pytest.mark.parametrize(
     ("said", "reason"),
     [
-        (encode_head(FrameKind.DATA, 1, 1 << 20), "frame has 1048576 bytes"),
+        (encode_header(FrameKind.DATA, 1, 1 << 20), "frame has 1048576 bytes"),
         (encode_frame(FrameKind.ANSWER, 5, b"x"), "not in progress"),
-        (encode_head(99, 1, 4), "kind 99"),  # type: ignore[arg-type]
+        (encode_header(99, 1, 4), "kind 99"),  # type: ignore[arg-type]
         (
             encode_frame(FrameKind.STREAM, 1, LENGTH.pack(9) + HEAD) + encode_frame(FrameKind.END, 1),
             "of the declared 9",
@@ -120,7 +120,7 @@ async def test_protocol_violation_closes_the_link_with_a_reason(tmp_path: Path, 
                 pass
         await done.wait()
         assert reason.encode() in received
-        assert ann.statistics().held == 0
+        assert ann.statistics().reserved_bytes == 0
         assert await ask(ann, bob) == Echo("hello")
 
 
@@ -136,7 +136,7 @@ async def test_malformed_response_fails_only_its_request(tmp_path: Path, answer:
         for _ in range(2):
             with pytest.raises(PeerError, match="malformed message"):
                 await ann.request(eve, Want(100), deadline=soon())
-        assert ann.statistics().dialled == 1
+        assert ann.statistics().dialed == 1
 
 
 async def test_retries_on_closing_links_are_limited(tmp_path: Path) -> None:
@@ -150,7 +150,7 @@ async def test_retries_on_closing_links_are_limited(tmp_path: Path) -> None:
         ann = await w.start()
         with pytest.raises(PeerError, match="connection keeps closing"):
             await ann.request(eve, Want(100), deadline=soon())
-        assert ann.statistics().held == 0
+        assert ann.statistics().reserved_bytes == 0
 
 
 async def test_goaway_during_a_response_is_a_peer_error(tmp_path: Path) -> None:

@@ -12,8 +12,8 @@ from trio.testing import wait_all_tasks_blocked
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.limits import LinkLimits
-from p2pmods.mesh.links.sockets import contexts, keep_queue_short
-from p2pmods.mesh.links.table import block_of
+from p2pmods.mesh.links.sockets import keep_queue_short, tls_contexts
+from p2pmods.mesh.links.table import address_block
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code
 from p2pmods.protocol.wire.frames import CREDIT, PREFACE, FrameKind, encode_frame
@@ -38,7 +38,7 @@ pytestmark = pytest.mark.usefixtures("faults")
     ],
 )
 def test_address_blocks(host: str, block: str) -> None:
-    assert block_of(host) == block
+    assert address_block(host) == block
 
 
 @pytest.mark.posix("TCP_NOTSENT_LOWAT")
@@ -86,7 +86,7 @@ async def test_canceled_handler_with_failing_tasks_is_contained(tmp_path: Path) 
             nursery.cancel_scope.cancel()
         await finished.wait()
         assert await ask(ann, bob) == Echo("hello")
-        assert ann.statistics().dialled == 1
+        assert ann.statistics().dialed == 1
 
 
 async def test_request_is_refused_if_its_handler_does_not_respond(tmp_path: Path) -> None:
@@ -138,10 +138,10 @@ async def test_internal_error_in_address_lookup_fails_only_the_dial(tmp_path: Pa
 
 async def test_peer_that_stops_reading_loses_the_link(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(stall=0.05))
+        ann = await w.start(limits=LinkLimits(write_timeout=0.05))
         stream = await trio.open_tcp_stream("127.0.0.1", ann.port)
         stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        secure = trio.SSLStream(stream, contexts(SWARM, KEYS[7], tmp_path).client, https_compatible=True)
+        secure = trio.SSLStream(stream, tls_contexts(SWARM, KEYS[7], tmp_path).client, https_compatible=True)
         want = CREDIT.pack(16 << 20) + encode(Want(16 << 20))
         await secure.send_all(PREFACE + encode_frame(FrameKind.REQUEST, 1, want))
         await wait_all_tasks_blocked()
@@ -154,7 +154,7 @@ async def test_peer_that_stops_reading_loses_the_link(tmp_path: Path) -> None:
 
 async def test_node_at_its_connection_limit_does_not_dial(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
-        ann, bob, carl = await w.start(limits=LinkLimits(links=1)), await w.start(), await w.start()
+        ann, bob, carl = await w.start(limits=LinkLimits(max_links=1)), await w.start(), await w.start()
         body = await ann.request(bob.node_id, Want(10_000_000), deadline=soon())
         with pytest.raises(PeerError, match="connection limit"):
             await ask(ann, carl)
@@ -176,7 +176,7 @@ async def test_second_link_serves_when_the_first_closes(tmp_path: Path) -> None:
             await ann.dial(w.places[bob.node_id][0], deadline=soon())
         for number in range(20):
             assert await ask(bob, ann, str(number)) == Echo(str(number))
-        assert bob.statistics().dialled == 0
+        assert bob.statistics().dialed == 0
 
 
 @pytest.mark.parametrize("data", [b"\xc1", b"\x91\x01"])

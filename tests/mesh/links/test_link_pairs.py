@@ -29,13 +29,16 @@ async def wait_links(links: Links, count: int) -> None:
 
 
 def ways(links: Links) -> list[bool]:
-    return [peer.is_dialler for peer in links.statistics().peers]
+    return [peer.is_dialer for peer in links.statistics().peers]
 
 
 async def test_restarted_node_replaces_its_old_link(tmp_path: Path) -> None:
     """The other side has not noticed the restart, and would otherwise keep the old link that it dialed."""
     async with world(tmp_path) as w:
-        low, high = await w.start(key=KEYS[0], limits=LinkLimits(same_moment=0)), await w.start(key=KEYS[1])
+        low, high = (
+            await w.start(key=KEYS[0], limits=LinkLimits(simultaneous_dial_window=0)),
+            await w.start(key=KEYS[1]),
+        )
         assert await low.dial(place_of(high), deadline=soon()) == high.node_id
         restarted = await w.start(key=KEYS[1], is_known=False)
         assert await restarted.dial(place_of(low), deadline=soon()) == low.node_id
@@ -118,7 +121,7 @@ async def test_second_dial_replaces_the_first_link(tmp_path: Path) -> None:
         await wait_links(ann, 1)
         await wait_links(bob, 1)
         assert await ask(bob, ann) == Echo("hello")
-        assert bob.statistics().dialled == 0
+        assert bob.statistics().dialed == 0
 
 
 async def test_retired_link_finishes_open_requests(tmp_path: Path) -> None:
@@ -131,7 +134,7 @@ async def test_retired_link_finishes_open_requests(tmp_path: Path) -> None:
         await wait_links(bob, 0)
         await wait_links(ann, 0)
         assert await ask(ann, bob) == Echo("hello")
-        assert ann.statistics().dialled == 2
+        assert ann.statistics().dialed == 2
 
 
 async def test_reset_fails_requests_and_new_ones_redial(tmp_path: Path) -> None:
@@ -142,32 +145,32 @@ async def test_reset_fails_requests_and_new_ones_redial(tmp_path: Path) -> None:
         with pytest.raises(PeerError, match="this machine woke up"):
             await read_all(body)
         assert ann.linked() == frozenset()
-        assert ann.statistics().held == 0
+        assert ann.statistics().reserved_bytes == 0
         assert await ask(ann, bob) == Echo("hello")
 
 
 async def test_idle_links_close_unless_pinned(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
-        ann = await w.start(limits=LinkLimits(idle=0.0, tick=1000))
+        ann = await w.start(limits=LinkLimits(idle_timeout=0.0, idle_check_interval=1000))
         idle, pinned, used = [await w.start() for _ in range(3)]
         for peer in (idle, pinned, used):
             await ask(ann, peer)
         ann.table.pinned = frozenset([pinned.node_id])
         body = await ann.request(used.node_id, Want(10_000_000), deadline=soon())
-        ann.tidy()
+        ann.close_idle()
         assert ann.linked() == {pinned.node_id, used.node_id}
         assert await read_all(body) == 10_000_000
         ann.table.pinned = frozenset()
-        ann.tidy()
+        ann.close_idle()
         await wait_links(ann, 0)
         await wait_links(pinned, 0)
 
 
 async def test_link_with_open_request_is_not_idle(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
-        ann, bob = await w.start(limits=LinkLimits(idle=60)), await w.start()
+        ann, bob = await w.start(limits=LinkLimits(idle_timeout=60)), await w.start()
         await ask(ann, bob)
-        ann.tidy()
+        ann.close_idle()
         assert ann.linked() == {bob.node_id}
 
 
@@ -178,7 +181,7 @@ async def test_stopping_node_fails_its_open_requests(tmp_path: Path) -> None:
         bob.reset("stopping")
         with pytest.raises(PeerError, match="connection closed"):
             await read_all(body)
-        assert ann.statistics().held == 0
+        assert ann.statistics().reserved_bytes == 0
 
 
 async def test_small_response_overtakes_bulk_data(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.concurrency.request_context import is_command_offline, offline_command
-from p2pmods.concurrency.waiters import client_waits, is_awaited
+from p2pmods.concurrency.waiters import client_waits, has_waiting_client
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.identity.records import Endpoint
@@ -35,14 +35,14 @@ async def test_both_sides_request_over_one_link(tmp_path: Path) -> None:
         ann, bob = await w.start(is_known=False), await w.start()
         await ask(ann, bob)
         assert await ask(bob, ann, "back") == Echo("back")
-        assert bob.statistics().dialled == 0
+        assert bob.statistics().dialed == 0
 
 
 async def test_handlers_do_not_inherit_the_context_of_the_request_that_dialed(tmp_path: Path) -> None:
     """Otherwise the handler would be offline along with that command, and shared work could wait for itself."""
 
     async def report_context(call: PeerRequest) -> None:
-        await call.reply(Echo(f"{is_awaited()} {is_command_offline()}"))
+        await call.reply(Echo(f"{has_waiting_client()} {is_command_offline()}"))
 
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
@@ -58,8 +58,8 @@ async def test_simultaneous_requests_share_one_dial(tmp_path: Path) -> None:
         async with trio.open_nursery() as nursery:
             for number in range(300):
                 nursery.start_soon(ask, ann, bob, str(number))
-        assert ann.statistics().dialled == 1
-        assert bob.statistics().peers[0].answered == 300
+        assert ann.statistics().dialed == 1
+        assert bob.statistics().peers[0].requests_handled == 300
 
 
 async def test_canceled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> None:
@@ -85,7 +85,7 @@ async def test_canceled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> N
             await wait_all_tasks_blocked()
             first.cancel()
         assert first.cancelled_caught
-        assert len(dials) == ann.statistics().dialled == 1
+        assert len(dials) == ann.statistics().dialed == 1
 
 
 @pytest.mark.parametrize("size", [0, 1, 100_000, 20_000_000])
@@ -97,7 +97,7 @@ async def test_a_body_arrives_whole(tmp_path: Path, size: int) -> None:
         assert response.length == size
         assert response.node_id == bob.node_id
         assert await read_all(response) == size
-        assert ann.statistics().held == 0
+        assert ann.statistics().reserved_bytes == 0
 
 
 async def test_discarded_body_frees_its_budget(tmp_path: Path) -> None:
@@ -118,7 +118,7 @@ async def test_discarded_body_frees_its_budget(tmp_path: Path) -> None:
         await anext(response)
         await response.discard()
         await stopped.wait()
-        assert ann.statistics().held == 0
+        assert ann.statistics().reserved_bytes == 0
         with pytest.raises(PeerError, match="discarded"):
             await anext(response)
         assert await ask(ann, bob) == Echo("hello")
@@ -132,7 +132,7 @@ async def test_unhandled_message_is_refused(tmp_path: Path) -> None:
         assert caught.value.code == Code.UNKNOWN
         assert list(ann.outdated) == [bob.node_id]
         assert await ask(ann, bob) == Echo("hello")
-        assert ann.statistics().dialled == 1
+        assert ann.statistics().dialed == 1
 
 
 async def test_refusal_has_code_and_text(tmp_path: Path) -> None:
@@ -164,7 +164,7 @@ async def test_failing_handler_fails_only_its_request(tmp_path: Path, error: Exc
             await ann.request(bob.node_id, Unheard(), deadline=soon())
         assert caught.value.code == Code.FAILED
         assert await ask(ann, bob) == Echo("hello")
-        assert ann.statistics().dialled == 1
+        assert ann.statistics().dialed == 1
 
 
 @pytest.mark.usefixtures("faults")
@@ -288,7 +288,7 @@ async def test_canceled_request_cancels_its_handler(tmp_path: Path) -> None:
                 await started.wait()
                 scope.cancel()
         await stopped.wait()
-        assert ann.statistics().held == 0
+        assert ann.statistics().reserved_bytes == 0
         assert await ask(ann, bob) == Echo("hello")
 
 
@@ -299,13 +299,13 @@ async def test_canceled_reader_discards_the_body(tmp_path: Path) -> None:
         with trio.CancelScope() as scope:
             async for _ in response:
                 scope.cancel()
-        assert ann.statistics().held == 0
+        assert ann.statistics().reserved_bytes == 0
         assert await ask(ann, bob) == Echo("hello")
 
 
 async def test_too_many_handlers_are_refused(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
-        ann, bob = await w.start(), await w.start(limits=LinkLimits(handlers=3))
+        ann, bob = await w.start(), await w.start(limits=LinkLimits(max_handlers=3))
         full, codes = trio.Event(), list[int]()
         started = 0
 
@@ -352,4 +352,4 @@ async def test_requests_beyond_128_are_queued(tmp_path: Path) -> None:
             await full.wait()
             gate.set()
         assert started == 200
-        assert ann.statistics().dialled == 1
+        assert ann.statistics().dialed == 1

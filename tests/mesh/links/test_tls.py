@@ -9,7 +9,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import PeerError
-from p2pmods.mesh.links.sockets import Contexts, contexts, peer_of
+from p2pmods.mesh.links.sockets import TlsContexts, peer_node_id, tls_contexts
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.wire.tls import TlsMachine
@@ -23,13 +23,13 @@ OFFICE = Swarm("office", bytes(32))
 
 
 @pytest.fixture
-def ann(tmp_path: Path) -> Contexts:
-    return contexts(OFFICE, ANN, tmp_path)
+def ann(tmp_path: Path) -> TlsContexts:
+    return tls_contexts(OFFICE, ANN, tmp_path)
 
 
 @pytest.fixture
-def bob(tmp_path: Path) -> Contexts:
-    return contexts(OFFICE, BOB, tmp_path)
+def bob(tmp_path: Path) -> TlsContexts:
+    return tls_contexts(OFFICE, BOB, tmp_path)
 
 
 def shake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[TlsMachine, TlsMachine]:
@@ -44,14 +44,17 @@ def shake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[TlsMachine, T
     return ends
 
 
-def test_members_authenticate_by_key(ann: Contexts, bob: Contexts) -> None:
+def test_members_authenticate_by_key(ann: TlsContexts, bob: TlsContexts) -> None:
     client, server = shake(ann.client, bob.server)
     assert client.object.version() == "TLSv1.3"
-    assert (peer_of(client.object, "there"), peer_of(server.object, "there")) == (node_id(BOB), node_id(ANN))
+    assert (peer_node_id(client.object, "there"), peer_node_id(server.object, "there")) == (
+        node_id(BOB),
+        node_id(ANN),
+    )
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_older_tls_is_refused_on_both_sides(ann: Contexts, bob: Contexts) -> None:
+def test_older_tls_is_refused_on_both_sides(ann: TlsContexts, bob: TlsContexts) -> None:
     for old in (bob.client, bob.server):
         old.minimum_version = old.maximum_version = ssl.TLSVersion.TLSv1_2
     for client, server in ((bob.client, ann.server), (ann.client, bob.server)):
@@ -59,7 +62,7 @@ def test_older_tls_is_refused_on_both_sides(ann: Contexts, bob: Contexts) -> Non
             shake(client, server)
 
 
-def test_missing_certificate_is_refused(ann: Contexts) -> None:
+def test_missing_certificate_is_refused(ann: TlsContexts) -> None:
     anonymous = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     anonymous.check_hostname = False
     anonymous.verify_mode = ssl.CERT_NONE
@@ -74,8 +77,8 @@ def test_missing_certificate_is_refused(ann: Contexts) -> None:
         server.handshake()
 
 
-def test_wrong_alpn_is_rejected(ann: Contexts, bob: Contexts) -> None:
+def test_wrong_alpn_is_rejected(ann: TlsContexts, bob: TlsContexts) -> None:
     bob.server.set_alpn_protocols(["http/1.1"])
     client, _ = shake(ann.client, bob.server)
     with pytest.raises(PeerError, match="incompatible protocol"):
-        peer_of(client.object, "there")
+        peer_node_id(client.object, "there")

@@ -9,12 +9,12 @@ import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.mesh.discovery.interfaces import InterfaceKind, presence
+from p2pmods.mesh.discovery.interfaces import InterfaceKind, select_addresses
 from p2pmods.mesh.discovery.known_peers import KnownPeers
-from p2pmods.mesh.membership.address_check import SILENT_BURST, SILENT_RATE, AddressCheck
+from p2pmods.mesh.membership.address_check import UNCHECKED_DIAL_BURST, UNCHECKED_DIAL_RATE, AddressCheck
 from p2pmods.mesh.membership.swim_driver import SwimDriver
 from p2pmods.mesh.messages import DialFor, Introduced
-from p2pmods.protocol.directory.messages import BeingFetched, Claim, Holder, Providers, Wait
+from p2pmods.protocol.directory.messages import ActiveDownload, Claim, Holder, Providers, Wait
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from p2pmods.protocol.membership.machine import Membership
@@ -59,7 +59,7 @@ async def test_home_cannot_redirect_nodes_to_a_third_party(scene, how):
         scene.eve.answers[Claim] = replying(
             Providers((Holder(node, digest(data), len(data), 0),), (record,))
             if how == "holds it"
-            else Wait(BeingFetched(node, TOKEN, 0), limited=False, record=record)
+            else Wait(ActiveDownload(node, TOKEN, 0), limited=False, record=record)
         )
         assert (await scene.ann.file(module, "zip")).status_code == 200
         assert connected == []
@@ -94,7 +94,7 @@ async def test_only_confirmed_addresses_are_remembered(scene):
     port, victim = scene.eve.links.port, Endpoint("10.66.0.1", 80)
     endpoints = (victim, Endpoint("127.0.0.1", port))
     scene.eve.publish(endpoints, DIRECTOR)
-    await wait_until(lambda: victim in scene.mesh.own_record.addresses(scene.eve.node_id))
+    await wait_until(lambda: victim in scene.mesh.records.addresses(scene.eve.node_id))
     scene.mesh._discovery._save()
     [eve] = KnownPeers(scene.ann.node.config.data, scene.mesh.swarm.discovery_tag).read()
     assert eve.endpoints == (Endpoint("127.0.0.1", port),)
@@ -109,12 +109,14 @@ async def checking(place="127.0.0.1", *neighbours):
     async with trio.open_nursery() as nursery:
         members = None
         for number, sock in enumerate([udp(), *neighbours]):
-            machine = Membership(KEYS[number], bytes(32), Random(number), now=trio.current_time(), hearsay_only=True)
+            machine = Membership(
+                KEYS[number], bytes(32), Random(number), now=trio.current_time(), distrust_accusations=True
+            )
             links = SimpleNamespace(on=lambda *_: None)
             driver = SwimDriver(machine, links, [sock], lambda _event: None)
             members = members or driver
             await nursery.start(driver.run)
-        local = presence([interface("eth0", InterfaceKind.WIRED, f"{place}/8")], "", 7000)
+        local = select_addresses([interface("eth0", InterfaceKind.WIRED, f"{place}/8")], "", 7000)
         yield AddressCheck(members, lambda: local)
         nursery.cancel_scope.cancel()
 
@@ -137,7 +139,7 @@ async def test_foreign_loopback_and_link_local_are_not_dialed(monkeypatch):
     sock = udp()
     endpoint = Endpoint(*sock.getsockname())
     async with checking("10.0.0.1", sock) as check:
-        monkeypatch.setattr(check._members, "answers_at", None)  # Not even a datagram is sent.
+        monkeypatch.setattr(check._members, "responds_at", None)  # Not even a datagram is sent.
         assert not await check.may_dial(endpoint)
         assert not await check.may_dial(Endpoint("169.254.0.9", 80))
 
@@ -147,23 +149,24 @@ async def test_unchecked_dials_are_rate_limited_when_datagrams_are_blocked(autoj
         unresponsive = [Endpoint("10.255.255.1", port) for port in range(1, 100)]
         monkeypatch.setattr(check._members, "_send", lambda: None)  # as if behind a firewall
         assert (
-            sum([await check.may_dial(endpoint) for endpoint in unresponsive]) <= SILENT_BURST + 100 * 2 * SILENT_RATE
+            sum([await check.may_dial(endpoint) for endpoint in unresponsive])
+            <= UNCHECKED_DIAL_BURST + 100 * 2 * UNCHECKED_DIAL_RATE
         )
-        await trio.sleep(1 / SILENT_RATE)
+        await trio.sleep(1 / UNCHECKED_DIAL_RATE)
         assert await check.may_dial(unresponsive[0])
         # Now one datagram got through.
-        check._members.machine._core.sources.prove(("10.0.0.2", 7000), trio.current_time())
-        await trio.sleep(1 / SILENT_RATE)
+        check._members.machine._core.sources.mark_validated(("10.0.0.2", 7000), trio.current_time())
+        await trio.sleep(1 / UNCHECKED_DIAL_RATE)
         assert not await check.may_dial(unresponsive[0])
 
 
 async def test_linked_addresses_need_no_probe(autojump_clock):
     async with checking("10.0.0.1") as check:
         confirmed, other = Endpoint("10.0.0.7", 7000), Endpoint("10.0.0.8", 22)
-        check._members.machine._core.sources.prove(("10.0.0.2", 7000), trio.current_time())
+        check._members.machine._core.sources.mark_validated(("10.0.0.2", 7000), trio.current_time())
         assert check.linked("10.0.0.7", [confirmed, other]) == (confirmed,)
         assert await check.may_dial(confirmed)
         assert not await check.may_dial(other)
         check.forget()
-        assert not check._members.machine.is_answered
-        assert confirmed not in check._reached
+        assert not check._members.machine.datagrams_work
+        assert confirmed not in check._confirmed

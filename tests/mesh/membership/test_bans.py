@@ -7,61 +7,64 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from p2pmods.errors import PeerError, PeerSilent
+from p2pmods.errors import PeerError, PeerTimeout
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.ingester import take_peer_small
-from p2pmods.mesh.membership.bans import Penalties
-from p2pmods.mesh.sumdb_peers import ChecksumPeers
-from p2pmods.protocol.directory.bans import SILENT_FOR, Strikes
+from p2pmods.ingest.ingester import ingest_peer_metadata
+from p2pmods.mesh.membership.bans import PeerBans
+from p2pmods.mesh.sumdb_peers import SumdbPeers
+from p2pmods.protocol.directory.bans import FIRST_TIMEOUT_BAN_DURATION, BanList
 from tests.world import WIDGET
 
 
 async def test_reconnect_and_network_change_lift_different_bans() -> None:
-    bans, now = Penalties("me", frozenset), trio.current_time()
-    roles = {name: ban_list for name, ban_list in vars(bans).items() if isinstance(ban_list, Strikes)}
+    bans, now = PeerBans("me", frozenset), trio.current_time()
+    roles = {name: ban_list for name, ban_list in vars(bans).items() if isinstance(ban_list, BanList)}
 
     def banned_roles(node):
-        return {name for name, ban_list in roles.items() if ban_list.has(node, now=now)}
+        return {name for name, ban_list in roles.items() if ban_list.is_banned(node, now=now)}
 
     for ban_list in roles.values():
-        ban_list.strike("ann", now=now)
-    bans.strike("eve")
+        ban_list.ban("ann", now=now)
+    bans.ban("eve")
     assert banned_roles("ann") == set(roles)
     for node in ("ann", "eve"):
-        bans.pardon(node)
+        bans.unban(node)
     assert banned_roles("ann") == {"unreached", "mute", "apart", "unknown"}
-    bans.pardon_all()
+    bans.unban_all()
     assert (banned_roles("ann"), banned_roles("eve")) == (set(), {"homes", "givers"})
 
 
 async def test_linked_node_counts_as_reachable_despite_a_ban() -> None:
-    bans = Penalties("me", lambda: frozenset({"ann"}))
+    bans = PeerBans("me", lambda: frozenset({"ann"}))
     for node in ("ann", "bob"):
-        bans.apart.strike(node, now=trio.current_time())
-        bans.unreached.strike(node, now=trio.current_time())
-    assert bans.out_of_reach() == bans.absent() == {"bob"}
+        bans.needs_relay.ban(node, now=trio.current_time())
+        bans.unreachable.ban(node, now=trio.current_time())
+    assert bans.relay_only_nodes() == bans.unreachable_nodes() == {"bob"}
 
 
-@pytest.mark.parametrize("kind", [PeerSilent, PeerError])
+@pytest.mark.parametrize("kind", [PeerTimeout, PeerError])
 async def test_timeout_on_a_tile_is_not_treated_as_bad_data(kind) -> None:
     async def receive(*_):
         raise kind("ann", "…")
 
-    bans, metadata = Penalties("me", frozenset), SimpleNamespace(files=SimpleNamespace(mod=b""), record=object())
+    bans, metadata = PeerBans("me", frozenset), SimpleNamespace(files=SimpleNamespace(mod=b""), record=object())
     with pytest.raises(PeerError):
-        await take_peer_small(
+        await ingest_peer_metadata(
             None, SimpleNamespace(receive=receive), bans, FileKey(WIDGET, FileKind.MOD), "ann", metadata, at=0
         )
-    assert bans.is_struck("ann") == (kind is PeerError)
+    assert bans.is_banned("ann") == (kind is PeerError)
 
 
 async def test_home_that_sends_no_tree_head_is_banned_only_briefly() -> None:
     async def ask(node, *_):
         raise PeerError(node, "connection closed by peer")
 
-    ban_list, links = Strikes(), SimpleNamespace(on=lambda *_: None, ask=ask)
-    await ChecksumPeers(links, None, ban_list, None, SimpleNamespace(database="sum.example.org")).compare_heads(
+    ban_list, links = BanList(), SimpleNamespace(on=lambda *_: None, ask=ask)
+    await SumdbPeers(links, None, ban_list, None, SimpleNamespace(database="sum.example.org")).compare_heads(
         "ann", None
     )
     now = trio.current_time()
-    assert (ban_list.has("ann", now=now), ban_list.has("ann", now=now + SILENT_FOR)) == (True, False)
+    assert (ban_list.is_banned("ann", now=now), ban_list.is_banned("ann", now=now + FIRST_TIMEOUT_BAN_DURATION)) == (
+        True,
+        False,
+    )

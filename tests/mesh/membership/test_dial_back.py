@@ -11,17 +11,17 @@ import trio
 
 from p2pmods.errors import PeerError, PeerNotReached
 from p2pmods.mesh.limits import MemberLimits
-from p2pmods.mesh.membership.bans import UNKNOWN_FOR, Penalties
+from p2pmods.mesh.membership.bans import UNKNOWN_NODE_BAN_DURATION, PeerBans
 from p2pmods.mesh.membership.dial_back import (
-    MOST_DIALLED,
-    MOST_TRIED,
+    MAX_ADDRESSES_DIALED,
+    MAX_DIRECTORS_TRIED,
     REFUSED,
     IntroductionLimits,
     Introductions,
-    dialable,
+    dialable_endpoints,
 )
-from p2pmods.mesh.messages import LINKED, NOT_HERE, UNREACHED, DialFor, Introduce, Introduced
-from p2pmods.protocol.directory.bans import EXCLUDED_FOR, MOST
+from p2pmods.mesh.messages import LINKED, NOT_CONNECTED, UNREACHABLE, DialFor, Introduce, Introduced
+from p2pmods.protocol.directory.bans import MAX_BANS, SHORT_BAN_DURATION
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import Endpoint, NodeRecord, sign_record
@@ -53,7 +53,7 @@ def record_of(key: Ed25519PrivateKey, *endpoints: Endpoint) -> bytes:
 def introduce_with(links: Links, key: Ed25519PrivateKey, directors: set[str], *endpoints: Endpoint) -> Introductions:
     raw = record_of(key, *endpoints)
     introductions = Introductions(
-        links, Penalties("", links.linked), directors=lambda: frozenset(directors), record=lambda: raw
+        links, PeerBans("", links.linked), directors=lambda: frozenset(directors), record=lambda: raw
     )
     links.introduce = introductions.ask
     return introductions
@@ -76,7 +76,7 @@ async def test_undialable_node_dials_the_requester(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, _, bob = await start_three(w)
         assert await ask(ann, bob) == Echo("hello")
-        assert [(peer.node_id, peer.is_dialler) for peer in bob.statistics().peers if peer.node_id == ANN] == [
+        assert [(peer.node_id, peer.is_dialer) for peer in bob.statistics().peers if peer.node_id == ANN] == [
             (ANN, True)
         ]
 
@@ -104,7 +104,7 @@ async def test_mutually_unreachable_nodes_fail_fast(tmp_path: Path) -> None:
         ann, _, bob = await start_three(w, is_reachable=False)
         unresponsive = await trio.open_tcp_listeners(0, host="127.0.0.1")
         w.places[bob.node_id] = [Endpoint("127.0.0.1", unresponsive[0].socket.getsockname()[1])]
-        with trio.fail_after(ann.limits.handshake - 1), pytest.raises(PeerNotReached):
+        with trio.fail_after(ann.limits.handshake_timeout - 1), pytest.raises(PeerNotReached):
             await ask(ann, bob)
         await unresponsive[0].aclose()
 
@@ -167,7 +167,7 @@ class Case:
         self.links = FakeLinks()
         self.directors = {node_id(key) for key in KEYS}
         self.own = record_of(KEYS[0], HOME)
-        self.blame = Penalties("", self.links.linked)
+        self.blame = PeerBans("", self.links.linked)
         self.introductions = Introductions(
             self.links,
             self.blame,  # type: ignore[arg-type]
@@ -177,7 +177,7 @@ class Case:
 
     def directors_near(self, node: str = BOB) -> tuple[str, ...]:
         """Return the directors that Ann would ask about `node`, and mark them as linked."""
-        found = homes(node.encode(), self.directors - {ANN, node}, MOST_TRIED)
+        found = homes(node.encode(), self.directors - {ANN, node}, MAX_DIRECTORS_TRIED)
         self.links.near |= set(found)
         return found
 
@@ -197,7 +197,7 @@ async def case() -> Case:
 
 async def test_directors_are_asked_in_rendezvous_order(case: Case) -> None:
     first, second, *_ = case.directors_near()
-    case.links.outcomes = {first: NOT_HERE, second: LINKED}
+    case.links.outcomes = {first: NOT_CONNECTED, second: LINKED}
     await case.ask()
     request = Introduce(BOB, case.own)
     assert case.links.asked == [(first, request), (second, request)]
@@ -215,7 +215,7 @@ async def test_at_most_six_directors_are_asked(case: Case) -> None:
     case.directors_near()
     with pytest.raises(PeerError):
         await case.ask()
-    assert len(case.links.asked) == MOST_TRIED
+    assert len(case.links.asked) == MAX_DIRECTORS_TRIED
 
 
 async def test_unlinked_director_is_dialed_by_address(case: Case) -> None:
@@ -228,41 +228,41 @@ async def test_unlinked_director_is_dialed_by_address(case: Case) -> None:
 
 
 async def test_neither_end_is_asked_as_director(case: Case) -> None:
-    assert not {ANN, BOB} & set(case.introductions.directors_near(BOB))
+    assert not {ANN, BOB} & set(case.introductions.directors_for(BOB))
 
 
 async def test_failed_introduction_is_not_repeated_at_once(autojump_clock: MockClock, case: Case) -> None:
     first, *_ = case.directors_near()
-    case.links.outcomes[first] = UNREACHED
+    case.links.outcomes[first] = UNREACHABLE
     with pytest.raises(PeerNotReached):
         await case.ask()
-    assert BOB in case.introductions.unreachable()
+    assert BOB in case.introductions.relay_only_nodes()
     with pytest.raises(PeerError):
         await case.ask()
     assert len(case.links.asked) == 1  # No other director is asked to retry.
-    await trio.sleep(EXCLUDED_FOR + 1)
-    assert BOB not in case.introductions.unreachable()
+    await trio.sleep(SHORT_BAN_DURATION + 1)
+    assert BOB not in case.introductions.relay_only_nodes()
     case.links.outcomes[first] = LINKED
     await case.ask()
 
 
 async def test_network_change_forgets_failed_introductions(case: Case) -> None:
     first, *_ = case.directors_near()
-    case.links.outcomes[first] = UNREACHED
+    case.links.outcomes[first] = UNREACHABLE
     with pytest.raises(PeerNotReached):
         await case.ask()
-    case.blame.pardon_all()
+    case.blame.unban_all()
     case.links.outcomes[first] = LINKED
     await case.ask()
 
 
 async def test_unknown_node_is_soon_retried(autojump_clock: MockClock, case: Case) -> None:
     for node in case.directors_near():
-        case.links.outcomes[node] = NOT_HERE
+        case.links.outcomes[node] = NOT_CONNECTED
     with pytest.raises(PeerError):
         await case.ask()
     count = len(case.links.asked)
-    await trio.sleep(UNKNOWN_FOR + 0.1)
+    await trio.sleep(UNKNOWN_NODE_BAN_DURATION + 0.1)
     with pytest.raises(PeerError):
         await case.ask()
     assert len(case.links.asked) == 2 * count
@@ -270,10 +270,10 @@ async def test_unknown_node_is_soon_retried(autojump_clock: MockClock, case: Cas
 
 async def test_remembered_failures_are_limited(case: Case) -> None:
     case.directors = set()
-    for number in range(MOST + 10):
+    for number in range(MAX_BANS + 10):
         with pytest.raises(PeerError):
             await case.introductions.ask(f"{number:052}")
-    assert len(case.blame.unknown.blamed(now=trio.current_time())) == MOST
+    assert len(case.blame.unknown.banned(now=trio.current_time())) == MAX_BANS
 
 
 # As a director
@@ -289,13 +289,13 @@ async def test_director_forwards_over_an_existing_link(case: Case) -> None:
 @pytest.mark.parametrize("node", [EVE, BOB, ANN])
 async def test_director_makes_no_link_to_forward(case: Case, node: str) -> None:
     case.links.near = {BOB, DAN}
-    assert await case.receive(Introduce(node, record_of(KEYS[1], HOME))) == Introduced(NOT_HERE)
+    assert await case.receive(Introduce(node, record_of(KEYS[1], HOME))) == Introduced(NOT_CONNECTED)
     assert case.links.asked == []
 
 
 async def test_unresponsive_target_is_reported_as_not_connected(case: Case) -> None:
     case.links.near = {EVE}
-    assert await case.receive(Introduce(EVE, record_of(KEYS[1], HOME))) == Introduced(NOT_HERE)
+    assert await case.receive(Introduce(EVE, record_of(KEYS[1], HOME))) == Introduced(NOT_CONNECTED)
 
 
 async def test_record_must_be_the_requesters_own(case: Case) -> None:
@@ -310,19 +310,19 @@ async def test_record_must_be_the_requesters_own(case: Case) -> None:
 async def test_public_address_must_match_the_link(case: Case) -> None:
     case.links.near, case.links.outcomes = {EVE}, {EVE: LINKED}
     third_parties = [Endpoint("198.41.0.4", 443), Endpoint("127.0.0.1", 22), Endpoint("2001:500:200::b", 443)]
-    assert await case.receive(Introduce(EVE, record_of(KEYS[1], *third_parties))) == Introduced(UNREACHED)
+    assert await case.receive(Introduce(EVE, record_of(KEYS[1], *third_parties))) == Introduced(UNREACHABLE)
     assert case.links.asked == []
 
 
 async def test_peer_over_its_rate_limit_is_refused(case: Case) -> None:
-    case.links.near, case.links.outcomes = {EVE}, {EVE: UNREACHED}
+    case.links.near, case.links.outcomes = {EVE}, {EVE: UNREACHABLE}
     record = record_of(KEYS[1], HOME)
     responses = [
-        await case.receive(Introduce(EVE, record)) for _ in range(int(MemberLimits().dials_burst_of_peer) + 3)
+        await case.receive(Introduce(EVE, record)) for _ in range(int(MemberLimits().dials_burst_per_peer) + 3)
     ]
-    assert responses.count(Introduced(UNREACHED)) == MemberLimits().dials_burst_of_peer
+    assert responses.count(Introduced(UNREACHABLE)) == MemberLimits().dials_burst_per_peer
     assert responses[-1] == REFUSED
-    assert len(case.links.asked) == MemberLimits().dials_burst_of_peer
+    assert len(case.links.asked) == MemberLimits().dials_burst_per_peer
 
 
 @pytest.mark.parametrize(
@@ -335,28 +335,28 @@ async def test_peer_over_its_rate_limit_is_refused(case: Case) -> None:
         ([Endpoint("198.41.0.4", 7000), HOME], "10.9.0.5", [HOME]),
         ([Endpoint("127.0.0.1", 7000)], "10.9.0.5", []),
         ([Endpoint("127.0.0.1", 7000)], "127.0.0.1", [Endpoint("127.0.0.1", 7000)]),
-        ([Endpoint("10.9.0.5", port) for port in range(1, 9)], "10.9.0.5", MOST_DIALLED),
+        ([Endpoint("10.9.0.5", port) for port in range(1, 9)], "10.9.0.5", MAX_ADDRESSES_DIALED),
         ([], "10.9.0.5", []),
     ],
 )
 def test_only_private_or_observed_addresses_are_dialable(
     endpoints: list[Endpoint], host: str, wanted: list[Endpoint] | int
 ) -> None:
-    found = dialable(NodeRecord(public_bytes(KEYS[1]), bytes(8), 1, tuple(endpoints), 0), host)
+    found = dialable_endpoints(NodeRecord(public_bytes(KEYS[1]), bytes(8), 1, tuple(endpoints), 0), host)
     assert list(found) == (endpoints[:wanted] if isinstance(wanted, int) else wanted)
 
 
 def test_introductions_have_a_common_rate_limit() -> None:
     limiter = IntroductionLimits(MemberLimits())
-    admitted = sum(limiter.admits(f"peer {number}", now=0.0) for number in range(1000))
+    admitted = sum(limiter.allow(f"peer {number}", now=0.0) for number in range(1000))
     assert admitted == MemberLimits().dials_burst
 
 
 def test_rate_limiter_tracks_a_bounded_number_of_peers() -> None:
     limiter = IntroductionLimits(MemberLimits())
     for number in range(MAX_PEERS + 10):
-        limiter.admits(f"peer {number}", now=0.0)
-    assert len(limiter._each) == MAX_PEERS
+        limiter.allow(f"peer {number}", now=0.0)
+    assert len(limiter._peer_buckets) == MAX_PEERS
 
 
 # As the node that dials back
@@ -367,7 +367,7 @@ async def dial_for(case: Case, *endpoints: Endpoint, peer: str = DAN, host: str 
     return await case.receive(DialFor(record, endpoints), peer=peer, host=host)
 
 
-@pytest.mark.parametrize(("is_reached", "outcome"), [(True, LINKED), (False, UNREACHED)])
+@pytest.mark.parametrize(("is_reached", "outcome"), [(True, LINKED), (False, UNREACHABLE)])
 async def test_node_dials_for_a_director_and_reports(case: Case, *, is_reached: bool, outcome: int) -> None:
     case.links.is_reached = is_reached
     assert await dial_for(case, HOME) == Introduced(outcome)
@@ -397,6 +397,6 @@ async def test_malformed_record_is_not_dialed(case: Case) -> None:
 
 async def test_director_over_its_rate_limit_is_refused(case: Case, mock_clock: MockClock) -> None:
     assert mock_clock.rate == 0  # On a busy machine, real time would refill the rate limiter.
-    responses = [await dial_for(case, HOME) for _ in range(int(MemberLimits().dials_burst_of_peer) + 3)]
+    responses = [await dial_for(case, HOME) for _ in range(int(MemberLimits().dials_burst_per_peer) + 3)]
     assert responses[-1] == REFUSED
-    assert len(case.links.dialled) == MemberLimits().dials_burst_of_peer
+    assert len(case.links.dialled) == MemberLimits().dials_burst_per_peer

@@ -62,7 +62,7 @@ async def test_teammates_see_each_others_names_and_versions(world: World, room: 
     [seen] = await peers_of(bob, lambda found: found and found[0]["name"])
     assert (seen["name"], seen["version"]) == ("Ada's laptop", __version__)
     [seen] = await peers_of(ann, lambda found: found and found[0]["version"])
-    assert seen["name"] == (MachineNames(NOWHERE, None).own or None), "its host name by default"
+    assert seen["name"] == (MachineNames(NOWHERE, None).own_name or None), "its host name by default"
     assert (await ann.status())["name"] == "Ada's laptop"
 
 
@@ -75,7 +75,7 @@ async def test_public_swarm_exchanges_names_only_on_the_local_network(
     ann = await room.start("ann", name="ada")
     assert ann.node.mesh is not None
     ann.node.mesh.policy.is_public = True
-    ann.node.mesh.presence = replace(ann.node.mesh.presence, **changes)
+    ann.node.mesh.local_addresses = replace(ann.node.mesh.local_addresses, **changes)
     bob = await room.start("bob", ann, name="ada" if name is None else "bob")
     [seen] = await peers_of(bob, lambda found: found and found[0]["version"])
     assert seen["name"] == name
@@ -88,7 +88,7 @@ async def test_teammate_keeps_its_name_in_a_swarm_where_it_withholds_it(world: W
     ann = await room.start("ann", name="ada")
     assert ann.node.mesh is not None
     ann.node.mesh.policy.is_public = True
-    ann.node.mesh.presence = replace(ann.node.mesh.presence, subnets=())
+    ann.node.mesh.local_addresses = replace(ann.node.mesh.local_addresses, subnets=())
     bob = await room.start("bob", ann)
     await peers_of(bob, lambda found: found and found[0]["version"])
     await join(ann)
@@ -106,7 +106,7 @@ async def test_unlinked_members_are_listed_and_identified(
     ann = await room.start("ann", name="ada")
     bob, eve = await room.start("bob", ann), await room.start("eve", ann, name="eve")
     mesh, names = bob.node.mesh, bob.node.mesh.context.names
-    await wait_until(lambda: len(mesh.peers.known) == 2)
+    await wait_until(lambda: len(mesh.lookups.other_directors) == 2)
 
     def is_unlinked() -> bool:
         if (link := mesh.links.table.find(eve.node_id)) is not None:
@@ -118,10 +118,10 @@ async def test_unlinked_members_are_listed_and_identified(
         table.pop(eve.node_id, None)
     [swarm] = (await bob.status())["swarms"]
     assert {node["node_id"]: node["address"] for node in swarm["nodes"]} == dict.fromkeys(
-        mesh.peers.known, "127.0.0.1"
+        mesh.lookups.other_directors, "127.0.0.1"
     )
-    nursery.start_soon(mesh._identification.meet_the_rest, 0.01, 0.01)
-    await wait_until(lambda: names.shown([eve.node_id]) == {eve.node_id: "eve"})
+    nursery.start_soon(mesh._identification.identify_unlinked_members, 0.01, 0.01)
+    await wait_until(lambda: names.display_names([eve.node_id]) == {eve.node_id: "eve"})
 
 
 async def test_changed_host_name_is_sent_while_the_node_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -132,29 +132,29 @@ async def test_changed_host_name_is_sent_while_the_node_runs(tmp_path: Path, mon
         Identification(bob, known, lambda _here, _host: True)
         identification = Identification(ann, MachineNames(tmp_path, None), lambda _here, _host: True)
         await ann.dial(w.places[bob.node_id][0], deadline=trio.current_time() + 5)
-        identification.tell(bob.node_id)
+        identification.identify_to(bob.node_id)
         nursery.start_soon(identification.run, 0.01)
         for name in ("old", "new"):
             monkeypatch.setattr(socket, "gethostname", lambda name=name: f"{name}.example.org")
-            await wait_until(lambda name=name: known.shown([ann.node_id]) == {ann.node_id: name})
+            await wait_until(lambda name=name: known.display_names([ann.node_id]) == {ann.node_id: name})
         nursery.cancel_scope.cancel()
 
 
 def test_ambiguous_name_is_shown_with_the_node_id() -> None:
     everybody = (ANN, BOB, EVE)
-    assert told(ann="ada", bob="bob", eve="").shown(everybody) == {ANN: "ada", BOB: "bob"}
-    assert told(ann="ada", bob="Ada").shown(everybody) == {ANN: f"ada ({ANN[:8]})", BOB: f"Ada ({BOB[:8]})"}
-    assert told(ann="ada", bob="Ada").shown([ANN]) == {ANN: "ada"}
+    assert told(ann="ada", bob="bob", eve="").display_names(everybody) == {ANN: "ada", BOB: "bob"}
+    assert told(ann="ada", bob="Ada").display_names(everybody) == {ANN: f"ada ({ANN[:8]})", BOB: f"Ada ({BOB[:8]})"}
+    assert told(ann="ada", bob="Ada").display_names([ANN]) == {ANN: "ada"}
     for name in ("laptop", "outside", "This machine", "localhost", BOB[:8]):
-        assert told(ann=name).shown(everybody) == {ANN: f"{name} ({ANN[:8]})"}
+        assert told(ann=name).display_names(everybody) == {ANN: f"{name} ({ANN[:8]})"}
 
 
 def test_empty_name_clears_the_known_name_but_a_withheld_one_does_not() -> None:
     known = told(ann="ada")
     known.learn(ANN, Identify("1.1", None))
-    assert (known.shown([ANN]), known.version(ANN)) == ({ANN: "ada"}, "1.1")
+    assert (known.display_names([ANN]), known.version(ANN)) == ({ANN: "ada"}, "1.1")
     known.learn(ANN, Identify("1.1", ""))
-    assert known.shown([ANN]) == {}
+    assert known.display_names([ANN]) == {}
 
 
 @pytest.mark.parametrize("name", HOSTILE)

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.mesh.membership.own_record import MAX_SEEDS, OwnRecord
+from p2pmods.mesh.membership.own_record import MAX_SEEDS, NodeRecords
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.providers import AddressBook
 from p2pmods.protocol.identity.key import node_id, public_bytes
@@ -28,35 +28,35 @@ def record(
 
 
 @pytest.fixture
-async def own_record() -> OwnRecord:
-    membership = Membership(key(1), bytes(32), Random(1), now=0, hearsay_only=False)
+async def own_record() -> NodeRecords:
+    membership = Membership(key(1), bytes(32), Random(1), now=0, distrust_accusations=False)
     roles = Roles(node_id(key(1)), 4000, membership, Random(1), frozenset, lambda _record: None)
-    roles.moved((), 0, now=0)
-    return OwnRecord(roles, AddressBook(DirectoryLimits()))
+    roles.network_changed((), 0, now=0)
+    return NodeRecords(roles, AddressBook(DirectoryLimits()))
 
 
-def ports(own_record: OwnRecord, number: int) -> list[int]:
+def ports(own_record: NodeRecords, number: int) -> list[int]:
     return [endpoint.port for endpoint in own_record.addresses(node_id(key(number)))]
 
 
-async def test_older_record_does_not_replace_a_newer_one(own_record: OwnRecord) -> None:
-    own_record.know(record(2, incarnation=5, port=5005))
-    own_record.know(record(2, incarnation=4, port=4004))
+async def test_older_record_does_not_replace_a_newer_one(own_record: NodeRecords) -> None:
+    own_record.learn(record(2, incarnation=5, port=5005))
+    own_record.learn(record(2, incarnation=4, port=4004))
     assert ports(own_record, 2) == [5005]
-    own_record.know(record(2, incarnation=6, port=6006))
+    own_record.learn(record(2, incarnation=6, port=6006))
     assert ports(own_record, 2) == [6006]
 
 
-async def test_newest_seeds_are_kept(own_record: OwnRecord) -> None:
+async def test_newest_seeds_are_kept(own_record: NodeRecords) -> None:
     for number in range(2, 2 + 2 * MAX_SEEDS):
-        own_record.know(record(number, flags=SEED))
+        own_record.learn(record(number, flags=SEED))
     assert node_id(key(1 + 2 * MAX_SEEDS)) in own_record.seeds
     assert len(own_record.seeds) == MAX_SEEDS
-    own_record.know(record(1 + 2 * MAX_SEEDS, incarnation=2))
+    own_record.learn(record(1 + 2 * MAX_SEEDS, incarnation=2))
     assert node_id(key(1 + 2 * MAX_SEEDS)) not in own_record.seeds
 
 
-async def test_restarted_node_replaces_its_record_despite_a_lower_incarnation(own_record: OwnRecord) -> None:
-    own_record.know(record(2, incarnation=5, port=5005))
-    own_record.know(record(2, incarnation=1, port=4004, session=b"87654321"))
+async def test_restarted_node_replaces_its_record_despite_a_lower_incarnation(own_record: NodeRecords) -> None:
+    own_record.learn(record(2, incarnation=5, port=5005))
+    own_record.learn(record(2, incarnation=1, port=4004, session=b"87654321"))
     assert ports(own_record, 2) == [4004]

@@ -27,16 +27,23 @@ from p2pmods.protocol.identity.records import (
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.seats import Seats
 from p2pmods.protocol.roles.machine import (
-    ASKING,
-    FIRST_REFRESH,
+    FIRST_POLL_INTERVAL,
+    LIST_TTL,
     LONG_UP_AFTER,
-    MOST_CONTACTS,
-    NAMED_FOR,
-    ON_TRIAL,
-    REFRESH,
+    MAX_CONCURRENT_ASKS,
+    MAX_CONTACTS,
+    MAX_POLL_INTERVAL,
+    PROBATION_DURATION,
     Roles,
 )
-from p2pmods.protocol.roles.messages import DialBack, DialledBack, Directors, ListDirectors, Listed, WhoDirects
+from p2pmods.protocol.roles.messages import (
+    DialBack,
+    DialBackReply,
+    Directors,
+    ListDirectors,
+    ListDirectorsReply,
+    WhoDirects,
+)
 from p2pmods.protocol.wire.events import Code
 from simulations.virtual.directory_cluster import member
 from tests.mesh.fakes import FakeCall
@@ -88,7 +95,7 @@ class FakeLinks:
             raise PeerError(node, "does not answer")
         if isinstance(response, trio.Event):
             await response.wait()
-            response = DialledBack(None)
+            response = DialBackReply(None)
         return response
 
 
@@ -98,24 +105,26 @@ class Case:
     def __init__(self) -> None:
         self.links = FakeLinks()
         self.learned: list[SignedRecord] = []
-        self.membership = Membership(KEYS[0], bytes(32), Random(1), now=trio.current_time(), hearsay_only=False)
+        self.membership = Membership(
+            KEYS[0], bytes(32), Random(1), now=trio.current_time(), distrust_accusations=False
+        )
         self.listen(7000)
 
     def listen(self, port: int) -> None:
         self.machine = Roles(ANN, port, self.membership, Random(1), self.links.linked, self.learned.append)
-        self.machine.moved((Endpoint("10.9.0.1", 7000),), 0, now=trio.current_time())
+        self.machine.network_changed((Endpoint("10.9.0.1", 7000),), 0, now=trio.current_time())
         self.roles = RoleDriver(self.machine, self.links, lambda: None)
 
     def link(self, *nodes: str) -> None:
         for node in nodes:
             self.links.hosts[node] = "10.9.0.2"
             self.machine.met(node, now=trio.current_time())
-        self.roles.settle()
+        self.roles.wake()
 
     async def direct(self, *records: SignedRecord) -> None:
         """Make Ann a director alongside the nodes with these records."""
         self.links.answers[BOB, WhoDirects] = Directors(tuple(record.raw for record in records))
-        self.links.answers[BOB, DialBack] = DialledBack(Endpoint("10.9.0.1", 7000))
+        self.links.answers[BOB, DialBack] = DialBackReply(Endpoint("10.9.0.1", 7000))
         self.link(BOB)
         await run(self)
         assert self.machine.is_director
@@ -135,13 +144,13 @@ async def case() -> Case:
 async def test_dial_back_goes_to_the_observed_address(case: Case, host: str) -> None:
     """The dial-back opens a new connection, and one of two links between the same nodes is always closed."""
     endpoint = Endpoint(host, 7001)
-    assert await case.ask(DialBack(7001), host=host) == DialledBack(endpoint)
+    assert await case.ask(DialBack(7001), host=host) == DialBackReply(endpoint)
     assert case.links.dialled == [(endpoint, BOB)]  # The node at that address must be Bob.
 
 
 @pytest.mark.parametrize(("host", "port"), [("10.9.0.2", 1), ("fe80::2", 7001), ("nonsense", 7001)])
 async def test_failed_dial_back_is_reported(case: Case, host: str, port: int) -> None:
-    assert await case.ask(DialBack(port), host=host) == DialledBack(None)
+    assert await case.ask(DialBack(port), host=host) == DialBackReply(None)
 
 
 async def test_own_record_is_first_in_the_list_for_older_nodes(autojump_clock: MockClock, case: Case) -> None:
@@ -181,13 +190,13 @@ async def test_successful_dial_back_makes_a_director(autojump_clock: MockClock, 
     endpoint = Endpoint("10.9.0.1", 7000)
     answer_all(case, BOB, EVE)
     for node in (BOB, EVE):
-        case.links.answers[node, DialBack] = DialledBack(endpoint)
+        case.links.answers[node, DialBack] = DialBackReply(endpoint)
     await run(case)
     assert case.machine.is_director
     assert [message for _, message in case.links.asked if isinstance(message, DialBack)] == [DialBack(7000)]
 
 
-@pytest.mark.parametrize("answer", [DialledBack(None), DialledBack(Endpoint("10.9.0.66", 80)), Directors(())])
+@pytest.mark.parametrize("answer", [DialBackReply(None), DialBackReply(Endpoint("10.9.0.66", 80)), Directors(())])
 async def test_other_responses_do_not_make_a_director(autojump_clock: MockClock, case: Case, answer: object) -> None:
     case.link(BOB)
     answer_all(case, BOB)
@@ -215,7 +224,7 @@ async def test_only_signed_director_records_are_learned(autojump_clock: MockCloc
 
 async def test_wrong_response_type_is_ignored(autojump_clock: MockClock, case: Case) -> None:
     case.link(BOB)
-    case.links.answers[BOB, WhoDirects] = DialledBack(None)
+    case.links.answers[BOB, WhoDirects] = DialBackReply(None)
     await run(case)
     assert case.learned == []
 
@@ -226,7 +235,7 @@ def rounds(case: Case) -> int:
 
 def answer_all(case: Case, *nodes: str) -> None:
     for node in nodes:
-        case.links.answers[node, ListDirectors] = Listed(b"", ())
+        case.links.answers[node, ListDirectors] = ListDirectorsReply(b"", ())
 
 
 async def test_leaf_refreshes_from_three_nodes_less_and_less_often(autojump_clock: MockClock, case: Case) -> None:
@@ -237,11 +246,11 @@ async def test_leaf_refreshes_from_three_nodes_less_and_less_often(autojump_cloc
         nursery.start_soon(case.roles.run)
         await wait_all_tasks_blocked()
         assert rounds(case) == 6  # Each node might know different directors.
-        await trio.sleep(FIRST_REFRESH + 0.2)
+        await trio.sleep(FIRST_POLL_INTERVAL + 0.2)
         assert rounds(case) == 9
         await trio.sleep(60)
         count_before = rounds(case)
-        await trio.sleep(10 * REFRESH)
+        await trio.sleep(10 * MAX_POLL_INTERVAL)
         assert 3 * 9 <= rounds(case) - count_before <= 3 * 11
         nursery.cancel_scope.cancel()
 
@@ -253,8 +262,8 @@ async def test_failed_dial_back_is_retried_in_a_second(autojump_clock: MockClock
         nursery.start_soon(case.roles.run)
         await wait_all_tasks_blocked()
         endpoint = Endpoint("10.9.0.1", 7000)
-        case.links.answers[BOB, DialBack] = DialledBack(endpoint)
-        await trio.sleep(FIRST_REFRESH + 0.2)
+        case.links.answers[BOB, DialBack] = DialBackReply(endpoint)
+        await trio.sleep(FIRST_POLL_INTERVAL + 0.2)
         assert case.machine.is_director
         nursery.cancel_scope.cancel()
 
@@ -266,8 +275,8 @@ async def test_slow_dial_back_does_not_delay_the_list(autojump_clock: MockClock,
     async with trio.open_nursery() as nursery:
         nursery.start_soon(case.roles.run)
         await wait_all_tasks_blocked()
-        assert set(case.machine.held) == {BOB, EVE}
-        await trio.sleep(FIRST_REFRESH + 0.2)
+        assert set(case.machine.required_links) == {BOB, EVE}
+        await trio.sleep(FIRST_POLL_INTERVAL + 0.2)
         assert rounds(case) == 4
         assert sum(isinstance(message, DialBack) for _, message in case.links.asked) == 1
         lost.set()
@@ -284,15 +293,15 @@ async def test_leaf_pins_links_by_rendezvous(autojump_clock: MockClock, case: Ca
         case.links.answers[node, WhoDirects] = Directors(tuple(record.raw for record in records.values()))
     case.link(preferred[3])
     await run(case)
-    assert set(case.machine.held) == set(preferred[1:])
+    assert set(case.machine.required_links) == set(preferred[1:])
 
 
 async def test_director_pins_no_links_and_becomes_a_leaf_after_a_network_change(
     autojump_clock: MockClock, case: Case
 ) -> None:
     await case.direct(record_of(KEYS[1]))
-    assert set(case.machine.held) == set()
-    case.machine.moved((), 0, now=trio.current_time())
+    assert set(case.machine.required_links) == set()
+    case.machine.network_changed((), 0, now=trio.current_time())
     assert not case.machine.is_director
     assert case.machine.view.directors == set()
 
@@ -309,23 +318,23 @@ async def test_candidate_opens_no_link_for_a_list_until_its_dial_back_fails(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(case.roles.run)
         await wait_all_tasks_blocked()
-        assert case.machine.held == preferred[3:]
+        assert case.machine.required_links == preferred[3:]
         failing.set()
         await wait_all_tasks_blocked()
-        assert case.machine.held == preferred[:3]
+        assert case.machine.required_links == preferred[:3]
         nursery.cancel_scope.cancel()
 
 
 async def test_many_new_peers_are_all_queried_with_limited_concurrency(case: Case) -> None:
-    peers = {node_id(Ed25519PrivateKey.generate()) for _ in range(3 * ASKING)}
+    peers = {node_id(Ed25519PrivateKey.generate()) for _ in range(3 * MAX_CONCURRENT_ASKS)}
     case.link(*peers)
     asked: set[str] = set()
     asks = case.machine.asks()
-    assert len(asks) == ASKING
+    assert len(asks) == MAX_CONCURRENT_ASKS
     while asks:
         for ask in asks:
             asked.add(ask.node)
-            case.machine.answered(ask.ask, None, now=trio.current_time())
+            case.machine.answered(ask.ask_id, None, now=trio.current_time())
         asks = case.machine.asks()
     assert asked == peers
 
@@ -336,7 +345,7 @@ async def test_leaf_forgets_directors_that_no_peer_lists(autojump_clock: MockClo
     await run(case)
     assert case.machine.view.directors == {BOB}  # Ann's own old record does not count.
     case.links.answers.clear()
-    with trio.move_on_after(NAMED_FOR + 1):
+    with trio.move_on_after(LIST_TTL + 1):
         await case.roles.run()
     assert case.machine.view.directors == set()
 
@@ -355,13 +364,13 @@ async def test_long_uptime_flag_is_set_after_an_hour_on_one_network(autojump_clo
     with trio.move_on_after(LONG_UP_AFTER + 1):
         await case.roles.run()
     assert case.machine.record.record.flags & LONG_UP
-    case.machine.moved((), 0, now=trio.current_time())
+    case.machine.network_changed((), 0, now=trio.current_time())
     assert not case.machine.record.record.flags & LONG_UP
 
 
-@pytest.mark.parametrize(("after", "stays"), [(0, False), (ON_TRIAL, True)])
+@pytest.mark.parametrize(("after", "stays"), [(0, False), (PROBATION_DURATION, True)])
 async def test_only_a_new_director_steps_down_when_all_seats_are_taken(autojump_clock, case: Case, after, stays):
-    case.membership.seats = Seats(enough=2)
+    case.membership.seats = Seats(target=2)
     case.listen(7000)
     await case.direct(record_of(KEYS[1]))
     await trio.sleep(after)
@@ -376,7 +385,7 @@ async def test_leaf_can_lose_its_director_after_meeting_very_many_nodes(autojump
     answer_all(case, BOB)
     case.link(BOB)
     await run(case)
-    case.link(*(member(number).id for number in range(2 * MOST_CONTACTS)))
+    case.link(*(member(number).id for number in range(2 * MAX_CONTACTS)))
     case.machine.lost(BOB, now=trio.current_time())
     await run(case)
-    assert set(case.machine.held) <= {BOB}
+    assert set(case.machine.required_links) <= {BOB}

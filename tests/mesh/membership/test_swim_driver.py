@@ -113,7 +113,7 @@ class Case:
         """Make the machine return `action`, and return the calls that the driver makes as a result."""
         self.machine.heard.clear()
         self.machine.wanted = [action]
-        self.members.settle()
+        self.members.wake()
         await wait_all_tasks_blocked()
         return self.machine.heard
 
@@ -154,7 +154,7 @@ async def test_notice_is_sent_over_a_link(case: Case) -> None:
 
 async def test_events_are_reported(case: Case) -> None:
     case.machine.happened = [Died("bob")]
-    case.members.settle()
+    case.members.wake()
     assert case.events == [Died("bob")]
 
 
@@ -219,7 +219,7 @@ async def test_datagrams_are_received_and_sent(pair: tuple[socket.socket, socket
         assert len(case.machine.heard[1][1]) == MAX_DATAGRAM + 1  # enough to detect that it is too long
         unreachable = Datagram(b"lost", ("255.255.255.255", 9))
         case.machine.datagrams = [unreachable, Datagram(b"other family", ("::1", 9)), Datagram(b"bye", (host, port))]
-        case.members.settle()
+        case.members.wake()
         assert await trio.to_thread.run_sync(other.recv, 100) == b"bye"
         nursery.cancel_scope.cancel()
 
@@ -236,7 +236,7 @@ async def test_leaving_is_announced(pair: tuple[socket.socket, socket.socket]) -
     assert await trio.to_thread.run_sync(other.recv, 100) == b"farewell"
     assert mine.fileno() == -1
     case.machine.wanted = [TellByLink("bob", MISSING)]
-    case.members.settle()  # This does nothing after the driver has stopped.
+    case.members.wake()  # This does nothing after the driver has stopped.
 
 
 def test_messages_of_this_test_are_valid() -> None:

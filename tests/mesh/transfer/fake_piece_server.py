@@ -9,7 +9,16 @@ import trio
 
 from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.transfer.bitfield import first_bits, pack
-from p2pmods.protocol.transfer.messages import PIECE, Follow, Followed, GetPieces, Have, Pieces, count_of, pack_news
+from p2pmods.protocol.transfer.messages import (
+    PIECE_SIZE,
+    Follow,
+    FollowAck,
+    GetPieces,
+    Have,
+    Pieces,
+    pack_announcement,
+    piece_count,
+)
 from p2pmods.protocol.transfer.piece_list import PieceList
 
 if TYPE_CHECKING:
@@ -39,7 +48,7 @@ class FakePieceServer:
 
     def following(self, key: Ed25519PrivateKey) -> Handler:
         async def follow(call: PeerRequest) -> None:
-            await call.reply_stream(Followed())
+            await call.reply_stream(FollowAck())
             await call.send(self.news(call.message.name, key))
             await trio.sleep_forever()
 
@@ -47,8 +56,8 @@ class FakePieceServer:
 
     def list(self, name: ObjectName, key: Ed25519PrivateKey) -> PieceList:
         piece_list = PieceList(name, public_bytes(key))
-        for at in range(0, len(self.listed), PIECE):
-            piece_list.append(hashlib.sha256(self.listed[at : at + PIECE]).digest())
+        for at in range(0, len(self.listed), PIECE_SIZE):
+            piece_list.append(hashlib.sha256(self.listed[at : at + PIECE_SIZE]).digest())
         piece_list.finish(len(self.listed))
         return piece_list
 
@@ -56,13 +65,13 @@ class FakePieceServer:
         """Return the announcements of the complete piece list and of having every piece."""
         part = self.list(name, key).part(0, key)
         assert part is not None
-        count = count_of(len(self.listed))
-        return pack_news(part) + pack_news(Have(pack(first_bits(count), count)))
+        count = piece_count(len(self.listed))
+        return pack_announcement(part) + pack_announcement(Have(pack(first_bits(count), count)))
 
     async def get(self, call: PeerRequest) -> None:
         wanted: GetPieces = call.message
         await call.reply_stream(Pieces())
         for piece in range(wanted.first, wanted.first + wanted.count):
             self.asked.append(piece)
-            await call.send(self.bodies.get(piece, self.data[piece * PIECE : (piece + 1) * PIECE]))
+            await call.send(self.bodies.get(piece, self.data[piece * PIECE_SIZE : (piece + 1) * PIECE_SIZE]))
         await call.end()

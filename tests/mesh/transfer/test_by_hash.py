@@ -12,11 +12,11 @@ from p2pmods.gomod.h1 import h1_digest, hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.messages import FindFor
-from p2pmods.protocol.directory.slow_peer import PatienceLimits
-from p2pmods.protocol.transfer.limits import ReceivingLimits
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
+from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import (
-    MAX_NAMED,
     MAX_PATH,
+    MAX_QUERIED_FILES,
     MAX_VERSION,
     MOD,
     NOT_HELD,
@@ -323,7 +323,7 @@ async def test_unverified_file_is_not_served_in_the_public_swarm(scene: Scene) -
         await scene.eve.ask(scene.ann, by_hash(scene, module))
 
 
-@pytest.mark.limits(mesh=MeshLimits(patience=PatienceLimits(still=0.3)))
+@pytest.mark.limits(mesh=MeshLimits(slow_peer=SlowPeerLimits(max_stall=0.3)))
 async def test_neighbor_that_trickles_is_abandoned(scene: Scene) -> None:
     async def drip(call: PeerRequest) -> None:
         await call.reply_stream(FileHead(None, None))
@@ -338,7 +338,7 @@ async def test_neighbor_that_trickles_is_abandoned(scene: Scene) -> None:
         await scene.mesh.by_hash.fetch(wanted.key, wanted.h1, BytesSink())
 
 
-@pytest.mark.limits(mesh=MeshLimits(receiving=ReceivingLimits(finding=0.1)))
+@pytest.mark.limits(mesh=MeshLimits(download=DownloadLimits(by_hash_timeout=0.1)))
 async def test_unresponsive_neighbor_is_waited_for_only_once(scene: Scene) -> None:
     scene.world.publish(recorded=False)
     for request in (GetByHash, FindFor):
@@ -376,6 +376,6 @@ async def test_malformed_response_yields_no_provider(scene: Scene, answer: objec
 
 def test_largest_query_fits_and_a_larger_one_is_rejected() -> None:
     longest = GetByHash("a" * MAX_PATH, "v" * MAX_VERSION, ZIP, bytes(32))
-    encode(WhichByHash((longest,) * MAX_NAMED))
+    encode(WhichByHash((longest,) * MAX_QUERIED_FILES))
     with pytest.raises(ValueError, match="files"):
-        WhichByHash((longest,) * (MAX_NAMED + 1))
+        WhichByHash((longest,) * (MAX_QUERIED_FILES + 1))

@@ -9,8 +9,8 @@ import trio
 
 from p2pmods.errors import MalformedData
 from p2pmods.mesh.transfer.piece_client import follow
-from p2pmods.protocol.transfer.limits import ReceivingLimits
-from p2pmods.protocol.transfer.messages import Follow, Followed, Have, ObjectName, pack_news
+from p2pmods.protocol.transfer.limits import DownloadLimits
+from p2pmods.protocol.transfer.messages import Follow, FollowAck, Have, ObjectName, pack_announcement
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
@@ -46,8 +46,8 @@ class FakeAnswer:
         return self
 
 
-def saying(count: int, message: object = Followed()) -> tuple[FakeAnswer, Links]:
-    response = FakeAnswer(message, count * pack_news(Have(b"\x01")))
+def saying(count: int, message: object = FollowAck()) -> tuple[FakeAnswer, Links]:
+    response = FakeAnswer(message, count * pack_announcement(Have(b"\x01")))
     return response, cast("Links", response)
 
 
@@ -65,7 +65,7 @@ async def test_flood_of_updates_does_not_block_other_tasks() -> None:
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(do_something_else)
-        await follow(links, "eve", WANTED, announcements.append, ReceivingLimits())
+        await follow(links, "eve", WANTED, announcements.append, DownloadLimits())
     assert len(announcements) == 1_000
     assert longest_run < 10
 
@@ -77,7 +77,7 @@ async def test_malformed_update_ends_following() -> None:
         raise MalformedData("news", "nonsense")
 
     with pytest.raises(MalformedData):
-        await follow(links, "eve", WANTED, reject, ReceivingLimits())
+        await follow(links, "eve", WANTED, reject, DownloadLimits())
     assert response.is_discarded
 
 
@@ -85,7 +85,7 @@ async def test_wrong_response_type_ends_following() -> None:
     response, links = saying(1, Have(b""))
     announcements: list[object] = []
     with pytest.raises(MalformedData):
-        await follow(links, "eve", WANTED, announcements.append, ReceivingLimits())
+        await follow(links, "eve", WANTED, announcements.append, DownloadLimits())
     assert response.is_discarded
     assert announcements == []
 
@@ -93,6 +93,6 @@ async def test_wrong_response_type_ends_following() -> None:
 async def test_canceled_follow_discards_the_rest() -> None:
     response, links = saying(1_000)
     with trio.CancelScope() as scope:
-        await follow(links, "eve", WANTED, lambda _news: scope.cancel(), ReceivingLimits())
+        await follow(links, "eve", WANTED, lambda _news: scope.cancel(), DownloadLimits())
     assert scope.cancelled_caught
     assert response.is_discarded

@@ -11,14 +11,14 @@ import trio
 from p2pmods.errors import PeerError
 from p2pmods.mesh.transfer.piece_client import get_pieces
 from p2pmods.protocol.identity.key import node_id
-from p2pmods.protocol.transfer.limits import ReceivingLimits
-from p2pmods.protocol.transfer.messages import PIECE, Followed, GetPieces, ObjectName, Pieces
+from p2pmods.protocol.transfer.limits import DownloadLimits
+from p2pmods.protocol.transfer.messages import PIECE_SIZE, FollowAck, GetPieces, ObjectName, Pieces
 from p2pmods.protocol.transfer.piece_picker import PieceRequest
 from tests.mesh.world import KEYS
 
 GIVER = node_id(KEYS[1])
 NAME = ObjectName("example.org/acme/widget", "v1.0.0", bytes(32), None)
-ONE, TWO, THREE = (bytes([number]) * PIECE for number in (1, 2, 3))
+ONE, TWO, THREE = (bytes([number]) * PIECE_SIZE for number in (1, 2, 3))
 
 
 @dataclass
@@ -53,14 +53,19 @@ async def get(links: Links, first: int = 4, count: int = 2, length: int | None =
     pieces: dict[int, bytes] = {}
     untyped_links: Any = links
     await get_pieces(
-        untyped_links, NAME, PieceRequest(GIVER, first, count), length, pieces.__setitem__, ReceivingLimits(request=7)
+        untyped_links,
+        NAME,
+        PieceRequest(GIVER, first, count),
+        length,
+        pieces.__setitem__,
+        DownloadLimits(request_timeout=7),
     )
     return pieces
 
 
 async def test_body_is_split_at_piece_boundaries() -> None:
     body = ONE + TWO
-    for size in (PIECE - 1, PIECE, PIECE + 1, 2 * PIECE):
+    for size in (PIECE_SIZE - 1, PIECE_SIZE, PIECE_SIZE + 1, 2 * PIECE_SIZE):
         links = Links([body[at : at + size] for at in range(0, len(body), size)])
         assert await get(links) == {4: ONE, 5: TWO}
         assert links.discarded == 1
@@ -76,7 +81,7 @@ async def test_request_has_a_deadline() -> None:
 
 
 async def test_last_piece_may_be_shorter() -> None:
-    assert await get(Links([ONE, b"end"]), length=5 * PIECE + 3) == {4: ONE, 5: b"end"}
+    assert await get(Links([ONE, b"end"]), length=5 * PIECE_SIZE + 3) == {4: ONE, 5: b"end"}
 
 
 @pytest.mark.parametrize(
@@ -84,11 +89,11 @@ async def test_last_piece_may_be_shorter() -> None:
     [
         ([ONE, TWO, b"x"], None),
         ([ONE, TWO + THREE], None),
-        ([ONE, b"endx"], 5 * PIECE + 3),
+        ([ONE, b"endx"], 5 * PIECE_SIZE + 3),
         ([ONE, TWO[:-1]], None),
         ([ONE], None),
         ([], None),
-        ([ONE, b"en"], 5 * PIECE + 3),
+        ([ONE, b"en"], 5 * PIECE_SIZE + 3),
     ],
 )
 async def test_wrong_body_length_is_an_error(slices: list[bytes], length: int | None) -> None:
@@ -99,7 +104,7 @@ async def test_wrong_body_length_is_an_error(slices: list[bytes], length: int | 
 
 
 async def test_wrong_response_type_is_an_error() -> None:
-    links = Links([ONE, TWO], message=Followed())
+    links = Links([ONE, TWO], message=FollowAck())
     with pytest.raises(PeerError):
         await get(links)
     assert links.discarded == 1

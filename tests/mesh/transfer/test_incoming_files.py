@@ -11,10 +11,10 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.spool import IN_MEMORY, Spool
-from p2pmods.mesh.transfer.incoming_files import WINDOW, FetchStopped, IncomingFile, IncomingFiles
-from p2pmods.mesh.upload_policy import UploadRate
-from p2pmods.protocol.directory.messages import LARGE
+from p2pmods.ingest.spool import MAX_IN_MEMORY, Spool
+from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, FetchStopped, IncomingFile, IncomingFiles
+from p2pmods.mesh.upload_policy import UploadRateLimiter
+from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
 from p2pmods.store.files.temp import TempFile
 from tests.mesh.fakes import open_gate
 from tests.world import WIDGET
@@ -48,7 +48,7 @@ class Reading:
         try:
             with incoming.reader(offset) as reader:
                 async for piece in reader:
-                    assert 0 < len(piece) <= WINDOW
+                    assert 0 < len(piece) <= CHUNK_SIZE
                     self.data += piece
                 self.end = "complete"
         except FetchStopped as error:
@@ -80,7 +80,7 @@ async def test_readers_can_start_at_any_offset(receiver: Spool) -> None:
 
 async def test_readers_continue_when_memory_moves_to_a_file(receiver: Spool) -> None:
     incoming = incoming_file(receiver)
-    pieces = [os.urandom(IN_MEMORY // 2) for _ in range(7)]
+    pieces = [os.urandom(MAX_IN_MEMORY // 2) for _ in range(7)]
     async with trio.open_nursery() as nursery:
         slow = incoming.reader(0)
         first = Reading(nursery, incoming)
@@ -89,17 +89,17 @@ async def test_readers_continue_when_memory_moves_to_a_file(receiver: Spool) -> 
         for piece in pieces[1:]:
             incoming.write(piece)
             await wait_all_tasks_blocked()
-        last = Reading(nursery, incoming, IN_MEMORY)
+        last = Reading(nursery, incoming, MAX_IN_MEMORY)
         incoming.finish()
     with slow:
         rest = b"".join([piece async for piece in slow])
     assert beginning + rest == first.data == b"".join(pieces)
-    assert last.data == b"".join(pieces)[IN_MEMORY:]
+    assert last.data == b"".join(pieces)[MAX_IN_MEMORY:]
 
 
 async def test_reader_survives_moving_the_file(receiver: Spool) -> None:
     incoming = incoming_file(receiver)
-    data = os.urandom(IN_MEMORY * 3)
+    data = os.urandom(MAX_IN_MEMORY * 3)
     incoming.write(data)
     incoming.finish()
     with incoming.reader(0) as reader:
@@ -114,7 +114,7 @@ async def test_reader_without_bytes_survives_a_restart(receiver: Spool) -> None:
         reading = Reading(nursery, incoming)
         await wait_all_tasks_blocked()
         incoming.restart()
-        incoming.comes_from([SERVER])
+        incoming.on_servers([SERVER])
         incoming.write(b"new")
         incoming.finish()
     assert (reading.data, reading.end) == (b"new", "complete")
@@ -124,7 +124,7 @@ async def test_record_does_not_end_a_rate_limit_pause(receiver: Spool) -> None:
     reports: list[float] = []
     gate = open_gate()
     incoming = IncomingFile(receiver, gate, lambda _size, _shown, limited: reports.append(limited))
-    incoming.limited()
+    incoming.on_rate_limited()
     gate.comes_from_peer()
     incoming.write(b"PK")
     assert reports == [math.inf, math.inf, 0]
@@ -134,13 +134,13 @@ async def test_unnamed_source_does_not_inherit_trust(receiver: Spool) -> None:
     """An example is a directory or version control, used after a proxy on the internet failed."""
     incoming = incoming_file(receiver)
     incoming.write(b"public")
-    assert incoming.shown == 6
+    assert incoming.visible_size == 6
     incoming.restart()
     incoming.write(b"secret")
     async with trio.open_nursery() as nursery:
         reading = Reading(nursery, incoming)
         await wait_all_tasks_blocked()
-        assert (incoming.shown, reading.data) == (0, b"")
+        assert (incoming.visible_size, reading.data) == (0, b"")
         incoming.stop("download failed")
 
 
@@ -151,7 +151,7 @@ async def test_reader_with_bytes_fails_after_a_restart(receiver: Spool) -> None:
         incoming.write(b"old")
         await wait_all_tasks_blocked()
         incoming.restart()
-        incoming.comes_from([SERVER])
+        incoming.on_servers([SERVER])
         assert incoming.size == 0
         incoming.write(b"newer")
         incoming.finish()
@@ -169,7 +169,7 @@ async def test_restart_during_a_read_is_detected(
 
     async def restart() -> None:
         incoming.restart()
-        incoming.comes_from([SERVER])
+        incoming.on_servers([SERVER])
         incoming.write(again)
 
     with incoming.reader(0) as reader:
@@ -202,7 +202,7 @@ async def test_stop_after_finish_does_nothing(receiver: Spool) -> None:
 
 async def test_truncated_file_is_detected(receiver: Spool, tmp_path: Path) -> None:
     incoming = incoming_file(receiver)
-    incoming.write(bytes(IN_MEMORY + 1))
+    incoming.write(bytes(MAX_IN_MEMORY + 1))
     (path,) = tmp_path.iterdir()
     os.truncate(path, 0)
     with incoming.reader(0) as reader, pytest.raises(FetchStopped, match="truncated"):
@@ -239,30 +239,32 @@ async def test_early_request_waits_for_the_file(receiver: Spool, autojump_clock:
 
 
 async def test_upload_cap_allows_a_burst_of_one_second(autojump_clock: MockClock) -> None:
-    rate_cap = UploadRate(1000.0)
+    rate_cap = UploadRateLimiter(1000.0)
     start = trio.current_time()
-    await rate_cap.take(1000)
+    await rate_cap.acquire(1000)
     assert trio.current_time() == start
-    await rate_cap.take(500)
+    await rate_cap.acquire(500)
     assert trio.current_time() - start == pytest.approx(0.5)
     await trio.sleep(60)
     start = trio.current_time()
-    await rate_cap.take(1000)  # An idle period earns at most one second of burst.
+    await rate_cap.acquire(1000)  # An idle period earns at most one second of burst.
     assert trio.current_time() == start
-    await rate_cap.take(2000)
+    await rate_cap.acquire(2000)
     assert trio.current_time() - start == pytest.approx(2.0)
 
 
 async def test_without_upload_cap_nothing_waits(autojump_clock: MockClock) -> None:
     start = trio.current_time()
-    await UploadRate(None).take(1 << 40)
+    await UploadRateLimiter(None).acquire(1 << 40)
     assert trio.current_time() == start
 
 
-@pytest.mark.parametrize(("length", "is_large"), [(LARGE, True), (LARGE - 1, False), (None, False)])
+@pytest.mark.parametrize(
+    ("length", "is_large"), [(PIECE_THRESHOLD, True), (PIECE_THRESHOLD - 1, False), (None, False)]
+)
 async def test_size_is_known_from_the_response_head(receiver: Spool, length: int | None, is_large: bool) -> None:
     incoming = incoming_file(receiver)
-    incoming.expects(length)
+    incoming.on_response(length)
     incoming.write(b"PK")
     assert await incoming.is_large() == is_large
 
@@ -278,7 +280,7 @@ async def test_is_large_waits_for_the_size(receiver: Spool) -> None:
         nursery.start_soon(ask)
         await wait_all_tasks_blocked()
         assert known == []
-        incoming.expects(LARGE)
+        incoming.on_response(PIECE_THRESHOLD)
     assert known == [True]
 
 

@@ -13,28 +13,28 @@ from p2pmods.errors import PeerRefused
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
-from p2pmods.protocol.directory.messages import BeingFetched, Claim, Providers, Wait
-from p2pmods.protocol.transfer.bitfield import first_bits, pack, pieces_of, unpack
-from p2pmods.protocol.transfer.distribution import HAND
-from p2pmods.protocol.transfer.limits import GivingLimits
+from p2pmods.protocol.directory.messages import ActiveDownload, Claim, Providers, Wait
+from p2pmods.protocol.transfer.bitfield import first_bits, iter_pieces, pack, unpack
+from p2pmods.protocol.transfer.distribution import MAX_ASSIGNED
+from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
     MAX_PIECES,
     NOT_HELD,
-    PIECE,
+    PIECE_SIZE,
     STOPPED,
+    AnnouncementReader,
     Follow,
-    Followed,
+    FollowAck,
     GetFile,
     GetPieces,
     Have,
-    ListGrew,
-    NewsReader,
     ObjectName,
-    Others,
+    OtherFollowers,
+    PieceHashes,
     Pieces,
-    count_of,
-    pack_news,
+    pack_announcement,
+    piece_count,
 )
 from p2pmods.protocol.wire.codec import evolve
 from tests.mesh.fakes import InMemory, open_gate
@@ -58,11 +58,11 @@ COUNT = 20  # approximate number of pieces in each zip
 
 
 def publish_large(scene: Scene, module: ModuleVersion | None = None) -> ModuleVersion:
-    return scene.world.publish(module or scene.versions(), text=noise(2 * COUNT * PIECE))
+    return scene.world.publish(module or scene.versions(), text=noise(2 * COUNT * PIECE_SIZE))
 
 
 def struck(scene: Scene, eve: Eve) -> bool:
-    return scene.mesh.blame.is_struck(eve.node_id)
+    return scene.mesh.bans.is_banned(eve.node_id)
 
 
 async def check_from_peer(scene: Scene, module: ModuleVersion) -> None:
@@ -87,7 +87,7 @@ async def test_honest_provider_works(scene: Scene) -> None:
     server = FakePieceServer(holding(scene, module))
     server.give(scene.eve)
     await check_from_peer(scene, module)
-    assert sorted(server.asked) == list(range(len(server.data) // PIECE + 1))
+    assert sorted(server.asked) == list(range(len(server.data) // PIECE_SIZE + 1))
     assert scene.eve.count(GetFile) == 0
 
 
@@ -130,7 +130,7 @@ async def test_one_bad_piece_is_refetched_alone(scene: Scene, tmp_path: Path) ->
             scene, versions_at(dan.node_id, scene.ann.node.node_id, iter(lambda: scene.versions().version, ""))()
         )
         good = scene.world.zips[module]
-        wrong, right = FakePieceServer(good, bodies={3: bytes(PIECE)}), FakePieceServer(good)
+        wrong, right = FakePieceServer(good, bodies={3: bytes(PIECE_SIZE)}), FakePieceServer(good)
         wrong.give(scene.eve)
         right.give(dan)
         let_others_begin(right, dan, scene.eve)
@@ -171,9 +171,9 @@ def follow_ways(eve: Eve, giver: FakePieceServer) -> dict[str, Handler]:
 
     def news(*all_of_them: object, end: bool = True) -> Handler:
         async def handler(call: PeerRequest) -> None:
-            await call.reply_stream(Followed())
+            await call.reply_stream(FollowAck())
             for item in all_of_them:
-                await call.send(item if isinstance(item, bytes) else pack_news(item))
+                await call.send(item if isinstance(item, bytes) else pack_announcement(item))
             if end:
                 await call.end()
             else:
@@ -181,7 +181,7 @@ def follow_ways(eve: Eve, giver: FakePieceServer) -> dict[str, Handler]:
 
         return handler
 
-    part = ListGrew(0, bytes(64), None, b"\2" * 32, b"\2" * 64)
+    part = PieceHashes(0, bytes(64), None, b"\2" * 32, b"\2" * 64)
     return {
         "refused": refusing(STOPPED),
         "another head": replying(Pieces()),
@@ -190,9 +190,9 @@ def follow_ways(eve: Eve, giver: FakePieceServer) -> dict[str, Handler]:
         "not a message": news(b"\0\3abc"),
         "another message": news(Pieces()),
         "a list that nobody signed": news(part),
-        "a list with a gap": news(ListGrew(5, bytes(64), None, bytes(32), bytes(64))),
+        "a list with a gap": news(PieceHashes(5, bytes(64), None, bytes(32), bytes(64))),
         "more pieces than there can be": news(Have(b"\xff" * (MAX_PIECES // 8)), Have(b"\0" * 1000)),
-        "records that are none": news(Others((b"x",))),
+        "records that are none": news(OtherFollowers((b"x",))),
     }
 
 
@@ -225,7 +225,7 @@ async def test_upstream_is_used_when_following_the_provider_fails(scene: Scene, 
 
 def fetching_large(scene: Scene) -> None:
     """Make Eve claim to be the fetcher and to have received many bytes."""
-    growing = BeingFetched(scene.eve.node_id, TOKEN, 4 << 20)
+    growing = ActiveDownload(scene.eve.node_id, TOKEN, 4 << 20)
     scene.eve.answers[Claim] = replying(Wait(growing, limited=False, record=scene.eve.record))
 
 
@@ -244,8 +244,8 @@ def get_ways() -> dict[str, Handler]:
 
     return {
         "too short": sending(Pieces(), b"x"),
-        "too long": sending(Pieces(), bytes(17 * PIECE)),
-        "another head": replying(Followed()),
+        "too long": sending(Pieces(), bytes(17 * PIECE_SIZE)),
+        "another head": replying(FollowAck()),
         "refused": refusing(STOPPED),
         "dead": die,
         "always busy": refusing(BUSY),
@@ -271,7 +271,7 @@ async def test_stalled_fetcher_is_abandoned(scene: Scene) -> None:
     holding(scene, module)
 
     async def nothing(call: PeerRequest) -> None:
-        await call.reply_stream(Followed())
+        await call.reply_stream(FollowAck())
         await trio.sleep_forever()
 
     scene.eve.answers[Follow] = nothing
@@ -306,15 +306,15 @@ async def test_list_of_another_object_is_rejected(scene: Scene) -> None:
 
 async def read_until_whole(answer: PeerResponse) -> list[object]:
     """Read the announcements of a Follow until the list is complete and all pieces are available."""
-    reader, announcements = NewsReader(), list[object]()
+    reader, announcements = AnnouncementReader(), list[object]()
     have, count = 0, None
     while count is None or have != first_bits(count):
         for news in reader.feed(await anext(answer)):
             announcements.append(news)
             if isinstance(news, Have):
                 have |= unpack(news.pieces, MAX_PIECES)
-            elif isinstance(news, ListGrew) and news.length is not None:
-                count = count_of(news.length)
+            elif isinstance(news, PieceHashes) and news.length is not None:
+                count = piece_count(news.length)
     return announcements
 
 
@@ -332,10 +332,10 @@ async def test_only_followers_get_pieces(scene: Scene) -> None:
         await scene.eve.ask(scene.ann, GetPieces(name, 0, 1))
     response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
     news = await read_until_whole(response)
-    assert sum(isinstance(item, ListGrew) and item.length is not None for item in news) == 1
+    assert sum(isinstance(item, PieceHashes) and item.length is not None for item in news) == 1
     got = await scene.eve.ask(scene.ann, GetPieces(name, 0, 16))
     good = scene.world.zips[next(iter(scene.world.zips))]
-    assert b"".join([data async for data in got]) == good[: 16 * PIECE]
+    assert b"".join([data async for data in got]) == good[: 16 * PIECE_SIZE]
     for first, count in ((MAX_PIECES - 1, 1), (COUNT, 16)):
         with pytest.raises(PeerRefused):
             await scene.eve.ask(scene.ann, GetPieces(name, first, count))
@@ -374,14 +374,14 @@ async def test_silent_follower_gets_all_pieces(scene: Scene, way: str) -> None:
     scene.eve.answers[Follow] = follow_ways(scene.eve, FakePieceServer(b""))[way]
     with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
         response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
-        growing.write(bytes(3 * HAND * PIECE))
+        growing.write(bytes(3 * MAX_ASSIGNED * PIECE_SIZE))
         growing.finish()
-        reader, have = NewsReader(), 0
-        while have != first_bits(3 * HAND):
+        reader, have = AnnouncementReader(), 0
+        while have != first_bits(3 * MAX_ASSIGNED):
             for news in reader.feed(await anext(response)):
-                for piece in pieces_of(unpack(news.pieces, MAX_PIECES)) if isinstance(news, Have) else ():
+                for piece in iter_pieces(unpack(news.pieces, MAX_PIECES)) if isinstance(news, Have) else ():
                     got = await scene.eve.ask(scene.ann, GetPieces(name, piece, 1))
-                    assert b"".join([data async for data in got]) == bytes(PIECE)
+                    assert b"".join([data async for data in got]) == bytes(PIECE_SIZE)
                     have |= 1 << piece
         await response.discard()
 
@@ -391,8 +391,8 @@ async def test_follower_is_offered_what_it_lacks(scene: Scene) -> None:
     announced = trio.Event()
 
     async def announce(call: PeerRequest) -> None:
-        await call.reply_stream(Followed())
-        await call.send(pack_news(Have(pack(first_bits(HAND), HAND))))
+        await call.reply_stream(FollowAck())
+        await call.send(pack_announcement(Have(pack(first_bits(MAX_ASSIGNED), MAX_ASSIGNED))))
         announced.set()
         await trio.sleep_forever()
 
@@ -400,7 +400,7 @@ async def test_follower_is_offered_what_it_lacks(scene: Scene) -> None:
     with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
         response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
         await announced.wait()
-        growing.write(bytes(2 * HAND * PIECE))
+        growing.write(bytes(2 * MAX_ASSIGNED * PIECE_SIZE))
         growing.finish()
         await read_until_whole(response)
         await response.discard()
@@ -411,14 +411,14 @@ async def test_piece_offered_to_another_is_refused(scene: Scene, tmp_path: Path)
     with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
         async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
             responses = [await eve.ask(scene.ann, Follow(name, 0, eve.record)) for eve in (scene.eve, dan)]
-            growing.write(bytes(2 * PIECE))
+            growing.write(bytes(2 * PIECE_SIZE))
             offered = [await first_pieces(response) for response in responses]
             assert sorted(offered) == [0b01, 0b10]
             mine, others = (piece.bit_length() - 1 for piece in offered)
             with pytest.raises(PeerRefused):
                 await scene.eve.ask(scene.ann, GetPieces(name, others, 1))
             got = await scene.eve.ask(scene.ann, GetPieces(name, mine, 1))
-            assert b"".join([data async for data in got]) == bytes(PIECE)
+            assert b"".join([data async for data in got]) == bytes(PIECE_SIZE)
             for response in responses:
                 await response.discard()
 
@@ -427,9 +427,9 @@ async def test_pieces_stop_when_the_link_proves_to_be_a_vpn(scene: Scene) -> Non
     """The tunnel and its link came up before this node had refreshed its addresses."""
     with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
         response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
-        growing.write(bytes(2 * PIECE))
+        growing.write(bytes(2 * PIECE_SIZE))
         await first_pieces(response)
-        scene.mesh.policy.tunnels = frozenset({"127.0.0.1"})
+        scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
         with pytest.raises(PeerRefused) as caught:
             await scene.eve.ask(scene.ann, GetPieces(name, 0, 1))
         assert caught.value.code == NOT_HELD
@@ -438,7 +438,7 @@ async def test_pieces_stop_when_the_link_proves_to_be_a_vpn(scene: Scene) -> Non
 
 async def first_pieces(answer: PeerResponse) -> int:
     """Return the pieces in the first Have announcement."""
-    reader = NewsReader()
+    reader = AnnouncementReader()
     while True:
         for news in reader.feed(await anext(answer)):
             if isinstance(news, Have):
@@ -465,15 +465,15 @@ async def test_follow_needs_the_followers_own_record(scene: Scene, tmp_path: Pat
                 await scene.eve.ask(scene.ann, Follow(name, 0, record))
 
 
-@pytest.mark.limits(mesh=MeshLimits(giving=GivingLimits(followers=1)))
+@pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(max_followers=1)))
 async def test_extra_followers_only_learn_of_the_others(scene: Scene, tmp_path: Path) -> None:
     name = await kept_object(scene)
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
         first = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
         second = await dan.ask(scene.ann, Follow(name, 0, dan.record))
-        reader = NewsReader()
+        reader = AnnouncementReader()
         announcements = [news async for data in second for news in reader.feed(data)]
-        assert announcements == [Others((scene.eve.record,))]
+        assert announcements == [OtherFollowers((scene.eve.record,))]
         with pytest.raises(PeerRefused):
             await dan.ask(scene.ann, GetPieces(name, 0, 1))
         await first.discard()

@@ -17,9 +17,9 @@ from p2pmods.protocol.transfer.messages import (
     FileHead,
     Follow,
     GetFile,
-    SmallHead,
+    MetadataHead,
 )
-from p2pmods.testing.modzips import Crafted, Ending, craft_zip, deflate, make_module_zip
+from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, deflate, make_module_zip
 from tests.mesh.hostile_peer import digest, open_eve, refusing, replying, sending, silent, versions_at
 from tests.mesh.hostile_setup import HASTY
 from tests.polling import wait_until
@@ -44,35 +44,37 @@ def poisoned(module: ModuleVersion) -> bytes:
 
 def ambiguous(module: ModuleVersion) -> bytes:
     """Return a zip with the right files, preceded by another zip that some readers would find instead."""
-    return craft_zip(entries(module), Ending(before=poisoned(module)))
+    return craft_zip(entries(module), ArchiveDefects(before=poisoned(module)))
 
 
 def doubled(module: ModuleVersion) -> bytes:
     """Return a zip that has one name twice. Readers differ in which entry they use."""
     crafted = entries(module)
-    return craft_zip([*crafted, Crafted(crafted[1].name, b"package evil\n")])
+    return craft_zip([*crafted, CraftedEntry(crafted[1].name, b"package evil\n")])
 
 
 def bomb(module: ModuleVersion) -> bytes:
     """Return a zip whose headers are right but whose content inflates to 64 MiB."""
     first, second = entries(module)
-    return craft_zip([first, Crafted(second.name, second.content, raw=deflate(second.content + bytes(64 << 20)))])
+    return craft_zip(
+        [first, CraftedEntry(second.name, second.content, raw=deflate(second.content + bytes(64 << 20)))]
+    )
 
 
 def vast(module: ModuleVersion) -> bytes:
     """Return a zip whose declared size is larger than any module may be."""
     first, second = entries(module)
-    return craft_zip([first, Crafted(second.name, second.content, central={"size": 600 << 20})])
+    return craft_zip([first, CraftedEntry(second.name, second.content, central={"size": 600 << 20})])
 
 
-def entries(module: ModuleVersion) -> list[Crafted]:
-    return [Crafted(f"{module}/{name}".encode(), content) for name, content in good_files(module).items()]
+def entries(module: ModuleVersion) -> list[CraftedEntry]:
+    return [CraftedEntry(f"{module}/{name}".encode(), content) for name, content in good_files(module).items()]
 
 
 def unreadable(module: ModuleVersion) -> bytes:
     """Return a zip with the right hash whose stream Go's reader rejects but a faster reader accepts."""
     first, second = entries(module)
-    return craft_zip([first, Crafted(second.name, second.content, raw=loose(second.content))])
+    return craft_zip([first, CraftedEntry(second.name, second.content, raw=loose(second.content))])
 
 
 def loose(content: bytes) -> bytes:
@@ -159,7 +161,7 @@ def handlers(data: bytes) -> dict[str, Handler]:
         "a length of none": sending(FileHead(0, sha256), data),
         "another object": sending(FileHead(size, digest(b"other")), data, length=size),
         "no object": sending(FileHead(size, None), data, length=size),
-        "a head of another kind": replying(SmallHead(READY)),
+        "a head of another kind": replying(MetadataHead(READY)),
         "a file where none is announced": replying(FileHead(size, sha256)),
         "dead at 99 per cent": die,
         "not held": refusing(NOT_HELD),
@@ -206,7 +208,7 @@ async def test_upstream_is_used_when_the_fetcher_is_too_slow(scene: Scene, way: 
     scene.eve.answers[GetFile] = SLOW[way]
     await scene.check_served_from_upstream(module)
     await scene.check_served_from_upstream(other)
-    await wait_until(lambda: not scene.mesh.links.statistics().held, timeout=10)
+    await wait_until(lambda: not scene.mesh.links.statistics().reserved_bytes, timeout=10)
 
 
 async def test_broken_transfer_does_not_blame_the_next_provider(scene: Scene, tmp_path: Path) -> None:

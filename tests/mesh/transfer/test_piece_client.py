@@ -21,21 +21,21 @@ from p2pmods.mesh.transfer.piece_sources import PieceSources
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import NodeRecord, sign_record
 from p2pmods.protocol.transfer.bitfield import first_bits, pack
-from p2pmods.protocol.transfer.limits import ReceivingLimits
+from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
     MAX_OTHERS,
-    PIECE,
+    PIECE_SIZE,
     Follow,
-    Followed,
+    FollowAck,
     Have,
     ObjectName,
-    Others,
+    OtherFollowers,
     Pieces,
-    pack_news,
+    pack_announcement,
 )
 from p2pmods.protocol.transfer.piece_list import PieceList
-from p2pmods.protocol.transfer.piece_picker import LATE_AT_THE_END
+from p2pmods.protocol.transfer.piece_picker import ENDGAME_HEDGE_DELAY
 from p2pmods.store.files.temp import TempFile
 from tests.mesh.fakes import open_gate
 from tests.mesh.transfer.fake_piece_server import FakePieceServer
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from trio.testing import MockClock
 
 ME, *GIVERS = KEYS[:3]
-DATA = Random(1).randbytes(PIECE)
+DATA = Random(1).randbytes(PIECE_SIZE)
 NAME = ObjectName("example.org/acme/widget", "v1.0.0", hashlib.sha256(DATA).digest(), None)
 
 
@@ -87,9 +87,9 @@ class FakeLinks:
         await trio.lowlevel.checkpoint()
         if isinstance(message, Follow):
             key = next(key for key in GIVERS if node_id(key) == node)
-            return FakeAnswer(node, Followed(), FakePieceServer(DATA).news(message.name, key), ends=False)
+            return FakeAnswer(node, FollowAck(), FakePieceServer(DATA).news(message.name, key), ends=False)
         self.asked.append(node)
-        return FakeAnswer(node, Pieces(), DATA, delay=LATE_AT_THE_END)
+        return FakeAnswer(node, Pieces(), DATA, delay=ENDGAME_HEDGE_DELAY)
 
 
 @pytest.mark.parametrize("_round", range(16))
@@ -104,11 +104,11 @@ async def test_piece_arrives_while_another_request_starts(
     try:
         received: list[int] = []
         with trio.fail_after(10):
-            await piece_client.gather(
+            await piece_client.download(
                 NAME, [node_id(key) for key in GIVERS], PieceBuffer(spool, open_gate()), received.append
             )
-        assert spool.read(0, PIECE) == DATA
-        assert received == [PIECE]
+        assert spool.read(0, PIECE_SIZE) == DATA
+        assert received == [PIECE_SIZE]
         assert links.asked
         assert banned == []
     finally:
@@ -116,7 +116,7 @@ async def test_piece_arrives_while_another_request_starts(
         spool.discard()
 
 
-LARGE = Random(2).randbytes(20 * PIECE)
+LARGE = Random(2).randbytes(20 * PIECE_SIZE)
 TOKEN = b"t" * 16
 
 
@@ -142,13 +142,13 @@ class Room:
             if node not in self.news:
                 raise PeerError(node, "not there")
             duration, delay = self.gone.get(node, math.inf), self.late.get(node, 0.0)
-            return FakeAnswer(node, Followed(), self.news[node], delay, ends=False, lasts=duration)
+            return FakeAnswer(node, FollowAck(), self.news[node], delay, ends=False, lasts=duration)
         self.asked.append(node)
         if self.busy.get(node, 0):
             self.busy[node] -= 1
             raise PeerRefused(node, BUSY, "gives enough already")
-        start = message.first * PIECE
-        return FakeAnswer(node, Pieces(), self.honest.data[start : start + message.count * PIECE], delay=0.01)
+        start = message.first * PIECE_SIZE
+        return FakeAnswer(node, Pieces(), self.honest.data[start : start + message.count * PIECE_SIZE], delay=0.01)
 
     def says(self, key: Ed25519PrivateKey, giver: FakePieceServer | None = None) -> None:
         self.news[node_id(key)] = (giver or self.honest).news(self.name, key)
@@ -169,7 +169,7 @@ class Room:
             nodes = [node_id(key) for key in sources]
             with trio.fail_after(60):
                 self.blamed_first = (
-                    await piece_client.gather(
+                    await piece_client.download(
                         self.name, nodes, PieceBuffer(spool, open_gate()), lambda _count: None, signer=signer_key
                     )
                 )[0]
@@ -203,11 +203,12 @@ async def test_followed_peers_are_limited(tmp_path: Path, autojump_clock: MockCl
         peers.says(key)
     records = [sign_record(NodeRecord(public_bytes(key), bytes(8), 1, (), 0), key).raw for key in keys[1:]]
     named = b"".join(
-        pack_news(Others(tuple(records[at : at + MAX_OTHERS]))) for at in range(0, len(records), MAX_OTHERS)
+        pack_announcement(OtherFollowers(tuple(records[at : at + MAX_OTHERS])))
+        for at in range(0, len(records), MAX_OTHERS)
     )
     peers.news[node_id(keys[0])] = named + peers.news[node_id(keys[0])]
     assert await peers.gather(tmp_path, keys[0]) == (LARGE, [])
-    assert len(peers.followed) == len(set(peers.followed)) == ReceivingLimits().neighbours
+    assert len(peers.followed) == len(set(peers.followed)) == DownloadLimits().max_neighbors
 
 
 async def test_download_fails_when_fetcher_and_progress_stop(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -218,14 +219,14 @@ async def test_download_fails_when_fetcher_and_progress_stop(tmp_path: Path, aut
     part = whole.list(peers.name, fetcher).part(0, fetcher)
     record = sign_record(NodeRecord(public_bytes(other), bytes(8), 1, (), 0), other).raw
     assert part is not None
-    half = pack_news(Have(pack(first_bits(10), 10)))
-    peers.news[node_id(fetcher)] = pack_news(part) + half + pack_news(Others((record,)))
-    peers.news[node_id(other)] = pack_news(part) + half
+    half = pack_announcement(Have(pack(first_bits(10), 10)))
+    peers.news[node_id(fetcher)] = pack_announcement(part) + half + pack_announcement(OtherFollowers((record,)))
+    peers.news[node_id(other)] = pack_announcement(part) + half
     peers.gone = {node_id(fetcher): 2.0}
     started = trio.current_time()
     with pytest.raises(PeerError, match="no remaining peer"):
         await peers.gather(tmp_path, fetcher, signer=fetcher)
-    assert 1 <= (trio.current_time() - started - 2.0) / ReceivingLimits().last_pieces < 2
+    assert 1 <= (trio.current_time() - started - 2.0) / DownloadLimits().last_pieces_timeout < 2
     assert set(peers.followed) == {node_id(fetcher), node_id(other)}
 
 
@@ -235,7 +236,7 @@ async def test_fetcher_without_free_slots_is_not_treated_as_gone(tmp_path: Path,
     peers = Room(LARGE, token=TOKEN)
     record = sign_record(NodeRecord(public_bytes(other), bytes(8), 1, (), 0), other).raw
     peers.news = {
-        node_id(fetcher): pack_news(Others((record,))),
+        node_id(fetcher): pack_announcement(OtherFollowers((record,))),
         node_id(other): peers.honest.news(peers.name, fetcher),
     }
     peers.gone, peers.late = {node_id(fetcher): 0.0}, {node_id(other): 5.0}
@@ -246,17 +247,17 @@ async def test_wrong_list_end_is_blamed_on_its_sender(tmp_path: Path, autojump_c
     """The honest provider has sent only the start of its list when the other sends the end of one."""
     honest, malicious = GIVERS[:2]
     unknown_key = Ed25519PrivateKey.generate()
-    half = 10 * PIECE
+    half = 10 * PIECE_SIZE
     wrong = LARGE[:half] + bytes(len(LARGE) - half)
     peers = Room(wrong, sha256=hashlib.sha256(LARGE).digest())
     begun = PieceList(peers.name, public_bytes(honest))
-    for at in range(0, half, PIECE):
-        begun.append(hashlib.sha256(LARGE[at : at + PIECE]).digest())
+    for at in range(0, half, PIECE_SIZE):
+        begun.append(hashlib.sha256(LARGE[at : at + PIECE_SIZE]).digest())
     beginning, end = begun.part(0, honest), peers.honest.list(peers.name, unknown_key).part(10, unknown_key)
     assert beginning is not None
     assert end is not None
-    peers.news[node_id(honest)] = pack_news(beginning) + pack_news(Have(pack(first_bits(10), 10)))
-    peers.news[node_id(malicious)] = pack_news(end) + pack_news(Have(pack(first_bits(20), 20)))
+    peers.news[node_id(honest)] = pack_announcement(beginning) + pack_announcement(Have(pack(first_bits(10), 10)))
+    peers.news[node_id(malicious)] = pack_announcement(end) + pack_announcement(Have(pack(first_bits(20), 20)))
     peers.late = {node_id(malicious): 0.005}
     assert await peers.gather(tmp_path, honest, malicious) == (wrong, [])
     assert peers.blamed_first == node_id(malicious)

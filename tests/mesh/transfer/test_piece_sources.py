@@ -6,7 +6,15 @@ import pytest
 
 from p2pmods.mesh.transfer.piece_sources import PieceSource, PieceSourceStopped
 from p2pmods.protocol.identity.key import public_bytes
-from p2pmods.protocol.transfer.messages import PIECE, Follow, GetPieces, Have, ListGrew, ObjectName, Others
+from p2pmods.protocol.transfer.messages import (
+    PIECE_SIZE,
+    Follow,
+    GetPieces,
+    Have,
+    ObjectName,
+    OtherFollowers,
+    PieceHashes,
+)
 from p2pmods.protocol.transfer.offer import PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from tests.mesh.fakes import open_gate
@@ -22,14 +30,14 @@ async def test_closed_gate_hides_pieces_and_hashes() -> None:
     for node in (ANN, BOB):
         source.offer.follow(node, Follow(name, 0, b"record"), 2, now=0)
     pieces.append(bytes(32))
-    pieces.finish(PIECE)
+    pieces.finish(PIECE_SIZE)
     source.grew()
-    assert list(map(type, source.news(ANN))) == [ListGrew, Have, Others]
-    assert source.has_shown(ANN, GetPieces(name, 0, 1))
-    assert source.read(0) == bytes(PIECE)
+    assert list(map(type, source.news(ANN))) == [PieceHashes, Have, OtherFollowers]
+    assert source.has_announced(ANN, GetPieces(name, 0, 1))
+    assert source.read(0) == bytes(PIECE_SIZE)
     gate.begin()  # Restart from a source that is still unknown.
-    assert list(map(type, source.news(BOB))) == [Others]
-    assert not source.has_shown(ANN, GetPieces(name, 0, 1))
+    assert list(map(type, source.news(BOB))) == [OtherFollowers]
+    assert not source.has_announced(ANN, GetPieces(name, 0, 1))
     with pytest.raises(PieceSourceStopped):
         source.read(0)
     assert not source.is_stopped

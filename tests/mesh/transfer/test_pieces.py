@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from p2pmods.protocol.transfer.messages import PIECE
+from p2pmods.protocol.transfer.messages import PIECE_SIZE
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_two_nodes import ask_in_vain, check_taken_over, download, fetch_all, files_asked, start_room
 from tests.polling import wait_until
@@ -67,11 +67,11 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, room: Room) -> N
         async def send(upto: int) -> None:
             step = size // 40
             for at in range(0, upto, step):
-                await exchange.stream.send_all(exchange.answer.body[at : at + step])
+                await exchange.stream.send_all(exchange.response.body[at : at + step])
                 await trio.sleep(0.02)
 
         begun.set()
-        await exchange.head(exchange.answer)
+        await exchange.send_head(exchange.response)
         await send(size // 2)
         half.set()
         await trio.sleep_forever()
@@ -88,7 +88,7 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, room: Room) -> N
 
         nursery.start_soon(fetch_rest)
         await half.wait()
-        enough = size // 2 - 3 * PIECE
+        enough = size // 2 - 3 * PIECE_SIZE
         await wait_until(lambda: min(received(node) for node in nodes[1:]) >= enough)
         nursery.start_soon(room.stop, first)
     check_taken_over(world, sources)
@@ -102,4 +102,4 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, room: Room) -> N
 def received(client: Client) -> int:
     """Return the number of bytes that `client` has received from peers."""
     assert client.node.mesh is not None
-    return client.node.mesh.receiving.by_peer.total.bytes
+    return client.node.mesh.receiver.by_peer.total.bytes

@@ -19,10 +19,10 @@ from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.mesh.transfer.receiver import ZipReceiver
 from p2pmods.mesh.transfer.relay import RelayJob, ZipRelay
-from p2pmods.protocol.directory.messages import BeingFetched, Holder
-from p2pmods.protocol.directory.slow_peer import PatienceLimits, ReceiveRate
+from p2pmods.protocol.directory.messages import ActiveDownload, Holder
+from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
 from p2pmods.protocol.identity.key import node_id
-from p2pmods.protocol.transfer.limits import GivingLimits, ReceivingLimits
+from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
 from p2pmods.protocol.transfer.messages import BUSY, NOT_HELD, ZIP, FileHead, GetFile
 from p2pmods.protocol.wire.codec import decode, encode
 from p2pmods.testing.modzips import make_module_zip
@@ -70,7 +70,7 @@ class Case:
     held: set[str] = field(default_factory=set)
     private: str = "example.org/private"
     handlers: dict[type, Any] = field(default_factory=dict)
-    brought: list[Holder | BeingFetched] = field(default_factory=list)
+    brought: list[Holder | ActiveDownload] = field(default_factory=list)
     jobs: list[RelayJob] = field(default_factory=list)
     given: list[tuple[str, GetFile]] = field(default_factory=list)
     found: list[FileKey] = field(default_factory=list)
@@ -89,8 +89,8 @@ class Case:
         self.answers: dict[str, Any] = {}
         self.asked: list[tuple[str, Any]] = []
         self.relay = ZipRelay(links, introductions, policy, peer_files, sender)
-        self.relay.bring = self._bring
-        self.relay.find = self._find
+        self.relay.download = self._bring
+        self.relay.download_by_hash = self._find
 
     def _open(self, _key: FileKey, sha256: str) -> Any:
         return trio.CancelScope() if sha256 in self.held else None  # any context manager
@@ -99,13 +99,13 @@ class Case:
         await trio.lowlevel.checkpoint()
         self.given.append((call.peer, call.message))
 
-    async def _bring(self, key: FileKey, source: Holder | BeingFetched, job: RelayJob) -> None:
+    async def _bring(self, key: FileKey, source: Holder | ActiveDownload, job: RelayJob) -> None:
         assert key.kind is FileKind.ZIP
         self.brought.append(source)
         self.jobs.append(job)
         if self.failure is not None:
             raise self.failure
-        job.begun.set()
+        job.started.set()
         await self.come.wait()
 
     async def _find(self, key: FileKey, _h1: str) -> None:
@@ -144,7 +144,7 @@ async def test_zip_is_relayed_while_it_arrives(case: Case) -> None:
 
 async def test_incoming_zip_is_relayed_under_a_new_token(case: Case) -> None:
     assert await case.receive(question(token=TOKEN)) is None
-    assert case.brought == [BeingFetched(BOB, TOKEN, 0)]
+    assert case.brought == [ActiveDownload(BOB, TOKEN, 0)]
     assert case.given[0][1].token not in (None, TOKEN)
 
 
@@ -185,7 +185,7 @@ async def test_paused_node_does_not_relay(case: Case) -> None:
 
 
 async def test_node_without_store_does_not_relay(case: Case) -> None:
-    case.relay.bring = None
+    case.relay.download = None
     assert await case.receive(question()) == NOT_HELD
 
 
@@ -194,26 +194,26 @@ def numbered(number: int) -> FetchFor:
 
 
 async def test_jobs_per_peer_are_limited(case: Case) -> None:
-    codes = [await case.receive(numbered(number)) for number in range(GivingLimits().relayed_of_peer + 2)]
-    assert codes == [None] * GivingLimits().relayed_of_peer + [BUSY] * 2
+    codes = [await case.receive(numbered(number)) for number in range(UploadLimits().max_relayed_per_peer + 2)]
+    assert codes == [None] * UploadLimits().max_relayed_per_peer + [BUSY] * 2
     assert await case.receive(numbered(100), peer=ANN) is None
 
 
 async def test_jobs_are_limited_and_freed(case: Case) -> None:
-    peers = [f"{number:052}" for number in range(GivingLimits().relayed + 1)]
+    peers = [f"{number:052}" for number in range(UploadLimits().max_relayed + 1)]
     codes = [await case.receive(numbered(number), peer=peer) for number, peer in enumerate(peers)]
-    assert codes == [None] * GivingLimits().relayed + [BUSY]
+    assert codes == [None] * UploadLimits().max_relayed + [BUSY]
     case.come.set()
     await wait_all_tasks_blocked()
     assert await case.receive(numbered(50), peer=peers[0]) is None
-    assert case.relay._of_peer.total() <= 1
+    assert case.relay._jobs_per_peer.total() <= 1
 
 
 async def test_failed_job_can_be_started_again(case: Case) -> None:
     case.failure = PeerError(BOB, "has it no more")
-    for _ in range(GivingLimits().relayed_of_peer + 1):
+    for _ in range(UploadLimits().max_relayed_per_peer + 1):
         assert await case.receive(question()) is None
-    assert len(case.brought) == GivingLimits().relayed_of_peer + 1
+    assert len(case.brought) == UploadLimits().max_relayed_per_peer + 1
 
 
 @pytest.mark.parametrize(("sha256", "token"), [(None, None), (SHA, TOKEN)])
@@ -285,8 +285,8 @@ class Ways:
 
     @property
     def receiving(self) -> ZipReceiver:
-        piece_client: Any = SimpleNamespace(by_peer=ByteCounts(), limits=ReceivingLimits())
-        return ZipReceiver(self, piece_client, self, ReceiveRate(PatienceLimits()))  # type: ignore[arg-type]
+        piece_client: Any = SimpleNamespace(by_peer=ByteCounts(), limits=DownloadLimits())
+        return ZipReceiver(self, piece_client, self, ReceiveRate(SlowPeerLimits()))  # type: ignore[arg-type]
 
     async def receive(self) -> list[str]:
         partial = PieceBuffer(Spool(_no_temp), open_gate())
@@ -312,7 +312,7 @@ async def test_unreachable_node_is_not_dialed_again() -> None:
 async def test_direct_download_uses_no_relay() -> None:
     routes = Ways(is_known=True)
     with pytest.raises(PeerNotReached):
-        await routes.receiving.whole(KEY, Holder(BOB, SHA, 3, 0), BytesSink())
+        await routes.receiving.download_whole(KEY, Holder(BOB, SHA, 3, 0), BytesSink())
     assert routes.tried == ["direct"]
 
 
@@ -326,7 +326,7 @@ class Dripping(FakeAnswer):
 async def test_trickling_provider_times_out_for_relays_and_seeds(autojump_clock: MockClock) -> None:
     receiving, holder = Ways(direct=Dripping(BOB, FileHead(1000, SHA))).receiving, Holder(BOB, SHA, 1000, 0)
     with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
-        await receiving.whole(KEY, holder, BytesSink())
+        await receiving.download_whole(KEY, holder, BytesSink())
     with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
         await receiving.from_holders(KEY, [holder], PieceBuffer(Spool(_no_temp), open_gate()), None)
 
@@ -350,7 +350,7 @@ async def test_relayed_zip_is_verified_before_it_is_stored(scene: Scene) -> None
     module = scene.next_version()
     bad = make_module_zip(module, {"go.mod": b"module example.org/acme/widget\n", "widget.go": b"package evil\n"})
     scene.eve.answers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
-    bring, key, job = scene.mesh.relay.bring, FileKey(module, FileKind.ZIP), RelayJob(bytes(16))
+    bring, key, job = scene.mesh.relay.download, FileKey(module, FileKind.ZIP), RelayJob(bytes(16))
     assert bring is not None
     holder = scene.eve.holder(bad, digest(bad))
     seen: list[Any] = []
@@ -364,7 +364,7 @@ async def test_relayed_zip_is_verified_before_it_is_stored(scene: Scene) -> None
             await bring(key, holder, job)
     assert seen[0].size == len(bad)  # The requester could read it, and does its own verification.
     assert len(scene.mesh.incoming_files) == 0
-    assert scene.mesh.blame.is_struck(scene.eve.node_id)
+    assert scene.mesh.bans.is_banned(scene.eve.node_id)
     await scene.check_kept()
 
 

@@ -11,11 +11,11 @@ import trio
 
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh.sharing_policy import SharingPolicy
-from p2pmods.mesh.transfer.incoming_files import WINDOW, IncomingFile, IncomingFiles
-from p2pmods.mesh.transfer.receiver import most_held
+from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, IncomingFile, IncomingFiles
+from p2pmods.mesh.transfer.receiver import holders_of_most_common
 from p2pmods.mesh.transfer.sender import FileSender, OpenFile
-from p2pmods.mesh.upload_policy import UploadRate
-from p2pmods.protocol.directory.messages import LARGE, Holder
+from p2pmods.mesh.upload_policy import UploadRateLimiter
+from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, Holder
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.transfer.messages import IN_PIECES, ZIP, FileHead, GetFile
 from tests.mesh.fakes import InMemory, open_gate
@@ -33,9 +33,9 @@ KEY = FileKey(WIDGET, FileKind.ZIP)
 
 def test_most_common_object_is_requested() -> None:
     holders = [Holder(ANN, ONE, 3, 0), Holder(BOB, OTHER, 3, 0), Holder(EVE, OTHER, 3, 0)]
-    assert most_held(holders) == holders[1:]
-    assert most_held([Holder(ANN, ONE, 3, 0), Holder(BOB, ONE, 4, 0)]) == [Holder(ANN, ONE, 3, 0)]
-    assert most_held([]) == []
+    assert holders_of_most_common(holders) == holders[1:]
+    assert holders_of_most_common([Holder(ANN, ONE, 3, 0), Holder(BOB, ONE, 4, 0)]) == [Holder(ANN, ONE, 3, 0)]
+    assert holders_of_most_common([]) == []
 
 
 def test_open_file_reads_exactly_or_fails(tmp_path: Path) -> None:
@@ -81,7 +81,7 @@ class Call:
 
 async def test_every_chunk_waits_for_the_upload_cap() -> None:
     order: list[object] = []
-    body = bytes(WINDOW + 10)
+    body = bytes(CHUNK_SIZE + 10)
 
     class Cap:
         async def take(self, count: int) -> None:
@@ -105,9 +105,9 @@ async def test_every_chunk_waits_for_the_upload_cap() -> None:
         lambda *one: uploads.append(one),
     )
     call: Any = Call(GetFile(WIDGET.path, WIDGET.version, ZIP, 4), order)
-    await sender.file(call)
+    await sender.send_file(call)
     head = FileHead(len(body), bytes(32))
-    assert order == [(head, len(body) - 4), WINDOW, "send", 6, "send", "end"]
+    assert order == [(head, len(body) - 4), CHUNK_SIZE, "send", 6, "send", "end"]
     assert b"".join(call.sent) == body[4:]
     assert {(node, key) for node, key, _, _ in uploads} == {(BOB, KEY)}
     assert (sum(size for *_, size, _ in uploads), [files for *_, files in uploads]) == (len(body) - 4, [0, 0, 1])
@@ -121,16 +121,16 @@ async def test_large_incoming_file_is_sent_in_pieces(in_pieces: bool, answer: ob
         IncomingFiles(),
         None,  # type: ignore[arg-type]
         SharingPolicy("sum.example.org", lambda _path: False, is_public=True),
-        UploadRate(None),
+        UploadRateLimiter(None),
         lambda *_one: None,
     )
     growing = IncomingFile(InMemory(), open_gate())
-    growing.expects(LARGE)
+    growing.on_response(PIECE_THRESHOLD)
     with sender.incoming_files.share(KEY, TOKEN, growing):
         growing.write(b"PK")
         growing.finish()
         call: Any = Call(GetFile(WIDGET.path, WIDGET.version, ZIP, 0, token=TOKEN, in_pieces=in_pieces), order)
-        await sender.file(call)
+        await sender.send_file(call)
     first = order[0]
     assert (first if isinstance(first, int) else first[0]) == answer  # type: ignore[index]
     assert b"".join(call.sent) == (b"" if in_pieces else b"PK")

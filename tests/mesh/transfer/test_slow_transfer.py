@@ -10,13 +10,13 @@ import pytest
 import trio
 
 from p2pmods.errors import PeerError
-from p2pmods.mesh.transfer.slow_transfer import unclaimed
-from p2pmods.protocol.directory.slow_peer import PatienceLimits, ReceiveRate
+from p2pmods.mesh.transfer.slow_transfer import abort_if_slow
+from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
 
 if TYPE_CHECKING:
     from trio.testing import MockClock
 
-FLOOR = PatienceLimits().floor
+FLOOR = SlowPeerLimits().min_rate
 WHOLE = 100  # seconds that a complete transfer takes
 
 
@@ -37,8 +37,8 @@ WHOLE = 100  # seconds that a complete transfer takes
 async def test_transfer_is_aborted_only_when_the_peer_is_too_slow(
     autojump_clock: MockClock, count: int, every: float, others: int, is_growing: bool, lasts: float
 ) -> None:
-    rate, started = ReceiveRate(PatienceLimits()), trio.current_time()
-    with suppress(PeerError), unclaimed(rate, "eve", is_growing=is_growing) as received:
+    rate, started = ReceiveRate(SlowPeerLimits()), trio.current_time()
+    with suppress(PeerError), abort_if_slow(rate, "eve", is_growing=is_growing) as received:
         while trio.current_time() < started + WHOLE:
             await trio.sleep(every)
             rate.received(others, now=trio.current_time())

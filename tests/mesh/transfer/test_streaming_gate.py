@@ -8,46 +8,46 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from p2pmods.mesh.discovery.interfaces import Interface, InterfaceKind, presence
+from p2pmods.mesh.discovery.interfaces import Interface, InterfaceKind, select_addresses
 from p2pmods.mesh.sharing_policy import SharingPolicy
-from p2pmods.mesh.transfer.streaming_gate import Gate, is_for_all, is_outside
+from p2pmods.mesh.transfer.streaming_gate import StreamingGate, is_internet_address, is_open_to_swarm
 from p2pmods.trust.evidence import Pin, SumdbProof
-from p2pmods.trust.files import Statement
+from p2pmods.trust.files import ExpectedHash
 
 DATABASE, PATH, H1 = "sum.example.org", "example.org/a", "h1:a"
 PUBLIC, INSIDE = "public", "inside"
-RECORD = Statement(H1, SumdbProof(DATABASE, 0, 1))
+RECORD = ExpectedHash(H1, SumdbProof(DATABASE, 0, 1))
 
 
-def new_gate(private: list[str] | None = None) -> Gate:
+def new_gate(private: list[str] | None = None) -> StreamingGate:
     policy = SharingPolicy(DATABASE, lambda path: path in (private or []), is_public=False)
-    return Gate(PATH, policy, lambda server: server == PUBLIC)
+    return StreamingGate(PATH, policy, lambda server: server == PUBLIC)
 
 
 def test_gate_opens_with_record_and_public_source() -> None:
     gate = new_gate()
     gate.comes_from([PUBLIC])
     assert not gate.is_open
-    gate.state(RECORD)
+    gate.set_expected_hash(RECORD)
     assert gate.is_open
     gate = new_gate()
-    gate.state(RECORD)
+    gate.set_expected_hash(RECORD)
     assert not gate.is_open  # The source is not known yet.
 
 
 @pytest.mark.parametrize("servers", [None, [], [INSIDE], [PUBLIC, INSIDE], [INSIDE, PUBLIC]])
 def test_other_sources_open_it_once_the_zip_is_verified(servers: list[str] | None) -> None:
     gate = new_gate()
-    gate.state(RECORD)
+    gate.set_expected_hash(RECORD)
     gate.comes_from(servers)
     assert not gate.is_open
-    gate.verified(H1)
+    gate.set_computed_hash(H1)
     assert gate.is_open
 
 
 def test_one_private_part_closes_it_until_a_restart() -> None:
     gate = new_gate()
-    gate.state(RECORD)
+    gate.set_expected_hash(RECORD)
     for servers in ([PUBLIC], [INSIDE], [PUBLIC]):
         gate.comes_from(servers)
     assert not gate.is_open
@@ -57,13 +57,13 @@ def test_one_private_part_closes_it_until_a_restart() -> None:
 
 
 @pytest.mark.parametrize(
-    "statement", [None, Statement(H1, SumdbProof("sum.other.example", 0, 1)), Statement(H1, Pin("go.sum"))]
+    "statement", [None, ExpectedHash(H1, SumdbProof("sum.other.example", 0, 1)), ExpectedHash(H1, Pin("go.sum"))]
 )
-def test_only_the_swarms_database_opens_it(statement: Statement | None) -> None:
+def test_only_the_swarms_database_opens_it(statement: ExpectedHash | None) -> None:
     gate = new_gate()
     gate.comes_from_peer()
-    gate.state(statement)
-    gate.verified(H1)
+    gate.set_expected_hash(statement)
+    gate.set_computed_hash(H1)
     assert not gate.is_open
     assert gate.refusal is not None
 
@@ -71,17 +71,20 @@ def test_only_the_swarms_database_opens_it(statement: Statement | None) -> None:
 def test_wrong_hash_closes_it() -> None:
     gate = new_gate()
     gate.comes_from([PUBLIC])
-    gate.state(RECORD)
-    gate.verified("h1:b")
+    gate.set_expected_hash(RECORD)
+    gate.set_computed_hash("h1:b")
     assert not gate.is_open
     assert gate.refusal is not None
 
 
 def test_private_pattern_closes_it_at_any_time() -> None:
     private: list[str] = []
-    gates = [new_gate(private), Gate.of_verified(PATH, SharingPolicy(DATABASE, private.__contains__, is_public=True))]
+    gates = [
+        new_gate(private),
+        StreamingGate.for_verified_file(PATH, SharingPolicy(DATABASE, private.__contains__, is_public=True)),
+    ]
     gates[0].comes_from([PUBLIC])
-    gates[0].state(RECORD)
+    gates[0].set_expected_hash(RECORD)
     assert all(gate.is_open for gate in gates)
     private.append(PATH)
     assert not any(gate.is_open for gate in gates)
@@ -93,7 +96,7 @@ async def test_waiters_wake_when_it_opens_or_closes_for_good() -> None:
         gate, decisions = new_gate(), []
         gate.comes_from([PUBLIC])
 
-        async def wait(gate: Gate = gate, decisions: list[bool] = decisions) -> None:
+        async def wait(gate: StreamingGate = gate, decisions: list[bool] = decisions) -> None:
             decisions.append(await gate.wait_decided())
 
         async with trio.open_nursery() as nursery:
@@ -126,9 +129,9 @@ async def test_waiters_wake_when_it_opens_or_closes_for_good() -> None:
 )
 def test_internal_servers_count_as_shared_only_within_a_team(server: str, *, own: bool, public: bool) -> None:
     address = ipaddress.ip_interface("9.9.9.9/24")
-    here = presence([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
+    here = select_addresses([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
     policies = [SharingPolicy("sum.example", lambda _: False, is_public=is_public) for is_public in (False, True)]
-    assert [is_for_all(server, here, policy) for policy in policies] == [own, public]
+    assert [is_open_to_swarm(server, here, policy) for policy in policies] == [own, public]
 
 
 @pytest.mark.parametrize(
@@ -149,5 +152,5 @@ def test_internal_servers_count_as_shared_only_within_a_team(server: str, *, own
 )
 def test_internet_server_is_in_neither_a_local_nor_a_private_network(server: str, *, outside: bool) -> None:
     address = ipaddress.ip_interface("9.9.9.9/24")
-    here = presence([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
-    assert is_outside(server, here) == outside
+    here = select_addresses([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
+    assert is_internet_address(server, here) == outside

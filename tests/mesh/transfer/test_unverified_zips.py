@@ -21,9 +21,9 @@ from p2pmods.mesh.directory.zip_claim import FETCHER
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.transfer import streaming_gate
 from p2pmods.protocol.directory import claimant
-from p2pmods.protocol.directory.messages import DONE, FAILED, BeingFetched, Claim, Lookup, Release, Renew, Wait
-from p2pmods.protocol.directory.slow_peer import PatienceLimits
-from p2pmods.protocol.transfer.messages import PIECE, ZIP, Follow, GetFile, GetPieces, ObjectName
+from p2pmods.protocol.directory.messages import DONE, FAILED, ActiveDownload, Claim, Lookup, Release, Renew, Wait
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
+from p2pmods.protocol.transfer.messages import PIECE_SIZE, ZIP, Follow, GetFile, GetPieces, ObjectName
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.upstream import file_url
@@ -54,8 +54,8 @@ class Halfway:
 
     async def __call__(self, exchange: faults.Exchange) -> None:
         """Send the response in two halves. This makes the object usable as an upstream fault."""
-        await exchange.head(exchange.answer)
-        await self.send(exchange.answer.body, exchange.stream.send_all)
+        await exchange.send_head(exchange.response)
+        await self.send(exchange.response.body, exchange.stream.send_all)
 
     async def send(self, data: bytes, send: Callable[[bytes], Any]) -> None:
         await send(data[: len(data) // 2])
@@ -93,12 +93,12 @@ class Spy:
                 await trio.sleep(0.05)
             nursery.cancel_scope.cancel()  # The announcements of a complete file never end.
 
-    async def _growing(self) -> BeingFetched:
-        async def lookup() -> BeingFetched | None:
+    async def _growing(self) -> ActiveDownload:
+        async def lookup() -> ActiveDownload | None:
             found = (await self.scene.eve.ask(self.scene.ann, Lookup((str(self.module),)))).message
-            return found.locations[0].growing
+            return found.locations[0].download
 
-        growing: BeingFetched = await wait_until(lookup, timeout=40)
+        growing: ActiveDownload = await wait_until(lookup, timeout=40)
         return growing
 
     async def _take(self, what: str, wanted: object) -> None:
@@ -173,7 +173,7 @@ async def test_public_zip_is_shared_while_it_arrives(scene: Scene, size: int) ->
         await spy.learn(len(data) // 2)
         assert max(await spy.sizes_told()) == len(data) // 2
         assert data.startswith(spy.whole)
-        assert spy.pieces == data[:PIECE]
+        assert spy.pieces == data[:PIECE_SIZE]
     assert spy.whole == data
 
 
@@ -252,7 +252,7 @@ def version_control(where: Where) -> Halfway:
     where.monkeypatch.setattr(upstream, "_vcs", Repository())
     where.monkeypatch.setattr(upstream, "_no_proxy", Patterns(where.module.path))
     # The record still comes through the proxy, so that the test never contacts a database on the internet.
-    where.monkeypatch.setattr(upstream, "_is_for_version_control_alone", lambda _endpoint: False)
+    where.monkeypatch.setattr(upstream, "_is_noproxy_lookup", lambda _endpoint: False)
     return halfway
 
 
@@ -292,7 +292,7 @@ async def test_non_public_zip_is_shared_once_verified(
         await spy.check_nothing_learnt()
     assert spy.whole == scene.world.zips[module]
     release = await spy.released()
-    assert release.how == DONE
+    assert release.reason == DONE
     assert release.holding is not None
 
 
@@ -300,7 +300,7 @@ async def test_non_public_zip_is_shared_once_verified(
 async def test_teammates_stream_a_zip_from_an_internal_server(
     scene: Scene, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_public: bool
 ) -> None:
-    monkeypatch.setattr(streaming_gate, "is_for_this_machine", lambda _server: False)
+    monkeypatch.setattr(streaming_gate, "is_machine_local_address", lambda _server: False)
     scene.mesh.policy.is_public = is_public
     module = publish(scene)
     context = Where(scene, module, intranet, tmp_path, monkeypatch)
@@ -320,10 +320,10 @@ async def test_restart_from_a_local_source_is_hidden(
     Where(scene, module, intranet, tmp_path, monkeypatch).use(f"{scene.world.upstream.url},{intranet}")
 
     async def break_off(exchange: faults.Exchange) -> None:
-        await exchange.head(exchange.answer)
+        await exchange.send_head(exchange.response)
         await exchange.stream.send_all(data[:first])
         await spy.learn(first)
-        exchange.cut()
+        exchange.abort()
 
     scene.world.upstream.fault(".zip", break_off, times=1)
     scene.world.upstream.fault(".zip", faults.status(404), times=1)
@@ -345,11 +345,13 @@ async def test_new_private_pattern_applies_at_once(scene: Scene, monkeypatch: py
         monkeypatch.setattr(scene.mesh.policy, "_is_private", lambda path: path == module.path)
     assert len(spy.whole) == half
     assert (await spy.released()).holding is None
-    assert scene.mesh.offers.offered() == {}
+    assert scene.mesh.store_advertiser.offered() == {}
 
 
 async def test_private_zip_is_not_shared_while_it_is_stored(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(BurstDetector, "wait", lambda _burst, *, now: 60.0)  # Prevent the commit until the test ends.
+    monkeypatch.setattr(
+        BurstDetector, "background_delay", lambda _burst, *, now: 60.0
+    )  # Prevent the commit until the test ends.
     module = scene.next_version()
     wanted = GetFile(module.path, module.version, ZIP, 0)
     assert (await scene.ann.file(module, "zip")).status_code == 200
@@ -378,7 +380,7 @@ async def test_zip_without_record_is_not_shared(scene: Scene, database: Any, siz
     database(scene, module, scene.world.zips[module])
     async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
         release = await spy.released()  # Half of the zip is still missing.
-        assert (release.how, release.holding) == (FAILED, None)
+        assert (release.reason, release.holding) == (FAILED, None)
     assert (spy.whole, spy.news, spy.pieces) == (b"", b"", b"")
     assert {message.received for message in scene.eve.heard if isinstance(message, Renew)} <= {0}
 
@@ -430,14 +432,14 @@ async def test_peers_zip_is_passed_on_only_with_its_record(scene: Scene, tmp_pat
     server, half = FakePieceServer(scene.world.zips[module]), trio.Event()
 
     async def get_half(call: PeerRequest) -> None:
-        if len(server.asked) * PIECE > LARGE // 2:
+        if len(server.asked) * PIECE_SIZE > LARGE // 2:
             half.set()
             await trio.sleep_forever()
         await server.get(call)
 
     server.give(scene.eve)
     scene.eve.answers[GetPieces] = get_half
-    growing = BeingFetched(scene.eve.node_id, TOKEN, 4 << 20)
+    growing = ActiveDownload(scene.eve.node_id, TOKEN, 4 << 20)
     scene.eve.answers[Claim] = replying(Wait(growing, limited=False, record=scene.eve.record))
     news = b""
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan, trio.open_nursery() as nursery:
@@ -469,13 +471,13 @@ async def test_mirror_with_credentials_is_asked_once(
     assert sum(outcome[FETCHER] for outcome in outcomes) == 2
 
 
-@pytest.mark.limits(mesh=MeshLimits(patience=PatienceLimits(grace=1.0, renewal=0.5, excuse=2.0)))
+@pytest.mark.limits(mesh=MeshLimits(slow_peer=SlowPeerLimits(budget=1.0, first_extension=0.5, extension=2.0)))
 async def test_waiting_nodes_do_not_request_from_a_slow_mirror_with_credentials(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A second copy on the same uplink would help nobody. A stalled source would be abandoned after 3 s here."""
     monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
-    monkeypatch.setattr(claimant, "RENEWED_EVERY", 0.5)
+    monkeypatch.setattr(claimant, "RENEW_INTERVAL", 0.5)
     world.publish(text=noise(2 * SMALL))
     nodes = await start_room(room, 3)
     world.upstream.fault("v1.0.0.zip", faults.trickle(SMALL // 60, 0.1))

@@ -10,7 +10,7 @@ import attrs
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.actions import Ask, Reply
-from p2pmods.protocol.directory.bans import EXCLUDED_FOR, Strikes
+from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.messages import Claim, Holding
 from p2pmods.protocol.directory.providers import ProviderRecords
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.protocol.directory.limits import DirectoryLimits
-    from p2pmods.protocol.directory.messages import Ability
+    from p2pmods.protocol.directory.messages import Capabilities
     from simulations.virtual.directory_node import RoomMember
 
 T = TypeVar("T")
@@ -55,7 +55,7 @@ def home_of(
     directors: Iterable[RoomMember] = (FIRST, SECOND, THIRD),
     seed: int = 1,
     is_line_slow: Any = lambda *, now: False,
-    excluded: Strikes | None = None,
+    excluded: BanList | None = None,
     limits: DirectoryLimits | None = None,
 ) -> LeaseHome:
     """Return the state machine of a home that knows these `directors`."""
@@ -68,18 +68,18 @@ def home_of(
         rng,
         key_of,
         is_line_slow,
-        excluded or Strikes(seconds=EXCLUDED_FOR),
+        excluded or BanList(duration=SHORT_BAN_DURATION),
         limits,
     )
 
 
-def a_claim(one: RoomMember, ability: Ability = ABLE, **fields: Any) -> Claim:
+def a_claim(one: RoomMember, ability: Capabilities = ABLE, **fields: Any) -> Claim:
     return Claim(MODULE, ability, one.record, **fields)
 
 
 def replies(actions: Iterable[object]) -> dict[int, Any]:
     """Return the messages of the Reply actions, by call ID."""
-    return {action.call: action.message for action in actions if isinstance(action, Reply)}
+    return {action.call_id: action.message for action in actions if isinstance(action, Reply)}
 
 
 def asks(actions: Iterable[object]) -> list[Ask]:

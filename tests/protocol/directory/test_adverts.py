@@ -41,11 +41,11 @@ class Town:
             self.sent.append(ask)
             answer = None
             if lose != "question":
-                answer = self.homes[ask.node].intake.receive(ANN.id, ask.message, now=self.now)
+                answer = self.homes[ask.node].receiver.receive(ANN.id, ask.message, now=self.now)
             if answer is None or lose == "answer":
-                self.ann.unanswered(ask.ask, now=self.now)
+                self.ann.unanswered(ask.ask_id, now=self.now)
             else:
-                self.ann.answered(ask.ask, answer, now=self.now)
+                self.ann.answered(ask.ask_id, answer, now=self.now)
 
     def settle(self) -> None:
         for _ in range(400):
@@ -66,7 +66,7 @@ class Town:
 def test_each_home_learns_only_its_own_keys() -> None:
     network = Town(HOMES)
     for number in range(50):
-        network.ann.hold(holding(number))
+        network.ann.advertise(holding(number))
     network.settle()
     for home in HOMES:
         assert network.keys_at(home) == network.keys_for(home, list(range(50)))
@@ -74,7 +74,7 @@ def test_each_home_learns_only_its_own_keys() -> None:
 
 def test_withdrawn_key_is_removed_from_all_homes() -> None:
     network = Town(HOMES)
-    network.ann.hold(holding(1))
+    network.ann.advertise(holding(1))
     network.settle()
     network.ann.withdraw(holding(1).key)
     network.ann.withdraw(holding(2).key)
@@ -84,17 +84,17 @@ def test_withdrawn_key_is_removed_from_all_homes() -> None:
 
 def test_unchanged_file_is_advertised_only_once() -> None:
     network = Town(HOMES)
-    network.ann.hold(holding(1))
+    network.ann.advertise(holding(1))
     network.settle()
     network.sent.clear()
-    network.ann.hold(holding(1))
+    network.ann.advertise(holding(1))
     network.settle()
     assert network.sent == []
 
 
 def test_lost_advert_is_retransmitted() -> None:
     network = Town(HOMES[:1])
-    network.ann.hold(holding(1))
+    network.ann.advertise(holding(1))
     network.step(lose="question")
     assert network.keys_at(HOMES[0]) == set()
     network.settle()
@@ -103,23 +103,23 @@ def test_lost_advert_is_retransmitted() -> None:
 
 def test_lost_ack_does_not_restart_the_log() -> None:
     network = Town(HOMES[:1])
-    network.ann.hold(holding(1))
+    network.ann.advertise(holding(1))
     network.settle()
-    network.ann.hold(holding(2))
+    network.ann.advertise(holding(2))
     network.step(1, lose="answer")
-    network.ann.hold(holding(3))
+    network.ann.advertise(holding(3))
     network.settle()
     assert network.keys_at(HOMES[0]) == {holding(n).key for n in (1, 2, 3)}
-    assert [ask.message.begins for ask in network.sent] == [True, False, False, False]
+    assert [ask.message.starts_log for ask in network.sent] == [True, False, False, False]
 
 
 def test_home_that_lost_its_state_gets_the_full_list() -> None:
     network = Town(HOMES[:1])
     for number in range(5):
-        network.ann.hold(holding(number))
+        network.ann.advertise(holding(number))
     network.settle()
     network.homes[HOMES[0]].clear()
-    network.ann.hold(holding(5))
+    network.ann.advertise(holding(5))
     network.ann.withdraw(holding(0).key)
     network.settle()
     assert network.keys_at(HOMES[0]) == {holding(n).key for n in range(1, 6)}
@@ -127,10 +127,10 @@ def test_home_that_lost_its_state_gets_the_full_list() -> None:
 
 def test_new_session_replaces_the_entries_of_the_old_one() -> None:
     network = Town(HOMES[:1])
-    network.ann.hold(holding(1))
+    network.ann.advertise(holding(1))
     network.settle()
     network.ann = Advertiser(b"session2", ANN.record, network.view)
-    network.ann.hold(holding(2))
+    network.ann.advertise(holding(2))
     network.settle()
     assert network.keys_at(HOMES[0]) == {holding(2).key}
 
@@ -139,11 +139,11 @@ def test_director_change_readvertises_only_keys_whose_homes_changed() -> None:
     network = Town(HOMES[:4])
     held = list(range(200))
     for number in held:
-        network.ann.hold(holding(number))
+        network.ann.advertise(holding(number))
     network.settle()
     before = {n: network.view.homes(holding(n).key) for n in held}
     network.sent.clear()
-    network.view.see(View(frozenset(HOMES)))
+    network.view.set_view(View(frozenset(HOMES)))
     network.ann.directors_changed()
     network.settle()
     changed = {holding(n).key for n in held if network.view.homes(holding(n).key) != before[n]}
@@ -157,8 +157,8 @@ def test_director_change_readvertises_only_keys_whose_homes_changed() -> None:
 
 def test_a_former_director_gets_no_adverts() -> None:
     network = Town(HOMES[:1])
-    network.ann.hold(holding(1))
-    network.view.see(View(frozenset([])))
+    network.ann.advertise(holding(1))
+    network.view.set_view(View(frozenset([])))
     network.ann.directors_changed()
     network.settle()
     assert network.sent == []
@@ -167,7 +167,7 @@ def test_a_former_director_gets_no_adverts() -> None:
 def test_long_list_is_sent_in_rate_limited_batches() -> None:
     network = Town(HOMES[:1])
     for number in range(3 * MAX_DELTAS + 1):
-        network.ann.hold(holding(number))
+        network.ann.advertise(holding(number))
     for _ in range(10):
         network.step(0.01)
     assert len(network.sent) == 1  # the next follows after 0.1 s
@@ -176,14 +176,14 @@ def test_long_list_is_sent_in_rate_limited_batches() -> None:
 
 
 def test_provider_respects_the_key_limit_of_a_home() -> None:
-    network = Town(HOMES[:1], DirectoryLimits(keys_of_peer=5))
+    network = Town(HOMES[:1], DirectoryLimits(max_keys_per_peer=5))
     for number in range(9):
-        network.ann.hold(holding(number))
+        network.ann.advertise(holding(number))
     network.settle()
     assert sum(len(ask.message.added) for ask in network.sent) == 5
     network.ann.withdraw(holding(0).key)
     network.ann.withdraw(holding(8).key)
-    network.ann.hold(holding(9))
+    network.ann.advertise(holding(9))
     network.settle()
     assert network.keys_at(HOMES[0]) == {holding(number).key for number in (1, 2, 3, 4, 9)}
     network.homes[HOMES[0]].clear()
@@ -195,14 +195,14 @@ def test_provider_respects_the_key_limit_of_a_home() -> None:
 def test_the_rate_limit_is_shared_by_all_homes() -> None:
     network = Town([one.id for one in MEMBERS])
     for number in range(200):
-        network.ann.hold(holding(number))
+        network.ann.advertise(holding(number))
     network.homes = {one.id: ProviderRecords(Random(1)) for one in MEMBERS}
     network.step(0.0)
     assert len(network.sent) <= 8
     network.sent.clear()
     for number in range(200):
         network.ann.withdraw(holding(number).key)
-        network.ann.hold(holding(number + 200))
+        network.ann.advertise(holding(number + 200))
     for _ in range(20):
         network.step(0.05)
     assert len(network.sent) <= 8 + 20
@@ -210,13 +210,13 @@ def test_the_rate_limit_is_shared_by_all_homes() -> None:
 
 def test_retries_to_an_unresponsive_home_back_off() -> None:
     network = Town(HOMES[:1])
-    network.ann.hold(holding(1))
+    network.ann.advertise(holding(1))
     times = []
     for _ in range(12):
         network.now = max(network.ann.next_timer(), network.now)
         times.append(network.now)
         for ask in network.ann.due(now=network.now):
-            network.ann.unanswered(ask.ask, now=network.now)
+            network.ann.unanswered(ask.ask_id, now=network.now)
     gaps = [b - a for a, b in pairwise(times)]
     assert gaps[:4] == [1, 2, 4, 8]
     assert gaps[-1] == 60
@@ -227,34 +227,34 @@ def advert(sequence: int, number: int, *, session: bytes = b"session1", begins: 
 
 
 def test_sequence_gap_makes_the_home_ask_for_a_new_log() -> None:
-    intake = ProviderRecords(Random(1)).intake
-    assert intake.receive(ANN.id, advert(0, 0), now=0).wanted is None
-    assert intake.receive(ANN.id, advert(7, 0, begins=True), now=0).wanted == 8
-    assert intake.receive(ANN.id, advert(8, 1), now=0).wanted == 9
-    assert intake.receive(ANN.id, advert(10, 2), now=0).wanted is None
-    assert intake.receive(ANN.id, advert(9, 2), now=0).wanted is None  # it was asked to start a new log
-    assert intake.receive(ANN.id, advert(0, 2, session=b"session2"), now=0).wanted is None
+    intake = ProviderRecords(Random(1)).receiver
+    assert intake.receive(ANN.id, advert(0, 0), now=0).next_sequence is None
+    assert intake.receive(ANN.id, advert(7, 0, begins=True), now=0).next_sequence == 8
+    assert intake.receive(ANN.id, advert(8, 1), now=0).next_sequence == 9
+    assert intake.receive(ANN.id, advert(10, 2), now=0).next_sequence is None
+    assert intake.receive(ANN.id, advert(9, 2), now=0).next_sequence is None  # it was asked to start a new log
+    assert intake.receive(ANN.id, advert(0, 2, session=b"session2"), now=0).next_sequence is None
 
 
 def test_a_repeated_advert_is_applied_once() -> None:
     records = ProviderRecords(Random(1))
-    records.intake.receive(ANN.id, advert(0, 0, begins=True), now=0)
+    records.receiver.receive(ANN.id, advert(0, 0, begins=True), now=0)
     for _ in range(2):
-        assert records.intake.receive(ANN.id, advert(1, 1), now=5).wanted == 2
+        assert records.receiver.receive(ANN.id, advert(1, 1), now=5).next_sequence == 2
     assert records.table.holders(holding(1).key, 1, now=9)[0].age == 4
 
 
 def test_an_advert_with_another_nodes_record_is_refused() -> None:
     records = ProviderRecords(Random(1))
     with pytest.raises(MalformedData):
-        records.intake.receive(BOB.id, advert(0, 0, begins=True), now=0)
+        records.receiver.receive(BOB.id, advert(0, 0, begins=True), now=0)
     assert not records.table._nodes
 
 
 def test_least_recently_active_provider_is_evicted_at_the_log_limit() -> None:
-    records = ProviderRecords(Random(1), DirectoryLimits(nodes=2))
+    records = ProviderRecords(Random(1), DirectoryLimits(max_nodes=2))
     for one in MEMBERS[:3]:
-        records.intake.receive(one.id, Advert(bytes(8), 0, True, one.record, (holding(1),), ()), now=0)
+        records.receiver.receive(one.id, Advert(bytes(8), 0, True, one.record, (holding(1),), ()), now=0)
     assert {h.node for h in records.table.holders(holding(1).key, 9, now=0)} == {one.id for one in MEMBERS[1:3]}
 
 
@@ -272,20 +272,20 @@ def test_homes_converge_on_the_advertised_files(history: list[tuple[str, int]]) 
     network, held = Town(HOMES[:3]), set[int]()
     for what, number in history:
         if what == "hold":
-            network.ann.hold(holding(number))
+            network.ann.advertise(holding(number))
             held.add(number)
         elif what == "withdraw":
             network.ann.withdraw(holding(number).key)
             held.discard(number)
         elif what == "views":
-            network.view.see(View(frozenset(HOMES[: number % 5 + 1])))
+            network.view.set_view(View(frozenset(HOMES[: number % 5 + 1])))
             network.ann.directors_changed()
         elif what == "forget":
             network.homes[HOMES[number % 5]].clear()
         else:
             network.step(0.2, lose=what.removeprefix("lose "))
     for number in range(8, 60):  # a new advert makes a home that lost its log notice that
-        network.ann.hold(holding(number))
+        network.ann.advertise(holding(number))
     network.settle()
     for home in network.view.directors:
         assert network.keys_at(home) == network.keys_for(home, [*held, *range(8, 60)])
@@ -294,15 +294,15 @@ def test_homes_converge_on_the_advertised_files(history: list[tuple[str, int]]) 
 def test_callback_reports_a_home_that_responds_again() -> None:
     network = Town(HOMES[:1])
     back: list[str] = []
-    network.ann.on_back = back.append
-    network.ann.hold(holding(1))
+    network.ann.on_home_recovered = back.append
+    network.ann.advertise(holding(1))
     network.settle()
     assert back == []
-    network.ann.hold(holding(2))
+    network.ann.advertise(holding(2))
     network.step(lose="question")
     network.settle()
     assert back == HOMES[:1]
-    network.ann.hold(holding(3))
+    network.ann.advertise(holding(3))
     network.settle()
     assert back == HOMES[:1]
 
@@ -310,12 +310,12 @@ def test_callback_reports_a_home_that_responds_again() -> None:
 def test_director_change_is_processed_in_batches():
     network = Town(HOMES[:4])
     for number in range(2000):
-        network.ann.hold(holding(number))
+        network.ann.advertise(holding(number))
     network.settle()
-    network.view.see(View(frozenset(HOMES)))
+    network.view.set_view(View(frozenset(HOMES)))
     network.ann.directors_changed()
     for ask in network.ann.due(now=network.now):
-        network.ann.unanswered(ask.ask, now=network.now)
+        network.ann.unanswered(ask.ask_id, now=network.now)
     assert network.ann.next_timer() <= network.now  # more work is due immediately
     network.settle()
     assert network.keys_at(HOMES[4]) == network.keys_for(HOMES[4], list(range(2000)))
@@ -323,10 +323,10 @@ def test_director_change_is_processed_in_batches():
 
 def test_home_that_left_and_returned_gets_everything_again():
     network = Town(HOMES)
-    network.ann.hold(holding(1))
+    network.ann.advertise(holding(1))
     network.settle()
     for directors in (HOMES[1:], HOMES):
-        network.view.see(View(frozenset(directors)))
+        network.view.set_view(View(frozenset(directors)))
         network.ann.directors_changed()
     network.homes[HOMES[0]] = ProviderRecords(Random(1))
     network.settle()

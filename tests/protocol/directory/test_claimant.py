@@ -9,31 +9,31 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from p2pmods.protocol.directory.actions import Ask, Tell
-from p2pmods.protocol.directory.bans import Strikes
+from p2pmods.protocol.directory.bans import BanList
 from p2pmods.protocol.directory.claimant import (
-    INSIST,
+    MAX_COMPLAINT_REPEATS,
     MAX_SOURCES,
+    CancelTransfers,
     Claimant,
     ClaimState,
     FetchFrom,
     GoUpstream,
-    Relay,
-    Settle,
+    StreamFromFetcher,
 )
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart, WantedZip
-from p2pmods.protocol.directory.lease import grant_terms
+from p2pmods.protocol.directory.lease import sign_lease
 from p2pmods.protocol.directory.messages import (
     DONE,
     FAILED,
-    LARGE,
     LEFT,
     MAX_SIZE,
+    PIECE_THRESHOLD,
     STOPPED,
-    Alone,
-    BeingFetched,
-    Found,
+    ActiveDownload,
+    FetchYourself,
     Grant,
     Holder,
+    LookupReply,
     Providers,
     Release,
     Renew,
@@ -41,17 +41,17 @@ from p2pmods.protocol.directory.messages import (
     Wait,
 )
 from p2pmods.protocol.directory.rendezvous import Rendezvous, View
-from p2pmods.protocol.directory.slow_peer import PatienceLimits, ReceiveRate
+from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
 from simulations.virtual.directory_cluster import ABLE, MODULE
 from tests.protocol.directory.parts import ANN, BOB, EVE, FIRST, KEY, SECOND, THIRD, changed, holding_of, of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from p2pmods.protocol.directory.messages import Terms
+    from p2pmods.protocol.directory.messages import SignedLease
     from simulations.virtual.directory_node import RoomMember
 
-LIMITS = PatienceLimits(claim=90)
+LIMITS = SlowPeerLimits(claim_budget=90)
 
 
 class Ann:
@@ -66,7 +66,7 @@ class Ann:
     ) -> None:
         self.view = Rendezvous(one.id for one in directors)
         self.apart: frozenset[str] = frozenset()
-        self.homes, self.silent = Strikes(ANN.id, lambda: self.apart), Strikes(ANN.id)
+        self.homes, self.silent = BanList(ANN.id, lambda: self.apart), BanList(ANN.id)
         self.receive_rate = ReceiveRate(LIMITS)
         self.cold = ColdStart(started=started)
         self.round_trip = 0.01
@@ -95,11 +95,11 @@ class Ann:
 
     def answer(self, message: object, *, after: float = 0.0) -> list[Any]:
         self.now += after
-        return self._do(self.claim.answered(self.asked.ask, message, now=self.now))
+        return self._do(self.claim.answered(self.asked.ask_id, message, now=self.now))
 
     def silence(self) -> list[Any]:
         self.now += 1
-        return self._do(self.claim.unanswered(self.asked.ask, now=self.now))
+        return self._do(self.claim.unanswered(self.asked.ask_id, now=self.now))
 
     def wait(self, seconds: float) -> list[Any]:
         """Advance the time, and run the timers that become due."""
@@ -118,7 +118,7 @@ class Ann:
 
 
 def waiting_for(who: RoomMember, token: bytes = bytes(16), *, limited: bool = False, has: int = 0) -> Wait:
-    return Wait(BeingFetched(who.id, token, has), limited, who.record)
+    return Wait(ActiveDownload(who.id, token, has), limited, who.record)
 
 
 def assure(ann: Ann, who: RoomMember, seconds: float, **known: Any) -> list[Any]:
@@ -131,8 +131,8 @@ def assure(ann: Ann, who: RoomMember, seconds: float, **known: Any) -> list[Any]
     return actions
 
 
-def terms(home: RoomMember = FIRST, who: RoomMember = ANN) -> Terms:
-    return grant_terms(home.key, KEY, who.id, b"t" * 16)
+def terms(home: RoomMember = FIRST, who: RoomMember = ANN) -> SignedLease:
+    return sign_lease(home.key, KEY, who.id, b"t" * 16)
 
 
 def held_by(*who: RoomMember) -> Providers:
@@ -141,7 +141,7 @@ def held_by(*who: RoomMember) -> Providers:
 
 def upstream(actions: list[Any]) -> list[bool]:
     """Return, for each GoUpstream action, whether it is under a lease."""
-    return [action.held_lease is not None for action in of(GoUpstream, actions)]
+    return [action.owned_lease is not None for action in of(GoUpstream, actions)]
 
 
 def test_a_granted_lease_is_renewed_at_all_homes_every_two_seconds() -> None:
@@ -169,15 +169,15 @@ def test_timeout_for_a_distant_home_is_four_round_trips() -> None:
 
 def test_a_driver_that_reports_nothing_does_not_block_the_claim() -> None:
     ann = Ann()
-    assert ann.wait(LIMITS.claim) == [GoUpstream(None)]
+    assert ann.wait(LIMITS.claim_budget) == [GoUpstream(None)]
 
 
 def test_late_or_duplicate_response_is_ignored() -> None:
     ann = Ann()
     first = ann.asked
     ann.silence()
-    assert ann.claim.answered(first.ask, Grant(terms()), now=ann.now) == []
-    assert ann.claim.unanswered(first.ask, now=ann.now) == []
+    assert ann.claim.answered(first.ask_id, Grant(terms()), now=ann.now) == []
+    assert ann.claim.unanswered(first.ask_id, now=ann.now) == []
     ann.answer(waiting_for(BOB))
     assert ann.answer(waiting_for(EVE)) == []
 
@@ -188,7 +188,7 @@ def test_unreachable_home_is_skipped_without_a_ban() -> None:
     (last_ask,) = of(Ask, ann.silence())
     assert (last_ask.node, last_ask.message.avoid) == (SECOND.id, ())
     ann.apart = frozenset()
-    assert not ann.homes.struck(now=ann.now)
+    assert not ann.homes.avoided(now=ann.now)
 
 
 def test_with_all_homes_unreachable_the_claimant_fetches_alone() -> None:
@@ -206,13 +206,13 @@ def test_home_is_not_banned_if_the_fetcher_it_named_sent_data() -> None:
     ann.receive(1000)
     ann.wait(3)
     assert ann.answer(Grant(terms(SECOND)))
-    assert not ann.homes.struck(now=ann.now)
+    assert not ann.homes.avoided(now=ann.now)
 
 
 def test_banned_home_may_still_be_the_fetcher() -> None:
     ann = Ann()
     ann.silence()
-    assert of(Relay, ann.answer(waiting_for(FIRST)))
+    assert of(StreamFromFetcher, ann.answer(waiting_for(FIRST)))
 
 
 def test_a_limited_fetcher_that_resends_known_bytes_is_waited_for() -> None:
@@ -240,7 +240,7 @@ def test_waiter_keeps_asking_even_if_every_home_is_banned() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB, limited=True))
     for home in (FIRST, SECOND, THIRD):
-        ann.homes.strike(home.id, now=ann.now)
+        ann.homes.ban(home.id, now=ann.now)
     (last_ask,) = ann.wait(5.5)
     assert isinstance(last_ask, Ask)
 
@@ -252,16 +252,16 @@ def test_homes_that_reported_progress_are_not_banned_when_the_fetcher_finishes()
     while not ann.claim.is_asking:
         ann.wait(0.5)
     ann.answer(held_by(BOB))
-    assert not ann.homes.struck(now=ann.now)
+    assert not ann.homes.avoided(now=ann.now)
 
 
 def test_a_lost_limited_fetcher_is_tried_once_more() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB, limited=True))
     assert of(Ask, ann.lose())
-    assert of(Relay, ann.answer(waiting_for(BOB, limited=True)))
+    assert of(StreamFromFetcher, ann.answer(waiting_for(BOB, limited=True)))
     assert of(Ask, ann.lose())
-    for _ in range(INSIST):
+    for _ in range(MAX_COMPLAINT_REPEATS):
         assert of(Ask, ann.answer(waiting_for(BOB, limited=True)))
     assert ann.answer(waiting_for(BOB, limited=True)) == [GoUpstream(None)]
 
@@ -275,14 +275,14 @@ def test_fetcher_lost_during_a_request_is_reported_immediately() -> None:
     assert (tells.node, tells.message.stalled, tells.message.urgent) == (FIRST.id, bytes(16), True)
     # a stale response from before the complaint
     assert ann.claim.answered(last_ask.ask, waiting_for(BOB), now=ann.now) == []
-    assert of(Relay, ann.answer(waiting_for(EVE, b"e" * 16)))
+    assert of(StreamFromFetcher, ann.answer(waiting_for(EVE, b"e" * 16)))
 
 
 def test_lost_fetcher_that_the_home_confirms_is_retried_once() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
     ann.lose()
-    assert of(Relay, ann.answer(waiting_for(BOB)))
+    assert of(StreamFromFetcher, ann.answer(waiting_for(BOB)))
     ann.lose()
     assert upstream(ann.answer(waiting_for(BOB))) == [False]
 
@@ -309,7 +309,7 @@ def test_the_end_of_a_lease_is_reported_to_the_homes() -> None:
 def test_an_unreachable_upstream_does_not_count_as_a_failure() -> None:
     ann = Ann()
     ann.answer(Grant(terms()))
-    assert {tell.message.how for tell in of(Tell, ann.claim.failed(out_of_reach=True))} == {STOPPED}
+    assert {tell.message.reason for tell in of(Tell, ann.claim.failed(unreachable=True))} == {STOPPED}
 
 
 def test_without_a_lease_there_is_nothing_to_release() -> None:
@@ -322,17 +322,17 @@ def test_without_a_lease_there_is_nothing_to_release() -> None:
 def test_granting_home_keeps_getting_renewals_after_the_homes_change() -> None:
     ann = Ann()
     ann.answer(Grant(terms()))
-    ann.view.see(View(frozenset([SECOND.id, THIRD.id])))
+    ann.view.set_view(View(frozenset([SECOND.id, THIRD.id])))
     assert {tell.node for tell in of(Tell, ann.wait(2))} == {FIRST.id, SECOND.id, THIRD.id}
 
 
 def test_stopped_fetcher_switches_to_the_other_fetcher() -> None:
     ann = Ann()
     ann.answer(Grant(terms()))
-    other = BeingFetched(BOB.id, b"b" * 16, 5)
+    other = ActiveDownload(BOB.id, b"b" * 16, 5)
     actions = ann.claim.stopped(FIRST.id, Stop(KEY, terms().token, other, BOB.record), now=ann.now)
-    assert [tell.message.how for tell in of(Tell, actions)] == [STOPPED] * 3
-    assert of(Relay, actions) == [Relay(other, BOB.record)]
+    assert [tell.message.reason for tell in of(Tell, actions)] == [STOPPED] * 3
+    assert of(StreamFromFetcher, actions) == [StreamFromFetcher(other, BOB.record)]
     assert of(Ask, ann.wait(3))[0].node == FIRST.id  # when no data arrives, it asks the homes as usual
 
 
@@ -347,16 +347,16 @@ def test_a_fetcher_without_waiters_continues_for_itself() -> None:
 
 def test_fetcher_does_not_switch_to_a_banned_fetcher() -> None:
     ann = Ann()
-    ann.silent.strike(BOB.id, now=ann.now)
+    ann.silent.ban(BOB.id, now=ann.now)
     ann.answer(Grant(terms()))
-    stop = Stop(KEY, terms().token, BeingFetched(BOB.id, b"b" * 16, 5), None)
+    stop = Stop(KEY, terms().token, ActiveDownload(BOB.id, b"b" * 16, 5), None)
     assert ann.claim.stopped(FIRST.id, stop, now=ann.now) == []
 
 
 def test_fetcher_does_not_switch_to_a_fetcher_that_it_lost() -> None:
     """The home does not know yet that the previous fetcher is gone."""
     ann = Ann()
-    gone = BeingFetched(BOB.id, b"b" * 16, 5)
+    gone = ActiveDownload(BOB.id, b"b" * 16, 5)
     ann.answer(Wait(gone, False, BOB.record))
     ann.lose()
     ann.answer(Grant(terms()))
@@ -367,7 +367,7 @@ def test_fetcher_does_not_switch_to_a_fetcher_that_it_lost() -> None:
 
 def test_fetcher_does_not_switch_to_a_fetcher_that_was_too_slow() -> None:
     ann = Ann()
-    slow = BeingFetched(BOB.id, b"b" * 16, 5)
+    slow = ActiveDownload(BOB.id, b"b" * 16, 5)
     ann.answer(Wait(slow, False, BOB.record))
     for seconds in (4, 3):
         trickle(ann, seconds)
@@ -397,21 +397,21 @@ def test_sleep_ends_a_lease_and_makes_a_waiter_claim_again() -> None:
 
 def moved(ann: Ann) -> list[Any]:
     """Change Ann's network, so that she has to rediscover her peers."""
-    ann.cold.moved(now=ann.now, was_alone=True)
-    return ann._do(ann.claim.moved(now=ann.now))
+    ann.cold.network_changed(now=ann.now, was_alone=True)
+    return ann._do(ann.claim.network_changed(now=ann.now))
 
 
 def test_network_change_restarts_a_claim() -> None:
     asking, waiting, delayed = Ann(), Ann(), Ann()
     waiting.answer(waiting_for(BOB))
-    delayed.answer(Alone(1000))
+    delayed.answer(FetchYourself(1000))
     for ann in (asking, waiting, delayed):
         before = ann.asked
-        assert moved(ann) == [Settle()]
-        assert ann.claim.unanswered(before.ask, now=ann.now) == []
+        assert moved(ann) == [CancelTransfers()]
+        assert ann.claim.unanswered(before.ask_id, now=ann.now) == []
         assert ann.lose() == []
         assert ann.wait(0.4) == []
-        ann.cold.newcomer(now=ann.now)
+        ann.cold.member_found(now=ann.now)
         assert ann.wait(0.45) == []
         (ask,) = of(Ask, ann.wait(0.1))
         assert ask.node == FIRST.id
@@ -423,10 +423,10 @@ def test_network_change_cancels_a_new_upstream_download_only_once() -> None:
     ann = Ann(directors=())
     assert upstream(ann.did) == [False]
     ann.now += 3
-    ann.view.see(View(frozenset([FIRST.id])))
-    assert moved(ann) == [Settle()]
+    ann.view.set_view(View(frozenset([FIRST.id])))
+    assert moved(ann) == [CancelTransfers()]
     ann.wait(1)
-    ann.answer(Alone(0))
+    ann.answer(FetchYourself(0))
     assert moved(ann) == []
 
 
@@ -443,10 +443,10 @@ def test_download_canceled_by_a_network_change_releases_its_lease() -> None:
     ann = Ann()
     ann.answer(Grant(terms()))
     done = moved(ann)
-    assert {(tell.node, tell.message.how) for tell in of(Tell, done)} == {
+    assert {(tell.node, tell.message.reason) for tell in of(Tell, done)} == {
         (home.id, STOPPED) for home in (FIRST, SECOND, THIRD)
     }
-    assert of(Settle, done)
+    assert of(CancelTransfers, done)
 
 
 def test_claimant_rejects_a_lease_that_it_already_released() -> None:
@@ -456,10 +456,10 @@ def test_claimant_rejects_a_lease_that_it_already_released() -> None:
     ann.wait(1)
     (ask,) = ann.answer(Grant(terms()))
     assert (ask.node, ask.message.stalled) == (FIRST.id, terms().token)
-    other = grant_terms(FIRST.key, KEY, ANN.id, b"o" * 16)
+    other = sign_lease(FIRST.key, KEY, ANN.id, b"o" * 16)
     assert upstream(ann.answer(Grant(other))) == [True]
-    assert ann.claim.held_lease is not None
-    assert ann.claim.held_lease.terms == other
+    assert ann.claim.owned_lease is not None
+    assert ann.claim.owned_lease.terms == other
 
 
 def test_home_that_keeps_granting_a_released_lease_is_skipped() -> None:
@@ -491,7 +491,7 @@ def test_a_new_network_resets_the_number_of_sources() -> None:
 def test_after_sleep_without_directors_a_waiter_fetches_alone() -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
-    ann.view.see(View(frozenset([])))
+    ann.view.set_view(View(frozenset([])))
     assert upstream(ann.claim.wake(now=ann.now)) == [False]
 
 
@@ -509,10 +509,10 @@ def test_every_claim_is_decided_by_its_deadline(seed: int) -> None:
     rng = Random(seed)
     ann = Ann()
     messages = [
-        waiting_for(BOB), waiting_for(EVE, b"e" * 16), waiting_for(BOB, limited=True), held_by(BOB), Alone(700),
-        Found((), ()), Grant(changed(terms(), proof=bytes(64))),
+        waiting_for(BOB), waiting_for(EVE, b"e" * 16), waiting_for(BOB, limited=True), held_by(BOB), FetchYourself(700),
+        LookupReply((), ()), Grant(changed(terms(), proof=bytes(64))),
     ]  # fmt: skip
-    deadline = ann.now + LIMITS.claim
+    deadline = ann.now + LIMITS.claim_budget
     while ann.now < deadline:
         match rng.randrange(6):
             case 0 | 1:
@@ -523,7 +523,7 @@ def test_every_claim_is_decided_by_its_deadline(seed: int) -> None:
                 ann.lose()
             case 4:
                 ann.receive(count := rng.choice([1, 100_000]))
-                deadline = max(deadline, min(deadline + count / LIMITS.claim_floor, ann.now + LIMITS.claim))
+                deadline = max(deadline, min(deadline + count / LIMITS.min_claim_rate, ann.now + LIMITS.claim_budget))
             case 5:
                 ann.wait(rng.uniform(0.01, 6))
     ann.wait(0)
@@ -543,15 +543,15 @@ def providers(*members: RoomMember, size: int = 1000) -> Providers:
 def test_home_is_not_banned_if_its_fetcher_has_become_the_provider(provider: RoomMember, struck: set[str]) -> None:
     ann = Ann()
     ann.answer(waiting_for(BOB))
-    ann.wait(LIMITS.grace)
+    ann.wait(LIMITS.budget)
     assert of(FetchFrom, ann.answer(providers(provider)))
-    assert ann.homes.blamed(now=ann.now) == struck
+    assert ann.homes.banned(now=ann.now) == struck
 
 
 def test_only_the_provider_that_sent_bad_data_is_avoided() -> None:
     ann = Ann()
     ann.answer(providers(EVE, BOB))
-    ann.silent.strike(EVE.id, now=ann.now, is_a_lie=True)
+    ann.silent.ban(EVE.id, now=ann.now, sent_bad_data=True)
     ann.lose()
     assert ann.asked.message.avoid == (EVE.id,)
 
@@ -559,9 +559,9 @@ def test_only_the_provider_that_sent_bad_data_is_avoided() -> None:
 def test_fourth_ranked_director_is_not_asked_about_a_fetcher() -> None:
     ann = Ann((FIRST, SECOND, THIRD, EVE))
     for home in (SECOND, THIRD):
-        ann.homes.strike(home.id, now=ann.now)
+        ann.homes.ban(home.id, now=ann.now)
     ann.answer(waiting_for(BOB))
-    ann.wait(LIMITS.grace)
+    ann.wait(LIMITS.budget)
     assert (ann.asked.node, ann.asked.message.stalled) == (FIRST.id, bytes(16))
 
 
@@ -569,7 +569,7 @@ def test_piece_download_continues_after_the_fetcher_finishes_while_data_arrives(
     ann = Ann()
     ann.answer(waiting_for(BOB))
     ann.receive()
-    ann.wait(LIMITS.grace)
-    assert ann.answer(providers(BOB, size=LARGE)) == []
-    ann.wait(LIMITS.excuse)
-    assert of(FetchFrom, ann.answer(providers(BOB, size=LARGE)))
+    ann.wait(LIMITS.budget)
+    assert ann.answer(providers(BOB, size=PIECE_THRESHOLD)) == []
+    ann.wait(LIMITS.extension)
+    assert of(FetchFrom, ann.answer(providers(BOB, size=PIECE_THRESHOLD)))

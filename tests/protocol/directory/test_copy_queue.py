@@ -31,21 +31,21 @@ def mod_of(number: int) -> FileKey:
 def filled(*keys: FileKey) -> CopyQueue:
     queue = CopyQueue()
     for key in keys:
-        assert queue.put(key, ANN, now=0.0, at=NOON)
+        assert queue.put(key, ANN, now=0.0, unix_time=NOON)
     return queue
 
 
 def test_files_of_one_version_become_one_delayed_copy() -> None:
     queue = filled(mod_of(1), zip_of(1), zip_of(1), mod_of(2))
     assert len(queue) == 2
-    assert queue.next(now=LIMITS.first_try - 0.01) is None
-    assert queue.next_timer() == LIMITS.first_try
-    first, second = queue.next(now=LIMITS.first_try), queue.next(now=LIMITS.first_try)
+    assert queue.next(now=LIMITS.first_try_delay - 0.01) is None
+    assert queue.next_timer() == LIMITS.first_try_delay
+    first, second = queue.next(now=LIMITS.first_try_delay), queue.next(now=LIMITS.first_try_delay)
     assert (first, second) == (Copy(version(1), True), Copy(version(2), False))
     assert first is not None
-    assert first.names == (mod_of(1), zip_of(1))
+    assert first.file_keys == (mod_of(1), zip_of(1))
     assert second is not None
-    assert second.names == (mod_of(2),)
+    assert second.file_keys == (mod_of(2),)
     assert queue.next(now=1e9) is None
     assert queue.next_timer() == math.inf
     queue.done(first, now=2.0)
@@ -55,62 +55,67 @@ def test_files_of_one_version_become_one_delayed_copy() -> None:
 
 def test_zip_requested_during_the_metadata_copy_stays_queued() -> None:
     queue = filled(mod_of(1))
-    copy = queue.next(now=LIMITS.first_try)
+    copy = queue.next(now=LIMITS.first_try_delay)
     assert copy == Copy(version(1), False)
-    queue.put(zip_of(1), BOB, now=1.5, at=NOON)
+    queue.put(zip_of(1), BOB, now=1.5, unix_time=NOON)
     queue.done(copy, now=2.0)
     again = queue.next(now=2.0)
     assert again == Copy(version(1), True)
-    queue.put(mod_of(1), BOB, now=2.1, at=NOON)
+    queue.put(mod_of(1), BOB, now=2.1, unix_time=NOON)
     queue.done(again, now=2.2)
     assert len(queue) == 0
 
 
 def test_copies_that_fail_are_retried_and_dropped_after_a_week() -> None:
     queue = filled(zip_of(1))
-    now, delays = LIMITS.first_try, []
+    now, delays = LIMITS.first_try_delay, []
     for _ in range(12):
         copy = queue.next(now=now)
         assert copy is not None
-        queue.failed(copy, now=now, at=NOON + LIMITS.kept)
+        queue.failed(copy, now=now, unix_time=NOON + LIMITS.queue_ttl)
         delays.append(queue.next_timer() - now)
         now = queue.next_timer()
-    assert delays[:4] == [LIMITS.first_retry, LIMITS.first_retry * 2, LIMITS.first_retry * 4, LIMITS.first_retry * 8]
-    assert delays[-3:] == [LIMITS.last_retry] * 3
+    assert delays[:4] == [
+        LIMITS.first_retry_delay,
+        LIMITS.first_retry_delay * 2,
+        LIMITS.first_retry_delay * 4,
+        LIMITS.first_retry_delay * 8,
+    ]
+    assert delays[-3:] == [LIMITS.max_retry_delay] * 3
     copy = queue.next(now=now)
     assert copy is not None
-    queue.failed(copy, now=now, at=NOON + LIMITS.kept + 1)
+    queue.failed(copy, now=now, unix_time=NOON + LIMITS.queue_ttl + 1)
     assert len(queue) == 0
     assert queue.next_timer() == math.inf
 
 
 def test_the_queue_is_bounded_per_peer_and_in_total() -> None:
     queue = CopyQueue()
-    for number in range(LIMITS.waiting_of_peer):
-        assert queue.put(mod_of(number), ANN, now=0.0, at=NOON)
-    assert not queue.put(mod_of(LIMITS.waiting_of_peer), ANN, now=0.0, at=NOON)
-    assert queue.put(zip_of(1), ANN, now=0.0, at=NOON)  # this version is already queued
-    for number in range(LIMITS.waiting_of_peer, LIMITS.waiting):
-        assert queue.put(mod_of(number), f"peer {number // 1000}", now=0.0, at=NOON)
-    assert not queue.put(mod_of(LIMITS.waiting), BOB, now=0.0, at=NOON)
-    copy = queue.next(now=LIMITS.first_try)
+    for number in range(LIMITS.max_queued_per_peer):
+        assert queue.put(mod_of(number), ANN, now=0.0, unix_time=NOON)
+    assert not queue.put(mod_of(LIMITS.max_queued_per_peer), ANN, now=0.0, unix_time=NOON)
+    assert queue.put(zip_of(1), ANN, now=0.0, unix_time=NOON)  # this version is already queued
+    for number in range(LIMITS.max_queued_per_peer, LIMITS.max_queued):
+        assert queue.put(mod_of(number), f"peer {number // 1000}", now=0.0, unix_time=NOON)
+    assert not queue.put(mod_of(LIMITS.max_queued), BOB, now=0.0, unix_time=NOON)
+    copy = queue.next(now=LIMITS.first_try_delay)
     assert copy is not None
-    queue.done(copy, now=LIMITS.first_try)
-    assert queue.put(mod_of(LIMITS.waiting), ANN, now=0.0, at=NOON)
+    queue.done(copy, now=LIMITS.first_try_delay)
+    assert queue.put(mod_of(LIMITS.max_queued), ANN, now=0.0, unix_time=NOON)
 
 
 @given(st.lists(st.tuples(st.integers(0, 9), st.booleans()), max_size=30))
 def test_the_queue_survives_a_restart(puts: list[tuple[int, bool]]) -> None:
     queue = CopyQueue()
     for number, with_zip in puts:
-        queue.put(zip_of(number) if with_zip else mod_of(number), ANN, now=0.0, at=NOON + number)
-    queue.next(now=LIMITS.first_try)  # a copy in progress is saved too
+        queue.put(zip_of(number) if with_zip else mod_of(number), ANN, now=0.0, unix_time=NOON + number)
+    queue.next(now=LIMITS.first_try_delay)  # a copy in progress is saved too
     other = CopyQueue()
     other.restore(queue.entries(), now=100.0)
     assert other.entries() == queue.entries()
-    assert other.next_timer() == (100.0 + LIMITS.first_try if puts else math.inf)
+    assert other.next_timer() == (100.0 + LIMITS.first_try_delay if puts else math.inf)
     copies = []
-    while copy := other.next(now=100.0 + LIMITS.first_try):
+    while copy := other.next(now=100.0 + LIMITS.first_try_delay):
         copies.append(copy)
         other.done(copy, now=102.0)
     assert {copy.module for copy in copies} == {version(number) for number, _ in puts}
@@ -119,6 +124,6 @@ def test_the_queue_survives_a_restart(puts: list[tuple[int, bool]]) -> None:
 
 def test_restore_respects_the_queue_limit() -> None:
     queue = CopyQueue()
-    entries = [(zip_of(number), NOON) for number in range(LIMITS.waiting + 5)]
+    entries = [(zip_of(number), NOON) for number in range(LIMITS.max_queued + 5)]
     queue.restore([*entries[:2], *entries], now=0.0)
-    assert len(queue) == LIMITS.waiting - 2
+    assert len(queue) == LIMITS.max_queued - 2

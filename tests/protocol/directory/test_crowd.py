@@ -10,25 +10,25 @@ import pytest
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.actions import Ask, Refuse
 from p2pmods.protocol.directory.adverts import Advertiser
-from p2pmods.protocol.directory.claim_pacing import OF_GIVER
+from p2pmods.protocol.directory.claim_pacing import CLAIMANTS_PER_PROVIDER
 from p2pmods.protocol.directory.claimant import GoUpstream
-from p2pmods.protocol.directory.lease import RENEWED_EVERY
-from p2pmods.protocol.directory.leaves import LeafHoldings
+from p2pmods.protocol.directory.lease import RENEW_INTERVAL
+from p2pmods.protocol.directory.leaves import LeafIndex
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
-    IN_A_CROWD,
-    LARGE,
-    MAX_LATER,
+    CROWD_MODE,
     MAX_LEAVES,
+    MAX_RETRY_AFTER,
+    PIECE_THRESHOLD,
     Advert,
-    AdvertFor,
-    AdvertThrough,
+    DirectorAdvert,
     Grant,
-    HeldBy,
     Holder,
-    Later,
+    LeafAdvert,
+    LeafFiles,
     Providers,
     Renew,
+    RetryAfter,
     Wait,
 )
 from p2pmods.protocol.directory.providers import ProviderRecords
@@ -53,14 +53,14 @@ from tests.protocol.directory.test_claimant import LIMITS, Ann
 
 DIRECTORS = [member(number).id for number in range(10, 16)]
 LEAVES = [member(number) for number in range(100, 200)]
-CROWDED = changed(ABLE, flags=ABLE.flags | IN_A_CROWD)
+CROWDED = changed(ABLE, flags=ABLE.flags | CROWD_MODE)
 
 
 class Node:
     def __init__(self, one, limits):
         self.id, self.view, self.providers = one.id, Rendezvous(), ProviderRecords(Random(1), limits)
         self.advertiser = Advertiser(b"session1", one.record, self.view, limits)
-        self.leaves = LeafHoldings(self.advertiser, self.providers.book, Random(1), limits)
+        self.leaves = LeafIndex(self.advertiser, self.providers.book, Random(1), limits)
 
 
 class Hall:
@@ -77,14 +77,14 @@ class Hall:
         return self.nodes[one.id]
 
     def see(self, node, through):
-        node.view.see(View(frozenset(DIRECTORS), self.older, is_crowded=True, through=through))
+        node.view.set_view(View(frozenset(DIRECTORS), self.older, is_crowded=True, via_directors=through))
         node.advertiser.directors_changed()
 
     def leaf(self, one, *numbers, through=tuple(DIRECTORS[:3])):
         node = self.add(one)
         self.see(node, through)
         for number in numbers:
-            node.advertiser.hold(holding(number))
+            node.advertiser.advertise(holding(number))
         return node
 
     def settle(self):
@@ -95,8 +95,8 @@ class Hall:
                     to, advert = self.nodes[ask.node], decode(encode(ask.message))
                     assert type(advert) is Advert or to.id not in self.older
                     self.sent.append((node.id, to.id))
-                    receive = to.leaves.receive if isinstance(advert, AdvertThrough) else to.providers.intake.receive
-                    node.advertiser.answered(ask.ask, receive(node.id, advert, now=self.now), now=self.now)
+                    receive = to.leaves.receive if isinstance(advert, LeafAdvert) else to.providers.receiver.receive
+                    node.advertiser.answered(ask.ask_id, receive(node.id, advert, now=self.now), now=self.now)
 
     def named(self, number):
         """Return the providers of a file, on which all of its homes must agree."""
@@ -113,7 +113,7 @@ def test_leaf_advertises_to_two_directors_and_all_homes_learn_of_it():
     assert all(network.named(number) == {leo.id} for number in range(0, 600, 7))
     assert {to for sender, to in network.sent if sender == leo.id} == set(DIRECTORS[:2])
     home = network.nodes[homes(holding(0).key, DIRECTORS)[0]]
-    assert home.providers.book.record_of(leo.id) == LEAVES[0].record
+    assert home.providers.book.get(leo.id) == LEAVES[0].record
     leo.advertiser.withdraw(holding(0).key)
     assert network.named(0) == set()
 
@@ -130,7 +130,7 @@ def test_another_leaf_is_advertised_when_one_leaves():
 def test_director_advertises_itself_while_it_has_the_file():
     network = Hall()
     leo, director = network.leaf(LEAVES[0], 1, through=(DIRECTORS[0],)), network.nodes[DIRECTORS[0]]
-    director.advertiser.hold(holding(1))
+    director.advertiser.advertise(holding(1))
     assert network.named(1) == {director.id}
     director.advertiser.withdraw(holding(1).key)
     assert network.named(1) == {leo.id}
@@ -170,27 +170,27 @@ def test_many_leaves_fit_into_adverts():
 
 
 def test_director_limits_keys_per_leaf_and_in_total():
-    network = Hall(keys_of_leaf=10, keys_of_leaves=25)
+    network = Hall(max_keys_per_leaf=10, max_leaf_keys=25)
     director = network.nodes[DIRECTORS[0]]
     for number, (one, kept) in enumerate(zip(LEAVES, (10, 20, 25), strict=False)):
         added = tuple(holding(100 * number + more) for more in range(50))
-        director.leaves.receive(one.id, AdvertThrough(bytes(8), 0, True, one.record, added, ()), now=0)
+        director.leaves.receive(one.id, LeafAdvert(bytes(8), 0, True, one.record, added, ()), now=0)
         assert len(director.leaves) == kept
 
 
 def test_director_cannot_withdraw_another_directors_entry_for_a_leaf():
-    home, held = ProviderRecords(Random(1)), (HeldBy(LEAVES[0].record, (holding_of(KEY),)),)
+    home, held = ProviderRecords(Random(1)), (LeafFiles(LEAVES[0].record, (holding_of(KEY),)),)
     for director in (FIRST, SECOND):
-        home.intake.receive(director.id, AdvertFor(bytes(8), 0, True, director.record, (), (), held), now=0)
-    home.intake.receive(SECOND.id, Advert(bytes(8), 1, False, SECOND.record, (), (KEY,)), now=0)
+        home.receiver.receive(director.id, DirectorAdvert(bytes(8), 0, True, director.record, (), (), held), now=0)
+    home.receiver.receive(SECOND.id, Advert(bytes(8), 1, False, SECOND.record, (), (KEY,)), now=0)
     assert [one.node for one in home.table.holders(KEY, None, now=0)] == [LEAVES[0].id]
 
 
 def test_leaf_with_an_invalid_record_is_not_listed():
     home, forged = ProviderRecords(Random(1)), LEAVES[0].record[:-1] + b"?"
-    advert = AdvertFor(bytes(8), 0, True, FIRST.record, (), (), (HeldBy(forged, (holding_of(KEY),)),))
+    advert = DirectorAdvert(bytes(8), 0, True, FIRST.record, (), (), (LeafFiles(forged, (holding_of(KEY),)),))
     with pytest.raises(MalformedData):
-        home.intake.receive(FIRST.id, advert, now=0)
+        home.receiver.receive(FIRST.id, advert, now=0)
     assert not len(home.table)
 
 
@@ -205,11 +205,17 @@ def kinds(found):
 def test_few_claimants_are_referred_to_a_fetcher_and_the_rest_retry_in_turn():
     home = home_of(FIRST)
     found = answers(home, LEAVES, 0)
-    assert kinds(found) == [Grant, *[Wait] * OF_GIVER, *[Later] * (len(LEAVES) - 1 - OF_GIVER)]
-    delays = [answer.delay for answer in of(Later, found)]
+    assert kinds(found) == [
+        Grant,
+        *[Wait] * CLAIMANTS_PER_PROVIDER,
+        *[RetryAfter] * (len(LEAVES) - 1 - CLAIMANTS_PER_PROVIDER),
+    ]
+    delays = [answer.delay for answer in of(RetryAfter, found)]
     assert delays == sorted(set(delays))
-    assert kinds(answers(home, LEAVES[-1:], 2)) == [Later]  # the first claimants are still streaming from the fetcher
-    home.renew(LEAVES[0].id, Renew(KEY, found[0].terms, LARGE, False, LEAVES[0].record), now=2)
+    assert kinds(answers(home, LEAVES[-1:], 2)) == [
+        RetryAfter
+    ]  # the first claimants are still streaming from the fetcher
+    home.renew(LEAVES[0].id, Renew(KEY, found[0].terms, PIECE_THRESHOLD, False, LEAVES[0].record), now=2)
     assert kinds(answers(home, LEAVES[-1:], 3)) == [Wait]  # the waiters now exchange pieces
 
 
@@ -217,23 +223,23 @@ def test_referral_rate_grows_with_the_number_of_providers():
     home = home_of(FIRST)
     for second, one in enumerate(LEAVES[:3], 1):
         home._providers.table.add(one.id, holding_of(KEY), now=second)
-        assert kinds(answers(home, LEAVES[3:], second)).count(Providers) == second * OF_GIVER
+        assert kinds(answers(home, LEAVES[3:], second)).count(Providers) == second * CLAIMANTS_PER_PROVIDER
 
 
 def test_retry_delay_is_capped_however_many_claim():
     home = home_of(FIRST)
-    assert answers(home, LEAVES * 110, 0)[-1] == Later(MAX_LATER)
+    assert answers(home, LEAVES * 110, 0)[-1] == RetryAfter(MAX_RETRY_AFTER)
 
 
 def test_claimant_without_the_crowd_flag_never_gets_retry_after():
-    assert Later not in kinds(answers(home_of(FIRST), LEAVES, 0, ABLE))
+    assert RetryAfter not in kinds(answers(home_of(FIRST), LEAVES, 0, ABLE))
 
 
 @pytest.mark.parametrize(("director", "decides"), [(SECOND, True), (RANKED[3], False)])
 def test_only_a_home_decides_a_claim_when_the_first_home_times_out(director, decides):
     home = home_of(director, RANKED[:4])
     [passed] = home.claim(1, ANN.id, a_claim(ANN, CROWDED), now=0)
-    assert bool(of(Refuse, home.answered(passed.ask, None, now=1))) is not decides
+    assert bool(of(Refuse, home.answered(passed.ask_id, None, now=1))) is not decides
 
 
 @pytest.mark.parametrize(("urgent", "answer"), [(False, Providers), (True, Grant)])
@@ -249,7 +255,7 @@ def test_deferred_claimant_keeps_complaining_about_its_providers():
     ann.answer(Providers((Holder(LEAVES[0].id, bytes(32), 1, 0),), ()))
     ann.lose()
     for _ in range(3):
-        ann.answer(Later(3000))
+        ann.answer(RetryAfter(3000))
         ann.wait(3.1)
         assert (ann.asked.message.urgent, LEAVES[0].id in ann.asked.message.avoid) == (True, True)
 
@@ -257,7 +263,7 @@ def test_deferred_claimant_keeps_complaining_about_its_providers():
 def test_fourth_director_is_asked_before_the_upstream_when_all_homes_time_out():
     """After a partition, it may be the first to know that the homes are gone."""
     ann = Ann(RANKED[:3] + RANKED[4:])
-    ann.view.see(View(ann.view.directors, is_crowded=True))
+    ann.view.set_view(View(ann.view.directors, is_crowded=True))
     for _ in range(3):
         ann.silence()
     assert ann.asked.node == RANKED[4].id
@@ -266,51 +272,51 @@ def test_fourth_director_is_asked_before_the_upstream_when_all_homes_time_out():
 
 def test_deferred_claimant_retries_the_same_home_and_then_the_next():
     ann = Ann()
-    ann.answer(Later(3000))
+    ann.answer(RetryAfter(3000))
     assert not of(Ask, ann.wait(2.9))
     for home in (FIRST, SECOND):
         ann.wait(0.2)
         assert ann.asked.node == home.id
-        ann.answer(Later(3000))
+        ann.answer(RetryAfter(3000))
         ann.wait(2.9)
 
 
 def test_endless_retry_after_ends_at_the_claim_deadline():
     ann = Ann()
     while not of(GoUpstream, ann.did):
-        ann.answer(Later(MAX_LATER))
+        ann.answer(RetryAfter(MAX_RETRY_AFTER))
         ann.wait(ann.claim.next_timer(now=ann.now) - ann.now)
-    assert ann.now == pytest.approx(10 + LIMITS.claim)
+    assert ann.now == pytest.approx(10 + LIMITS.claim_budget)
 
 
 def test_deferred_claimant_does_not_go_upstream_over_unanswered_requests():
     ann = Ann()
-    ann.view.see(View(ann.view.directors, is_crowded=True))
-    ann.answer(Later(250))
+    ann.view.set_view(View(ann.view.directors, is_crowded=True))
+    ann.answer(RetryAfter(250))
     assert not of(GoUpstream, ann.wait(60))
 
 
-@pytest.mark.parametrize(("is_crowded", "gives_up_after"), [(False, 30), (True, LIMITS.claim)])
+@pytest.mark.parametrize(("is_crowded", "gives_up_after"), [(False, 30), (True, LIMITS.claim_budget)])
 def test_busy_providers_do_not_send_a_crowd_upstream_before_the_deadline(is_crowded, gives_up_after):
     ann = Ann()
-    ann.view.see(View(ann.view.directors, is_crowded=is_crowded))
+    ann.view.set_view(View(ann.view.directors, is_crowded=is_crowded))
     while not of(GoUpstream, ann.did):
         ann.answer(Providers((Holder(LEAVES[0].id, bytes(32), 1, 0),), ()))
         ann.wait(0.5)
     assert ann.now - 10 <= gives_up_after + 0.5
-    assert (ann.now - 10 >= LIMITS.claim) is is_crowded
+    assert (ann.now - 10 >= LIMITS.claim_budget) is is_crowded
 
 
-@pytest.mark.parametrize(("before", "answer"), [(RANKED[1:], Later), (RANKED[:2], Grant)])
+@pytest.mark.parametrize(("before", "answer"), [(RANKED[1:], RetryAfter), (RANKED[:2], Grant)])
 def test_new_home_grants_no_lease_until_adverts_can_have_arrived(before, answer):
     home = home_of(FIRST)
     home.directors_changed(frozenset(one.id for one in before), now=0)
     assert kinds(answers(home, [ANN], 1)) == [answer]
-    assert kinds(answers(home, [ANN], 2 * RENEWED_EVERY)) == [Grant]
+    assert kinds(answers(home, [ANN], 2 * RENEW_INTERVAL)) == [Grant]
 
 
 def test_referral_rate_for_a_large_zip_grows_with_the_number_of_waiters():
     home = home_of(FIRST)
     grant = answers(home, LEAVES, 0)[0]
-    home.renew(LEAVES[0].id, Renew(KEY, grant.terms, LARGE, False, LEAVES[0].record), now=2)
-    assert kinds(answers(home, LEAVES[1 + OF_GIVER :], 3)).count(Wait) >= OF_GIVER**2
+    home.renew(LEAVES[0].id, Renew(KEY, grant.terms, PIECE_THRESHOLD, False, LEAVES[0].record), now=2)
+    assert kinds(answers(home, LEAVES[1 + CLAIMANTS_PER_PROVIDER :], 3)).count(Wait) >= CLAIMANTS_PER_PROVIDER**2

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.protocol.directory.claimant import Claimant, ClaimState
-from p2pmods.protocol.directory.key_state import Case, Cases
-from p2pmods.protocol.directory.lease import RENEWED_EVERY
+from p2pmods.protocol.directory.key_state import KeyState, KeyStates
+from p2pmods.protocol.directory.lease import RENEW_INTERVAL
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.renewals import Renewals
-from p2pmods.protocol.directory.slow_peer import PatienceLimits
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from simulations.virtual.conditions import Conditions
 from simulations.virtual.directory_cluster import VirtualRoom
 
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from simulations.virtual.network import Network
 
 MODULES = [f"example.com/m{number}@v1.0.0" for number in range(3)]
-PATIENCE = PatienceLimits(claim=25.0)
+PATIENCE = SlowPeerLimits(claim_budget=25.0)
 CHANGE = 10.0  # seconds after a change of homes during which two leases are allowed
-SETTLED = 2 * RENEWED_EVERY  # seconds within which one of two leases must end
+SETTLED = 2 * RENEW_INTERVAL  # seconds within which one of two leases must end
 DECIDED = (ClaimState.FETCHING, ClaimState.ALONE, ClaimState.ENDED)
 BOUND = 3
 
@@ -51,7 +51,7 @@ class Watch:
             self.doubled = {}
         self.no_claim_without_end(awake, network)
         for name in awake:
-            assert len(self.room[name].home._cases) <= BOUND
+            assert len(self.room[name].home._key_states) <= BOUND
             assert len(self.room[name].providers.table) <= BOUND
 
     def one_lease(self, awake: list[str]) -> None:
@@ -64,8 +64,8 @@ class Watch:
 
     def is_live(self, name: str, key: bytes) -> bool:
         """Return whether any home still knows this lease. A replaced fetcher finds out only at its next renewal."""
-        owned_lease = self.room[name].downloads[key].claimant.held_lease
-        leases = [self.room[home].home.lease_of(key) for home in self.room.up()]
+        owned_lease = self.room[name].downloads[key].claimant.owned_lease
+        leases = [self.room[home].home.find_lease(key) for home in self.room.up()]
         return any(
             lease is not None and owned_lease is not None and lease.terms == owned_lease.terms for lease in leases
         )
@@ -73,9 +73,9 @@ class Watch:
     def no_claim_without_end(self, awake: list[str], network: Network) -> None:
         for name in awake:
             for download in self.room[name].downloads.values():
-                deadline = download.began + PATIENCE.claim
-                earned = download.received / PATIENCE.claim_floor
-                deadline = max(deadline, min(deadline + earned, download.last + PATIENCE.claim))
+                deadline = download.began + PATIENCE.claim_budget
+                earned = download.received / PATIENCE.min_claim_rate
+                deadline = max(deadline, min(deadline + earned, download.last + PATIENCE.claim_budget))
                 overdue = network.clock(name) > deadline + 0.001
                 assert not overdue or download.claimant.state in DECIDED
 
@@ -94,7 +94,7 @@ class History:
             directors=8,
             conditions=Conditions(most_delay=0.03),
             patience=PATIENCE,
-            limits=DirectoryLimits(leases=BOUND, keys=BOUND),
+            limits=DirectoryLimits(max_leases=BOUND, max_keys=BOUND),
         )
         self.room.upstream_takes = self.rng.choice([2.0, 8.0, 30.0])
         self.watch = Watch(self.room)
@@ -112,7 +112,7 @@ class History:
         for name in self.room.up():
             if self.rng.random() < 0.4:
                 banned = self.rng.choice(sorted(self.room.directors))
-                self.room[name].strikes.strike(banned, now=0)
+                self.room[name].strikes.ban(banned, now=0)
 
     def burst(self) -> None:
         module = self.rng.choice(MODULES)
@@ -173,15 +173,15 @@ def broken_within(seeds: int, *, troubles: bool = False) -> bool:
 
 
 def test_the_invariants_catch_homes_that_stop_no_second_fetcher(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Renewals, "_choose", lambda self, case, now: [])
+    monkeypatch.setattr(Renewals, "_resolve_conflict", lambda self, case, now: [])
     assert broken_within(40)
 
 
 def test_the_invariants_catch_leases_that_end_too_early(monkeypatch: pytest.MonkeyPatch) -> None:
-    def lapse(self: Cases, case: Case, *, now: float) -> None:
+    def lapse(self: KeyStates, case: KeyState, *, now: float) -> None:
         case.lease = None
 
-    monkeypatch.setattr(Cases, "lapse", lapse)
+    monkeypatch.setattr(KeyStates, "expire_lease", lapse)
     assert broken_within(40)
 
 

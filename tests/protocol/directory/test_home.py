@@ -9,23 +9,23 @@ import pytest
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.actions import Refuse, Tell
-from p2pmods.protocol.directory.bans import EXCLUDED_FOR, Strikes
-from p2pmods.protocol.directory.lease import grant_terms
+from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
+from p2pmods.protocol.directory.lease import sign_lease
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     DONE,
     FAILED,
     LEFT,
     STOPPED,
-    Advertised,
-    Alone,
-    BeingFetched,
+    ActiveDownload,
+    AdvertAck,
+    FetchYourself,
     Grant,
     Providers,
     Release,
     Renew,
+    SignedLease,
     Stop,
-    Terms,
     Wait,
 )
 from p2pmods.protocol.directory.rendezvous import View
@@ -56,27 +56,27 @@ if TYPE_CHECKING:
     from simulations.virtual.directory_node import RoomMember
 
 
-def granted(home: LeaseHome, who: RoomMember = ANN, *, now: float = 0.0, call: int = 1) -> Terms:
+def granted(home: LeaseHome, who: RoomMember = ANN, *, now: float = 0.0, call: int = 1) -> SignedLease:
     """Have `who` claim the zip, and return the lease that it is granted."""
     answer = replies(home.claim(call, who.id, a_claim(who), now=now))[call]
     assert isinstance(answer, Grant)
     return answer.terms
 
 
-def renew(terms: Terms, who: RoomMember = ANN, *, received: int = 0, limited: bool = False) -> Renew:
+def renew(terms: SignedLease, who: RoomMember = ANN, *, received: int = 0, limited: bool = False) -> Renew:
     return Renew(KEY, terms, received, limited, who.record)
 
 
-def running(home: LeaseHome, who: RoomMember = ANN, *, now: float = 0.0, received: int = 0) -> Terms:
+def running(home: LeaseHome, who: RoomMember = ANN, *, now: float = 0.0, received: int = 0) -> SignedLease:
     """Return a lease that was granted to `who` and has been renewed once."""
     terms = granted(home, who, now=now)
     assert home.renew(who.id, renew(terms, who, received=received), now=now) == []
     return terms
 
 
-def terms_by(home: RoomMember, who: RoomMember = ANN) -> Terms:
+def terms_by(home: RoomMember, who: RoomMember = ANN) -> SignedLease:
     """Return a lease that `home` signed for `who`."""
-    return grant_terms(home.key, KEY, who.id, home.id[:16].encode())
+    return sign_lease(home.key, KEY, who.id, home.id[:16].encode())
 
 
 def told(actions: Iterable[object]) -> dict[str, object]:
@@ -90,31 +90,31 @@ def test_a_fetcher_that_renews_at_other_homes_has_not_failed() -> None:
     """More directors have joined, so this one is no longer a home of the key."""
     home = home_of(FAY, [FAY, DAN])
     home.renew(ANN.id, renew(terms_by(DAN)), now=0)
-    home._rendezvous.see(View(frozenset([FAY.id, FIRST.id, SECOND.id, THIRD.id])))
+    home._rendezvous.set_view(View(frozenset([FAY.id, FIRST.id, SECOND.id, THIRD.id])))
     home.handle_timer(now=20)
-    home._rendezvous.see(View(frozenset([FAY.id])))
+    home._rendezvous.set_view(View(frozenset([FAY.id])))
     assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN), now=21))[2], Grant)
 
 
 def test_unbanned_fetcher_may_get_leases_for_other_zips() -> None:
     """A partition ends the leases of all nodes on the other side."""
-    home = home_of(FIRST, [FIRST], excluded=(fetcher_bans := Strikes(seconds=EXCLUDED_FOR)))
+    home = home_of(FIRST, [FIRST], excluded=(fetcher_bans := BanList(duration=SHORT_BAN_DURATION)))
     running(home)
     home.handle_timer(now=10)
-    fetcher_bans.pardon(ANN.id, now=11)
+    fetcher_bans.unban(ANN.id, now=11)
     other = changed(a_claim(ANN), module="example.com/other@v1.0.0")
     assert isinstance(replies(home.claim(2, ANN.id, other, now=11))[2], Grant)
-    assert replies(home.claim(3, ANN.id, a_claim(ANN), now=11)) == {3: Alone(0)}
+    assert replies(home.claim(3, ANN.id, a_claim(ANN), now=11)) == {3: FetchYourself(0)}
 
 
 def test_after_an_outage_failed_fetchers_may_fetch_again() -> None:
-    home = home_of(FIRST, [FIRST], excluded=(fetcher_bans := Strikes(seconds=EXCLUDED_FOR)))
+    home = home_of(FIRST, [FIRST], excluded=(fetcher_bans := BanList(duration=SHORT_BAN_DURATION)))
     for at, who in ((0, ANN), (20, BOB)):
         running(home, who, now=at)
         home.handle_timer(now=at + 10)
-    assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN), now=31))[2], Alone)
-    fetcher_bans.pardon_all(now=31)
-    home.reopen(now=31)
+    assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN), now=31))[2], FetchYourself)
+    fetcher_bans.unban_all(now=31)
+    home.forget_failures(now=31)
     assert isinstance(replies(home.claim(3, ANN.id, a_claim(ANN), now=31))[3], Grant)
 
 
@@ -142,7 +142,7 @@ def test_fetcher_that_reports_its_own_lease_as_stalled_gets_a_new_one() -> None:
     new = replies(home.claim(3, ANN.id, a_claim(ANN, stalled=old.token), now=1))[3].terms
     assert new.token != old.token
     assert home.renew(ANN.id, renew(old), now=1.1) == []
-    assert replies(home.claim(4, BOB.id, a_claim(BOB), now=1.2))[4].growing.token == new.token
+    assert replies(home.claim(4, BOB.id, a_claim(BOB), now=1.2))[4].download.token == new.token
 
 
 def test_only_homes_may_end_a_lease_on_behalf_of_its_fetcher() -> None:
@@ -150,7 +150,7 @@ def test_only_homes_may_end_a_lease_on_behalf_of_its_fetcher() -> None:
     terms = running(home)
     for_ann = a_claim(ANN, claimant=ANN.id, stalled=terms.token)
     assert replies(home.claim(2, FAY.id, for_ann, now=1)) == {2: Grant(terms)}
-    assert home.lease_of(KEY).terms == terms  # type: ignore[union-attr]
+    assert home.find_lease(KEY).terms == terms  # type: ignore[union-attr]
     assert replies(home.claim(3, SECOND.id, for_ann, now=1))[3].terms.token != terms.token
 
 
@@ -185,7 +185,7 @@ def test_notice_about_an_unknown_lease_leaves_no_state() -> None:
         key = bytes([i]) * 16
         home.release(ANN.id, Release(key, terms.token, STOPPED, None), now=0)
         home.renew(ANN.id, Renew(key, terms, 5, False, ANN.record), now=0)
-    assert len(home._cases) == 0
+    assert len(home._key_states) == 0
 
 
 def test_a_renewal_with_another_nodes_record_is_refused() -> None:
@@ -216,10 +216,10 @@ def test_of_two_fetchers_the_one_with_fewer_bytes_is_stopped(anns: int, bobs: in
     assert message.instead is not None
     assert message.instead.fetcher == winner.id
     assert message.record == winner.record
-    assert replies(home.claim(9, EVE.id, a_claim(EVE), now=1))[9].growing.fetcher == winner.id
+    assert replies(home.claim(9, EVE.id, a_claim(EVE), now=1))[9].download.fetcher == winner.id
 
 
-def two_fetchers(*, at: float) -> tuple[LeaseHome, Terms, Terms]:
+def two_fetchers(*, at: float) -> tuple[LeaseHome, SignedLease, SignedLease]:
     """Return a home with two leases: Ann has more bytes and renewed at 0, and Bob renews his at `at`."""
     home = home_of(FIRST)
     anns, bobs = running(home, ANN, received=20), terms_by(SECOND, BOB)
@@ -229,7 +229,7 @@ def two_fetchers(*, at: float) -> tuple[LeaseHome, Terms, Terms]:
 
 def test_fetcher_is_not_stopped_in_favor_of_one_that_may_be_dead() -> None:
     home, anns, bobs = two_fetchers(at=1.5)
-    assert replies(home.claim(9, EVE.id, a_claim(EVE), now=1.5))[9].growing.token == anns.token
+    assert replies(home.claim(9, EVE.id, a_claim(EVE), now=1.5))[9].download.token == anns.token
     assert told(home.renew(ANN.id, renew(anns, received=30), now=2)).keys() == {BOB.id}
     assert home.renew(ANN.id, renew(anns, received=40), now=4) == []
     assert home.renew(BOB.id, renew(bobs, BOB, received=10), now=5.5) == []
@@ -239,7 +239,7 @@ def test_a_fetcher_that_stops_renewing_leaves_the_lease_to_the_rival() -> None:
     home, _, bobs = two_fetchers(at=1.5)
     assert home.renew(BOB.id, renew(bobs, BOB, received=15), now=3.5) == []
     assert home.renew(BOB.id, renew(bobs, BOB, received=16), now=5.5) == []
-    assert replies(home.claim(9, EVE.id, a_claim(EVE), now=3.5))[9].growing.token == bobs.token
+    assert replies(home.claim(9, EVE.id, a_claim(EVE), now=3.5))[9].download.token == bobs.token
 
 
 def test_released_rival_lease_is_forgotten() -> None:
@@ -256,7 +256,7 @@ def test_when_a_lease_ends_the_rival_takes_over(how: str) -> None:
         answers = replies(home.claim(9, EVE.id, a_claim(EVE), now=2))
     else:
         answers = replies(home.claim(9, EVE.id, a_claim(EVE, stalled=anns.token), now=3))
-    assert answers[9].growing.token == bobs.token
+    assert answers[9].download.token == bobs.token
 
 
 def test_only_the_first_home_stops_fetchers() -> None:
@@ -264,7 +264,7 @@ def test_only_the_first_home_stops_fetchers() -> None:
     home.renew(ANN.id, renew(granted(home_of(FIRST))), now=0)
     theirs = terms_by(THIRD, BOB)
     assert home.renew(BOB.id, renew(theirs, BOB, received=999), now=1) == []
-    lease = home.lease_of(KEY)
+    lease = home.find_lease(KEY)
     assert lease is not None
     assert lease.terms.fetcher == ANN.id
 
@@ -274,9 +274,9 @@ def test_other_homes_track_both_fetchers_until_one_is_stopped() -> None:
     home.renew(BOB.id, renew(bobs, BOB), now=0)
     home.renew(ANN.id, renew(anns), now=0)
     avoiding = a_claim(EVE, avoid=(FIRST.id,), stalled=bobs.token, urgent=True)
-    assert replies(home.claim(8, EVE.id, avoiding, now=1))[8].growing.token == anns.token
+    assert replies(home.claim(8, EVE.id, avoiding, now=1))[8].download.token == anns.token
     home.release(BOB.id, Release(KEY, bobs.token, STOPPED), now=1)
-    assert replies(home.claim(9, DAN.id, a_claim(DAN, avoid=(FIRST.id,)), now=1))[9].growing.token == anns.token
+    assert replies(home.claim(9, DAN.id, a_claim(DAN, avoid=(FIRST.id,)), now=1))[9].download.token == anns.token
 
 
 def test_claimant_is_not_referred_to_a_dead_rival_or_to_itself() -> None:
@@ -284,11 +284,11 @@ def test_claimant_is_not_referred_to_a_dead_rival_or_to_itself() -> None:
     home.renew(ANN.id, renew(anns), now=0)
     home.renew(BOB.id, renew(bobs, BOB), now=0)
     itself = a_claim(BOB, avoid=(FIRST.id,), stalled=anns.token)
-    assert replies(home.claim(7, BOB.id, itself, now=1))[7].growing.token == anns.token
+    assert replies(home.claim(7, BOB.id, itself, now=1))[7].download.token == anns.token
     home.renew(ANN.id, renew(anns), now=2)
     complaint = a_claim(EVE, avoid=(FIRST.id,), stalled=anns.token)
-    assert replies(home.claim(8, EVE.id, complaint, now=2))[8].growing.token == bobs.token
-    assert replies(home.claim(9, EVE.id, complaint, now=4))[9].growing.token == anns.token
+    assert replies(home.claim(8, EVE.id, complaint, now=2))[8].download.token == bobs.token
+    assert replies(home.claim(9, EVE.id, complaint, now=4))[9].download.token == anns.token
 
 
 def test_the_same_fetcher_under_two_tokens_is_one_fetcher() -> None:
@@ -304,24 +304,24 @@ def test_claim_is_forwarded_to_a_better_home_only_once() -> None:
     home = home_of(SECOND)
     (ask,) = asks(home.claim(1, ANN.id, a_claim(ANN), now=0))
     assert (ask.node, ask.message.claimant) == (FIRST.id, ANN.id)
-    answer = Wait(BeingFetched(BOB.id, bytes(16), 0), False, None)
-    assert replies(home.answered(ask.ask, answer, now=0)) == {1: answer}
+    answer = Wait(ActiveDownload(BOB.id, bytes(16), 0), False, None)
+    assert replies(home.answered(ask.ask_id, answer, now=0)) == {1: answer}
     passed = home_of(THIRD).claim(1, SECOND.id, changed(a_claim(ANN), claimant=ANN.id), now=0)
     assert isinstance(replies(passed)[1], Grant)
 
 
-@pytest.mark.parametrize("answer", [None, Advertised(bytes(8), None)])
+@pytest.mark.parametrize("answer", [None, AdvertAck(bytes(8), None)])
 def test_home_decides_a_claim_itself_if_forwarding_fails(answer: object) -> None:
     home = home_of(SECOND)
     (ask,) = asks(home.claim(1, ANN.id, a_claim(ANN), now=0))
-    assert isinstance(replies(home.answered(ask.ask, answer, now=0.5))[1], Grant)
-    assert home.answered(ask.ask, answer, now=0.6) == []
+    assert isinstance(replies(home.answered(ask.ask_id, answer, now=0.5))[1], Grant)
+    assert home.answered(ask.ask_id, answer, now=0.6) == []
 
 
 # Complaints.
 
 
-def advancing(home: LeaseHome, *, now: float) -> Terms:
+def advancing(home: LeaseHome, *, now: float) -> SignedLease:
     """Return the lease of Ann, who has two waiters and has just reported progress."""
     terms = running(home, now=now - 2)
     for call, who in ((2, BOB), (3, EVE)):
@@ -330,7 +330,7 @@ def advancing(home: LeaseHome, *, now: float) -> Terms:
     return terms
 
 
-def complain(home: LeaseHome, terms: Terms, *, now: float) -> dict[int, Any]:
+def complain(home: LeaseHome, terms: SignedLease, *, now: float) -> dict[int, Any]:
     """Have both waiters complain, and return the responses."""
     actions = []
     for call, who in ((4, BOB), (5, EVE)):
@@ -369,25 +369,25 @@ def test_complaints_are_answered_when_the_lease_ends() -> None:
 
 
 def test_with_too_many_keys_claimants_fetch_alone() -> None:
-    home = home_of(FIRST, [FIRST], limits=DirectoryLimits(leases=3))
+    home = home_of(FIRST, [FIRST], limits=DirectoryLimits(max_leases=3))
     kinds = []
     for n in range(5):
         claim = changed(a_claim(ANN), module=f"a.com/m{n}@v1")
         kinds.append(type(replies(home.claim(n, ANN.id, claim, now=0))[n]))
-    assert kinds == [Grant] * 3 + [Alone] * 2
-    assert len(home._cases) == 3
-    strange = grant_terms(FIRST.key, b"z" * 16, ANN.id, bytes(16))
+    assert kinds == [Grant] * 3 + [FetchYourself] * 2
+    assert len(home._key_states) == 3
+    strange = sign_lease(FIRST.key, b"z" * 16, ANN.id, bytes(16))
     assert home.renew(ANN.id, Renew(b"z" * 16, strange, 0, False, ANN.record), now=0) == []
     home.release(ANN.id, Release(b"z" * 16, bytes(16), DONE), now=0)
-    assert len(home._cases) == 3
+    assert len(home._key_states) == 3
 
 
 def test_complaints_beyond_the_limit_are_answered_immediately() -> None:
-    home = home_of(FIRST, [FIRST], limits=DirectoryLimits(complaints=2))
+    home = home_of(FIRST, [FIRST], limits=DirectoryLimits(max_pending_complaints=2))
     terms = running(home, now=7)
     urgent = a_claim(BOB, stalled=terms.token, urgent=True)
     assert home.claim(2, BOB.id, urgent, now=8) == home.claim(3, BOB.id, urgent, now=8) == []
-    assert replies(home.claim(4, BOB.id, urgent, now=8))[4].growing.token == terms.token
+    assert replies(home.claim(4, BOB.id, urgent, now=8))[4].download.token == terms.token
 
 
 def test_a_finished_key_leaves_no_state() -> None:
@@ -396,22 +396,22 @@ def test_a_finished_key_leaves_no_state() -> None:
     home.release(ANN.id, Release(KEY, terms.token, DONE), now=1)
     while (at := home.next_timer()) < math.inf:
         home.handle_timer(now=at)
-    assert len(home._cases) == 0
+    assert len(home._key_states) == 0
 
 
 def test_sleep_clears_a_homes_state_and_refuses_waiting_complaints() -> None:
     home = home_of(FIRST, [FIRST])
     terms = running(home)
     home.claim(2, BOB.id, a_claim(BOB, stalled=terms.token, urgent=True), now=1)
-    assert [refuse.call for refuse in of(Refuse, home.wake())] == [2]
-    assert len(home._cases) == 0
+    assert [refuse.call_id for refuse in of(Refuse, home.wake())] == [2]
+    assert len(home._key_states) == 0
     assert home.next_timer() == math.inf
 
 
 def test_sleep_refuses_forwarded_claims() -> None:
     home = home_of(SECOND)
     home.claim(1, ANN.id, a_claim(ANN), now=0)
-    assert [refuse.call for refuse in of(Refuse, home.wake())] == [1]
+    assert [refuse.call_id for refuse in of(Refuse, home.wake())] == [1]
 
 
 # The meaning of a claimant's nodes to avoid.
@@ -438,13 +438,13 @@ def test_claimant_that_asks_about_the_second_fetcher_is_not_referred_to_the_firs
     home.renew(ANN.id, renew(terms_by(FIRST)), now=0)
     home.renew(BOB.id, renew(second, BOB), now=1)
     question = a_claim(EVE, avoid=(FIRST.id, SECOND.id), stalled=second.token)
-    assert replies(home.claim(1, EVE.id, question, now=2))[1].growing.fetcher == BOB.id
+    assert replies(home.claim(1, EVE.id, question, now=2))[1].download.fetcher == BOB.id
 
 
 def test_fetcher_that_just_stepped_down_is_listed_when_it_finishes() -> None:
     home = home_of(FIRST)
     home._providers.table.add(ANN.id, holding_of(bytes(16)), now=0)
-    home._providers.table.died(ANN.id, now=0)
+    home._providers.table.mark_dead(ANN.id, now=0)
     home.release(ANN.id, Release(KEY, running(home).token, DONE, holding_of(KEY)), now=1)
     assert isinstance(replies(home.claim(2, BOB.id, a_claim(BOB), now=1))[2], Providers)
     assert not home._providers.table.holders(bytes(16), None, now=1)

@@ -7,23 +7,23 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.protocol.directory.lease import grant_terms
+from p2pmods.protocol.directory.lease import sign_lease
 from p2pmods.protocol.directory.messages import (
-    DATABASE,
     DONE,
     FAILED,
     FAILING,
+    HAS_SUMDB,
     LEFT,
     ORIGIN,
     PROXY,
     STOPPED,
     UPLOADS,
-    Ability,
-    Alone,
-    BeingFetched,
-    Found,
+    ActiveDownload,
+    Capabilities,
+    FetchYourself,
     Grant,
     Holder,
+    LookupReply,
     Providers,
     Release,
     Renew,
@@ -49,7 +49,7 @@ from tests.protocol.directory.parts import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.protocol.directory.messages import Terms
+    from p2pmods.protocol.directory.messages import SignedLease
     from simulations.virtual.directory_node import RoomMember
 
 TAKES = 10.0  # seconds to download a zip from the upstream
@@ -84,8 +84,8 @@ def has(room: VirtualRoom, one: RoomMember, module: str = MODULE) -> bool:
     return room.downloads(module)[one.id].got == room.size
 
 
-def lease_of(room: VirtualRoom, one: RoomMember) -> Terms:
-    held = room.downloads()[one.id].claimant.held_lease
+def lease_of(room: VirtualRoom, one: RoomMember) -> SignedLease:
+    held = room.downloads()[one.id].claimant.owned_lease
     assert held is not None
     return held.terms
 
@@ -120,13 +120,13 @@ def copies_for_two(room: VirtualRoom, first: RoomMember, module: str = MODULE) -
     ("ability", "copies"),
     [
         (ABLE, 1),
-        (Ability(0, DATABASE | UPLOADS, None), 2),
-        (Ability(PROXY, DATABASE | UPLOADS | FAILING, None), 2),
-        (Ability(PROXY, DATABASE | UPLOADS | FAILING, 40), 1),
+        (Capabilities(0, HAS_SUMDB | UPLOADS, None), 2),
+        (Capabilities(PROXY, HAS_SUMDB | UPLOADS | FAILING, None), 2),
+        (Capabilities(PROXY, HAS_SUMDB | UPLOADS | FAILING, 40), 1),
     ],
     ids=["able", "without an upstream", "never delivered", "may recover"],
 )
-def test_nobody_waits_for_a_node_that_cannot_fetch(room: VirtualRoom, ability: Ability, copies: int) -> None:
+def test_nobody_waits_for_a_node_that_cannot_fetch(room: VirtualRoom, ability: Capabilities, copies: int) -> None:
     room.member(ANN.id).ability = ability
     assert copies_for_two(room, ANN) == copies
 
@@ -186,7 +186,7 @@ def test_after_two_failures_all_fetch_alone_for_ten_seconds(room: VirtualRoom, l
 
 def test_stalled_fetcher_is_replaced_by_the_most_capable_waiter(room: VirtualRoom) -> None:
     room.member(ANN.id).download.rate = 0
-    room.member(BOB.id).ability, room.member(BOB.id).download.rate = Ability(ORIGIN, ABLE.flags, 1), 100_000
+    room.member(BOB.id).ability, room.member(BOB.id).download.rate = Capabilities(ORIGIN, ABLE.flags, 1), 100_000
     begin(room, ANN)
     assert get(room, BOB, EVE) < 9 + TAKES
 
@@ -202,10 +202,10 @@ def test_a_fetcher_that_restarts_gets_its_lease_again(room: VirtualRoom) -> None
 # Forged notices and claims.
 
 FORGED = {
-    "a wrong signature": changed(grant_terms(SECOND.key, KEY, EVE.id, TOKEN), proof=bytes(64)),
-    "another fetcher's": grant_terms(SECOND.key, KEY, DAN.id, TOKEN),
-    "of another key": grant_terms(SECOND.key, b"k" * 16, EVE.id, TOKEN),
-    "granted by no director": grant_terms(FAY.key, KEY, EVE.id, TOKEN),
+    "a wrong signature": changed(sign_lease(SECOND.key, KEY, EVE.id, TOKEN), proof=bytes(64)),
+    "another fetcher's": sign_lease(SECOND.key, KEY, DAN.id, TOKEN),
+    "of another key": sign_lease(SECOND.key, b"k" * 16, EVE.id, TOKEN),
+    "granted by no director": sign_lease(FAY.key, KEY, EVE.id, TOKEN),
 }
 
 
@@ -266,7 +266,7 @@ def test_only_a_home_stops_a_fetcher(room: VirtualRoom, sender: RoomMember) -> N
     begin(room, ANN)
     room.network.run(5)
     token = TOKEN if sender is FIRST else lease_of(room, ANN).token
-    room.send(sender.id, ANN.id, Stop(KEY, token, BeingFetched(EVE.id, TOKEN, 1), EVE.record))
+    room.send(sender.id, ANN.id, Stop(KEY, token, ActiveDownload(EVE.id, TOKEN, 1), EVE.record))
     assert room.run_until_all_have_it() == pytest.approx(TAKES - 5, abs=0.5)
 
 
@@ -291,12 +291,12 @@ def test_a_few_false_complaints_do_not_end_a_lease(waiters: int, liars: int) -> 
 # Homes that do not help.
 
 NONSENSE = {
-    "no answer to a claim": Found((), ()),
+    "no answer to a claim": LookupReply((), ()),
     "nobody": Providers((), ()),
-    "wait for yourself": Wait(BeingFetched(ANN.id, TOKEN, 0), False, None),
-    "another's lease": Grant(grant_terms(FIRST.key, KEY, DAN.id, TOKEN)),
-    "a forged lease": Grant(changed(grant_terms(FIRST.key, KEY, ANN.id, TOKEN), proof=bytes(64))),
-    "a lease of another key": Grant(grant_terms(FIRST.key, bytes(16), ANN.id, TOKEN)),
+    "wait for yourself": Wait(ActiveDownload(ANN.id, TOKEN, 0), False, None),
+    "another's lease": Grant(sign_lease(FIRST.key, KEY, DAN.id, TOKEN)),
+    "a forged lease": Grant(changed(sign_lease(FIRST.key, KEY, ANN.id, TOKEN), proof=bytes(64))),
+    "a lease of another key": Grant(sign_lease(FIRST.key, bytes(16), ANN.id, TOKEN)),
 }
 
 
@@ -319,7 +319,7 @@ def test_unresponsive_home_costs_a_second_and_is_retried_soon(room: VirtualRoom,
 
 def test_home_that_names_an_unresponsive_fetcher_costs_three_seconds_once(room: VirtualRoom) -> None:
     falls_silent(room, EVE)
-    room.member(FIRST.id).answers = lambda: Wait(BeingFetched(EVE.id, TOKEN, 0), False, None)
+    room.member(FIRST.id).answers = lambda: Wait(ActiveDownload(EVE.id, TOKEN, 0), False, None)
     assert get(room, ANN) == pytest.approx(TAKES + 3, abs=0.1)
     assert get(room, ANN, module=another_at_first(room)) == NO_DELAY
 
@@ -337,14 +337,14 @@ def test_without_directors_a_node_waits_for_nobody(room: VirtualRoom) -> None:
 
 
 def test_fetch_yourself_delays_the_upstream_download(room: VirtualRoom) -> None:
-    room.member(FIRST.id).answers = lambda: Alone(1500)
+    room.member(FIRST.id).answers = lambda: FetchYourself(1500)
     assert get(room, ANN) == pytest.approx(TAKES + 1.5, abs=0.1)
 
 
 @pytest.mark.parametrize(
     "answer",
     [
-        lambda number: Wait(BeingFetched(EVE.id, b"%16d" % number, 0), False, None),
+        lambda number: Wait(ActiveDownload(EVE.id, b"%16d" % number, 0), False, None),
         lambda number: Providers((Holder(EVE.id, bytes(32), 9, number),), ()),
     ],
     ids=["fetchers", "providers"],

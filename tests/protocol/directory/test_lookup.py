@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from p2pmods.protocol.directory.bans import SILENT_FOR, Strikes
-from p2pmods.protocol.directory.lookup import HEDGE, LookupRound
-from p2pmods.protocol.directory.messages import MAX_BATCH, BeingFetched, Found, Location
+from p2pmods.protocol.directory.bans import FIRST_TIMEOUT_BAN_DURATION, BanList
+from p2pmods.protocol.directory.lookup import HEDGE_DELAY, LookupRound
+from p2pmods.protocol.directory.messages import MAX_BATCH, ActiveDownload, Location, LookupReply
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from simulations.virtual.directory_cluster import MODULE
 from tests.protocol.directory.parts import ANN, FIRST, KEY, MEMBERS, SECOND, THIRD, key_of
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.actions import Ask
     from simulations.virtual.directory_node import RoomMember
 
-HERE = Location((), BeingFetched(ANN.id, bytes(16), 0))
+HERE = Location((), ActiveDownload(ANN.id, bytes(16), 0))
 NOWHERE = Location((), None)
 
 
@@ -31,22 +31,22 @@ class Search:
         directors: Iterable[RoomMember] = (FIRST, SECOND, THIRD),
         stretch: float = 1,
     ) -> None:
-        self.strikes = Strikes(ANN.id)
+        self.strikes = BanList(ANN.id)
         wanted = {key_of(module): module for module in modules}
         view = Rendezvous(one.id for one in directors)
         self.round = LookupRound(wanted, view, self.strikes, stretch, now=0)
         self.asks = self.round.start()
 
 
-def here(ask: Ask) -> Found:
-    return Found((HERE,) * len(ask.message.modules), ())
+def here(ask: Ask) -> LookupReply:
+    return LookupReply((HERE,) * len(ask.message.modules), ())
 
 
 def test_response_of_the_first_home_completes_the_lookup() -> None:
     search = Search()
     (ask,) = search.asks
     assert ask.node == FIRST.id
-    search.round.answered(ask.ask, Found((HERE,), (ANN.record,)), now=0.01)
+    search.round.answered(ask.ask_id, LookupReply((HERE,), (ANN.record,)), now=0.01)
     assert search.round.found == {KEY: HERE}
     assert search.round.records == [ANN.record]
     assert search.round.is_done
@@ -55,7 +55,7 @@ def test_response_of_the_first_home_completes_the_lookup() -> None:
 
 def test_empty_result_completes_the_lookup() -> None:
     search = Search()
-    search.round.answered(search.asks[0].ask, Found((NOWHERE,), ()), now=0.01)
+    search.round.answered(search.asks[0].ask_id, LookupReply((NOWHERE,), ()), now=0.01)
     assert search.round.is_done
 
 
@@ -65,7 +65,7 @@ def test_keys_of_one_home_go_in_one_request() -> None:
     assert len({ask.node for ask in search.asks}) == len(search.asks) <= len(MEMBERS)
     assert sorted(m for ask in search.asks for m in ask.message.modules) == sorted(modules)
     for ask in search.asks:
-        search.round.answered(ask.ask, here(ask), now=0.01)
+        search.round.answered(ask.ask_id, here(ask), now=0.01)
     assert len(search.round.found) == 60
 
 
@@ -76,44 +76,44 @@ def test_requests_are_bounded() -> None:
 
 def test_slow_home_triggers_a_hedged_request_to_the_second() -> None:
     search = Search()
-    assert search.round.next_timer() == HEDGE
-    (hedge,) = search.round.handle_timer(now=HEDGE)
+    assert search.round.next_timer() == HEDGE_DELAY
+    (hedge,) = search.round.handle_timer(now=HEDGE_DELAY)
     assert hedge.node == SECOND.id
-    search.round.answered(hedge.ask, Found((HERE,), ()), now=0.2)
+    search.round.answered(hedge.ask_id, LookupReply((HERE,), ()), now=0.2)
     assert search.round.is_done
-    search.round.answered(search.asks[0].ask, Found((NOWHERE,), ()), now=0.3)
+    search.round.answered(search.asks[0].ask_id, LookupReply((NOWHERE,), ()), now=0.3)
     assert search.round.found == {KEY: HERE}
 
 
 def test_timeout_scale_delays_the_hedge_and_the_deadline() -> None:
     search = Search(stretch=4)
-    assert search.round.handle_timer(now=3 * HEDGE) == []
-    assert len(search.round.handle_timer(now=4 * HEDGE)) == 1
+    assert search.round.handle_timer(now=3 * HEDGE_DELAY) == []
+    assert len(search.round.handle_timer(now=4 * HEDGE_DELAY)) == 1
     assert search.round.next_timer() == 4
 
 
 def test_after_a_failure_the_next_home_is_asked_at_once() -> None:
     search = Search()
-    (second,) = search.round.unanswered(search.asks[0].ask, now=0.05)
+    (second,) = search.round.unanswered(search.asks[0].ask_id, now=0.05)
     assert second.node == SECOND.id
-    assert search.strikes.struck(now=1) == {FIRST.id}
-    assert not search.strikes.struck(now=SILENT_FOR + 1)
+    assert search.strikes.avoided(now=1) == {FIRST.id}
+    assert not search.strikes.avoided(now=FIRST_TIMEOUT_BAN_DURATION + 1)
 
 
 def test_mismatched_response_counts_as_a_failure() -> None:
     search = Search()
-    (second,) = search.round.answered(search.asks[0].ask, Found((), ()), now=0.05)
+    (second,) = search.round.answered(search.asks[0].ask_id, LookupReply((), ()), now=0.05)
     assert second.node == SECOND.id
-    assert search.strikes.struck(now=SILENT_FOR + 1) == {FIRST.id}
+    assert search.strikes.avoided(now=FIRST_TIMEOUT_BAN_DURATION + 1) == {FIRST.id}
 
 
 def test_a_failure_after_the_hedge_waits_for_the_hedge() -> None:
     search = Search()
     (hedge,) = search.round.handle_timer(now=0.15)
-    assert search.round.unanswered(search.asks[0].ask, now=0.2) == []
-    (third,) = search.round.unanswered(hedge.ask, now=0.3)
+    assert search.round.unanswered(search.asks[0].ask_id, now=0.2) == []
+    (third,) = search.round.unanswered(hedge.ask_id, now=0.3)
     assert third.node == THIRD.id
-    assert search.round.unanswered(third.ask, now=0.4) == []
+    assert search.round.unanswered(third.ask_id, now=0.4) == []
     assert search.round.is_done
 
 
@@ -134,6 +134,6 @@ def test_without_homes_a_lookup_is_done_at_once() -> None:
 
 def test_an_unexpected_answer_is_ignored() -> None:
     search = Search()
-    assert search.round.answered(99, Found((HERE,), ()), now=0) == []
+    assert search.round.answered(99, LookupReply((HERE,), ()), now=0) == []
     assert search.round.unanswered(99, now=0) == []
     assert search.round.found == {}

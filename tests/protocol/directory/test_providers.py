@@ -10,7 +10,7 @@ import pytest
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import MAX_HOLDERS, Holding
 from p2pmods.protocol.directory.providers import ProviderTable
-from p2pmods.protocol.identity.key import id_of_public
+from p2pmods.protocol.identity.key import id_from_public_key
 from tests.protocol.directory.parts import MEMBERS, holding
 
 ANN, BOB, EVE = (one.id for one in MEMBERS[:3])
@@ -28,7 +28,7 @@ def nodes_of(
 
 
 def ids(count: int) -> list[str]:
-    return [id_of_public(hashlib.sha256(b"%d" % n).digest()) for n in range(count)]
+    return [id_from_public_key(hashlib.sha256(b"%d" % n).digest()) for n in range(count)]
 
 
 def test_provider_is_listed_with_its_hash_size_and_age(table: ProviderTable) -> None:
@@ -80,31 +80,31 @@ def test_providers_are_listed_in_random_order(table: ProviderTable) -> None:
 def test_dead_providers_are_forgotten_after_a_minute(table: ProviderTable) -> None:
     table.add(ANN, holding(), now=0)
     table.add(BOB, holding(), now=0)
-    table.died(ANN, now=100)
+    table.mark_dead(ANN, now=100)
     assert nodes_of(table, holding()) == {BOB}
     assert table.next_timer() == 160
     table.handle_timer(now=160)
-    table.is_back(ANN)
+    table.mark_alive(ANN)
     assert nodes_of(table, holding()) == {BOB}
 
 
 def test_a_provider_that_comes_back_in_time_keeps_its_entries(table: ProviderTable) -> None:
     table.add(ANN, holding(), now=0)
-    table.died(ANN, now=100)
-    table.is_back(ANN)
+    table.mark_dead(ANN, now=100)
+    table.mark_alive(ANN)
     table.handle_timer(now=1000)
     assert nodes_of(table, holding()) == {ANN}
 
 
 def test_one_provider_cannot_fill_the_table() -> None:
-    table = ProviderTable(Random(1), DirectoryLimits(keys_of_peer=10))
+    table = ProviderTable(Random(1), DirectoryLimits(max_keys_per_peer=10))
     assert [table.add(ANN, holding(n), now=0) for n in range(12)] == [True] * 10 + [False] * 2
     assert table.add(ANN, holding(3), now=0)
     assert sum(map(len, table._nodes.values())) == 10
 
 
 def test_least_recently_used_key_is_evicted_first() -> None:
-    table = ProviderTable(Random(1), DirectoryLimits(keys=3))
+    table = ProviderTable(Random(1), DirectoryLimits(max_keys=3))
     for number in range(3):
         table.add(ANN, holding(number), now=0)
     table.holders(holding(0).key, 1, now=0)

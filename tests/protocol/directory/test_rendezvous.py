@@ -8,7 +8,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.protocol.directory.rendezvous import HOMES, Rendezvous, View, homes
+from p2pmods.protocol.directory.rendezvous import HOMES_PER_KEY, Rendezvous, View, homes
 
 KEYS = [hashlib.sha256(b"%d" % n).digest()[:16] for n in range(600)]
 NODES = [f"node-{n}" for n in range(64)]
@@ -16,7 +16,7 @@ NODES = [f"node-{n}" for n in range(64)]
 
 def test_homes_do_not_depend_on_the_order_of_directors() -> None:
     assert homes(KEYS[0], NODES) == homes(KEYS[0], reversed(NODES))
-    assert len(set(homes(KEYS[0], NODES))) == HOMES
+    assert len(set(homes(KEYS[0], NODES))) == HOMES_PER_KEY
 
 
 def test_the_homes_of_a_known_key_match_the_protocol() -> None:
@@ -25,7 +25,7 @@ def test_the_homes_of_a_known_key_match_the_protocol() -> None:
 
 def test_keys_are_spread_evenly() -> None:
     load = Counter(home for key in KEYS for home in homes(key, NODES))
-    assert max(load.values()) < 3 * (HOMES * len(KEYS) / len(NODES))
+    assert max(load.values()) < 3 * (HOMES_PER_KEY * len(KEYS) / len(NODES))
     assert min(load.values()) > 0
 
 
@@ -47,7 +47,7 @@ def test_excluded_nodes_count_as_absent() -> None:
 def test_cached_homes_equal_fresh_ones(views: list[set[str]]) -> None:
     view = Rendezvous()
     for directors in views:
-        view.see(View(frozenset(directors)))
+        view.set_view(View(frozenset(directors)))
         for key in KEYS[:20]:
             assert view.homes(key) == homes(key, directors)
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.protocol.directory.claimant import ClaimState
-from p2pmods.protocol.directory.messages import MAX_DELAY
-from p2pmods.protocol.directory.slow_peer import PatienceLimits
+from p2pmods.protocol.directory.messages import MAX_FETCH_DELAY
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from simulations.virtual.conditions import Conditions
 from simulations.virtual.directory_cluster import MODULE, UNABLE, VirtualRoom
 from simulations.virtual.directory_node import Lie
@@ -125,7 +125,7 @@ def test_fetcher_that_dies_while_waiters_query_the_homes_is_replaced(nodes: int,
 def test_nodes_that_avoid_different_homes_agree_on_one_fetcher() -> None:
     cluster = VirtualRoom(12)
     for number, home in enumerate([*cluster.homes(), *cluster.homes()]):
-        cluster[number].strikes.strike(home, now=0)
+        cluster[number].strikes.ban(home, now=0)
     burst(cluster)
     assert cluster.run_until_all_have_it() is not None
     assert cluster.sent() == 1  # two leases were granted, but one fetcher was stopped before its first byte
@@ -208,7 +208,7 @@ def test_after_two_failed_fetchers_nodes_go_upstream_at_staggered_times() -> Non
     assert cluster.fetchers() == []
     started = sorted(download.fetch.since for download in cluster.downloads().values() if download.fetch)
     assert len(started) == 8
-    assert 0.3 < started[-1] - started[0] < MAX_DELAY / 1000 + 1
+    assert 0.3 < started[-1] - started[0] < MAX_FETCH_DELAY / 1000 + 1
 
 
 def test_a_killed_fetcher_that_returns_is_served_like_any_node() -> None:
@@ -273,7 +273,7 @@ def test_fetcher_that_falsely_reports_progress_cannot_block_waiters_forever(node
     lies(cluster, (malicious,), Lie.PROMISES)
     cluster.member(malicious).download.rate = 0
     honest = [download for name, download in cluster.downloads().items() if name != malicious]
-    cluster.network.run(PatienceLimits().believed + 30)
+    cluster.network.run(SlowPeerLimits().limited_timeout + 30)
     assert all(download.got == cluster.size for download in honest)
     assert sum(download.copies for download in honest) == 1
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from p2pmods.protocol.directory.slow_peer import PatienceLimits
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from simulations.slow_peers import SMALL, STORIES, Story, fetches, module_of, play
 from simulations.virtual.bandwidth import KBIT
 from simulations.virtual.directory_cluster import VirtualRoom
@@ -128,7 +128,7 @@ def test_fetcher_that_withholds_reported_bytes_is_not_treated_as_limited() -> No
 
 
 def test_limited_teammate_is_waited_for_while_it_makes_progress() -> None:
-    cluster = room_of(3, takes=400, patience=PatienceLimits(believed=math.inf))
+    cluster = room_of(3, takes=400, patience=SlowPeerLimits(limited_timeout=math.inf))
     cluster.only_whole = True
     cluster.want(range(3))
     assert cluster.run_until_all_have_it(within=401) is not None
@@ -136,14 +136,14 @@ def test_limited_teammate_is_waited_for_while_it_makes_progress() -> None:
 
 
 def test_a_transfer_that_is_fast_enough_outlasts_the_deadline_of_its_claim() -> None:
-    cluster = room_of(2, takes=60, size=60 << 17, patience=PatienceLimits(claim=10))
+    cluster = room_of(2, takes=60, size=60 << 17, patience=SlowPeerLimits(claim_budget=10))
     cluster.want(range(2))
     assert cluster.run_until_all_have_it(within=61) is not None
     assert cluster.copies() == 1
 
 
 def test_other_transfers_mask_a_trickling_peer_only_until_the_claim_deadline() -> None:
-    cluster = room_of(3, takes=200, size=100 << 20, patience=PatienceLimits(claim=30))
+    cluster = room_of(3, takes=200, size=100 << 20, patience=SlowPeerLimits(claim_budget=30))
     cluster.member(cluster.up()[0]).upload.rate = 64 * KBIT  # half the minimum rate of a claim
     cluster.want([0], module_of(0))
     cluster.want([1], module_of(1))
@@ -154,7 +154,7 @@ def test_other_transfers_mask_a_trickling_peer_only_until_the_claim_deadline() -
 
 
 def test_fast_start_earns_a_trickling_peer_at_most_one_full_budget() -> None:
-    cluster = room_of(3, takes=200, size=100 << 20, patience=PatienceLimits(claim=30))
+    cluster = room_of(3, takes=200, size=100 << 20, patience=SlowPeerLimits(claim_budget=30))
     cluster.want([0], module_of(0))
     cluster.want([1], module_of(1))
     cluster.network.run(0.1)
@@ -167,11 +167,11 @@ def test_fast_start_earns_a_trickling_peer_at_most_one_full_budget() -> None:
 
 def test_limited_fetcher_that_trickles_cannot_exceed_the_maximum_extension() -> None:
     story = Story(nodes=2, size=SMALL, odd=fetches(100, Lie.PROMISES))
-    _, seconds = play(replace(story, patience=PatienceLimits(claim=20, longest=60)), seed=0)
+    _, seconds = play(replace(story, patience=SlowPeerLimits(claim_budget=20, max_claim_extension=60)), seed=0)
     assert seconds == pytest.approx(20 + 60 + story.takes, abs=1)
 
 
-def room_of(nodes: int, *, takes: float, size: int = 4 << 20, patience: PatienceLimits | None = None) -> VirtualRoom:
+def room_of(nodes: int, *, takes: float, size: int = 4 << 20, patience: SlowPeerLimits | None = None) -> VirtualRoom:
     cluster = VirtualRoom(nodes, patience=patience)
     cluster.upstream_takes, cluster.size = takes, size
     return cluster

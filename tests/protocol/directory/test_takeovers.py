@@ -54,7 +54,7 @@ class TakeOver:
         """In some histories, make some nodes ban the first home. No home is killed in those histories."""
         for name in self.room.up():
             if self.struck and self.rng.random() < 0.4:
-                self.room[name].strikes.strike(self.struck, now=0)
+                self.room[name].strikes.ban(self.struck, now=0)
 
     def end(self, fetcher: str) -> None:
         cluster, rng = self.room, self.rng

@@ -14,7 +14,12 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from p2pmods.errors import MalformedData
-from p2pmods.protocol.identity.certificate import MAX_CERTIFICATE, Certificate, mint, node_id_of
+from p2pmods.protocol.identity.certificate import (
+    MAX_CERTIFICATE,
+    Certificate,
+    issue_certificate,
+    node_id_from_certificate,
+)
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 
@@ -53,12 +58,12 @@ def shake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[str, str]:
     seen = [end.getpeercert(binary_form=True) for end in ends]
     assert seen[0]
     assert seen[1]
-    return node_id_of(seen[0]), node_id_of(seen[1])
+    return node_id_from_certificate(seen[0]), node_id_from_certificate(seen[1])
 
 
 def test_two_members_see_each_others_node_ids(tmp_path: Path) -> None:
-    client = context(ssl.PROTOCOL_TLS_CLIENT, mint(OFFICE, ANN), tmp_path)
-    server = context(ssl.PROTOCOL_TLS_SERVER, mint(OFFICE, BOB), tmp_path)
+    client = context(ssl.PROTOCOL_TLS_CLIENT, issue_certificate(OFFICE, ANN), tmp_path)
+    server = context(ssl.PROTOCOL_TLS_SERVER, issue_certificate(OFFICE, BOB), tmp_path)
     assert shake(client, server) == (node_id(BOB), node_id(ANN))
 
 
@@ -66,8 +71,8 @@ def test_two_members_see_each_others_node_ids(tmp_path: Path) -> None:
     "other", [PUBLIC, Swarm("office", bytes([9]) * 32), Swarm("lab", bytes(32))], ids=lambda s: s.name
 )
 def test_a_member_of_another_swarm_is_refused_on_both_sides(other: Swarm, tmp_path: Path) -> None:
-    members = mint(OFFICE, ANN), mint(OFFICE, BOB)
-    outsider = mint(other, BOB)
+    members = issue_certificate(OFFICE, ANN), issue_certificate(OFFICE, BOB)
+    outsider = issue_certificate(other, BOB)
     for client, server in ((members[0], outsider), (outsider, members[1])):
         with pytest.raises(ssl.SSLError):
             shake(
@@ -76,28 +81,30 @@ def test_a_member_of_another_swarm_is_refused_on_both_sides(other: Swarm, tmp_pa
 
 
 def test_a_leaf_cannot_sign_for_others(tmp_path: Path) -> None:
-    ann = mint(OFFICE, ANN)
-    as_authority = Certificate(mint(OFFICE, BOB).chain_pem, mint(OFFICE, BOB).key_pem, ann.chain_pem)
+    ann = issue_certificate(OFFICE, ANN)
+    as_authority = Certificate(
+        issue_certificate(OFFICE, BOB).chain_pem, issue_certificate(OFFICE, BOB).key_pem, ann.chain_pem
+    )
     with pytest.raises(ssl.SSLError):
         shake(
             context(ssl.PROTOCOL_TLS_CLIENT, as_authority, tmp_path),
-            context(ssl.PROTOCOL_TLS_SERVER, mint(OFFICE, BOB), tmp_path),
+            context(ssl.PROTOCOL_TLS_SERVER, issue_certificate(OFFICE, BOB), tmp_path),
         )
 
 
 @pytest.mark.parametrize("data", [b"", b"\x30\x00", bytes(100)], ids=len)
 def test_a_malformed_certificate_is_refused(data: bytes) -> None:
     with pytest.raises(MalformedData, match=r"invalid X\.509"):
-        node_id_of(data)
+        node_id_from_certificate(data)
 
 
 def test_a_certificate_that_is_too_long_is_not_parsed() -> None:
     with pytest.raises(MalformedData, match="more than"):
-        node_id_of(bytes(MAX_CERTIFICATE + 1))
+        node_id_from_certificate(bytes(MAX_CERTIFICATE + 1))
 
 
 def test_the_key_is_not_in_the_repr() -> None:
-    assert "PRIVATE" not in repr(mint(OFFICE, ANN))
+    assert "PRIVATE" not in repr(issue_certificate(OFFICE, ANN))
 
 
 def test_a_certificate_with_another_kind_of_key_is_refused() -> None:
@@ -114,4 +121,4 @@ def test_a_certificate_with_another_kind_of_key_is_refused() -> None:
         .sign(key, hashes.SHA256())
     )
     with pytest.raises(MalformedData, match="Ed25519"):
-        node_id_of(other.public_bytes(Encoding.DER))
+        node_id_from_certificate(other.public_bytes(Encoding.DER))

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData, StoreError
-from p2pmods.protocol.identity.key import format_key, id_of_public, node_id, parse_key
+from p2pmods.protocol.identity.key import format_key, id_from_public_key, node_id, parse_key
 from p2pmods.store.datadir.identity_file import FILE_NAME, load_or_create
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ def test_a_node_id_is_the_base32_of_the_public_key() -> None:
     assert node_id(parse_key(format_key(SEED))) == NODE_ID
 
 
-@pytest.mark.parametrize("make", [id_of_public, format_key])
+@pytest.mark.parametrize("make", [id_from_public_key, format_key])
 def test_a_key_of_another_length_is_refused(make: Callable[[bytes], object]) -> None:
     with pytest.raises(ValueError, match="not 31"):
         make(bytes(31))

@@ -9,7 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData
-from p2pmods.protocol.identity.key import check_signature, id_of_public, node_id, public_bytes, public_of_id, sign
+from p2pmods.protocol.identity.key import (
+    check_signature,
+    id_from_public_key,
+    node_id,
+    public_bytes,
+    public_key_from_id,
+    sign,
+)
 from p2pmods.protocol.identity.records import (
     DIRECTOR,
     MAX_ENDPOINTS,
@@ -122,8 +129,8 @@ def test_signatures_are_valid_for_their_bytes_key_and_purpose() -> None:
 
 
 def test_a_node_id_is_its_public_key() -> None:
-    assert public_of_id(node_id(ANN)) == public_bytes(ANN)
-    assert id_of_public(public_bytes(ANN)) == node_id(ANN)
+    assert public_key_from_id(node_id(ANN)) == public_bytes(ANN)
+    assert id_from_public_key(public_bytes(ANN)) == node_id(ANN)
 
 
 @pytest.mark.parametrize(
@@ -131,7 +138,7 @@ def test_a_node_id_is_its_public_key() -> None:
 )
 def test_an_invalid_node_id_is_refused(text: str) -> None:
     with pytest.raises(MalformedData, match="node id"):
-        public_of_id(text)
+        public_key_from_id(text)
 
 
 def _pack(record: bytes, signature: bytes) -> bytes:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.protocol.identity.key import public_bytes, public_of_id
+from p2pmods.protocol.identity.key import public_bytes, public_key_from_id
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, SignedRecord, sign_record
 from p2pmods.protocol.membership.messages import Accusation, Gossip, News, Ping, accuse
 from p2pmods.protocol.wire.codec import encode
@@ -57,7 +57,7 @@ class Attacker:
         self.send(to, Gossip(News(records, accusations)), sender)
 
     def ping(self, to: str, *records: bytes, sender: Address = HERE, padding: bytes = b"") -> int:
-        target = public_of_id(self.cluster.id_of(to))
+        target = public_key_from_id(self.cluster.id_of(to))
         ping = Ping(self.rng.randbytes(8), public_bytes(self.key), target, bytes(8), News(records), padding)
         return self.send(to, ping, sender)
 

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from p2pmods.protocol.identity.key import node_id, public_bytes, public_of_id
+from p2pmods.protocol.identity.key import node_id, public_bytes, public_key_from_id
 from p2pmods.protocol.identity.records import sign_record
 from p2pmods.protocol.membership.actions import ClonedIdentity, Died, Suspected
 from p2pmods.protocol.membership.core import MAX_QUEUED, GossipQueue
 from p2pmods.protocol.membership.messages import (
     BUCKETS,
-    MAX_HELD,
+    MAX_BUCKET_ITEMS,
     Ack,
     BucketContents,
     Gossip,
@@ -28,7 +28,7 @@ from p2pmods.protocol.membership.messages import (
     TableDigests,
 )
 from p2pmods.protocol.membership.seats import Seats
-from p2pmods.protocol.membership.source_limits import BURST, CROWD_BURST, CROWD_RATE
+from p2pmods.protocol.membership.source_limits import BURST, UNVALIDATED_BURST, UNVALIDATED_RATE
 from p2pmods.protocol.membership.table import (
     MAX_GONE,
     MAX_MEMBERS,
@@ -36,7 +36,7 @@ from p2pmods.protocol.membership.table import (
     Gone,
     MemberState,
     MemberTable,
-    Offer,
+    OfferResult,
 )
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, encode, encode_part
 from simulations.virtual.membership_cluster import Cluster
@@ -243,11 +243,13 @@ def test_flood_from_many_sources_does_not_starve_members() -> None:
         for i in range(3000):
             attacker.ping("ann", sender=(f"198.{18 + i % 2}.{i >> 8}.{i & 255}", second))
         cluster.run(1)
-    assert cluster["ann"].statistics().counters.over_rate >= 30_000 - CROWD_BURST - 10 * (CROWD_RATE + 100)
+    assert cluster["ann"].statistics().counters.over_rate >= 30_000 - UNVALIDATED_BURST - 10 * (
+        UNVALIDATED_RATE + 100
+    )
     assert cluster.events(Suspected) == []
 
 
-@pytest.mark.parametrize(("is_public", "most"), [(True, Seats().unchecked), (False, MAX_MEMBERS + 1)])
+@pytest.mark.parametrize(("is_public", "most"), [(True, Seats().vetting_threshold), (False, MAX_MEMBERS + 1)])
 def test_a_thousand_invented_members_do_not_displace_honest_ones(is_public: bool, most: int) -> None:
     cluster, attacker = besieged(hearsay_only=is_public)
     for number in range(1000):
@@ -272,17 +274,17 @@ def test_members_per_host_are_limited() -> None:
 
 
 def test_the_table_of_gone_nodes_is_bounded_and_drops_the_oldest() -> None:
-    table = MemberTable(per_host=None)
+    table = MemberTable(max_per_host=None)
     nodes = []
     for number in range(MAX_GONE + 5):
         record = record_of(key_number(number))
         nodes.append(record.record.public_key)
-        assert table.offer(record) is Offer.JOINED
+        assert table.offer(record) is OfferResult.JOINED
         table.mark_gone(nodes[-1], Gone(record))
-        assert table.offer(record) is Offer.IGNORED
+        assert table.offer(record) is OfferResult.IGNORED
     assert len(table.gone) == MAX_GONE
     assert list(table.gone) == nodes[5:]
-    assert table.digest() == MemberTable(per_host=None).digest()
+    assert table.digest() == MemberTable(max_per_host=None).digest()
 
 
 def test_the_gossip_queue_is_bounded_and_drops_the_most_sent() -> None:
@@ -293,10 +295,10 @@ def test_the_gossip_queue_is_bounded_and_drops_the_most_sent() -> None:
 
 
 def test_a_record_without_director_flag_or_address_adds_no_member() -> None:
-    table = MemberTable(per_host=None)
-    assert table.offer(record_of(key_number(1), flags=0)) is Offer.IGNORED
+    table = MemberTable(max_per_host=None)
+    assert table.offer(record_of(key_number(1), flags=0)) is OfferResult.IGNORED
     nowhere = attrs.evolve(record_of(key_number(1)).record, endpoints=())  # type: ignore[misc]
-    assert table.offer(sign_record(nowhere, key_number(1))) is Offer.IGNORED
+    assert table.offer(sign_record(nowhere, key_number(1))) is OfferResult.IGNORED
     assert len(table) == 0
 
 
@@ -316,7 +318,7 @@ def test_replayed_old_records_are_not_mistaken_for_a_clone() -> None:
 
 def test_relayed_probes_are_bounded_and_answered() -> None:
     cluster, attacker = besieged()
-    bob = public_of_id(cluster.id_of("bob"))
+    bob = public_key_from_id(cluster.id_of("bob"))
     traffic = cluster.network.nodes["ann"].traffic
     before = traffic.datagrams_out
     for i in range(150):
@@ -384,7 +386,7 @@ def test_a_ping_over_a_link_must_name_the_links_peer() -> None:
     ping = Ping(bytes(8), public_bytes(attacker.key), b"", bytes(8), News())
     assert ann.receive_request(cluster.id_of("bob"), ping, now=now) is None
     assert isinstance(ann.receive_request(node_id(attacker.key), ping, now=now), Ack)
-    for_bob = attrs.evolve(ping, target=public_of_id(cluster.id_of("bob")))  # type: ignore[misc]
+    for_bob = attrs.evolve(ping, target=public_key_from_id(cluster.id_of("bob")))  # type: ignore[misc]
     assert ann.receive_request(node_id(attacker.key), for_bob, now=now) is None
 
 
@@ -408,7 +410,7 @@ def test_a_full_table_is_sent_in_bounded_messages() -> None:
         answer = ann.receive_request(node_id(attacker.key), TableDigests(bytes(8 * BUCKETS), skip), now=now)
         assert isinstance(answer, BucketContents)
         assert len(encode(answer)) <= MAX_MESSAGE
-        assert len(answer.records) <= MAX_HELD
+        assert len(answer.records) <= MAX_BUCKET_ITEMS
         if not answer.covered:
             break
         assert not answer.covered & skip
@@ -426,4 +428,4 @@ def test_real_director_is_admitted_while_invented_ones_are_rejected() -> None:
     cluster.add("new")
     cluster.run(5)
     assert cluster.id_of("new") in cluster["ann"].members()
-    assert cluster["ann"].statistics().members == Seats().unchecked + 1
+    assert cluster["ann"].statistics().members == Seats().vetting_threshold + 1

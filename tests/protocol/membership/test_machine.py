@@ -48,7 +48,7 @@ class Alone:
         self.now = 0.0
         self.key = key_number(0)
         self.public = public_bytes(self.key)
-        self.ann = Membership(self.key, SECRET, Random(1), now=0.0, hearsay_only=False)
+        self.ann = Membership(self.key, SECRET, Random(1), now=0.0, distrust_accusations=False)
         self.ann.set_own_record((Endpoint("192.0.2.100", 7000),), DIRECTOR, now=0.0)
         for key in (BOB, EVE, KIM):
             address = PLACES[public_bytes(key)]
@@ -190,7 +190,7 @@ def test_node_that_introduces_itself_with_a_stale_record_gets_the_newer_one() ->
 def test_address_is_pinged_five_times_and_dialed_if_datagrams_are_blocked(datagrams_pass: bool) -> None:
     driver = Alone()
     if datagrams_pass:
-        driver.ann._core.sources.prove(("198.18.0.2", 7000), driver.now)
+        driver.ann._core.sources.mark_validated(("198.18.0.2", 7000), driver.now)
     driver.ann.join([Endpoint("198.18.0.1", port) for port in range(1, 100)], now=driver.now)
     tries = [to for message, to in driver.sent() if isinstance(message, Ping)]
     assert len(tries) == len(set(tries)) == MAX_CONTACTS
@@ -219,7 +219,7 @@ def test_bucket_contents_that_were_not_asked_for_are_ignored() -> None:
 
 
 def test_a_leaf_neither_sends_nor_answers() -> None:
-    leaf = Membership(BOB, SECRET, Random(1), now=0, hearsay_only=True)
+    leaf = Membership(BOB, SECRET, Random(1), now=0, distrust_accusations=True)
     leaf.set_own_record((Endpoint("192.0.2.1", 1),), 0, now=0)
     leaf.join([Endpoint("192.0.2.2", 1)], now=0)
     leaf.met(node_id(EVE), now=0)
@@ -428,7 +428,7 @@ def test_a_stall_during_a_probe_does_not_keep_the_machine_busy(monkeypatch: pyte
 
 
 def test_former_director_answers_probes_with_its_new_record() -> None:
-    leaf = Membership(BOB, SECRET, Random(1), now=0, hearsay_only=True)
+    leaf = Membership(BOB, SECRET, Random(1), now=0, distrust_accusations=True)
     own = leaf.set_own_record((Endpoint("192.0.2.1", 1),), 0, now=0)
     ack = leaf.receive_request(
         node_id(EVE), Ping(bytes(8), public_bytes(EVE), public_bytes(BOB), bytes(8), News()), now=1

@@ -11,7 +11,7 @@ from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.records import MAX_RECORD
 from p2pmods.protocol.membership import messages
 from p2pmods.protocol.membership.messages import (
-    MAX_HELD,
+    MAX_BUCKET_ITEMS,
     MAX_NEWS,
     Accusation,
     BucketContents,
@@ -29,7 +29,7 @@ ACCUSATION = Accusation(bytes(32), bytes(8), 1, bytes(32), bytes(64))
 def test_the_example_accusation_is_signed() -> None:
     [example] = re.findall(r"\*\*Gossip\*\*\n\n```hex\n([0-9a-f\n]+)```", PAGE.read_text(encoding="utf-8"))
     gossip = decode(bytes.fromhex(example))
-    gossip.news.accusations[0].check()
+    gossip.news.accusations[0].probe()
 
 
 @pytest.mark.parametrize(
@@ -43,13 +43,13 @@ def test_the_example_accusation_is_signed() -> None:
         (lambda: News((b"",) * (MAX_NEWS + 1)), "records"),
         (lambda: News((bytes(MAX_RECORD + 1),)), "records"),
         (lambda: News((), (ACCUSATION,) * (MAX_NEWS + 1)), "accusations"),
-        (lambda: BucketContents(0, (b"",) * (MAX_HELD + 1), ()), "records"),
+        (lambda: BucketContents(0, (b"",) * (MAX_BUCKET_ITEMS + 1), ()), "records"),
         (lambda: BucketContents(0, (bytes(MAX_RECORD + 1),), ()), "records"),
-        (lambda: BucketContents(0, (), (ACCUSATION,) * (MAX_HELD + 1)), "accusations"),
+        (lambda: BucketContents(0, (), (ACCUSATION,) * (MAX_BUCKET_ITEMS + 1)), "accusations"),
         (lambda: BucketContents(1 << 64, (), ()), "covered"),
-        (lambda: Missing((b"",) * (MAX_HELD + 1), ()), "records"),
+        (lambda: Missing((b"",) * (MAX_BUCKET_ITEMS + 1), ()), "records"),
         (lambda: Missing((bytes(MAX_RECORD + 1),), ()), "records"),
-        (lambda: Missing((), (ACCUSATION,) * (MAX_HELD + 1)), "accusations"),
+        (lambda: Missing((), (ACCUSATION,) * (MAX_BUCKET_ITEMS + 1)), "accusations"),
         (lambda: Accusation(bytes(32), bytes(8), -1, bytes(32), bytes(64)), "incarnation"),
         (lambda: Accusation(bytes(32), bytes(9), 1, bytes(32), bytes(64)), "session"),
         (lambda: messages.TableDigests(bytes(511), 0), "digests"),

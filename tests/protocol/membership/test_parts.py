@@ -15,11 +15,11 @@ from p2pmods.protocol.membership.core import Timers
 from p2pmods.protocol.membership.probing import Awareness, ProbeOrder, RoundTrips
 from p2pmods.protocol.membership.source_limits import (
     BURST,
-    CROWD_BURST,
-    MAX_PROVED,
     MAX_SOURCES,
-    PROVED_FOR,
+    MAX_VALIDATED,
     RATE,
+    UNVALIDATED_BURST,
+    VALIDATION_TTL,
     SourceLimits,
 )
 from p2pmods.protocol.wire.entropy import jitter, sample
@@ -27,21 +27,21 @@ from p2pmods.protocol.wire.entropy import jitter, sample
 
 @pytest.mark.parametrize(("members", "seconds"), [(1, 4), (10, 4), (100, 8), (1000, 12)])
 def test_minimum_suspicion_timeout_grows_logarithmically(members: int, seconds: float) -> None:
-    assert timing.least_suspicion(members) == pytest.approx(seconds)
+    assert timing.min_suspicion_timeout(members) == pytest.approx(seconds)
 
 
 def test_suspicion_timeout_shrinks_with_each_confirmation() -> None:
     times = [timing.suspicion_timeout(100, confirmations) for confirmations in range(5)]
-    assert times[0] == pytest.approx(6 * timing.least_suspicion(100))
+    assert times[0] == pytest.approx(6 * timing.min_suspicion_timeout(100))
     assert times[:4] == sorted(times, reverse=True)[:4]
     assert len(set(times[:4])) == 4
-    assert times[3] == times[4] == timing.least_suspicion(100)
+    assert times[3] == times[4] == timing.min_suspicion_timeout(100)
 
 
 def test_suspicion_timeout_is_minimal_if_nobody_can_confirm() -> None:
-    assert timing.suspicion_timeout(2, 0) == timing.least_suspicion(2)
-    assert timing.suspicion_timeout(3, 0) == 6 * timing.least_suspicion(3)
-    assert timing.suspicion_timeout(3, 1) == timing.least_suspicion(3)
+    assert timing.suspicion_timeout(2, 0) == timing.min_suspicion_timeout(2)
+    assert timing.suspicion_timeout(3, 0) == 6 * timing.min_suspicion_timeout(3)
+    assert timing.suspicion_timeout(3, 1) == timing.min_suspicion_timeout(3)
 
 
 @pytest.mark.parametrize(("members", "times"), [(1, 4), (9, 4), (12, 8), (99, 8), (100, 12), (200, 12)])
@@ -120,7 +120,7 @@ def test_urgent_members_take_every_other_turn_at_most() -> None:
     order.next(nodes)
     turns = []
     for _ in range(20):
-        order.urge(b"\x03")
+        order.prioritize(b"\x03")
         turns.append(order.next(nodes))
     assert turns[::2].count(b"\x03") + turns[1::2].count(b"\x03") <= 12
     assert max(Counter(turns).values()) >= 10
@@ -131,20 +131,20 @@ def test_urgent_members_are_bounded() -> None:
     order = ProbeOrder(Random(1))
     urgent = [bytes([1, i]) for i in range(100)]
     for node in urgent:
-        order.urge(node)
+        order.prioritize(node)
     turns = [order.next([b"a", *urgent[:20]]) for _ in range(60)]
     first = [node for node in turns if node in urgent[16:20]]
     assert len(first) <= 3 * 4  # they are probed only in their regular turns
     reference = ProbeOrder(Random(1))
     for node in urgent[:16]:
-        reference.urge(node)
+        reference.prioritize(node)
     reference_turns = [reference.next([b"a", *urgent[:20]]) for _ in range(60)]
     assert turns == reference_turns
 
 
 def test_a_member_that_is_gone_is_not_probed() -> None:
     order = ProbeOrder(Random(1))
-    order.urge(b"gone")
+    order.prioritize(b"gone")
     assert order.next([b"a", b"b"]) in (b"a", b"b")
     assert [order.next([b"a"]) for _ in range(4)] == [b"a"] * 4
     assert order.next([]) is None
@@ -179,18 +179,18 @@ def test_rate_limit_is_per_host_not_per_port() -> None:
 
 def test_unvalidated_hosts_do_not_use_the_quota_of_validated_ones() -> None:
     sources = SourceLimits(0)
-    sources.prove(("10.0.0.1", 1), 0)
+    sources.mark_validated(("10.0.0.1", 1), 0)
     crowd = sum(sources.admit((f"10.{i >> 8}.{i & 255}.9", 1), 0) for i in range(5000))
-    assert crowd == CROWD_BURST
+    assert crowd == UNVALIDATED_BURST
     assert sources.admit(("10.0.0.1", 1), 0)
 
 
 def test_validation_applies_to_one_port_for_one_hour() -> None:
     sources = SourceLimits(0)
-    sources.prove(("10.0.0.1", 1), 0)
-    assert sources.has_proved(("10.0.0.1", 1), PROVED_FOR)
-    assert not sources.has_proved(("10.0.0.1", 2), 1)
-    assert not sources.has_proved(("10.0.0.1", 1), PROVED_FOR + 1)
+    sources.mark_validated(("10.0.0.1", 1), 0)
+    assert sources.is_validated(("10.0.0.1", 1), VALIDATION_TTL)
+    assert not sources.is_validated(("10.0.0.1", 2), 1)
+    assert not sources.is_validated(("10.0.0.1", 1), VALIDATION_TTL + 1)
     assert sources.sizes() == (0, 0)
 
 
@@ -198,7 +198,7 @@ def test_the_tables_of_sources_are_bounded() -> None:
     sources = SourceLimits(0)
     for i in range(3000):
         sources.admit((str(i), 1), 0)
-        sources.prove((str(i % 7), i), 0)
-    assert sources.sizes() == (MAX_SOURCES, MAX_PROVED)
-    assert not sources.has_proved(("0", 0), 1)
-    assert sources.has_proved((str(2999 % 7), 2999), 1)
+        sources.mark_validated((str(i % 7), i), 0)
+    assert sources.sizes() == (MAX_SOURCES, MAX_VALIDATED)
+    assert not sources.is_validated(("0", 0), 1)
+    assert sources.is_validated((str(2999 % 7), 2999), 1)

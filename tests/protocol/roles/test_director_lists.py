@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from p2pmods.protocol.identity.records import open_record
-from p2pmods.protocol.roles.director_lists import DirectorList, ListReader, tag_of
-from p2pmods.protocol.roles.messages import MOST_LISTED, MOST_NAMED, Listed, WhoDirects
+from p2pmods.protocol.roles.director_lists import DirectorList, ListReader, record_tag
+from p2pmods.protocol.roles.messages import MAX_LISTED, MAX_RECORDS, ListDirectorsReply, WhoDirects
 from p2pmods.protocol.wire.codec import decode, encode
 from simulations.virtual.directory_cluster import member
 
-RECORDS = [open_record(member(number).record) for number in range(MOST_LISTED + 10)]
+RECORDS = [open_record(member(number).record) for number in range(MAX_LISTED + 10)]
 OWN = b"the own record"
 
 
@@ -16,7 +16,7 @@ def exchange(reader, listed):
     """Run one exchange to completion, and return the number of bytes that it took."""
     size, is_done = 0, False
     while not is_done:
-        request = encode(reader.question(OWN))
+        request = encode(reader.next_request(OWN))
         answer = encode(listed.answer(decode(request)))
         size, is_done = size + len(request) + len(answer), reader.take(decode(answer), reader.list.records)
     assert reader.list.records == listed.records
@@ -24,7 +24,7 @@ def exchange(reader, listed):
 
 
 def test_only_changes_are_transferred():
-    reader = ListReader(is_older=False)
+    reader = ListReader(is_legacy=False)
     assert exchange(reader, DirectorList(RECORDS[:128])) > 128 * len(RECORDS[0].raw)
     assert exchange(reader, DirectorList(RECORDS[:128])) < 20
     assert exchange(reader, DirectorList(RECORDS[1:129])) < 1300
@@ -32,14 +32,14 @@ def test_only_changes_are_transferred():
 
 def test_longest_list_arrives_whole_and_is_truncated_for_legacy_nodes():
     listed = DirectorList(RECORDS)
-    assert len(listed.records) == MOST_LISTED
-    exchange(ListReader(is_older=False), listed)
-    assert len(listed.answer(WhoDirects(OWN)).records) == MOST_NAMED
+    assert len(listed.records) == MAX_LISTED
+    exchange(ListReader(is_legacy=False), listed)
+    assert len(listed.answer(WhoDirects(OWN)).records) == MAX_RECORDS
 
 
 def test_exchange_ends_if_the_peer_withholds_listed_records():
-    reader, genuine = ListReader(is_older=False), RECORDS[0]
+    reader, genuine = ListReader(is_legacy=False), RECORDS[0]
     forged = genuine.raw[:10] + b"?" + genuine.raw[11:-16] + b"12345678" + genuine.raw[-8:]
-    answer = Listed(tag_of(genuine.raw) + tag_of(forged) + b"odd", (genuine.raw, forged, b""))
-    assert any(reader.take(answer, {}) for _ in range(6))
+    answer = ListDirectorsReply(record_tag(genuine.raw) + record_tag(forged) + b"odd", (genuine.raw, forged, b""))
+    assert any(reader.receive(answer, {}) for _ in range(6))
     assert list(reader.list.records.values()) == [genuine]

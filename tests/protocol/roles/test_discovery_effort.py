@@ -6,13 +6,13 @@ import math
 
 from p2pmods.protocol.directory.rendezvous import View
 from p2pmods.protocol.roles.discovery_effort import (
-    ANSWERING,
-    EAGER,
     ENOUGH_LINKS,
-    MOST_HEARD,
-    SATED,
-    Looking,
-    Neighbourhood,
+    FAST_DIAL_INTERVAL,
+    MAX_HEARD,
+    MDNS_RESPONDERS,
+    SLOW_DIAL_INTERVAL,
+    DiscoveryEffort,
+    DiscoveryPolicy,
 )
 
 IDS = [f"node{number:02}" for number in range(30)]
@@ -20,15 +20,15 @@ ROOM = View(frozenset(IDS))
 
 
 def hearing(own, nodes, view=ROOM):
-    policy = Neighbourhood(own)
+    policy = DiscoveryPolicy(own)
     for node in nodes:
         policy.heard(node, view)
     return policy
 
 
 def test_lowest_directors_answer_mdns_and_the_next_replaces_one_that_died():
-    assert [own_id for own_id in IDS if hearing(own_id, IDS).looking(ROOM, 5).announces] == IDS[:ANSWERING]
-    assert hearing(IDS[ANSWERING], IDS).looking(View(frozenset(IDS[1:])), 5).announces
+    assert [own_id for own_id in IDS if hearing(own_id, IDS).looking(ROOM, 5).announces] == IDS[:MDNS_RESPONDERS]
+    assert hearing(IDS[MDNS_RESPONDERS], IDS).looking(View(frozenset(IDS[1:])), 5).announces
 
 
 def test_announcements_of_non_directors_do_not_stop_a_node_from_answering():
@@ -36,20 +36,22 @@ def test_announcements_of_non_directors_do_not_stop_a_node_from_answering():
 
 
 def test_thousands_of_announcements_do_not_evict_known_directors():
-    policy = hearing(IDS[-1], [*IDS, *map(str, range(5 * MOST_HEARD))])
+    policy = hearing(IDS[-1], [*IDS, *map(str, range(5 * MAX_HEARD))])
     assert not policy.looking(ROOM, 5).announces
-    assert len(policy._heard) <= MOST_HEARD
+    assert len(policy._heard) <= MAX_HEARD
 
 
 def test_dialing_slows_down_with_enough_links():
     assert [hearing(IDS[0], IDS).looking(ROOM, links).pause for links in (ENOUGH_LINKS - 1, ENOUGH_LINKS)] == [
-        EAGER,
-        SATED,
+        FAST_DIAL_INTERVAL,
+        SLOW_DIAL_INTERVAL,
     ]
 
 
 def test_leaf_in_crowd_mode_stops_mdns_unless_it_is_needed_or_has_no_director():
-    settled, lost = (View(ROOM.directors, is_crowded=True, through=through) for through in (tuple(IDS[:3]), ()))
-    assert hearing("leaf", IDS[:2]).looking(settled, 3) == Looking(announces=False, listens=False, pause=math.inf)
-    assert hearing("leaf", IDS[:1]).looking(settled, 3) == Looking(pause=math.inf)
-    assert hearing("leaf", IDS).looking(lost, 0) == Looking()
+    settled, lost = (View(ROOM.directors, is_crowded=True, via_directors=through) for through in (tuple(IDS[:3]), ()))
+    assert hearing("leaf", IDS[:2]).looking(settled, 3) == DiscoveryEffort(
+        announces=False, listens=False, dial_interval=math.inf
+    )
+    assert hearing("leaf", IDS[:1]).looking(settled, 3) == DiscoveryEffort(dial_interval=math.inf)
+    assert hearing("leaf", IDS).looking(lost, 0) == DiscoveryEffort()

@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.transfer.bitfield import (
     first_bits,
+    iter_pieces,
     lowest,
     pack,
-    pieces_of,
+    random_piece,
     run_length,
-    some_piece,
     span,
     unpack,
 )
@@ -30,9 +30,9 @@ def as_bits(pieces: set[int]) -> int:
 @given(SETS, st.integers(0, 1000))
 def test_an_integer_behaves_like_a_set(pieces: set[int], seed: int) -> None:
     bits = as_bits(pieces)
-    assert list(pieces_of(bits)) == sorted(pieces)
+    assert list(iter_pieces(bits)) == sorted(pieces)
     assert lowest(bits) == min(pieces)
-    assert some_piece(bits, Random(seed)) in pieces
+    assert random_piece(bits, Random(seed)) in pieces
     assert unpack(pack(bits, 301), 301) == bits
     first = min(pieces)
     run = run_length(bits, first, 16)
@@ -41,7 +41,7 @@ def test_an_integer_behaves_like_a_set(pieces: set[int], seed: int) -> None:
 
 
 def test_every_piece_may_be_chosen() -> None:
-    assert {some_piece(0b1011, Random(seed)) for seed in range(50)} == {0, 1, 3}
+    assert {random_piece(0b1011, Random(seed)) for seed in range(50)} == {0, 1, 3}
 
 
 def test_spans() -> None:

@@ -11,9 +11,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from p2pmods.protocol.directory.slow_peer import PatienceLimits
-from p2pmods.protocol.transfer.bitfield import first_bits, pieces_of
-from p2pmods.protocol.transfer.distribution import BUSY, HAND, LATE, SPREAD, PieceDistribution
+from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
+from p2pmods.protocol.transfer.bitfield import first_bits, iter_pieces
+from p2pmods.protocol.transfer.distribution import (
+    BUSY_DELAY,
+    LATE_TIMEOUT,
+    MAX_ASSIGNED,
+    SPREAD_TIMEOUT,
+    PieceDistribution,
+)
 from p2pmods.protocol.transfer.messages import MAX_PIECES
 
 if TYPE_CHECKING:
@@ -29,7 +35,7 @@ def dealing(known: int, *followers: str) -> PieceDistribution:
 
 
 def shown(one: PieceDistribution, node: str) -> set[int]:
-    return set(pieces_of(one.shown_to(node)))
+    return set(iter_pieces(one.shown_to(node)))
 
 
 def dealt(one: PieceDistribution, *followers: str) -> list[str]:
@@ -56,14 +62,14 @@ def test_non_follower_is_shown_no_assigned_piece() -> None:
 
 def test_assigned_pieces_per_follower_are_limited() -> None:
     distribution = dealing(100, "ann", "bob")
-    assert len(shown(distribution, "ann")) == HAND
+    assert len(shown(distribution, "ann")) == MAX_ASSIGNED
     take(distribution, "ann", *shown(distribution, "ann"))
-    assert len(shown(distribution, "ann")) == 2 * HAND
-    assert len(shown(distribution, "bob")) == HAND
+    assert len(shown(distribution, "ann")) == 2 * MAX_ASSIGNED
+    assert len(shown(distribution, "bob")) == MAX_ASSIGNED
 
 
 def test_faster_follower_is_assigned_more() -> None:
-    distribution = dealing(20 * HAND, "ann", "bob")
+    distribution = dealing(20 * MAX_ASSIGNED, "ann", "bob")
     for now in range(10):
         take(distribution, "ann", *shown(distribution, "ann"), now=now / 10)
     assert len(shown(distribution, "ann")) > 5 * len(shown(distribution, "bob"))
@@ -73,7 +79,7 @@ def test_piece_is_not_assigned_to_a_follower_that_has_it() -> None:
     distribution = PieceDistribution()
     distribution.joined("ann", now=0)
     distribution.joined("bob", now=0)
-    distribution.holds("ann", first_bits(4), now=0)
+    distribution.has("ann", first_bits(4), now=0)
     distribution.grew(4, now=0)
     assert shown(distribution, "ann") == set()
     assert shown(distribution, "bob") == {0, 1, 2, 3}
@@ -84,25 +90,25 @@ def test_piece_that_several_followers_have_is_not_assigned() -> None:
     for node in ("ann", "bob", "eve"):
         distribution.joined(node, now=0)
     for node in ("ann", "bob"):
-        distribution.holds(node, first_bits(4), now=0)
+        distribution.has(node, first_bits(4), now=0)
     distribution.grew(4, now=0)
     assert shown(distribution, "eve") == set()
 
 
 def test_piece_obtained_elsewhere_frees_its_assignment() -> None:
     distribution = dealing(100, "ann")
-    distribution.holds("ann", distribution.shown_to("ann"), now=0)
-    assert len(shown(distribution, "ann")) == 2 * HAND
+    distribution.has("ann", distribution.shown_to("ann"), now=0)
+    assert len(shown(distribution, "ann")) == 2 * MAX_ASSIGNED
 
 
 def test_piece_that_is_not_passed_on_is_reassigned() -> None:
     distribution = dealing(1, "ann", "bob")
     first, other = dealt(distribution, "ann", "bob")
     take(distribution, first, 0)
-    assert distribution.next_timer() == SPREAD
-    distribution.advance(now=SPREAD - 0.1)
+    assert distribution.next_timer() == SPREAD_TIMEOUT
+    distribution.advance(now=SPREAD_TIMEOUT - 0.1)
     assert shown(distribution, other) == set()
-    distribution.advance(now=SPREAD)
+    distribution.advance(now=SPREAD_TIMEOUT)
     assert shown(distribution, other) == {0}
 
 
@@ -110,8 +116,8 @@ def test_a_piece_that_was_passed_on_is_shown_to_all_in_the_end() -> None:
     distribution = dealing(1, "ann", "bob", "eve")
     first, second, third = dealt(distribution, "ann", "bob", "eve")
     take(distribution, first, 0)
-    distribution.holds(second, 1, now=0.1)
-    distribution.advance(now=SPREAD)
+    distribution.has(second, 1, now=0.1)
+    distribution.advance(now=SPREAD_TIMEOUT)
     assert shown(distribution, third) == {0}
 
 
@@ -119,52 +125,52 @@ def test_no_piece_is_opened_while_another_waits_to_be_sent() -> None:
     distribution = dealing(2, "ann", "bob")
     (piece,) = shown(distribution, "ann")
     take(distribution, "ann", piece, now=0)
-    distribution.holds("bob", 1 << piece, now=0)
+    distribution.has("bob", 1 << piece, now=0)
     distribution.joined("eve", now=0)
-    assert SPREAD > BUSY
-    distribution.advance(now=SPREAD)
+    assert SPREAD_TIMEOUT > BUSY_DELAY
+    distribution.advance(now=SPREAD_TIMEOUT)
     assert shown(distribution, "eve") == set()
     (waiting,) = shown(distribution, "bob") - {piece}
-    take(distribution, "bob", waiting, now=SPREAD)
+    take(distribution, "bob", waiting, now=SPREAD_TIMEOUT)
     assert shown(distribution, "eve") == {piece}
 
 
 def test_pieces_of_an_idle_follower_are_reassigned() -> None:
-    distribution = dealing(2 * HAND, "ann", "bob")
+    distribution = dealing(2 * MAX_ASSIGNED, "ann", "bob")
     assigned = shown(distribution, "ann")
     take(distribution, "bob", *shown(distribution, "bob"), now=0.1)
-    distribution.advance(now=LATE - 0.1)
+    distribution.advance(now=LATE_TIMEOUT - 0.1)
     assert not assigned & shown(distribution, "bob")
-    assert distribution.next_timer() <= LATE
-    distribution.advance(now=LATE)
+    assert distribution.next_timer() <= LATE_TIMEOUT
+    distribution.advance(now=LATE_TIMEOUT)
     assert assigned <= shown(distribution, "bob")
-    distribution.grew(3 * HAND, now=LATE)
+    distribution.grew(3 * MAX_ASSIGNED, now=LATE_TIMEOUT)
     assert shown(distribution, "ann") == assigned
 
 
 def test_lost_pieces_are_not_assigned_to_an_idle_follower() -> None:
     distribution = dealing(1, "ann", "bob")
     idle, other = ("ann", "bob") if shown(distribution, "ann") else ("bob", "ann")
-    distribution.advance(now=LATE)
-    distribution.joined("eve", now=LATE)
-    distribution.grew(2, now=LATE)
+    distribution.advance(now=LATE_TIMEOUT)
+    distribution.joined("eve", now=LATE_TIMEOUT)
+    distribution.grew(2, now=LATE_TIMEOUT)
     assert shown(distribution, "eve") == {1}
-    take(distribution, "eve", 1, now=LATE)
-    distribution.left("eve", now=LATE)
+    take(distribution, "eve", 1, now=LATE_TIMEOUT)
+    distribution.left("eve", now=LATE_TIMEOUT)
     assert 1 in shown(distribution, other)
     assert 1 not in shown(distribution, idle)
 
 
 def test_a_piece_that_only_an_idle_follower_lacks_is_open_to_it() -> None:
     distribution = dealing(1, "ann")
-    distribution.advance(now=LATE)
-    distribution.grew(2, now=LATE)
+    distribution.advance(now=LATE_TIMEOUT)
+    distribution.grew(2, now=LATE_TIMEOUT)
     assert shown(distribution, "ann") == {0, 1}
 
 
-@pytest.mark.parametrize("pause", [0.1, 0.5 * BUSY, 0.95 * BUSY, 1.1 * BUSY, 0.95 * LATE])
+@pytest.mark.parametrize("pause", [0.1, 0.5 * BUSY_DELAY, 0.95 * BUSY_DELAY, 1.1 * BUSY_DELAY, 0.95 * LATE_TIMEOUT])
 def test_a_follower_cannot_keep_one_piece_from_the_others(pause: float) -> None:
-    distribution = dealing(2 * HAND, "mallory", "bob")
+    distribution = dealing(2 * MAX_ASSIGNED, "mallory", "bob")
     kept, *taken = shown(distribution, "mallory")
     take(distribution, "bob", *shown(distribution, "bob"))
     now = 0.0
@@ -172,7 +178,7 @@ def test_a_follower_cannot_keep_one_piece_from_the_others(pause: float) -> None:
         now += pause
         distribution.advance(now=now)
         take(distribution, "mallory", taken[0], now=now)
-    assert now < 0.9 * PatienceLimits().still
+    assert now < 0.9 * SlowPeerLimits().max_stall
 
 
 def test_two_followers_cannot_hide_pieces_for_long() -> None:
@@ -180,34 +186,34 @@ def test_two_followers_cannot_hide_pieces_for_long() -> None:
     for node in ("mallory", "eve", "bob"):
         distribution.joined(node, now=0)
     for node in ("mallory", "eve"):
-        distribution.holds(node, first_bits(100) & ~first_bits(HAND), now=0)
+        distribution.has(node, first_bits(100) & ~first_bits(MAX_ASSIGNED), now=0)
     distribution.grew(100, now=0)
     now = 0.0
-    while not shown(distribution, "bob") >= set(range(HAND, 100)) and now < 60:
-        now += 0.5 * BUSY
+    while not shown(distribution, "bob") >= set(range(MAX_ASSIGNED, 100)) and now < 60:
+        now += 0.5 * BUSY_DELAY
         distribution.advance(now=now)
         take(distribution, "mallory", min(shown(distribution, "mallory")), now=now)
-    assert now < 0.9 * PatienceLimits().still
+    assert now < 0.9 * SlowPeerLimits().max_stall
 
 
 def test_late_follower_is_assigned_pieces_again_after_a_download() -> None:
-    distribution = dealing(HAND, "ann")
-    distribution.advance(now=LATE)
-    distribution.grew(2 * HAND, now=LATE)
-    assert len(shown(distribution, "ann")) == HAND
-    take(distribution, "ann", 0, now=LATE)
-    assert len(shown(distribution, "ann")) == 2 * HAND
+    distribution = dealing(MAX_ASSIGNED, "ann")
+    distribution.advance(now=LATE_TIMEOUT)
+    distribution.grew(2 * MAX_ASSIGNED, now=LATE_TIMEOUT)
+    assert len(shown(distribution, "ann")) == MAX_ASSIGNED
+    take(distribution, "ann", 0, now=LATE_TIMEOUT)
+    assert len(shown(distribution, "ann")) == 2 * MAX_ASSIGNED
 
 
 def test_a_slow_uplink_makes_no_follower_late() -> None:
     """Every follower waits a long time for its turn, but gets one."""
     nodes = [str(number) for number in range(7)]
-    distribution = dealing(7 * HAND, *nodes)
-    assigned = {node: list(pieces_of(distribution.shown_to(node))) for node in nodes}
+    distribution = dealing(7 * MAX_ASSIGNED, *nodes)
+    assigned = {node: list(iter_pieces(distribution.shown_to(node))) for node in nodes}
     now, sent = 0.0, []
-    for turn in range(HAND):
+    for turn in range(MAX_ASSIGNED):
         for node in nodes:
-            now += 0.9 * BUSY
+            now += 0.9 * BUSY_DELAY
             take(distribution, node, assigned[node][turn], now=now)
             sent.append(assigned[node][turn])
             distribution.advance(now=now)
@@ -231,7 +237,7 @@ def test_pieces_that_another_follower_has_are_not_reassigned() -> None:
     distribution = dealing(1, "ann", "bob", "eve")
     first, second, third = dealt(distribution, "ann", "bob", "eve")
     take(distribution, first, 0)
-    distribution.holds(second, 1, now=0)
+    distribution.has(second, 1, now=0)
     distribution.left(first, now=0)
     assert shown(distribution, third) == set()
 
@@ -240,55 +246,55 @@ def test_pieces_whose_holders_all_left_are_reassigned() -> None:
     distribution = dealing(2, "ann", "bob")
     (piece,) = shown(distribution, "ann")
     take(distribution, "ann", piece)
-    distribution.holds("bob", 1 << piece, now=0)
-    distribution.advance(now=SPREAD)
-    distribution.left("ann", now=SPREAD)
-    distribution.joined("eve", now=SPREAD)
+    distribution.has("bob", 1 << piece, now=0)
+    distribution.advance(now=SPREAD_TIMEOUT)
+    distribution.left("ann", now=SPREAD_TIMEOUT)
+    distribution.joined("eve", now=SPREAD_TIMEOUT)
     assert shown(distribution, "eve") == set()
-    distribution.left("bob", now=SPREAD)
+    distribution.left("bob", now=SPREAD_TIMEOUT)
     assert shown(distribution, "eve") == {0, 1}
 
 
 def test_pieces_of_a_late_follower_are_not_assigned_a_third_time() -> None:
     distribution = dealing(1, "ann", "bob")
     first, _ = dealt(distribution, "ann", "bob")
-    distribution.advance(now=LATE)
-    distribution.joined("eve", now=LATE)
-    distribution.left(first, now=LATE)
+    distribution.advance(now=LATE_TIMEOUT)
+    distribution.joined("eve", now=LATE_TIMEOUT)
+    distribution.left(first, now=LATE_TIMEOUT)
     assert shown(distribution, "eve") == set()
 
 
 def test_piece_that_a_late_follower_downloads_is_not_reassigned() -> None:
-    distribution = dealing(2 * HAND, "ann", "bob")
+    distribution = dealing(2 * MAX_ASSIGNED, "ann", "bob")
     mine, others = shown(distribution, "ann"), shown(distribution, "bob")
-    distribution.grew(3 * HAND, now=1)
+    distribution.grew(3 * MAX_ASSIGNED, now=1)
     take(distribution, "bob", *others, now=1)
-    distribution.advance(now=LATE)
+    distribution.advance(now=LATE_TIMEOUT)
     taken = min(mine)
-    take(distribution, "ann", taken, now=LATE)
-    take(distribution, "bob", *shown(distribution, "bob"), now=LATE)
+    take(distribution, "ann", taken, now=LATE_TIMEOUT)
+    take(distribution, "bob", *shown(distribution, "bob"), now=LATE_TIMEOUT)
     assert mine - {taken} <= shown(distribution, "bob")
     assert taken not in shown(distribution, "bob")
 
 
 def test_a_new_follower_is_shown_what_all_others_were_shown() -> None:
-    distribution = dealing(3 * HAND, "ann")
+    distribution = dealing(3 * MAX_ASSIGNED, "ann")
     for _ in range(3):
         take(distribution, "ann", *shown(distribution, "ann"))
-    distribution.advance(now=SPREAD)
-    distribution.joined("bob", now=SPREAD)
-    assert shown(distribution, "bob") == set(range(3 * HAND))
+    distribution.advance(now=SPREAD_TIMEOUT)
+    distribution.joined("bob", now=SPREAD_TIMEOUT)
+    assert shown(distribution, "bob") == set(range(3 * MAX_ASSIGNED))
 
 
 def test_an_idle_follower_does_not_keep_pieces_from_being_opened() -> None:
-    distribution = dealing(HAND + 1, "ann", "bob")
+    distribution = dealing(MAX_ASSIGNED + 1, "ann", "bob")
     idle = "ann" if 0 in shown(distribution, "bob") else "bob"
     other = "bob" if idle == "ann" else "ann"
     take(distribution, other, 0)
-    distribution.holds(idle, 1, now=0)
-    distribution.advance(now=LATE)
-    take(distribution, other, *shown(distribution, other) - {0}, now=LATE)
-    distribution.joined("eve", now=LATE)
+    distribution.has(idle, 1, now=0)
+    distribution.advance(now=LATE_TIMEOUT)
+    take(distribution, other, *shown(distribution, other) - {0}, now=LATE_TIMEOUT)
+    distribution.joined("eve", now=LATE_TIMEOUT)
     assert 0 in shown(distribution, "eve")
 
 
@@ -297,15 +303,15 @@ def test_two_followers_that_claim_every_piece_cause_only_a_short_delay() -> None
     for node in ("mallory", "oscar", "ann"):
         distribution.joined(node, now=0)
     for node in ("mallory", "oscar"):
-        distribution.holds(node, first_bits(100), now=0)
+        distribution.has(node, first_bits(100), now=0)
     distribution.grew(100, now=0)
-    distribution.advance(now=SPREAD)
+    distribution.advance(now=SPREAD_TIMEOUT)
     assert shown(distribution, "ann") == set(range(100))
 
 
 def test_unknown_followers_change_nothing() -> None:
     distribution = dealing(2, "ann")
-    distribution.holds("mallory", first_bits(2), now=0)
+    distribution.has("mallory", first_bits(2), now=0)
     distribution.sent("mallory", 0, now=0)
     distribution.left("mallory", now=0)
     assert shown(distribution, "ann") == {0, 1}
@@ -341,15 +347,15 @@ class Followers:
 
     def take(self, node: str, now: float) -> None:
         if from_here := self.one.shown_to(node) & ~self.have[node]:
-            piece = self.rng.choice(list(pieces_of(from_here)))
+            piece = self.rng.choice(list(iter_pieces(from_here)))
             self.have[node] |= 1 << piece
             self.one.sent(node, piece, now=now)
         for other in sorted(self.have.keys() - self.selfish):
             lacks = self.have[other] & ~self.have[node]
             if lacks and self.rng.random() < 0.5:
-                self.have[node] |= 1 << self.rng.choice(list(pieces_of(lacks)))
+                self.have[node] |= 1 << self.rng.choice(list(iter_pieces(lacks)))
         if node not in self.selfish:
-            self.one.holds(node, self.have[node], now=now)
+            self.one.has(node, self.have[node], now=now)
 
 
 @given(st.integers(1, 60), st.integers(1, 6), st.floats(0, 1), st.integers(0, 1 << 30))
@@ -390,13 +396,13 @@ def calls_of(work: Callable[[], object]) -> int:
 
 def test_a_long_pool_is_not_searched_for_every_message() -> None:
     distribution = dealing(0, *map(str, range(20)), "mallory")
-    distribution.holds("mallory", first_bits(MAX_PIECES), now=0)
+    distribution.has("mallory", first_bits(MAX_PIECES), now=0)
     distribution.grew(MAX_PIECES, now=0)
     assert calls_of(lambda: distribution.advance(now=0)) < 1_000
 
 
 def test_announcement_of_known_pieces_is_cheap() -> None:
     distribution = dealing(0, *map(str, range(20)), "mallory")
-    distribution.holds("mallory", first_bits(MAX_PIECES), now=0)
+    distribution.has("mallory", first_bits(MAX_PIECES), now=0)
     distribution.grew(MAX_PIECES, now=0)
-    assert calls_of(lambda: distribution.holds("mallory", 1, now=0)) < 10
+    assert calls_of(lambda: distribution.has("mallory", 1, now=0)) < 10

@@ -6,30 +6,30 @@ import pytest
 
 from p2pmods.errors import MalformedData, P2pmodsError
 from p2pmods.protocol.transfer.messages import (
+    HASHES_PER_MESSAGE,
     MAX_PIECES,
     MAX_SPAN,
-    STEP,
+    AnnouncementReader,
     Follow,
     GetPieces,
     GetVersions,
     Have,
-    ListGrew,
-    NewsReader,
     ObjectName,
-    Others,
+    OtherFollowers,
+    PieceHashes,
     Pieces,
-    pack_news,
+    pack_announcement,
 )
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, decode, encode
 
 NAME = ObjectName("example.org/acme/widget", "v1.0.0", None, bytes(16))
-NEWS = [ListGrew(0, bytes(64), None, bytes(32), bytes(64)), Have(b"\3"), Others((b"record",)), Have(b"")]
+NEWS = [PieceHashes(0, bytes(64), None, bytes(32), bytes(64)), Have(b"\3"), OtherFollowers((b"record",)), Have(b"")]
 
 
 @pytest.mark.parametrize("slice_size", [1, 2, 3, 50, 10_000])
 def test_announcements_are_decoded_from_chunks_of_any_size(slice_size: int) -> None:
-    data = b"".join(map(pack_news, NEWS))
-    reader = NewsReader()
+    data = b"".join(map(pack_announcement, NEWS))
+    reader = AnnouncementReader()
     decoded = [
         announcement
         for at in range(0, len(data), slice_size)
@@ -43,20 +43,20 @@ def test_announcements_are_decoded_from_chunks_of_any_size(slice_size: int) -> N
     [
         b"\0\0",
         b"\0\1\xc1",
-        pack_news(Pieces()),
-        pack_news(GetVersions("a.example/b")),
-        pack_news(NEWS[1])[:2] + b"\x92\x50\xc0",
+        pack_announcement(Pieces()),
+        pack_announcement(GetVersions("a.example/b")),
+        pack_announcement(NEWS[1])[:2] + b"\x92\x50\xc0",
     ],
 )
 def test_malformed_announcement_is_refused(data: bytes) -> None:
     with pytest.raises(MalformedData):
-        list(NewsReader().feed(data + bytes(10)))
+        list(AnnouncementReader().feed(data + bytes(10)))
 
 
 def test_the_longest_messages_fit() -> None:
-    encode(ListGrew(MAX_PIECES, bytes(STEP * 32), 1, bytes(32), bytes(64)))
+    encode(PieceHashes(MAX_PIECES, bytes(HASHES_PER_MESSAGE * 32), 1, bytes(32), bytes(64)))
     encode(Have(bytes(MAX_PIECES // 8)))
-    assert len(encode(Others(tuple([bytes(640)] * 16)))) < MAX_MESSAGE
+    assert len(encode(OtherFollowers(tuple([bytes(640)] * 16)))) < MAX_MESSAGE
     encode(Follow(ObjectName("a" * 1024, "v" * 256, bytes(32), None), MAX_PIECES, bytes(640)))
 
 
@@ -84,7 +84,7 @@ PLAIN = ["example.org/m", "v1.0.0", None, bytes(16)]
         raw(77, PLAIN, MAX_PIECES + 1, b""),
         raw(77, PLAIN, 0, bytes(641)),
         raw(79, 0, bytes(33), None, bytes(32), bytes(64)),
-        raw(79, 0, bytes((STEP + 1) * 32), None, bytes(32), bytes(64)),
+        raw(79, 0, bytes((HASHES_PER_MESSAGE + 1) * 32), None, bytes(32), bytes(64)),
         raw(79, 0, b"", None, bytes(31), bytes(64)),
         raw(80, bytes(MAX_PIECES // 8 + 1)),
         raw(81, [b"x"] * 17),

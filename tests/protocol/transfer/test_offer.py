@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.transfer.distribution import PieceDistribution
-from p2pmods.protocol.transfer.limits import GivingLimits
+from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import (
     MAX_OTHERS,
-    PIECE,
+    PIECE_SIZE,
     Follow,
     GetPieces,
     Have,
-    ListGrew,
     ObjectName,
-    Others,
+    OtherFollowers,
+    PieceHashes,
 )
 from p2pmods.protocol.transfer.offer import PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
@@ -37,19 +37,19 @@ def offer_to(*nodes, distribution=None):
 
 def test_everything_is_announced_to_a_follower_only_once():
     offer = offer_to("ann", "bob")
-    part, *rest = offer.news("ann", now=0)
-    assert (part.start, len(part.hashes), rest) == (0, 64, [Have(b"\x03"), Others((b"bob",))])
-    assert offer.news("ann", now=0) == []
-    offer.pieces.finish(2 * PIECE)
-    assert [(type(one), one.length) for one in offer.news("ann", now=0)] == [(ListGrew, 2 * PIECE)]
-    assert offer.news("ann", now=0) == []
+    part, *rest = offer.announcements("ann", now=0)
+    assert (part.start, len(part.hashes), rest) == (0, 64, [Have(b"\x03"), OtherFollowers((b"bob",))])
+    assert offer.announcements("ann", now=0) == []
+    offer.pieces.finish(2 * PIECE_SIZE)
+    assert [(type(one), one.length) for one in offer.announcements("ann", now=0)] == [(PieceHashes, 2 * PIECE_SIZE)]
+    assert offer.announcements("ann", now=0) == []
 
 
 def test_node_beyond_the_follower_limit_gets_referrals_but_no_pieces():
     nodes = [f"n{number}" for number in range(MAX_OTHERS + 2)]
     offer = offer_to(*nodes)
     assert not offer.follow("eve", Follow(NAME, 0, b"eve"), len(nodes), now=0)
-    assert offer.others("eve") == [Others(tuple(node.encode() for node in nodes[2:]))]
+    assert offer.referrals("eve") == [OtherFollowers(tuple(node.encode() for node in nodes[2:]))]
     assert not offer.has_shown("eve", GetPieces(NAME, 0, 1), now=0)
 
 
@@ -76,13 +76,13 @@ def test_sent_bytes_are_counted_while_following():
 
 
 def test_requests_are_answered_in_turn_and_one_peer_does_not_take_all_slots():
-    slots = UploadSlots(GivingLimits(pieces=2, pieces_of_peer=1))
+    slots = UploadSlots(UploadLimits(max_piece_requests=2, max_piece_requests_per_peer=1))
     assert [slots.enter(name[:3], name) for name in ("ann1", "ann2", "bob1", "eve1")] == [["ann1"], [], ["bob1"], []]
     assert [slots.leave(name) for name in ("bob1", "ann2", "ann1")] == [["eve1"], [], []]
 
 
 def test_waiting_requests_are_limited_per_peer_and_in_total():
-    slots = UploadSlots(GivingLimits(pieces=0, waiting=3, waiting_of_peer=2))
+    slots = UploadSlots(UploadLimits(max_piece_requests=0, max_waiting=3, max_waiting_per_peer=2))
     for number in range(2):
         slots.enter("ann", number)
     assert (slots.may_enter("ann"), slots.may_enter("bob")) == (False, True)

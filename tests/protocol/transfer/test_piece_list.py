@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.key import public_bytes
-from p2pmods.protocol.transfer.messages import MAX_PIECES, PIECE, STEP, ListGrew, ObjectName
+from p2pmods.protocol.transfer.messages import HASHES_PER_MESSAGE, MAX_PIECES, PIECE_SIZE, ObjectName, PieceHashes
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.wire.codec import evolve
 
@@ -30,22 +30,22 @@ def made(
     for number in range(count):
         pieces.append(digest(number))
     if complete:
-        pieces.finish(count * PIECE)
+        pieces.finish(count * PIECE_SIZE)
     return pieces
 
 
-def part_of(pieces: PieceList, start: int = 0, key: Ed25519PrivateKey | None = MAKER) -> ListGrew:
+def part_of(pieces: PieceList, start: int = 0, key: Ed25519PrivateKey | None = MAKER) -> PieceHashes:
     part = pieces.part(start, key)
     assert part is not None
     return part
 
 
 def test_a_list_is_sent_in_parts_and_passed_on() -> None:
-    source = made(2 * STEP + 7)
+    source = made(2 * HASHES_PER_MESSAGE + 7)
     first, second = PieceList(GROWING, SIGNER), PieceList(GROWING, SIGNER)
     while (part := source.part(len(first.hashes), MAKER)) is not None:
         assert first.extend(part)
-    source.finish((2 * STEP + 7) * PIECE - 5)
+    source.finish((2 * HASHES_PER_MESSAGE + 7) * PIECE_SIZE - 5)
     assert first.extend(part_of(source, len(first.hashes)))
     assert (first.hashes, first.length) == (source.hashes, source.length)
     while not second.is_complete:
@@ -54,7 +54,7 @@ def test_a_list_is_sent_in_parts_and_passed_on() -> None:
 
 
 def test_a_length_that_does_not_match_the_pieces_is_refused() -> None:
-    for length in (0, 2 * PIECE, 3 * PIECE + 1):
+    for length in (0, 2 * PIECE_SIZE, 3 * PIECE_SIZE + 1):
         source = made(3)
         source.finish(length)
         with pytest.raises(MalformedData):
@@ -63,7 +63,7 @@ def test_a_length_that_does_not_match_the_pieces_is_refused() -> None:
 
 def test_the_number_of_pieces_is_bounded_by_the_largest_zip() -> None:
     source, pieces = made(MAX_PIECES + 1), PieceList(GROWING, SIGNER)
-    while len(pieces.hashes) + STEP <= MAX_PIECES:
+    while len(pieces.hashes) + HASHES_PER_MESSAGE <= MAX_PIECES:
         assert pieces.extend(part_of(source, len(pieces.hashes)))
     with pytest.raises(MalformedData):
         pieces.extend(part_of(source, len(pieces.hashes)))
@@ -86,7 +86,7 @@ def test_only_its_creator_can_extend_a_list() -> None:
     for bad in (
         evolve(good, hashes=good.hashes[:-32] + digest(99)),
         evolve(good, hashes=good.hashes[:-32]),
-        evolve(good, length=6 * PIECE),
+        evolve(good, length=6 * PIECE_SIZE),
         evolve(good, signature=bytes(64)),
     ):
         with pytest.raises(MalformedData):
@@ -112,7 +112,7 @@ def test_any_node_can_sign_the_list_of_a_complete_zip() -> None:
     assert pieces.extend(part_of(made(3, name=WHOLE)))
     theirs = made(4, name=WHOLE, key=OTHER, complete=True)
     assert pieces.extend(part_of(theirs, 0, OTHER))
-    assert pieces.length == 4 * PIECE
+    assert pieces.length == 4 * PIECE_SIZE
     assert PieceList(WHOLE).extend(part_of(pieces, 0, None))  # its latest signature is the other node's
 
 
@@ -125,21 +125,21 @@ def test_a_contradicting_list_is_noticed() -> None:
     assert not pieces.extend(part_of(other, 0, OTHER))
     assert not pieces.extend(part_of(made(4, name=WHOLE, key=OTHER), 0, OTHER))  # longer than the complete one
     shorter = made(3, name=WHOLE, key=OTHER)
-    shorter.finish(3 * PIECE - 1)
+    shorter.finish(3 * PIECE_SIZE - 1)
     assert not pieces.extend(part_of(shorter, 0, OTHER))
-    assert pieces.length == 3 * PIECE
+    assert pieces.length == 3 * PIECE_SIZE
 
 
 def test_a_malformed_part_is_refused() -> None:
     good = part_of(made(3))
-    for bad in (evolve(good, start=1), evolve(good, length=5 * PIECE), evolve(good, length=0)):
+    for bad in (evolve(good, start=1), evolve(good, length=5 * PIECE_SIZE), evolve(good, length=0)):
         with pytest.raises(MalformedData):
             PieceList(GROWING, SIGNER).extend(bad)
 
 
 def test_list_that_ends_on_a_message_boundary_is_signed_again_with_its_length() -> None:
-    source, pieces = made(STEP), PieceList(GROWING, SIGNER)
+    source, pieces = made(HASHES_PER_MESSAGE), PieceList(GROWING, SIGNER)
     assert pieces.extend(part_of(source))
-    source.finish(STEP * PIECE)
-    assert pieces.extend(part_of(source, STEP))
+    source.finish(HASHES_PER_MESSAGE * PIECE_SIZE)
+    assert pieces.extend(part_of(source, HASHES_PER_MESSAGE))
     assert PieceList(GROWING, SIGNER).extend(part_of(pieces, 0, None))

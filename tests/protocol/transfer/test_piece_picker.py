@@ -12,19 +12,19 @@ from hypothesis import strategies as st
 from p2pmods.protocol.transfer.bitfield import first_bits, span
 from p2pmods.protocol.transfer.messages import MAX_SPAN
 from p2pmods.protocol.transfer.piece_picker import (
-    LATE,
-    LATE_AT_THE_END,
-    PIECES_UNDER_WAY,
-    REQUESTS,
-    REST,
-    PieceDownload,
+    BUSY_RETRY_DELAY,
+    ENDGAME_HEDGE_DELAY,
+    HEDGE_DELAY,
+    MAX_PIECES_IN_FLIGHT,
+    MAX_REQUESTS_PER_NEIGHBOR,
+    PiecePicker,
     PieceRequest,
 )
 
 
-def download(known: int, *, complete: bool = True, **neighbours: int) -> PieceDownload:
+def download(known: int, *, complete: bool = True, **neighbours: int) -> PiecePicker:
     """Return a picker whose `neighbors` have the given pieces."""
-    picker = PieceDownload(Random(1))
+    picker = PiecePicker(Random(1))
     picker.known, picker.is_list_complete = known, complete
     for node, pieces in neighbours.items():
         picker.joined(node)
@@ -36,7 +36,7 @@ def covered(requests: list[PieceRequest]) -> int:
     return sum(span(request.first, request.count) for request in requests)
 
 
-def bring(one: PieceDownload, request: PieceRequest, now: float) -> list[PieceRequest]:
+def bring(one: PiecePicker, request: PieceRequest, now: float) -> list[PieceRequest]:
     redundant = []
     for piece in range(request.first, request.first + request.count):
         redundant += one.arrived(request.node, piece, now=now)
@@ -47,7 +47,7 @@ def bring(one: PieceDownload, request: PieceRequest, now: float) -> list[PieceRe
 @given(st.integers(1, 400), st.integers(1, 6), st.randoms(use_true_random=False))
 @settings(max_examples=60)
 def test_every_piece_is_downloaded_once_if_all_neighbors_deliver(known: int, nodes: int, rng: Random) -> None:
-    picker = PieceDownload(rng)
+    picker = PiecePicker(rng)
     picker.known, picker.is_list_complete = known, True
     for number in range(nodes):
         picker.joined(str(number))
@@ -57,7 +57,7 @@ def test_every_piece_is_downloaded_once_if_all_neighbors_deliver(known: int, nod
     while not picker.is_complete:
         in_flight += picker.next(now=0)
         assert in_flight
-        assert sum(request.count for request in in_flight) <= PIECES_UNDER_WAY + MAX_SPAN
+        assert sum(request.count for request in in_flight) <= MAX_PIECES_IN_FLIGHT + MAX_SPAN
         request = in_flight.pop(rng.randrange(len(in_flight)))
         assert not received & span(request.first, request.count)
         received |= span(request.first, request.count)
@@ -73,7 +73,7 @@ def test_the_number_of_requested_pieces_is_bounded() -> None:
         picker.joined(str(number))
         picker.has(str(number), everything)
     requests = picker.next(now=0)
-    assert PIECES_UNDER_WAY <= sum(request.count for request in requests) < PIECES_UNDER_WAY + MAX_SPAN
+    assert MAX_PIECES_IN_FLIGHT <= sum(request.count for request in requests) < MAX_PIECES_IN_FLIGHT + MAX_SPAN
     bring(picker, requests[0], 1)
     assert sum(request.count for request in picker.next(now=1)) <= requests[0].count + MAX_SPAN
 
@@ -110,7 +110,7 @@ def test_requests_are_spread_over_the_neighbors() -> None:
         node: sum(request.count for request in requests if request.node == node) for node in ("ann", "bob", "eve")
     }
     assert all(count >= 8 for count in counts.values())
-    assert all(sum(request.node == node for request in requests) <= REQUESTS for node in counts)
+    assert all(sum(request.node == node for request in requests) <= MAX_REQUESTS_PER_NEIGHBOR for node in counts)
 
 
 def test_neighbor_that_sent_the_most_is_asked_first() -> None:
@@ -128,26 +128,26 @@ def test_late_piece_is_requested_from_a_second_neighbor() -> None:
     picker.has("ann", 0b110)
     picker.joined("bob")
     picker.has("bob", 0b1)
-    assert picker.next_timer(now=0) == LATE
-    assert all(request.node != "bob" for request in picker.next(now=LATE - 0.1))
-    again = [request for request in picker.next(now=LATE + 0.1) if request.node == "bob"]
+    assert picker.next_timer(now=0) == HEDGE_DELAY
+    assert all(request.node != "bob" for request in picker.next(now=HEDGE_DELAY - 0.1))
+    again = [request for request in picker.next(now=HEDGE_DELAY + 0.1) if request.node == "bob"]
     assert [(request.first, request.count) for request in again] == [(0, 1)]
-    assert picker.arrived("bob", 0, now=LATE + 0.2) == [late]
+    assert picker.arrived("bob", 0, now=HEDGE_DELAY + 0.2) == [late]
 
 
 def test_late_neighbor_gets_no_more_requests() -> None:
     picker = download(100, complete=False, ann=0b1)
     assert len(picker.next(now=0)) == 1
     picker.has("ann", 0b100)
-    assert picker.next(now=LATE + 0.1) == []
+    assert picker.next(now=HEDGE_DELAY + 0.1) == []
 
 
 def test_requests_are_hedged_sooner_in_the_endgame() -> None:
     picker = download(1, ann=1, bob=1)
     assert len(picker.next(now=0)) == 1
-    assert picker.next(now=LATE_AT_THE_END - 0.01) == []
-    assert len(picker.next(now=LATE_AT_THE_END + 0.01)) == 1
-    assert picker.next(now=LATE_AT_THE_END * 5) == []  # two requests are enough
+    assert picker.next(now=ENDGAME_HEDGE_DELAY - 0.01) == []
+    assert len(picker.next(now=ENDGAME_HEDGE_DELAY + 0.01)) == 1
+    assert picker.next(now=ENDGAME_HEDGE_DELAY * 5) == []  # two requests are enough
 
 
 def test_requests_to_a_neighbor_that_left_are_dropped() -> None:
@@ -167,16 +167,16 @@ def test_requests_to_a_neighbor_that_left_are_dropped() -> None:
 def test_busy_neighbor_is_not_asked_for_a_while() -> None:
     picker = download(2, ann=0b11)
     picker.busy("ann", now=0)
-    assert picker.next(now=REST / 2) == []
-    assert picker.next_timer(now=REST / 2) == REST
-    assert picker.next(now=REST) != []
+    assert picker.next(now=BUSY_RETRY_DELAY / 2) == []
+    assert picker.next_timer(now=BUSY_RETRY_DELAY / 2) == BUSY_RETRY_DELAY
+    assert picker.next(now=BUSY_RETRY_DELAY) != []
 
 
 def test_a_growing_list_is_never_complete() -> None:
     picker = download(1, complete=False, ann=1)
     bring(picker, picker.next(now=0)[0], 0)
     assert not picker.is_complete
-    assert picker.givers() == ["ann"]
+    assert picker.providers() == ["ann"]
 
 
 @pytest.mark.parametrize("count", [0, 1])

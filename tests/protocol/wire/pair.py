@@ -6,7 +6,7 @@ import math
 from typing import TYPE_CHECKING
 
 from p2pmods.protocol.wire.events import Broken, Event
-from p2pmods.protocol.wire.frames import PREFACE, FrameDecoder, FrameKind, encode_head
+from p2pmods.protocol.wire.frames import PREFACE, FrameDecoder, FrameKind, encode_header
 from p2pmods.protocol.wire.mux import Mux
 from p2pmods.protocol.wire.outgoing import Budget
 
@@ -21,10 +21,8 @@ class Pair:
         self.now = 100.0
         self.budget = budget or Budget()
         self.told: list[float] = []  # the times at which `on_output` was called
-        self.ann = Mux(
-            is_dialler=True, budget=self.budget, now=self.now, on_output=lambda: self.told.append(self.now)
-        )
-        self.bob = Mux(is_dialler=False, budget=Budget(), now=self.now)
+        self.ann = Mux(is_dialer=True, budget=self.budget, now=self.now, on_output=lambda: self.told.append(self.now))
+        self.bob = Mux(is_dialer=False, budget=Budget(), now=self.now)
         self.at_ann: list[Event] = []
         self.at_bob: list[Event] = []
 
@@ -67,13 +65,13 @@ class Stranger:
     def __init__(self, *, dialled: bool = False) -> None:
         self.now = 100.0
         self.budget = Budget()
-        self.node = Mux(is_dialler=dialled, budget=self.budget, now=self.now)
+        self.node = Mux(is_dialer=dialled, budget=self.budget, now=self.now)
         self._decoder = FrameDecoder()
         self.events = self.node.receive_data(PREFACE, now=self.now)
 
     def says(self, kind: int, request: int, payload: bytes = b"") -> list[Event]:
         """Send a frame, valid or not, and return the events that it causes."""
-        found = self.node.receive_data(encode_head(kind, request, len(payload)) + payload, now=self.now)  # type: ignore[arg-type]
+        found = self.node.receive_data(encode_header(kind, request, len(payload)) + payload, now=self.now)  # type: ignore[arg-type]
         self.events += found
         return found
 

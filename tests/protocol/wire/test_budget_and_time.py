@@ -10,11 +10,11 @@ from p2pmods.protocol.wire.events import (
     Code,
     DataArrived,
     NoticeArrived,
-    RequestCancelled,
+    RequestCanceled,
     RequestFailed,
 )
-from p2pmods.protocol.wire.frames import CREDIT, LENGTH, MAX_SLICE, UNKNOWN_LENGTH, FrameKind
-from p2pmods.protocol.wire.outgoing import TOTAL, Budget
+from p2pmods.protocol.wire.frames import CREDIT, LENGTH, MAX_CHUNK, UNKNOWN_LENGTH, FrameKind
+from p2pmods.protocol.wire.outgoing import DEFAULT_BUDGET, Budget
 from tests.protocol.wire.pair import Pair, Stranger
 
 
@@ -75,15 +75,15 @@ def test_no_credit_is_given_beyond_the_announced_length() -> None:
 def test_many_bodies_never_hold_more_than_the_budget() -> None:
     pair = opened()
     requests = [body(pair, 1 << 20) for _ in range(100)]
-    assert pair.taken() <= TOTAL
-    assert sum(received(pair, request) for request in requests) <= TOTAL
-    assert min(received(pair, request) for request in requests[:50]) >= MAX_SLICE
+    assert pair.taken() <= DEFAULT_BUDGET
+    assert sum(received(pair, request) for request in requests) <= DEFAULT_BUDGET
+    assert min(received(pair, request) for request in requests[:50]) >= MAX_CHUNK
 
 
 def test_body_waits_while_the_budget_is_exhausted() -> None:
     notified: list[bool] = []
     pair = opened(Budget(64 << 10))
-    pair.ann._asking._on_output = lambda: notified.append(True)
+    pair.ann._outgoing._on_output = lambda: notified.append(True)
     first = body(pair, 1 << 20)
     while pair.budget.free:
         body(pair, 1 << 20)
@@ -92,27 +92,27 @@ def test_body_waits_while_the_budget_is_exhausted() -> None:
     pair.ann.cancel(first, now=pair.now)
     assert notified
     pair.move()
-    assert received(pair, waiting) >= MAX_SLICE
+    assert received(pair, waiting) >= MAX_CHUNK
 
 
 def test_canceled_request_stops_waiting_for_the_budget() -> None:
-    budget = Budget(MAX_SLICE)
+    budget = Budget(MAX_CHUNK)
     pair = opened(budget)
     holder, first, second = (body(pair, 1 << 20) for _ in range(3))
     pair.ann.cancel(first, now=pair.now)
     pair.ann.cancel(holder, now=pair.now)
     pair.move()
     assert received(pair, first) == 0
-    assert received(pair, second) == MAX_SLICE
+    assert received(pair, second) == MAX_CHUNK
 
 
 def test_reservations_shrink_as_the_budget_runs_low() -> None:
     budget = Budget(1 << 20)
-    shares = list(iter(lambda: budget.take(1 << 20), 0))
+    shares = list(iter(lambda: budget.reserve(1 << 20), 0))
     assert shares[0] == 64 << 10
     assert shares == sorted(shares, reverse=True)
-    assert shares[-1] == MAX_SLICE
-    assert budget.free < MAX_SLICE
+    assert shares[-1] == MAX_CHUNK
+    assert budget.free < MAX_CHUNK
 
 
 def test_at_its_deadline_a_request_fails_on_both_sides() -> None:
@@ -123,8 +123,8 @@ def test_at_its_deadline_a_request_fails_on_both_sides() -> None:
     assert not any(isinstance(e, RequestFailed) for e in pair.at_ann)
     pair.pass_time(0.2)
     assert RequestFailed(request, Code.TOO_SLOW, "timed out") in pair.at_ann
-    assert RequestCancelled(request) in pair.at_bob
-    assert pair.ann.is_quiet
+    assert RequestCanceled(request) in pair.at_bob
+    assert pair.ann.is_idle
 
 
 def test_the_deadline_is_for_the_whole_body() -> None:
@@ -197,7 +197,7 @@ def test_a_body_that_waits_for_credit_is_reset_after_a_minute() -> None:
     assert peer.node.handle_timer(peer.now + 5) == []
     peer.says(FrameKind.PONG, 0, (1).to_bytes(8, "big"))
     assert peer.node.handle_timer(peer.now + 64) == []
-    assert peer.node.handle_timer(peer.now + 65) == [RequestCancelled(1)]
+    assert peer.node.handle_timer(peer.now + 65) == [RequestCanceled(1)]
     assert FrameKind.RESET in peer.kinds()
 
 
@@ -205,12 +205,12 @@ def test_send_capacity_tracks_the_queued_body() -> None:
     peer = Stranger()
     peer.says(FrameKind.REQUEST, 1, CREDIT.pack(0) + b"?")
     peer.node.answer_stream(1, b"here", None, now=peer.now)
-    assert peer.node.room(1) == 128 << 10
+    assert peer.node.send_capacity(1) == 128 << 10
     peer.node.send(1, bytes(100 << 10))
-    assert peer.node.room(1) == 28 << 10
+    assert peer.node.send_capacity(1) == 28 << 10
     peer.says(FrameKind.CREDIT, 1, CREDIT.pack(50 << 10))
     peer.hears()
-    assert peer.node.room(1) == 78 << 10
+    assert peer.node.send_capacity(1) == 78 << 10
 
 
 @pytest.mark.parametrize("length", [UNKNOWN_LENGTH, 1 << 20])
@@ -226,7 +226,7 @@ def test_stream_frame_triggers_credit_for_a_full_window(length: int) -> None:
 
 
 def test_body_that_fails_while_waiting_reserves_nothing_later() -> None:
-    pair = opened(Budget(MAX_SLICE))
+    pair = opened(Budget(MAX_CHUNK))
     holder, waiting = body(pair, 1 << 20), body(pair, 1 << 20)
     pair.bob.refuse(waiting, Code.FAILED, "disk")
     pair.move()

@@ -14,10 +14,10 @@ from p2pmods.protocol.wire.events import (
     Code,
     Event,
     RequestArrived,
-    RequestCancelled,
+    RequestCanceled,
     RequestFailed,
 )
-from p2pmods.protocol.wire.frames import CREDIT, LENGTH, MAX_SLICE, PREFACE, UNKNOWN_LENGTH, FrameKind
+from p2pmods.protocol.wire.frames import CREDIT, LENGTH, MAX_CHUNK, PREFACE, UNKNOWN_LENGTH, FrameKind
 from p2pmods.protocol.wire.mux import Mux
 from p2pmods.protocol.wire.outgoing import Budget
 from tests.protocol.wire.pair import Stranger
@@ -52,7 +52,7 @@ def streaming(length: int = UNKNOWN_LENGTH) -> tuple[Stranger, int]:
     ],
 )
 def test_another_protocol_is_recognized_by_its_first_bytes(data: bytes, reason: str) -> None:
-    mux = Mux(is_dialler=False, budget=Budget(), now=0)
+    mux = Mux(is_dialer=False, budget=Budget(), now=0)
     (event,) = mux.receive_data(data, now=0)
     assert isinstance(event, Broken)
     assert reason in event.reason
@@ -69,7 +69,7 @@ def test_another_protocol_is_recognized_by_its_first_bytes(data: bytes, reason: 
         (FrameKind.ANSWER, 2, 0, "expected 1 to"),
         (FrameKind.STREAM, 2, 8, "expected 9 to"),
         (FrameKind.DATA, 2, 0, "expected 1 to"),
-        (FrameKind.DATA, 2, MAX_SLICE + 1, "expected 1 to 16384"),
+        (FrameKind.DATA, 2, MAX_CHUNK + 1, "expected 1 to 16384"),
         (FrameKind.END, 2, 1, "expected 0 to 0"),
         (FrameKind.RESET, 1, 1, "expected 2 to"),
         (FrameKind.RESET, 1, 203, "expected 2 to 202"),
@@ -157,11 +157,11 @@ def test_a_second_head_ends_the_link(kind: FrameKind, payload: bytes, reason: st
 def test_data_beyond_the_credit_ends_the_link() -> None:
     peer, request = streaming()
     for _ in range(512 // 16):
-        peer.says(FrameKind.DATA, request, bytes(MAX_SLICE))
+        peer.says(FrameKind.DATA, request, bytes(MAX_CHUNK))
     assert peer.verdict == ""
     peer.says(FrameKind.DATA, request, b"x")
     assert peer.verdict == "1 bytes of body data exceed the credit of 0"
-    peer.node.consumed(request, 32 * MAX_SLICE)
+    peer.node.consumed(request, 32 * MAX_CHUNK)
     assert peer.budget.free == peer.budget.total
 
 
@@ -282,7 +282,7 @@ def test_body_that_waits_for_credit_can_be_canceled() -> None:
     peer.hears()
     assert peer.says(FrameKind.RESET, 1, b"\0\1") == []
     assert peer.kinds() == [FrameKind.RESET]
-    assert peer.node.is_quiet
+    assert peer.node.is_idle
 
 
 def test_data_for_a_canceled_request_is_dropped() -> None:
@@ -290,7 +290,7 @@ def test_data_for_a_canceled_request_is_dropped() -> None:
     peer.node.cancel(request, now=peer.now)
     assert peer.says(FrameKind.STREAM, request, LENGTH.pack(UNKNOWN_LENGTH) + b"!") == []
     for _ in range(4):
-        assert peer.says(FrameKind.DATA, request, bytes(MAX_SLICE)) == []
+        assert peer.says(FrameKind.DATA, request, bytes(MAX_CHUNK)) == []
     assert peer.says(FrameKind.DATA, request, b"x") != []
     assert "exceed the credit of 0" in peer.verdict
     assert peer.budget.free == peer.budget.total
@@ -391,4 +391,4 @@ def test_broken_is_the_last_event() -> None:
     events = peer.node.receive_data(PREFACE, now=peer.now)
     assert [type(e) for e in events] == [RequestFailed, Broken]
     assert peer.says(FrameKind.ANSWER, request, b"!") == []
-    assert not any(isinstance(e, AnswerArrived | RequestCancelled) for e in peer.events)
+    assert not any(isinstance(e, AnswerArrived | RequestCanceled) for e in peer.events)

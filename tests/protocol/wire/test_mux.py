@@ -17,10 +17,10 @@ from p2pmods.protocol.wire.events import (
     NoticeArrived,
     Opened,
     RequestArrived,
-    RequestCancelled,
+    RequestCanceled,
     RequestFailed,
 )
-from p2pmods.protocol.wire.frames import HEAD, MAX_SLICE
+from p2pmods.protocol.wire.frames import HEADER, MAX_CHUNK
 from tests.protocol.wire.pair import Pair
 
 
@@ -47,8 +47,8 @@ def test_a_request_is_answered() -> None:
     pair.bob.answer(request, b"yes", now=pair.now)
     pair.move()
     assert pair.at_ann[-1] == AnswerArrived(request, b"yes")
-    assert pair.ann.is_quiet
-    assert pair.bob.is_quiet
+    assert pair.ann.is_idle
+    assert pair.bob.is_idle
     assert pair.taken() == 0
 
 
@@ -83,7 +83,7 @@ def test_body_arrives_complete_in_chunks(length: int | None) -> None:
     assert AnswerArrived(request, b"here", has_body=True, length=length) in pair.at_ann
     assert body_of(pair.at_ann, request) == body
     assert pair.at_ann[-1] == BodyEnded(request)
-    assert max(len(e.data) for e in pair.at_ann if isinstance(e, DataArrived)) <= MAX_SLICE
+    assert max(len(e.data) for e in pair.at_ann if isinstance(e, DataArrived)) <= MAX_CHUNK
 
 
 def test_an_empty_body_is_a_body() -> None:
@@ -97,7 +97,7 @@ def test_an_empty_body_is_a_body() -> None:
 def test_a_control_frame_goes_ahead_of_bodies() -> None:
     pair = opened()
     stream(pair, bytes(500_000), length=500_000)
-    pair.to_ann(pair.bob.data_to_send(MAX_SLICE))
+    pair.to_ann(pair.bob.data_to_send(MAX_CHUNK))
     pair.bob.notify(b"urgent")
     pair.to_ann(pair.bob.data_to_send(1))
     assert pair.at_ann[-1] == NoticeArrived(b"urgent")
@@ -110,7 +110,7 @@ def test_bodies_are_interleaved_round_robin() -> None:
     for request in (first, second):
         pair.bob.answer_stream(request, b"here", None, now=pair.now)
         pair.bob.send(request, bytes(60_000))
-    pair.to_ann(pair.bob.data_to_send(4 * MAX_SLICE))
+    pair.to_ann(pair.bob.data_to_send(4 * MAX_CHUNK))
     turns = [e.id for e in pair.at_ann if isinstance(e, DataArrived)]
     assert turns[:4] == [first, second, first, second]
 
@@ -118,7 +118,7 @@ def test_bodies_are_interleaved_round_robin() -> None:
 def test_data_to_send_exceeds_its_limit_by_less_than_a_frame() -> None:
     pair = opened()
     stream(pair, bytes(500_000), length=500_000)
-    assert 20_000 <= len(pair.bob.data_to_send(20_000)) <= 20_000 + MAX_SLICE + HEAD.size
+    assert 20_000 <= len(pair.bob.data_to_send(20_000)) <= 20_000 + MAX_CHUNK + HEADER.size
 
 
 def test_a_cancellation_frees_the_budget_at_once() -> None:
@@ -130,9 +130,9 @@ def test_a_cancellation_frees_the_budget_at_once() -> None:
     seen = len(pair.at_ann)
     pair.move()
     assert pair.at_ann[seen:] == []
-    assert pair.ann.is_quiet
-    assert pair.bob.is_quiet
-    assert not pair.bob._answers.wants(request)
+    assert pair.ann.is_idle
+    assert pair.bob.is_idle
+    assert not pair.bob._incoming.get_open(request)
 
 
 def test_responder_is_notified_of_a_cancellation() -> None:
@@ -141,7 +141,7 @@ def test_responder_is_notified_of_a_cancellation() -> None:
     pair.move()
     pair.ann.cancel(request, now=pair.now)
     pair.move()
-    assert pair.at_bob[-1] == RequestCancelled(request)
+    assert pair.at_bob[-1] == RequestCanceled(request)
     pair.bob.answer(request, b"too late", now=pair.now)
     assert not pair.bob.has_output
 
@@ -157,8 +157,8 @@ def test_an_answer_that_crosses_a_cancellation_is_dropped(body: int) -> None:
     pair.pass_time(60)
     assert all(isinstance(e, Opened) for e in pair.at_ann)
     assert not any(isinstance(e, RequestFailed) for e in pair.at_bob)
-    assert pair.ann.is_quiet
-    assert pair.bob.is_quiet
+    assert pair.ann.is_idle
+    assert pair.bob.is_idle
 
 
 def test_a_refusal_has_a_code_and_a_reason() -> None:
@@ -174,11 +174,11 @@ def test_a_refusal_has_a_code_and_a_reason() -> None:
 def test_a_refusal_during_a_body_drops_what_is_queued() -> None:
     pair = opened()
     request = stream_without_end(pair)
-    pair.to_ann(pair.bob.data_to_send(MAX_SLICE))
+    pair.to_ann(pair.bob.data_to_send(MAX_CHUNK))
     pair.bob.refuse(request, Code.FAILED, "disk")
     pair.move()
     assert pair.at_ann[-1] == RequestFailed(request, Code.FAILED, "disk")
-    assert len(body_of(pair.at_ann, request)) <= 2 * MAX_SLICE
+    assert len(body_of(pair.at_ann, request)) <= 2 * MAX_CHUNK
     assert pair.taken() == 0
 
 
@@ -207,17 +207,17 @@ def test_a_notice_arrives_without_an_answer() -> None:
     pair.ann.notify(b"by the way")
     pair.move()
     assert pair.at_bob[-1] == NoticeArrived(b"by the way")
-    assert pair.ann.is_quiet
+    assert pair.ann.is_idle
 
 
 def test_at_most_128_requests_are_in_flight() -> None:
     pair = opened()
     requests = [pair.ask() for _ in range(128)]
-    assert not pair.ann.is_free
+    assert not pair.ann.can_request
     pair.move()
     pair.bob.answer(requests[5], b"!", now=pair.now)
     pair.move()
-    assert pair.ann.is_free
+    assert pair.ann.can_request
 
 
 def test_go_away_finishes_requests_and_the_rest_can_go_elsewhere() -> None:
@@ -228,12 +228,12 @@ def test_go_away_finishes_requests_and_the_rest_can_go_elsewhere() -> None:
     pair.bob.go_away("another link")
     pair.to_ann(pair.bob.data_to_send(1000))
     assert pair.at_ann[-2:] == [GoingAway("another link"), RequestFailed(late, Code.MOVED, "")]
-    assert not pair.ann.is_free
+    assert not pair.ann.can_request
     pair.bob.answer(early, b"still here", now=pair.now)
     pair.move()
     assert pair.at_ann[-1] == AnswerArrived(early, b"still here")
-    assert pair.ann.is_quiet
-    assert pair.bob.is_quiet
+    assert pair.ann.is_idle
+    assert pair.bob.is_idle
     assert RequestArrived(late, b"late") not in pair.at_bob
 
 
@@ -241,7 +241,7 @@ def test_requests_in_flight_fail_when_the_link_is_lost() -> None:
     pair = opened()
     request, theirs = pair.ask(), pair.bob.request(b"?", now=pair.now, deadline=200)
     pair.move()
-    assert pair.ann.lost("reset") == [RequestFailed(request, Code.LOST, "reset"), RequestCancelled(theirs)]
+    assert pair.ann.lost("reset") == [RequestFailed(request, Code.LOST, "reset"), RequestCanceled(theirs)]
     assert pair.taken() == 0
     assert pair.ann.lost("again") == []
     assert pair.ann.receive_data(b"anything", now=pair.now) == []
@@ -328,7 +328,7 @@ def _act(pair: Pair, what: str, number: int, asked: list[int]) -> None:
         pair.bob.answer(request, b"a" * (number % 500 + 1), now=pair.now)
     elif what == "refuse":
         pair.bob.refuse(request, 64, "no")
-    elif what == "stream" and pair.bob._answers.wants(request):
+    elif what == "stream" and pair.bob._incoming.get_open(request):
         pair.bob.answer_stream(request, b"s", number, now=pair.now)
         pair.bob.send(request, b"b" * number)
         pair.bob.end(request)
@@ -369,5 +369,5 @@ def test_oversized_frame_is_refused_by_the_sender() -> None:
     pair = opened()
     with pytest.raises(ValueError, match="65540"):
         pair.ask(bytes(65_537))
-    assert pair.ann.is_quiet
+    assert pair.ann.is_idle
     assert pair.taken() == 0

@@ -40,7 +40,7 @@ def lenient_python(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_links_detect_truncation(tmp_path: Path) -> None:
-    contexts = mesh_tls.contexts(PUBLIC, Ed25519PrivateKey.generate(), tmp_path)
+    contexts = mesh_tls.tls_contexts(PUBLIC, Ed25519PrivateKey.generate(), tmp_path)
     assert not contexts.server.options & CUT_IS_END
     assert not contexts.client.options & CUT_IS_END
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import pytest
 import trio
 
-from p2pmods.config.publish_token import make_publish_token
+from p2pmods.config.publish_token import ensure_publish_token
 from p2pmods.errors import StoreError, Tombstoned
 from p2pmods.store.datadir import fs, prepare
 from p2pmods.store.datadir.node_leases import NodeLease
@@ -119,7 +119,7 @@ def test_directory_with_unrelated_files_keeps_its_mode(data: Path) -> None:
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
-@pytest.mark.parametrize("make", [lambda data: Store.open(data).close(), make_publish_token, NodeLease])
+@pytest.mark.parametrize("make", [lambda data: Store.open(data).close(), ensure_publish_token, NodeLease])
 def test_git_ignores_a_data_directory_in_a_repository(tmp_path: Path, make: Callable[[Path], object]) -> None:
     subprocess.run(["git", "init", "--quiet"], cwd=tmp_path, check=True)
     make(tmp_path / "data")
@@ -252,11 +252,11 @@ def test_read_only_store_serves_files_and_recovers_when_writable(as_ordinary_use
     os.close(descriptor)
     with pytest.raises(StoreError, match="permission denied"):
         put(store, key("info"))
-    assert "permission denied" in (store.statistics().trouble or "")
+    assert "permission denied" in (store.statistics().disk_error or "")
     with pytest.raises(StoreError, match="is in use by"):
         Store.open(data)
     unseal(data)
-    assert store.look_at_disk() is None
+    assert store.check_disk() is None
     put(store, key("info"))
     with pytest.raises(StoreError, match="is in use by"):
         Store.open(data)
@@ -298,7 +298,7 @@ def test_a_store_that_becomes_read_only_still_serves(as_ordinary_user: Path) -> 
         with pytest.raises(StoreError, match="permission denied"):
             store.commit(verified(key("zip"), content_of(key("zip"))), temp)
         assert temp.pread(0, 1 << 20) == content_of(key("zip"))  # A verified file can still be served.
-    assert "permission denied" in str(store.statistics().trouble)
+    assert "permission denied" in str(store.statistics().disk_error)
     store.close()
 
 
@@ -314,7 +314,7 @@ async def test_store_deleted_while_open_serves_nothing_and_reports_an_error(data
         with pytest.raises(StoreError, match="cannot"):
             store.commit(verified(key("zip"), content_of(key("zip"))), temp)
         assert temp.pread(0, 1 << 20) == content_of(key("zip"))
-    assert store.statistics().trouble is not None
+    assert store.statistics().disk_error is not None
     store.close()
 
 
@@ -336,7 +336,7 @@ def test_temp_file_spills_to_memory_when_all_disks_are_full(store: Store, monkey
     with store.temp() as temp:
         temp.write(b"half ")
         monkeypatch.setattr(tempfile, "TemporaryFile", full)
-        temp._go_elsewhere(StoreError("the disk is full"))
+        temp._spill_to_next(StoreError("the disk is full"))
         temp.write(b"and half")
         assert temp.pread(0, 99) == b"half and half"
-        assert "full" in str(temp.trouble)
+        assert "full" in str(temp.spill_error)

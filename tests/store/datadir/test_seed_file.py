@@ -64,7 +64,7 @@ def test_corrupt_file_is_read_as_empty(file: SeedFile, text: str) -> None:
 
 
 def test_oversized_file_is_read_as_empty(file: SeedFile) -> None:
-    file.path.write_text(" " * seed_file.MAX_FILE + json.dumps(GOOD))
+    file.path.write_text(" " * seed_file.MAX_FILE_SIZE + json.dumps(GOOD))
     assert file.read() == (0, [])
 
 

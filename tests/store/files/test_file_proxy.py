@@ -50,12 +50,12 @@ def test_pseudo_versions_are_listed_only_when_there_is_no_tag(store: Store) -> N
 
 def test_there_is_no_list_while_the_highest_version_ever_seen_is_missing(store: Store) -> None:
     put_all(store)
-    store.saw(WIDGET.path, ["v1.0.0", "v1.3.0", "v2.0.0-rc.1+incompatible"])
+    store.record_versions(WIDGET.path, ["v1.0.0", "v1.3.0", "v2.0.0-rc.1+incompatible"])
     assert store.highest(WIDGET.path) == "v1.3.0"
     assert listed(store) is None  # Otherwise `go get widget@latest` would downgrade to v1.2.3.
     put_all(store, NEWER)
     assert listed(store) == "v1.2.3\nv1.3.0\n"
-    store.saw(WIDGET.path, ["v1.0.0"])
+    store.record_versions(WIDGET.path, ["v1.0.0"])
     assert store.highest(WIDGET.path) == "v1.3.0"
 
 
@@ -65,7 +65,7 @@ def test_missing_info_is_synthesized_for_file_readers_only(store: Store, module:
     put(store, key("zip", module))
     assert f'"Version":"{module.version}"' in info(store, module).read_text()
     assert store.get_nowait(key("info", module)) is None
-    assert store.held(key("info", module)) == []
+    assert store.indexed_copies(key("info", module)) == []
     assert not store.versions(module.path)[0].info
     assert store.statistics().files == 2
 

@@ -13,7 +13,7 @@ import pytest
 from p2pmods.errors import StoreError, SumdbSecurityError
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.store.files import sumdb
-from p2pmods.store.files.sumdb import ChecksumFiles, SumdbDirectory
+from p2pmods.store.files.sumdb import SumdbDirectory, SumdbFiles
 from p2pmods.sumdb.note import parse_verifier
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb.tiles import Tile, right_edge
@@ -82,7 +82,7 @@ async def test_a_kill_between_any_two_writes_leaves_the_old_state_or_the_new(
             sizes.append(node.statistics().tree_size)
             assert await go_client(node, log.verifier_key).lookup(lookup_path(OLD))
             assert await file_client(data, log).lookup(lookup_path(OLD))
-            if node.held_proof(NEW):
+            if node.cached_proof(NEW):
                 assert await file_client(data, log).lookup(lookup_path(NEW))
         if len(done) < number:
             break
@@ -112,30 +112,32 @@ async def test_files_that_fail_to_save_are_served_from_memory_and_written_later(
 
 
 def test_unsaved_files_in_memory_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    files = ChecksumFiles(tmp_path, LOG.name)
+    files = SumdbFiles(tmp_path, LOG.name)
     die_at(monkeypatch, 0, OSError(errno.ENOSPC, "no space left on device"))
     for number in range(2):
         files.save_tiles({Tile(0, number, 256): LOG.tile(Tile(0, number, 256))})
     with pytest.raises(StoreError, match="no space left on device"):
-        files.save_tiles({Tile(0, number, 256): bytes(8192) for number in range(2, sumdb.MAX_UNSAVED // 8192 + 1)})
+        files.save_tiles(
+            {Tile(0, number, 256): bytes(8192) for number in range(2, sumdb.MAX_UNSAVED_BYTES // 8192 + 1)}
+        )
 
 
 def test_only_the_newest_heads_are_listed_but_all_tiles_stay(tmp_path: Path) -> None:
-    files = ChecksumFiles(tmp_path, LOG.name)
+    files = SumdbFiles(tmp_path, LOG.name)
     log = LOG.fork(700)
     log.grow(sumdb.MAX_HEADS)
     heads = [open_head(log.head(10 + number), VERIFIER) for number in range(sumdb.MAX_HEADS + 1)]
     for count in (1, len(heads)):
         files.save_tiles({tile: log.tile(tile) for tile in right_edge(heads[count - 1].size)})
         files.save_heads(heads[:count])
-    reopened = ChecksumFiles(tmp_path, LOG.name)
+    reopened = SumdbFiles(tmp_path, LOG.name)
     assert [head.size for head in reopened.load_heads(VERIFIER)] == [head.size for head in heads[1:]]
     assert (reopened.root / "tile" / "8" / "0" / "000.p" / "10").read_bytes() == LOG.tile(Tile(0, 0, 10))
 
 
 async def test_full_tiles_replace_partial_tiles_and_old_records_still_verify(tmp_path: Path) -> None:
     log = LOG.fork(700)
-    tiles = ChecksumFiles(tmp_path, LOG.name).root / "tile" / "8" / "0"
+    tiles = SumdbFiles(tmp_path, LOG.name).root / "tile" / "8" / "0"
     async with open_node(tmp_path, LogSource(log)) as node:
         await node.prove(NEW)
         assert (tiles / "002.p").is_dir()
@@ -152,7 +154,7 @@ async def test_full_tiles_replace_partial_tiles_and_old_records_still_verify(tmp
 def test_partial_tiles_of_an_earlier_run_are_removed_if_the_full_tile_is_intact(
     tmp_path: Path, is_intact: bool
 ) -> None:
-    files, partial, full = ChecksumFiles(tmp_path, LOG.name), Tile(0, 0, 10), Tile(0, 0, 256)
+    files, partial, full = SumdbFiles(tmp_path, LOG.name), Tile(0, 0, 10), Tile(0, 0, 256)
     files.save_tiles({partial: LOG.tile(partial)})
     files.tile_path(full).write_bytes(LOG.tile(full) if is_intact else b"")
     files.remove_replaced_tiles()
@@ -160,13 +162,13 @@ def test_partial_tiles_of_an_earlier_run_are_removed_if_the_full_tile_is_intact(
 
 
 def test_heads_signed_by_another_key_are_not_loaded(tmp_path: Path) -> None:
-    files = ChecksumFiles(tmp_path, LOG.name)
+    files = SumdbFiles(tmp_path, LOG.name)
     files.save_heads([open_head(LOG.head(10), VERIFIER)])
     assert not files.load_heads(parse_verifier(ForkableLog(LOG.name, seed="another").verifier_key))
 
 
 def test_evidence_is_append_only(tmp_path: Path) -> None:
-    files = ChecksumFiles(tmp_path, LOG.name, clock=lambda: 5.0)
+    files = SumdbFiles(tmp_path, LOG.name, clock=lambda: 5.0)
     error = SumdbSecurityError(LOG.name, b"ours\n", b"theirs\n", "a contradiction")
     alarm = files.freeze(error, {Tile(0, 0, 1): b"\1" * 32})
     assert files.load_alarm() == alarm
@@ -184,15 +186,15 @@ def test_evidence_is_append_only(tmp_path: Path) -> None:
 )
 def test_name_that_escapes_the_directory_is_rejected(tmp_path: Path, name: str) -> None:
     with pytest.raises(StoreError):
-        ChecksumFiles(tmp_path, name)
+        SumdbFiles(tmp_path, name)
 
 
 def test_database_name_may_include_a_path(tmp_path: Path) -> None:
-    assert ChecksumFiles(tmp_path, "db.example.org/sub").root == tmp_path / "modules/sumdb/db.example.org/sub"
+    assert SumdbFiles(tmp_path, "db.example.org/sub").root == tmp_path / "modules/sumdb/db.example.org/sub"
 
 
 def test_the_supported_file_is_empty_and_comes_with_the_first_head(tmp_path: Path) -> None:
-    files = ChecksumFiles(tmp_path, LOG.name)
+    files = SumdbFiles(tmp_path, LOG.name)
     assert not (files.root / "supported").exists()
     files.save_heads([open_head(LOG.head(10), VERIFIER)])
     assert (files.root / "supported").read_bytes() == b""
@@ -201,7 +203,7 @@ def test_the_supported_file_is_empty_and_comes_with_the_first_head(tmp_path: Pat
 
 @pytest.mark.posix("POSIX modes")
 def test_every_file_can_be_read_by_go(tmp_path: Path) -> None:
-    files = ChecksumFiles(tmp_path, LOG.name)
+    files = SumdbFiles(tmp_path, LOG.name)
     files.save_tiles({Tile(0, 0, 10): LOG.tile(Tile(0, 0, 10))})
     files.save_heads([open_head(LOG.head(10), VERIFIER)])
     for path in (tmp_path / "modules").rglob("*"):

@@ -19,7 +19,7 @@ from p2pmods.store.datadir import fs
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.store import Store
-from p2pmods.store.types import RememberedAnswer
+from p2pmods.store.types import SavedResponse
 from p2pmods.trust.evidence import FromUpstream, Pin, Source, SourceKind
 from tests.store.samples import PROOF, UPSTREAM, WIDGET, content_of, key, put, put_all
 
@@ -154,13 +154,13 @@ def test_log_has_one_line_per_committed_or_refused_file(store: Store, data: Path
 
 def test_saved_responses_and_highest_version_survive_a_restart(data: Path) -> None:
     store = Store.open(data)
-    store.remember(WIDGET.path, "list", RememberedAnswer(b"v1.0.0\n", UPSTREAM))
-    store.remember(WIDGET.path, "list", RememberedAnswer(b"v1.0.0\nv1.1.0\n", UPSTREAM))
-    store.saw(WIDGET.path, ["v1.0.0", "v1.1.0"])
+    store.save_response(WIDGET.path, "list", SavedResponse(b"v1.0.0\n", UPSTREAM))
+    store.save_response(WIDGET.path, "list", SavedResponse(b"v1.0.0\nv1.1.0\n", UPSTREAM))
+    store.record_versions(WIDGET.path, ["v1.0.0", "v1.1.0"])
     store.close()
     reopened = Store.open(data)
-    assert reopened.recall(WIDGET.path, "list") == RememberedAnswer(b"v1.0.0\nv1.1.0\n", UPSTREAM)
-    assert reopened.recall(WIDGET.path, "@latest") is None
+    assert reopened.load_response(WIDGET.path, "list") == SavedResponse(b"v1.0.0\nv1.1.0\n", UPSTREAM)
+    assert reopened.load_response(WIDGET.path, "@latest") is None
     assert reopened.highest(WIDGET.path) == "v1.1.0"
     assert reopened.highest("example.com/other") is None
     reopened.close()
@@ -174,7 +174,7 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Path:
     data = tmp_path_factory.mktemp("filled") / "data"
     store = Store.open(data)
     fill(store)
-    store.remember(WIDGET.path, "list", RememberedAnswer(b"v1.2.3\n", UPSTREAM))
+    store.save_response(WIDGET.path, "list", SavedResponse(b"v1.2.3\n", UPSTREAM))
     store.close()
     return data
 
@@ -200,11 +200,11 @@ async def check_nothing_is_wrong(store: Store) -> None:
         await store.get(key("mod", REMOVED))
     with pytest.raises(Poisoned):
         await store.get(key("mod", POISONED))
-    assert store.recall(WIDGET.path, "list") in (None, RememberedAnswer(b"v1.2.3\n", UPSTREAM))
+    assert store.load_response(WIDGET.path, "list") in (None, SavedResponse(b"v1.2.3\n", UPSTREAM))
     assert store.highest(WIDGET.path) is None
     assert store.refusals(WIDGET) is not None
     assert store.unproven_due(100, lambda path: path == UNPROVEN.path) == [UNPROVEN]
-    assert store.statistics().trouble is None
+    assert store.statistics().disk_error is None
 
 
 def copy(source: Path, target: Path) -> None:
@@ -250,9 +250,9 @@ def test_flipped_bytes_in_the_index_do_no_harm(filled: Path, flips: list[tuple[f
 async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) -> None:
     store = Store.open(data)
     fill(store)
-    response = RememberedAnswer(b"v1.2.3", UPSTREAM)
-    store.remember(WIDGET.path, "list", response)
-    store.saw(WIDGET.path, ["v1.2.3"])
+    response = SavedResponse(b"v1.2.3", UPSTREAM)
+    store.save_response(WIDGET.path, "list", response)
+    store.record_versions(WIDGET.path, ["v1.2.3"])
     before = await store.get(key("zip"))
     assert store._core.database.write(lambda connection: connection.execute(f"UPDATE {flip}").rowcount)
     store.close()
@@ -263,7 +263,7 @@ async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) ->
     assert after.h1 == before.h1
     with pytest.raises(Poisoned):
         reopened.get_nowait(key("mod", POISONED))
-    assert reopened.recall(WIDGET.path, "list") in (None, response)
+    assert reopened.load_response(WIDGET.path, "list") in (None, response)
     assert reopened.highest(WIDGET.path) in (None, "v1.2.3")
     reopened.close()
 
@@ -282,10 +282,10 @@ async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) ->
 )
 async def test_a_value_that_cannot_be_decoded_rebuilds_the_index(store: Store, data: Path, damage: str) -> None:
     fill(store)
-    store.remember(WIDGET.path, "list", RememberedAnswer(b"v1.2.3\n", UPSTREAM))
+    store.save_response(WIDGET.path, "list", SavedResponse(b"v1.2.3\n", UPSTREAM))
     assert store._core.database.write(lambda connection: connection.execute(f"UPDATE {damage}").rowcount)
     assert WIDGET in [stored_file.key.module for stored_file in store._core.rows.zips(None, 10)]
-    assert [refusal.key for refusal in store._core.notes.all_refusals()] == [key("zip")]
+    assert [refusal.key for refusal in store._core.side_tables.all_refusals()] == [key("zip")]
     await check_nothing_is_wrong(store)
     assert (data / "index.sqlite.damaged").exists()
 
@@ -305,12 +305,12 @@ def test_index_can_be_rebuilt_from_a_rotated_log(store: Store, data: Path) -> No
         store._core.audit.refused(key("zip"), UPSTREAM, "noise")
     private = FileKey(ModuleVersion("corp.example/lib", "v1.2.0"), FileKind.ZIP)
     for node in ("ann", "bob", "ann"):
-        store.log_given(private, node)
+        store.log_upload(private, node)
     receivers = store.receivers(private.module)
     assert list(receivers) == ["ann", "bob"]
     before = (data / "audit.jsonl").stat().st_size
     assert not store.rotate_log()  # The log is too small to rotate.
-    assert rotate_audit(store._core, least=0)
+    assert rotate_audit(store._core, min_size=0)
     assert (data / "audit.jsonl").stat().st_size < before / 50
     assert (data / "audit.old.jsonl").stat().st_size == before
     assert store.receivers(private.module) == receivers
@@ -319,7 +319,7 @@ def test_index_can_be_rebuilt_from_a_rotated_log(store: Store, data: Path) -> No
 
     def snapshot(store: Store) -> list[object]:
         stored_file = [
-            replace(file, fingerprint="") for page in store.pages() for file in page if not file.synthesised
+            replace(file, fingerprint="") for page in store.pages() for file in page if not file.synthesized
         ]
         marks = [(mark.module, mark.state, mark.reason) for module in modules for mark in store.marks(module)]
         refusals = [(refusal.key, refusal.reason) for module in modules for refusal in store.refusals(module)]

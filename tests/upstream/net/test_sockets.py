@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.upstream.net.sockets import cause
+from p2pmods.upstream.net.sockets import root_cause_message
 
 
 @pytest.mark.parametrize(
@@ -12,4 +12,4 @@ from p2pmods.upstream.net.sockets import cause
 )
 def test_a_connect_error_shows_host_and_port(address: tuple[object, ...], shown: str) -> None:
     error = OSError(111, f"Error connecting to {address!r}: Connection refused")  # as trio raises it
-    assert cause(error) == f"cannot connect to {shown}: connection refused"
+    assert root_cause_message(error) == f"cannot connect to {shown}: connection refused"

@@ -14,8 +14,8 @@ import trustme
 from p2pmods.errors import Refused
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
-from p2pmods.upstream.limits import Want
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.limits import ResourceKind
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
 from tests.upstream.net.test_web_proxy import pump
@@ -77,7 +77,7 @@ async def listening(serve) -> AsyncIterator[str]:
 
 def client_through(url: str, **environ: str) -> ProxyClient:
     return ProxyClient(
-        OfflineState(), limits=QUICK, environ={"HTTP_PROXY": url, "HTTPS_PROXY": url, **environ}, netrc={}
+        HostReachability(), limits=QUICK, environ={"HTTP_PROXY": url, "HTTPS_PROXY": url, **environ}, netrc={}
     )
 
 
@@ -92,7 +92,7 @@ async def test_proxy_resolves_the_host_name(tmp_path: Path, scheme: str) -> None
     proxy = SocksProxy(upstream, wants=b"\x01\x02me\x06s3cret")
     async with upstream.running(), listening(proxy.serve) as address:
         client = client_through(f"socks5h://me:s3%63ret@{address}", SSL_CERT_FILE=str(tmp_path / "ca.pem"))
-        assert await client.get(f"{scheme}://proxy.example:8080", MOD, Want.MOD) == b"module x\n"
+        assert await client.get(f"{scheme}://proxy.example:8080", MOD, ResourceKind.MOD) == b"module x\n"
         client.close()
     assert proxy.asked == [b"\x05\x01\0\x03\x0dproxy.example\x1f\x90"]
     assert upstream.requests == [f"/{MOD}"]
@@ -106,7 +106,7 @@ async def test_proxy_password_is_not_used_for_peers() -> None:
         client = client_through(f"socks5://me:s3cret@{address}")
         assert not client.is_anonymous("http://proxy.example")
         with pytest.raises(Refused, match="on behalf of peers"):
-            await client.fetch("http://proxy.example", MOD, Want.MOD, BytesSink(), anonymous=True)
+            await client.fetch("http://proxy.example", MOD, ResourceKind.MOD, BytesSink(), anonymous=True)
         assert client_through(f"socks5://{address}").is_anonymous("http://proxy.example")
     assert proxy.asked == []
 
@@ -133,6 +133,6 @@ async def test_each_proxy_failure_is_reported_with_its_reason(answers: list[byte
     async with listening(serve) as address:
         client = client_through(f"socks5://me:s3cret@{address}")
         with pytest.raises(Unreachable, match=reason) as failed:
-            await client.get("http://proxy.example", MOD, Want.MOD)
+            await client.get("http://proxy.example", MOD, ResourceKind.MOD)
         client.close()
     assert "s3cret" not in str(failed.value)

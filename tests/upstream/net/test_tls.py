@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.upstream.net.tls import named_roots
+from p2pmods.upstream.net.tls import cert_locations
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -31,7 +31,7 @@ def test_cert_variables_are_honored_depending_on_go_version_and_platform(
     (tmp_path / "go").write_text(f"#!/bin/sh\necho '{json.dumps({'GOVERSION': version})}'\n")
     (tmp_path / "go").chmod(0o700)
     for variables in ({"SSL_CERT_FILE": "/ca.pem"}, {"SSL_CERT_DIR": "/certs"}):
-        found = named_roots({"PATH": str(tmp_path), **variables}, platform)
+        found = cert_locations({"PATH": str(tmp_path), **variables}, platform)
         assert found == (
             (variables.get("SSL_CERT_FILE", ""), variables.get("SSL_CERT_DIR", "")) if counts else ("", "")
         )

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.concurrency.request_context import in_haste
+from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.waiters import client_waits
 from p2pmods.errors import Unavailable
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.upstream.errors import Silent
-from p2pmods.upstream.limits import Want
+from p2pmods.upstream.errors import Unresponsive
+from p2pmods.upstream.limits import ResourceKind
 from p2pmods.upstream.net.dial import NameResolver
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
 from tests.unresponsive_host import on_linux, swallowing, url_of
@@ -27,12 +27,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 MODULE = "x/@v/v1.0.0.mod"
-LIMITS = replace(QUICK, unanswered=0.1, connect=6.0, answer=6.0)
+LIMITS = replace(QUICK, unresponsive_timeout=0.1, connect_timeout=6.0, response_timeout=6.0)
 
 
 @contextmanager
 def asking(limits: Any = LIMITS, **settings: Any) -> Iterator[ProxyClient]:
-    client = ProxyClient(OfflineState(), limits=limits, environ={}, netrc={}, **settings)
+    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={}, **settings)
     with trio.fail_after(20):
         yield client
     client.close()
@@ -40,20 +40,20 @@ def asking(limits: Any = LIMITS, **settings: Any) -> Iterator[ProxyClient]:
 
 @on_linux
 async def test_fail_fast_request_to_an_unresponsive_host_fails_at_once() -> None:
-    with swallowing() as host, asking() as client, in_haste():
-        with trio.fail_after(1), pytest.raises(Silent):
-            await client.get(url_of(host), MODULE, Want.MOD)
-        assert client.offline.offline
+    with swallowing() as host, asking() as client, fail_fast():
+        with trio.fail_after(1), pytest.raises(Unresponsive):
+            await client.get(url_of(host), MODULE, ResourceKind.MOD)
+        assert client.reachability.is_offline
         started = trio.current_time()
         for _ in range(20):
-            with pytest.raises(Silent):
-                await client.get(url_of(host), MODULE, Want.MOD)
+            with pytest.raises(Unresponsive):
+                await client.get(url_of(host), MODULE, ResourceKind.MOD)
         assert trio.current_time() - started < 0.1
 
 
 @on_linux
 async def test_requests_without_a_fallback_share_one_timeout() -> None:
-    with swallowing() as host, asking(replace(LIMITS, connect=0.5)) as client:
+    with swallowing() as host, asking(replace(LIMITS, connect_timeout=0.5)) as client:
         started = trio.current_time()
         async with trio.open_nursery() as nursery:
             for _ in range(20):
@@ -66,7 +66,7 @@ async def test_requests_without_a_fallback_share_one_timeout() -> None:
 
 async def _fail(client: ProxyClient, url: str) -> None:
     with client_waits(), pytest.raises(Unavailable):
-        await client.get(url, MODULE, Want.MOD)
+        await client.get(url, MODULE, ResourceKind.MOD)
 
 
 @on_linux
@@ -74,8 +74,8 @@ async def test_host_that_recovers_serves_the_waiting_requests() -> None:
     server = FakeUpstream()
     server.files = {f"/{MODULE}": b"module x\n"}
     with swallowing() as host, asking() as client:
-        with in_haste(), pytest.raises(Silent):
-            await client.get(url_of(host), MODULE, Want.MOD)
+        with fail_fast(), pytest.raises(Unresponsive):
+            await client.get(url_of(host), MODULE, ResourceKind.MOD)
         async with trio.open_nursery() as nursery:
             async with trio.open_nursery() as waiting:
                 for _ in range(3):
@@ -84,12 +84,12 @@ async def test_host_that_recovers_serves_the_waiting_requests() -> None:
                 host.listen(100)
                 await nursery.start(server.serve, trio.SocketListener(trio.socket.from_stdlib_socket(host)))
             nursery.cancel_scope.cancel()
-        assert not client.offline.offline
+        assert not client.reachability.is_offline
 
 
 async def _succeed(client: ProxyClient, url: str) -> None:
     with client_waits():
-        assert await client.get(url, MODULE, Want.MOD) == b"module x\n"
+        assert await client.get(url, MODULE, ResourceKind.MOD) == b"module x\n"
 
 
 async def test_hanging_resolver_makes_the_host_unresponsive(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -97,41 +97,43 @@ async def test_hanging_resolver_makes_the_host_unresponsive(monkeypatch: pytest.
         await trio.sleep_forever()
 
     monkeypatch.setattr(trio.socket, "getaddrinfo", getaddrinfo)
-    with asking() as client, in_haste(), trio.fail_after(1):
+    with asking() as client, fail_fast(), trio.fail_after(1):
         for _ in range(20):
-            with pytest.raises(Silent):
-                await client.get("http://proxy.example.com", MODULE, Want.MOD)
+            with pytest.raises(Unresponsive):
+                await client.get("http://proxy.example.com", MODULE, ResourceKind.MOD)
 
 
 @on_linux
 async def test_goauth_command_is_abandoned_when_the_host_is_unresponsive() -> None:
     environ = {"PATH": "/usr/bin:/bin"}
     with swallowing() as host:
-        client = ProxyClient(OfflineState(), limits=LIMITS, environ=environ, netrc={}, goauth=lambda: "sleep 1000")
-        with trio.fail_after(5), in_haste(), pytest.raises(Silent):
-            await client.get(url_of(host).replace("http:", "https:"), MODULE, Want.MOD)
+        client = ProxyClient(
+            HostReachability(), limits=LIMITS, environ=environ, netrc={}, goauth=lambda: "sleep 1000"
+        )
+        with trio.fail_after(5), fail_fast(), pytest.raises(Unresponsive):
+            await client.get(url_of(host).replace("http:", "https:"), MODULE, ResourceKind.MOD)
         client.close()
 
 
 async def test_dead_idle_connection_is_hedged_without_a_retry(fake: FakeUpstream) -> None:
     fake.files = {f"/{MODULE}": b"module x\n"}
     with asking() as client:
-        await client.get(fake.url, MODULE, Want.MOD)
+        await client.get(fake.url, MODULE, ResourceKind.MOD)
         fake.fault("", faults.hang(), times=1)  # affects the connection that is now idle
         started = trio.current_time()
         await _succeed(client, fake.url)
-        assert LIMITS.race_after <= trio.current_time() - started < 3
+        assert LIMITS.hedge_delay <= trio.current_time() - started < 3
         assert fake.connections == 2
         assert client.statistics()[0].retries == 0
 
 
 async def test_slow_host_gets_few_hedged_requests(fake: FakeUpstream) -> None:
     fake.files = {f"/{MODULE}": b"module x\n"}
-    with asking(replace(LIMITS, race_after=0.05)) as client:
-        await client.get(fake.url, MODULE, Want.MOD)
+    with asking(replace(LIMITS, hedge_delay=0.05)) as client:
+        await client.get(fake.url, MODULE, ResourceKind.MOD)
         fake.fault("", faults.late(0.2))
         for _ in range(10):
-            await client.get(fake.url, MODULE, Want.MOD)
+            await client.get(fake.url, MODULE, ResourceKind.MOD)
     assert len(fake.requests) < 14
 
 
@@ -146,14 +148,14 @@ async def test_name_that_only_the_web_proxy_resolves_does_not_mark_the_host_unre
     monkeypatch.setattr(NameResolver, "resolve", resolve)
     environ = {"HTTPS_PROXY": "http://127.0.0.1:9"}
     client = ProxyClient(
-        OfflineState(), limits=replace(LIMITS, connect=0.2), environ=environ, netrc={}, strangers=True
+        HostReachability(), limits=replace(LIMITS, connect_timeout=0.2), environ=environ, netrc={}, public_peers=True
     )
     with trio.fail_after(5):
         if is_for_stranger:
             with pytest.raises(Unavailable):
-                await client.fetch("https://proxy.example.com", MODULE, Want.MOD, BytesSink(), anonymous=True)
+                await client.fetch("https://proxy.example.com", MODULE, ResourceKind.MOD, BytesSink(), anonymous=True)
         else:
-            assert not await client.is_inside("https://proxy.example.com")
-            assert await client.is_inside("https://10.1.2.3")
-    assert not client.offline.offline
+            assert not await client.is_internal("https://proxy.example.com")
+            assert await client.is_internal("https://10.1.2.3")
+    assert not client.reachability.is_offline
     client.close()

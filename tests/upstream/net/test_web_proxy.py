@@ -16,8 +16,8 @@ from p2pmods.errors import Refused, Unavailable
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
-from p2pmods.upstream.limits import Want
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.limits import ResourceKind
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.net.web_proxy import NetProxies, net_proxies
 from p2pmods.upstream.proxy.client import ProxyClient
 from tests.upstream.world import QUICK, ZIP
@@ -67,8 +67,8 @@ async def test_plain_http_request_is_forwarded_with_its_absolute_url() -> None:
     server.fault("/", faults.body(b"module x\n"))
     async with server.running():
         environ = {"HTTP_PROXY": server.url.replace("://", "://user:pw@")}
-        client = ProxyClient(OfflineState(), limits=QUICK, environ=environ, netrc={})
-        assert await client.get("http://proxy.example.com/go", "x/@v/v1.0.0.mod", Want.MOD) == b"module x\n"
+        client = ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc={})
+        assert await client.get("http://proxy.example.com/go", "x/@v/v1.0.0.mod", ResourceKind.MOD) == b"module x\n"
         client.close()
     assert server.requests == ["http://proxy.example.com/go/x/@v/v1.0.0.mod"]
     assert server.log[0].headers["proxy-authorization"].startswith("Basic ")
@@ -83,18 +83,18 @@ async def test_host_names_are_sent_in_ascii_up_to_the_maximum_label_length(host:
     server.fault("/", faults.body(b"v1.0.0\n"))
     async with server.running():
         environ = {"HTTP_PROXY": server.url, "HTTPS_PROXY": server.url}
-        client = ProxyClient(OfflineState(), limits=QUICK, environ=environ, netrc={})
-        assert await client.get(f"http://{host}:8080", "x/@v/list", Want.LIST) == b"v1.0.0\n"
+        client = ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc={})
+        assert await client.get(f"http://{host}:8080", "x/@v/list", ResourceKind.LIST) == b"v1.0.0\n"
         with pytest.raises(Unavailable):
-            await client.get(f"https://{host}:8443", "x/@v/list", Want.LIST)
+            await client.get(f"https://{host}:8443", "x/@v/list", ResourceKind.LIST)
         client.close()
     assert server.requests[:2] == [f"http://{sent}:8080/x/@v/list", f"{sent}:8443"]
 
 
 async def test_unsupported_proxy_scheme_is_reported_with_the_variable_name() -> None:
-    client = ProxyClient(OfflineState(), limits=QUICK, environ={"HTTPS_PROXY": "socks4://a:1"}, netrc={})
+    client = ProxyClient(HostReachability(), limits=QUICK, environ={"HTTPS_PROXY": "socks4://a:1"}, netrc={})
     with pytest.raises(Refused, match="HTTPS_PROXY"):
-        await client.get("https://proxy.example.com", "x/@v/list", Want.LIST)
+        await client.get("https://proxy.example.com", "x/@v/list", ResourceKind.LIST)
 
 
 class WebProxy:
@@ -159,9 +159,9 @@ async def test_https_is_tunneled_end_to_end(
     upstream.files = {"/x/@v/v1.0.0.zip": ZIP, "/x/@v/v1.0.0.mod": b"module x\n"}
     async with upstream.running(), web_proxy(proxy, server_context if proxy_over_tls else None) as url:
         environ = {"HTTPS_PROXY": url, "SSL_CERT_FILE": str(tmp_path / "ca.pem")}
-        client = ProxyClient(OfflineState(), limits=QUICK, environ=environ, netrc={})
-        assert await client.get(upstream.url, "x/@v/v1.0.0.zip", Want.ZIP) == ZIP
-        assert await client.get(upstream.url, "x/@v/v1.0.0.mod", Want.MOD) == b"module x\n"
+        client = ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc={})
+        assert await client.get(upstream.url, "x/@v/v1.0.0.zip", ResourceKind.ZIP) == ZIP
+        assert await client.get(upstream.url, "x/@v/v1.0.0.mod", ResourceKind.MOD) == b"module x\n"
         client.close()
     (request,) = proxy.asked  # the second request reused the tunnel
     assert request.startswith(b"CONNECT 127.0.0.1:%d HTTP/1.1\r\n" % upstream.port)
@@ -173,6 +173,6 @@ async def test_rejected_tunnel_is_reported_as_unreachable(tmp_path: Path, monkey
     monkeypatch.setattr(NetProxies, "_is_direct", lambda *_: False)
     proxy = WebProxy(b"HTTP/1.1 407 Proxy Authentication Required\r\nContent-Length: 0\r\n\r\n")
     async with web_proxy(proxy, None) as url:
-        client = ProxyClient(OfflineState(), limits=QUICK, environ={"HTTPS_PROXY": url}, netrc={})
+        client = ProxyClient(HostReachability(), limits=QUICK, environ={"HTTPS_PROXY": url}, netrc={})
         with pytest.raises(Unreachable, match="rejected CONNECT with status 407"):
-            await client.get("https://127.0.0.1:9", "x/@v/v1.0.0.mod", Want.MOD)
+            await client.get("https://127.0.0.1:9", "x/@v/v1.0.0.mod", ResourceKind.MOD)

@@ -15,12 +15,12 @@ from p2pmods.errors import Refused, SourceError, Unavailable
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.upstream.limits import Want
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.limits import ResourceKind
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.goauth import parse_netrc
-from p2pmods.upstream.proxy.pool import Connections
-from p2pmods.upstream.proxy.url import parse_origin
+from p2pmods.upstream.proxy.pool import ConnectionPool
+from p2pmods.upstream.proxy.url import parse_request_url
 from p2pmods.upstream.sink import BytesSink
 from tests.upstream.world import MOD, QUICK, delivered, upstream
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.upstream.goproxy_list import Upstream
-    from p2pmods.upstream.proxy.url import Origin
+    from p2pmods.upstream.proxy.url import RequestUrl
 
 LOG = ForkableLog("sum.example.org")
 LOG.grow(3)
@@ -51,14 +51,14 @@ async def secure(authority: trustme.CA) -> AsyncIterator[FakeUpstream]:
     """An HTTPS proxy, to which credentials may be sent, that also serves the checksum database."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)
-    server = FakeUpstream(tls=context, sumdb=LOG.answer)
+    server = FakeUpstream(tls=context, sumdb=LOG.respond)
     server.files[f"/{MOD.url_path}"] = b"module example.com/Widget\n"
     async with server.running():
         yield server
 
 
 def client_with(environ: dict[str, str], netrc: str = "", **settings: Any) -> ProxyClient:
-    return ProxyClient(OfflineState(), limits=QUICK, environ=environ, netrc=parse_netrc(netrc), **settings)
+    return ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc=parse_netrc(netrc), **settings)
 
 
 async def ask_all(walk: Upstream, *, anonymous: bool) -> None:
@@ -132,7 +132,7 @@ async def test_web_proxy_with_a_password_is_not_used_for_peers(fake: FakeUpstrea
     assert await is_refused_for_others(upstream(f"{scheme}://mirror.invalid", client))
     assert fake.log == []
     with pytest.raises(SourceError):
-        await client.get(f"{scheme}://mirror.invalid", MOD.url_path, Want.MOD)
+        await client.get(f"{scheme}://mirror.invalid", MOD.url_path, ResourceKind.MOD)
     assert "proxy-authorization" in fake.log[0].headers
     client.close()
 
@@ -199,7 +199,7 @@ async def test_refused_entry_is_skipped_for_peers_only_before_a_pipe(
 
 
 async def test_internal_hosts_are_not_contacted_for_public_peers(fake: FakeUpstream) -> None:
-    client = client_with({}, strangers=True)
+    client = client_with({}, public_peers=True)
     upstreams = upstream(fake.url, client)
     assert await is_refused_for_others(upstreams)
     assert fake.connections == 0
@@ -212,14 +212,14 @@ async def test_redirect_to_an_internal_host_is_not_followed_for_public_peers(
 ) -> None:
     internal = FakeUpstream()
 
-    async def is_inside(_connections: Connections, origin: Origin) -> bool:
+    async def is_inside(_connections: ConnectionPool, origin: RequestUrl) -> bool:
         await trio.lowlevel.checkpoint()
         return origin.port == internal.port
 
-    monkeypatch.setattr(Connections, "is_inside", is_inside)
+    monkeypatch.setattr(ConnectionPool, "is_internal", is_inside)
     async with internal.running():
         fake.fault("/", faults.redirect(f"{internal.url}/{MOD.url_path}"))
-        client = client_with({}, strangers=True)
+        client = client_with({}, public_peers=True)
         with pytest.raises(Refused, match=r"internal (host|address)"):
             await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
         assert internal.connections == 0
@@ -258,12 +258,15 @@ class Resolver(trio.abc.HostnameResolver):
 )
 async def test_internal_host_detection(host: str, addresses: list[str], inside: bool) -> None:
     trio.socket.set_custom_hostname_resolver(Resolver(*addresses))
-    assert await Connections({}, QUICK.idle).is_inside(parse_origin(f"https://{host}", "", {})) is inside
+    assert (
+        await ConnectionPool({}, QUICK.idle_timeout).is_internal(parse_request_url(f"https://{host}", "", {}))
+        is inside
+    )
 
 
 async def test_name_that_only_a_web_proxy_resolves_is_treated_as_internal(fake: FakeUpstream) -> None:
     trio.socket.set_custom_hostname_resolver(Resolver())
-    client = client_with({"HTTP_PROXY": fake.url}, strangers=True)
+    client = client_with({"HTTP_PROXY": fake.url}, public_peers=True)
     assert await is_refused_for_others(upstream("http://mirror.invalid", client))
     assert fake.log == []
     client.close()
@@ -284,14 +287,14 @@ async def test_timeout_of_a_peer_request_does_not_mark_the_upstream_unreachable(
 
 
 async def test_peer_request_is_never_the_trial_after_an_outage(
-    fake: FakeUpstream, offline: OfflineState, client: ProxyClient, autojump_clock: trio.testing.MockClock
+    fake: FakeUpstream, offline: HostReachability, client: ProxyClient, autojump_clock: trio.testing.MockClock
 ) -> None:
     now = trio.current_time()
     offline.failed(f"127.0.0.1:{fake.port}", started=now, now=now)
     await trio.sleep(5)  # the user's next request may now try the host
     with pytest.raises(Unavailable, match="unreachable"):
         await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
-    assert offline.wait(f"127.0.0.1:{fake.port}", now=trio.current_time()) == 0.0
+    assert offline.begin_attempt(f"127.0.0.1:{fake.port}", now=trio.current_time()) == 0.0
     assert fake.log == []
 
 
@@ -304,9 +307,13 @@ async def test_peer_requests_leave_slots_for_the_user(fake: FakeUpstream, client
             await upstreams.fetch_sumdb("x", f"others/{number}", url=fake.url, anonymous=True)
 
     async with trio.open_nursery() as nursery:
-        for number in range(QUICK.small * 2):
+        for number in range(QUICK.max_concurrent_requests * 2):
             nursery.start_soon(ask, number)
         await trio.testing.wait_all_tasks_blocked(0.02)
-        assert sum("/others/" in path for path in fake.requests) == QUICK.for_peers < QUICK.small
+        assert (
+            sum("/others/" in path for path in fake.requests)
+            == QUICK.max_requests_for_peers
+            < QUICK.max_concurrent_requests
+        )
         with trio.fail_after(0.2):
             await upstreams.fetch_file(MOD, BytesSink(), delivered)

@@ -12,9 +12,9 @@ import trio
 from p2pmods.errors import NotFound, Refused, SourceError, Unavailable
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.errors import Unreachable
-from p2pmods.upstream.limits import Want
+from p2pmods.upstream.limits import ResourceKind
 from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.proxy.response import check_start
+from p2pmods.upstream.proxy.response import check_body_start
 from p2pmods.upstream.sink import BytesSink, TransferListener
 from tests.upstream.world import INFO, MOD, QUICK, ZIP, ZIP_KEY, upstream
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 async def fetch(fake: FakeUpstream, client: ProxyClient, key: FileKey = ZIP_KEY) -> bytes:
     sink = BytesSink()
-    await client.fetch(fake.url, key.url_path, Want[key.kind.name], sink)
+    await client.fetch(fake.url, key.url_path, ResourceKind[key.kind.name], sink)
     return sink.getvalue()
 
 
@@ -85,15 +85,17 @@ async def test_listener_is_notified_of_retry_after(
     events: list[int | None] = []
 
     class Recorder(TransferListener):
-        def limited(self) -> None:
+        def on_rate_limited(self) -> None:
             events.append(sink.size)
 
-        def expects(self, length: int | None) -> None:
+        def on_response(self, length: int | None) -> None:
             events.append(length)
 
     sink = BytesSink()
-    tolerant_client = ProxyClient(client.offline, limits=replace(QUICK, retry_after=2.0), environ={}, netrc={})
-    await tolerant_client.fetch(fake.url, ZIP_KEY.url_path, Want.ZIP, sink, Recorder())
+    tolerant_client = ProxyClient(
+        client.reachability, limits=replace(QUICK, max_retry_after=2.0), environ={}, netrc={}
+    )
+    await tolerant_client.fetch(fake.url, ZIP_KEY.url_path, ResourceKind.ZIP, sink, Recorder())
     tolerant_client.close()
     assert sink.getvalue() == ZIP
     assert events == [0] * told + [len(ZIP)]
@@ -104,7 +106,7 @@ async def test_persistent_failure_stops_after_max_attempts(fake: FakeUpstream, c
     error = await failure(fake, client)
     assert isinstance(error, Unavailable)
     assert error.reason == "500 Internal Server Error: out of order"
-    assert len(fake.requests) == QUICK.attempts
+    assert len(fake.requests) == QUICK.max_attempts
 
 
 async def test_long_retry_after_fails_the_request(fake: FakeUpstream, client: ProxyClient) -> None:
@@ -199,7 +201,7 @@ async def test_login_page_is_reported_as_a_captive_portal(
     error = await failure(fake, client, key)
     assert isinstance(error, Unreachable)
     assert "HTML page instead of the file (captive portal" in error.reason
-    assert client.offline.offline
+    assert client.reachability.is_offline
 
 
 @pytest.mark.parametrize("portal", [faults.login_page(), faults.status(511)], ids=["a page", "511"])
@@ -211,7 +213,7 @@ async def test_captive_portal_is_remembered_until_a_file_arrives(
     upstreams = upstream(fake.url, client)
     assert upstreams.statistics().is_captive
     host = fake.url.removeprefix("http://")
-    client.offline.succeeded(host, now=trio.current_time())  # the host responds, but has not sent a file yet
+    client.reachability.succeeded(host, now=trio.current_time())  # the host responds, but has not sent a file yet
     assert upstreams.statistics().is_captive
     assert await fetch(fake, client) == ZIP
     assert not upstreams.statistics().is_captive
@@ -323,7 +325,7 @@ def encoded(body: bytes, encoding: str = "gzip") -> faults.Fault:
 @pytest.mark.parametrize("members", [1, 3])
 async def test_unsolicited_gzip_is_decompressed(fake: FakeUpstream, client: ProxyClient, members: int) -> None:
     fake.fault(".mod", encoded(gzip.compress(b"module x\n") * members))
-    assert await client.get(fake.url, MOD.url_path, Want.MOD) == b"module x\n" * members
+    assert await client.get(fake.url, MOD.url_path, ResourceKind.MOD) == b"module x\n" * members
 
 
 @pytest.mark.parametrize(
@@ -331,7 +333,7 @@ async def test_unsolicited_gzip_is_decompressed(fake: FakeUpstream, client: Prox
     [
         (encoded(b"\x1f\x8b\x08nonsense"), "malformed gzip"),
         (encoded(gzip.compress(b"module x\n")[:-4]), "truncated gzip"),
-        (encoded(gzip.compress(bytes(Want.MOD.cap + 1))), "mod file exceeds the limit"),
+        (encoded(gzip.compress(bytes(ResourceKind.MOD.max_size + 1))), "mod file exceeds the limit"),
         (encoded(b"", "br"), "unsupported Content-Encoding"),
     ],
 )
@@ -358,18 +360,18 @@ async def test_non_http_response_is_reported_as_unavailable(
 
 
 def replace_answer(exchange: faults.Exchange, answer: faults.FakeResponse) -> faults.Exchange:
-    return replace(exchange, answer=answer)
+    return replace(exchange, response=answer)
 
 
 @pytest.mark.parametrize("start", [b"<\x00hashes", b" \n<\x17", b"\xef\xbb\xbf<p"])
 def test_tile_may_start_with_an_angle_bracket(start: bytes) -> None:
-    check_start("upstream", Want.SUMDB, start)
+    check_body_start("upstream", ResourceKind.SUMDB, start)
     with pytest.raises(Unreachable):
-        check_start("upstream", Want.MOD, start)
+        check_body_start("upstream", ResourceKind.MOD, start)
 
 
-@pytest.mark.parametrize("want", list(Want))
-def test_web_page_is_detected_for_every_resource_kind(want: Want) -> None:
+@pytest.mark.parametrize("want", list(ResourceKind))
+def test_web_page_is_detected_for_every_resource_kind(want: ResourceKind) -> None:
     for page in (b"<!DOCTYPE html><title>Log in", b"\r\n<html>", b"<HTML lang=en>"):
         with pytest.raises(Unreachable):
-            check_start("upstream", want, page)
+            check_body_start("upstream", want, page)

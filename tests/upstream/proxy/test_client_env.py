@@ -14,12 +14,12 @@ import trio
 from p2pmods.errors import NotFound, Refused
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.upstream.errors import Unreachable
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy import client_env as module
-from p2pmods.upstream.proxy.client_env import CommandShell, command_shell, parse_environ, shell_for
+from p2pmods.upstream.proxy.client_env import ClientEnvironment, client_env_for, client_environment, parse_environ
 from p2pmods.upstream.vcs.client import VersionControl
-from p2pmods.upstream.vcs.env import shell_environment
-from p2pmods.upstream.vcs.errors import HostRule
+from p2pmods.upstream.vcs.env import client_go_environment
+from p2pmods.upstream.vcs.errors import InternalHostGuard
 from simulations.virtual.git_repos import GitHost
 from tests.polling import wait_until
 from tests.scripts import need_git
@@ -32,9 +32,9 @@ SECRET = "github.com/corp/secret"
 posix = pytest.mark.posix("a script with a #! line")
 
 
-def shell(**environ: str) -> CommandShell:
+def shell(**environ: str) -> ClientEnvironment:
     """Return a client environment in which `github.com/corp` is private."""
-    return CommandShell({"PATH": os.environ["PATH"], **environ}, Patterns("github.com/corp").matches)
+    return ClientEnvironment({"PATH": os.environ["PATH"], **environ}, Patterns("github.com/corp").matches)
 
 
 async def nowhere(host: str) -> list[str]:
@@ -54,8 +54,8 @@ async def vcs(tmp_path: Path) -> AsyncIterator[VersionControl]:
     control = VersionControl(
         go,
         tmp_path / "vcs",
-        offline=OfflineState(),
-        hosts=HostRule(environ={}, resolve=nowhere),
+        reachability=HostReachability(),
+        hosts=InternalHostGuard(environ={}, resolve=nowhere),
         environ={},
         settings=lambda _: {},
     )
@@ -69,7 +69,7 @@ async def environ_for(vcs: VersionControl, path: str) -> str:
 
 @posix
 async def test_only_private_modules_use_the_client_environment(vcs: VersionControl) -> None:
-    with command_shell(shell(TOKEN="t0ken", GOAUTH="netrc")):
+    with client_environment(shell(TOKEN="t0ken", GOAUTH="netrc")):
         assert "TOKEN=t0ken" in await environ_for(vcs, SECRET)
         assert "t0ken" not in await environ_for(vcs, "github.com/stranger/secret")
         with pytest.raises(Refused, match=r"internal (host|address)"):
@@ -80,18 +80,18 @@ async def test_only_private_modules_use_the_client_environment(vcs: VersionContr
 @posix
 async def test_hanging_client_does_not_block_other_downloads(vcs: VersionControl) -> None:
     async with trio.open_nursery() as nursery:
-        with command_shell(shell(SLEEP="600")):
+        with client_environment(shell(SLEEP="600")):
             for i in range(module.MAX_DOWNLOADS):
                 nursery.start_soon(environ_for, vcs, f"{SECRET}{i}")
         with trio.fail_after(60):
-            await wait_until(lambda: len(vcs._began) >= module.MAX_DOWNLOADS, timeout=60)
+            await wait_until(lambda: len(vcs._run_started_at) >= module.MAX_DOWNLOADS, timeout=60)
             assert await environ_for(vcs, SECRET)
         nursery.cancel_scope.cancel()
 
 
 @posix
 async def test_private_module_may_be_on_an_internal_host(vcs: VersionControl) -> None:
-    with command_shell(CommandShell({"PATH": os.environ["PATH"]}, Patterns("10.0.0.1").matches)):
+    with client_environment(ClientEnvironment({"PATH": os.environ["PATH"]}, Patterns("10.0.0.1").matches)):
         assert await vcs.versions("10.0.0.1/ours")
 
 
@@ -105,7 +105,7 @@ def test_client_cannot_override_the_direct_download_settings(tmp_path: Path) -> 
         "BASH_FUNC_a%%": "\n",
     }
     tracing = {"GIT_TRACE_CURL": "1", "GIT_TRACE_REDACT": "0", "GIT_CURL_VERBOSE": "1"}
-    env = shell_environment(tmp_path, {**overridden, **preserved, **tracing, "PWD": "/x"})
+    env = client_go_environment(tmp_path, {**overridden, **preserved, **tracing, "PWD": "/x"})
     assert preserved.items() <= env.items()
     assert env["GOPROXY"] == "direct"
     assert env["GOFLAGS"] == "-modcacherw"
@@ -117,7 +117,7 @@ def test_client_cannot_override_the_direct_download_settings(tmp_path: Path) -> 
 @pytest.mark.parametrize(("count", "then"), [("", "2"), ("1", "3"), ("-1", "-1"), ("9" * 5000, "9" * 5000)])
 def test_client_git_config_variables_are_preserved(tmp_path: Path, count: str, then: str) -> None:
     environ = {"GIT_CONFIG_COUNT": count, "GIT_CONFIG_KEY_0": "a.b", "GIT_CONFIG_VALUE_0": "c"}
-    env = shell_environment(tmp_path, environ)
+    env = client_go_environment(tmp_path, environ)
     assert env["GIT_CONFIG_COUNT"] == then
     assert env["GIT_CONFIG_KEY_0"] == ("a.b" if count else "gc.auto")
 
@@ -125,14 +125,14 @@ def test_client_git_config_variables_are_preserved(tmp_path: Path, count: str, t
 def test_environment_is_released_with_its_session() -> None:
     client_env = shell(TOKEN="t0ken")
     assert "t0ken" not in repr(client_env)
-    with command_shell(client_env):
-        assert shell_for(SECRET) is client_env
-        assert shell_for("github.com/other/x") is None
-        assert client_env.goauth.known() is not None
+    with client_environment(client_env):
+        assert client_env_for(SECRET) is client_env
+        assert client_env_for("github.com/other/x") is None
+        assert client_env.goauth.cached() is not None
         task_context = copy_context()  # like a task that outlives the request
-    assert task_context.run(shell_for, SECRET) is client_env
+    assert task_context.run(client_env_for, SECRET) is client_env
     del client_env
-    assert task_context.run(shell_for, SECRET) is None
+    assert task_context.run(client_env_for, SECRET) is None
 
 
 @pytest.mark.parametrize(
@@ -158,7 +158,7 @@ def test_invalid_environment_is_rejected(table: Any) -> None:
 def test_unusual_variable_names_and_bytes_are_preserved() -> None:
     table = {"BASH_FUNC_a%%": "() {\n x\n}", "A\nB": "\udcff", "Ä": ""}
     assert parse_environ(json.loads(json.dumps(table))) == table
-    assert module.MAX_ENVIRON > 6_000_000
+    assert module.MAX_ENVIRON_SIZE > 6_000_000
 
 
 @pytest.mark.go
@@ -166,7 +166,7 @@ async def test_one_clients_unreachable_repository_does_not_affect_another(tmp_pa
     need_git()
     host = GitHost(tmp_path / "host")
     host.commit(SECRET, {"go.mod": f"module {SECRET}\n"}, "v1.0.0")
-    vcs = VersionControl(None, tmp_path / "vcs", offline=OfflineState(), environ={})
+    vcs = VersionControl(None, tmp_path / "vcs", reachability=HostReachability(), environ={})
     refused = shell(
         HOME=str(tmp_path), **{**host.extra_env, "GIT_CONFIG_KEY_0": "url.https://127.0.0.1:1/.insteadOf"}
     )
@@ -182,8 +182,8 @@ async def test_one_clients_unreachable_repository_does_not_affect_another(tmp_pa
     await vcs.aclose()
 
 
-async def expect(vcs: VersionControl, its: CommandShell, error: type[Exception] | None) -> None:
-    with command_shell(its):
+async def expect(vcs: VersionControl, its: ClientEnvironment, error: type[Exception] | None) -> None:
+    with client_environment(its):
         if error is None:
             assert await vcs.versions(SECRET) == b"v1.0.0\n"
         else:

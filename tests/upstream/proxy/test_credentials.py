@@ -14,11 +14,11 @@ from p2pmods.errors import NotFound, Refused, Unavailable
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
-from p2pmods.upstream.limits import Want
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.limits import ResourceKind
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.goauth import authorization, basic_auth, find_credentials, netrc_path, parse_netrc
-from p2pmods.upstream.proxy.url import parse_origin, redirected
+from p2pmods.upstream.proxy.url import parse_request_url, resolve_redirect
 from p2pmods.upstream.sink import BytesSink
 from tests.upstream.world import MOD, QUICK, WIDGET, ZIP, upstream
 
@@ -64,10 +64,10 @@ async def other(authority: trustme.CA) -> AsyncIterator[FakeUpstream]:
 
 def client_with(environ: dict[str, str], netrc: dict[str, str] | None = None) -> ProxyClient:
     headers = {prefix: authorization(value) for prefix, value in (netrc or {}).items()}
-    return ProxyClient(OfflineState(), limits=QUICK, environ=environ, netrc=headers)
+    return ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc=headers)
 
 
-async def get(client: ProxyClient, url: str, want: Want = Want.MOD) -> bytes:
+async def get(client: ProxyClient, url: str, want: ResourceKind = ResourceKind.MOD) -> bytes:
     try:
         return await client.get(url, MOD.url_path, want)
     finally:
@@ -77,7 +77,7 @@ async def get(client: ProxyClient, url: str, want: Want = Want.MOD) -> bytes:
 async def test_tls_trusts_ssl_cert_file(secure: FakeUpstream, environ: dict[str, str]) -> None:
     client = client_with(environ)
     zip_path = f"{MOD.url_path.removesuffix('mod')}zip"
-    assert await client.get(secure.url, zip_path, Want.ZIP) == ZIP
+    assert await client.get(secure.url, zip_path, ResourceKind.ZIP) == ZIP
     client.close()
 
 
@@ -132,13 +132,13 @@ async def test_proxy_url_query_is_sent_but_never_shown_or_used_for_peers(
 ) -> None:
     base = f"{fake.url}/go?sig=a%2Fb%3D&exp=1"
     with pytest.raises(NotFound) as failed:
-        await client.get(base, MOD.url_path, Want.MOD)
+        await client.get(base, MOD.url_path, ResourceKind.MOD)
     assert fake.requests == [f"/go/{MOD.url_path}?sig=a%2Fb%3D&exp=1"]
     assert "sig" not in str(failed.value)
-    assert "sig" not in repr(parse_origin(base, MOD.url_path, {}))
+    assert "sig" not in repr(parse_request_url(base, MOD.url_path, {}))
     assert not client.is_anonymous(base)
     with pytest.raises(Refused, match="on behalf of peers"):
-        await client.fetch(base, MOD.url_path, Want.MOD, BytesSink(), anonymous=True)
+        await client.fetch(base, MOD.url_path, ResourceKind.MOD, BytesSink(), anonymous=True)
     assert len(fake.requests) == 1
 
 
@@ -146,7 +146,7 @@ async def test_long_signed_redirect_is_followed(fake: FakeUpstream, client: Prox
     signature = "x" * 10_000
     fake.fault(".mod", faults.redirect(f"/elsewhere?sig={signature}"))
     with pytest.raises(NotFound):
-        await client.get(fake.url, MOD.url_path, Want.MOD)
+        await client.get(fake.url, MOD.url_path, ResourceKind.MOD)
     assert fake.requests[-1] == f"/elsewhere?sig={signature}"
 
 
@@ -171,13 +171,13 @@ async def test_url_credentials_are_sent_but_never_shown(secure: FakeUpstream, en
 
 async def test_credentials_are_not_sent_without_tls(fake: FakeUpstream, client: ProxyClient) -> None:
     with pytest.raises(Refused, match="refusing to pass credentials to an insecure URL") as caught:
-        await client.get(fake.url.replace("://", "://me:s3cret@"), MOD.url_path, Want.MOD)
+        await client.get(fake.url.replace("://", "://me:s3cret@"), MOD.url_path, ResourceKind.MOD)
     assert "s3cret" not in str(caught.value)
     assert fake.requests == []
 
 
 def test_netrc_is_not_used_over_plain_http() -> None:
-    assert parse_origin("http://proxy.example.com", "x", {"proxy.example.com": HEADERS}).credentials == ()
+    assert parse_request_url("http://proxy.example.com", "x", {"proxy.example.com": HEADERS}).credentials == ()
 
 
 @pytest.mark.parametrize(
@@ -194,9 +194,9 @@ def test_netrc_is_not_used_over_plain_http() -> None:
     ],
 )
 def test_redirects_keep_credentials_only_for_the_same_domain(locations: list[str], kept: bool) -> None:
-    first = origin = parse_origin("https://a.example", "x", {"a.example": HEADERS})
+    first = origin = parse_request_url("https://a.example", "x", {"a.example": HEADERS})
     for location in locations:
-        origin = redirected(origin, location, first)
+        origin = resolve_redirect(origin, location, first)
     assert origin.credentials == (HEADERS if kept else ())
 
 

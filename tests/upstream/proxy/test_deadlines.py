@@ -12,8 +12,8 @@ import trio
 
 from p2pmods.errors import Unavailable
 from p2pmods.testing import upstream_faults as faults
-from p2pmods.upstream.limits import UpstreamLimits, Want
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from tests.upstream.world import QUICK, ZIP_KEY
 
@@ -23,13 +23,20 @@ if TYPE_CHECKING:
     from p2pmods.testing.upstream import FakeUpstream
 
 SHORT = 0.2  # seconds
-PATIENT = replace(QUICK, connect=60.0, answer=60.0, silence=60.0, small_total=60.0, zip_total=60.0)
+PATIENT = replace(
+    QUICK,
+    connect_timeout=60.0,
+    response_timeout=60.0,
+    read_timeout=60.0,
+    metadata_total_timeout=60.0,
+    zip_total_timeout=60.0,
+)
 
 
 @contextmanager
 def client_with(limits: UpstreamLimits) -> Iterator[ProxyClient]:
     """Yield a client with `limits`. The test fails if it ends up waiting for one of the long timeouts."""
-    client = ProxyClient(OfflineState(), limits=limits, environ={}, netrc={})
+    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
     with trio.fail_after(20):
         yield client
     client.close()
@@ -43,23 +50,23 @@ async def test_tls_handshake_times_out() -> None:
         (listener,) = await nursery.start(partial(trio.serve_tcp, hang, 0, host="127.0.0.1"))
         url = f"https://127.0.0.1:{listener.socket.getsockname()[1]}"
         with (
-            client_with(replace(PATIENT, connect=SHORT)) as client,
+            client_with(replace(PATIENT, connect_timeout=SHORT)) as client,
             pytest.raises(Unavailable, match="connection timed out"),
         ):
-            await client.get(url, "x/@v/v1.0.0.mod", Want.MOD)
+            await client.get(url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("fault", [faults.hang(), faults.stall(1000), faults.trickle(1000, every=0.01)])
 async def test_total_timeout_applies_at_every_stage(fake: FakeUpstream, fault: faults.Fault) -> None:
     fake.fault(".zip", fault)
-    limits = replace(PATIENT, zip_total=SHORT)
+    limits = replace(PATIENT, zip_total_timeout=SHORT)
     with client_with(limits) as client, pytest.raises(Unavailable, match="download timed out after"):
-        await client.get(fake.url, ZIP_KEY.url_path, Want.ZIP)
+        await client.get(fake.url, ZIP_KEY.url_path, ResourceKind.ZIP)
 
 
 async def test_retry_after_above_the_limit_fails_the_request(fake: FakeUpstream) -> None:
     fake.fault(".zip", faults.status(503, retry_after="1"))
     with client_with(QUICK) as client, pytest.raises(Unavailable, match="503"):
-        await client.get(fake.url, ZIP_KEY.url_path, Want.ZIP)
+        await client.get(fake.url, ZIP_KEY.url_path, ResourceKind.ZIP)
     assert len(fake.requests) == 1

@@ -13,10 +13,10 @@ import trio.testing
 from p2pmods.concurrency.waiters import client_waits
 from p2pmods.errors import Unavailable
 from p2pmods.testing import upstream_faults as faults
-from p2pmods.upstream.limits import UpstreamLimits, Want
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.proxy.hosts import RISE, HostLoad
+from p2pmods.upstream.proxy.hosts import INCREASE_DELAY, AdaptiveConcurrency
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -37,12 +37,14 @@ WAYS = {
 async def test_all_files_arrive_from_a_host_limited_to_four_connections(fake: FakeUpstream, way: str) -> None:
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(FILES)}
     fake.fault("", faults.late(0.005))
-    fake.admit(4, WAYS[way])
-    client = ProxyClient(OfflineState(), limits=replace(UpstreamLimits(), retry_after=1.0), environ={}, netrc={})
+    fake.limit_connections(4, WAYS[way])
+    client = ProxyClient(
+        HostReachability(), limits=replace(UpstreamLimits(), max_retry_after=1.0), environ={}, netrc={}
+    )
 
     async def get(path: str) -> None:
         with client_waits():
-            assert await client.get(fake.url, path.removeprefix("/"), Want.MOD)
+            assert await client.get(fake.url, path.removeprefix("/"), ResourceKind.MOD)
 
     with trio.fail_after(30):
         async with trio.open_nursery() as nursery:
@@ -54,12 +56,12 @@ async def test_all_files_arrive_from_a_host_limited_to_four_connections(fake: Fa
 
 async def test_host_that_rejects_everything_fails_quickly(fake: FakeUpstream) -> None:
     fake.fault("", faults.status(503, retry_after="3600"))
-    limits = replace(UpstreamLimits(), retry_after=0.1, backoff=0.01)
-    client = ProxyClient(OfflineState(), limits=limits, environ={}, netrc={})
+    limits = replace(UpstreamLimits(), max_retry_after=0.1, retry_delay=0.01)
+    client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={})
 
     async def get(number: int) -> None:
         with client_waits(), pytest.raises(Unavailable, match="503"):
-            await client.get(fake.url, f"x/@v/v1.{number}.0.mod", Want.MOD)
+            await client.get(fake.url, f"x/@v/v1.{number}.0.mod", ResourceKind.MOD)
 
     with trio.fail_after(10):
         async with trio.open_nursery() as nursery:
@@ -73,12 +75,12 @@ async def test_permanently_rejected_file_fails_quickly_without_throttling_others
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(400)}
     fake.fault("v1.0.0.mod", faults.status(503))
     fake.fault("", faults.late(0.01))
-    client = ProxyClient(OfflineState(), limits=replace(UpstreamLimits(), backoff=0.05), environ={}, netrc={})
+    client = ProxyClient(HostReachability(), limits=replace(UpstreamLimits(), retry_delay=0.05), environ={}, netrc={})
 
     async def work(paths: Iterator[str]) -> None:
         for path in paths:
             with client_waits():
-                await client.get(fake.url, path.removeprefix("/"), Want.MOD)
+                await client.get(fake.url, path.removeprefix("/"), ResourceKind.MOD)
 
     others = iter([path for path in fake.files if "v1.0.0" not in path])
     with trio.fail_after(20):
@@ -86,22 +88,25 @@ async def test_permanently_rejected_file_fails_quickly_without_throttling_others
             for _ in range(8):
                 nursery.start_soon(work, others)
             with client_waits(), pytest.raises(Unavailable, match="503"):
-                await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
+                await client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
             assert next(others, None) is not None  # the other files are still being downloaded
     (host,) = client._hosts.values()
     limits = UpstreamLimits()
-    assert host.load.allowed == limits.small + limits.zips + limits.zip_probes
+    assert (
+        host.concurrency.limit
+        == limits.max_concurrent_requests + limits.max_concurrent_zips + limits.max_concurrent_zip_probes
+    )
     client.close()
 
 
 async def test_limit_drops_to_the_accepted_count_and_then_doubles() -> None:
-    load = HostLoad(32)
+    load = AdaptiveConcurrency(32)
 
     async def request(*, is_admitted: bool) -> None:
         async with load.slots:
             await trio.testing.wait_all_tasks_blocked()
             if not is_admitted:
-                load.refuse(now=0)
+                load.record_rejected(now=0)
                 return
             await trio.sleep_forever()
 
@@ -109,10 +114,10 @@ async def test_limit_drops_to_the_accepted_count_and_then_doubles() -> None:
         for number in range(32):
             nursery.start_soon(partial(request, is_admitted=number < 4))
         await trio.testing.wait_all_tasks_blocked(0.01)
-        assert load.allowed == 4
+        assert load.limit == 4
         nursery.cancel_scope.cancel()
-    load.accept(now=RISE / 2)
-    assert load.allowed == 4
+    load.record_accepted(now=INCREASE_DELAY / 2)
+    assert load.limit == 4
     for second, allowed in enumerate((8, 16, 32, 32), 1):
-        load.accept(now=second * RISE)
-        assert load.allowed == allowed
+        load.record_accepted(now=second * INCREASE_DELAY)
+        assert load.limit == allowed

@@ -18,11 +18,17 @@ from p2pmods.gocmd.env import find_go
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.upstream.limits import Want
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.limits import ResourceKind
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.proxy.client_env import CommandShell, command_shell
-from p2pmods.upstream.proxy.goauth import Method, basic_auth, parse_credentials, parse_git_credential, parse_goauth
+from p2pmods.upstream.proxy.client_env import ClientEnvironment, client_environment
+from p2pmods.upstream.proxy.goauth import (
+    AuthMethod,
+    basic_auth,
+    parse_credentials,
+    parse_git_credential,
+    parse_goauth,
+)
 from p2pmods.upstream.sink import BytesSink
 from tests.upstream.world import MOD, QUICK, WIDGET, ZIP, delivered, upstream
 
@@ -57,7 +63,7 @@ class Login:
         self.expected = expected
 
     async def __call__(self, exchange: faults.Exchange) -> None:
-        if exchange.asked.headers.get("authorization") == self.expected:
+        if exchange.request.headers.get("authorization") == self.expected:
             await faults.send(exchange)
         else:
             await faults.status(401)(exchange)
@@ -97,7 +103,7 @@ class User:
         return [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
 
     def client(self) -> ProxyClient:
-        return ProxyClient(OfflineState(), limits=QUICK, environ=self.environ, goauth=lambda: self.goauth)
+        return ProxyClient(HostReachability(), limits=QUICK, environ=self.environ, goauth=lambda: self.goauth)
 
 
 @pytest.fixture
@@ -114,7 +120,7 @@ async def test_goauth_off_disables_netrc(user: User, secure: FakeUpstream) -> No
     client = user.client()
     for goauth in ("", "off", "netrc"):
         user.goauth = goauth
-        await client.get(secure.url, MOD.url_path, Want.MOD)
+        await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     assert sent(secure) == [AUTH, None, AUTH]
     client.close()
 
@@ -126,12 +132,12 @@ async def test_private_modules_use_the_credentials_of_the_client_environment(
     user.program("login", f"say('{secure.url}', '{AUTH}')")
     (user.home / "netrc").write_text(f"machine 127.0.0.1:{secure.port} login me password s3cret\n")
     node = ProxyClient(
-        OfflineState(), limits=QUICK, environ={"SSL_CERT_FILE": user.environ["SSL_CERT_FILE"]}, netrc={}
+        HostReachability(), limits=QUICK, environ={"SSL_CERT_FILE": user.environ["SSL_CERT_FILE"]}, netrc={}
     )
     upstreams = upstream(secure.url, node)
     for private in (WIDGET.path, "corp.example"):
-        client_env = CommandShell({**user.environ, "GOAUTH": goauth}, Patterns(private).matches)
-        with command_shell(client_env):
+        client_env = ClientEnvironment({**user.environ, "GOAUTH": goauth}, Patterns(private).matches)
+        with client_environment(client_env):
             await upstreams.fetch_file(MOD, BytesSink(), delivered)
             await upstreams.fetch_list(WIDGET.path)
             await upstreams.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
@@ -143,9 +149,9 @@ async def test_changed_netrc_applies_to_the_next_request(user: User, secure: Fak
     client = user.client()
     for password in ("old", "newer"):
         (user.home / "netrc").write_text(f"machine 127.0.0.1:{secure.port} login me password {password}\n")
-        await client.get(secure.url, MOD.url_path, Want.MOD)
+        await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     (user.home / "netrc").unlink()
-    await client.get(secure.url, MOD.url_path, Want.MOD)
+    await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     assert sent(secure) == [basic_auth("me", "old"), basic_auth("me", "newer"), None]
     client.close()
 
@@ -156,9 +162,9 @@ async def test_command_headers_are_sent_only_to_their_url_prefix(user: User, sec
     )
     user.goauth = "login --for 'a b'"
     client = user.client()
-    await client.get(secure.url, MOD.url_path, Want.MOD)
+    await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     with pytest.raises(NotFound):
-        await client.get(secure.url, "other.example/x/@v/list", Want.LIST)
+        await client.get(secure.url, "other.example/x/@v/list", ResourceKind.LIST)
     assert sent(secure) == ["Bearer one", None]
     # the second run follows the 404
     assert [run[0][:2] for run in user.runs("login")] == [["--for", "a b"], ["--for", "a b"]]
@@ -170,7 +176,7 @@ async def test_command_is_rerun_with_the_url_and_response_after_a_4xx(user: User
     user.program("login", "if url: say(url, 'Bearer late')")
     user.goauth = "login"
     client = user.client()
-    assert await client.get(secure.url, MOD.url_path, Want.MOD) == b"module example.com/Widget\n"
+    assert await client.get(secure.url, MOD.url_path, ResourceKind.MOD) == b"module example.com/Widget\n"
     assert sent(secure) == [None, "Bearer late"]
     (_, none), (arguments, response) = user.runs("login")
     assert (none, arguments) == ("", [f"{secure.url}/{MOD.url_path}"])
@@ -186,12 +192,12 @@ async def test_expired_login_is_renewed_once_for_concurrent_requests(user: User,
     user.program("login", f"say('{secure.url}', open({str(user.home / 'token')!r}).read())")
     user.goauth = "login"
     client = user.client()
-    await client.get(secure.url, MOD.url_path, Want.MOD)
+    await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     login.expected = "Bearer 1"
     (user.home / "token").write_text("Bearer 1")
     async with trio.open_nursery() as nursery:
         for _ in range(5):
-            nursery.start_soon(client.get, secure.url, MOD.url_path, Want.MOD)
+            nursery.start_soon(client.get, secure.url, MOD.url_path, ResourceKind.MOD)
     assert len(user.runs("login")) == 2
     client.close()
 
@@ -205,8 +211,8 @@ async def test_git_credential_helper_is_queried_and_told_the_outcome(user: User,
     (user.home / ".gitconfig").write_text("[credential]\n\thelper = ours\n")
     user.goauth = f"netrc; git {user.home}"
     client = user.client()
-    await client.get(secure.url, MOD.url_path, Want.MOD)
-    await client.get(secure.url, MOD.url_path, Want.MOD)
+    await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
+    await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     assert sent(secure) == [None, AUTH, AUTH]
     assert [run[0] for run in user.runs("git-credential-ours")] == [["get"], ["store"]]
     client.close()
@@ -218,7 +224,7 @@ async def test_daemon_started_by_a_command_is_not_killed(user: User, secure: Fak
     user.program("login", f"import subprocess\nsubprocess.Popen(['cat', {str(pipe)!r}], stdout=subprocess.DEVNULL)")
     user.goauth = "login"
     client = user.client()
-    await client.get(secure.url, MOD.url_path, Want.MOD)
+    await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     client.close()
     with trio.fail_after(10):  # the daemon reads the pipe and exits
         await trio.to_thread.run_sync(pipe.write_text, "x", abandon_on_cancel=True)
@@ -230,18 +236,18 @@ async def test_peer_requests_run_no_command_and_send_no_credentials(user: User, 
     client = user.client()
 
     async def fetch_for_peer() -> None:
-        await client.fetch(secure.url, MOD.url_path, Want.MOD, BytesSink(), anonymous=True)
+        await client.fetch(secure.url, MOD.url_path, ResourceKind.MOD, BytesSink(), anonymous=True)
 
     with pytest.raises(Refused, match="on behalf of peers"):
         await fetch_for_peer()
     assert user.runs("login") == []
-    await client.get(secure.url, MOD.url_path, Want.MOD)
+    await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     with pytest.raises(Refused, match="on behalf of peers"):
         await fetch_for_peer()
     assert sent(secure) == ["Bearer mine"]
     user.program("login", "say('https://elsewhere.example', 'Bearer mine')")
     user.goauth = "login "
-    await client.get(secure.url, MOD.url_path, Want.MOD)
+    await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     secure.fault("/", faults.status(401))
     with pytest.raises(Refused, match="401"):
         await fetch_for_peer()
@@ -267,7 +273,7 @@ async def test_failing_command_does_not_leak_secrets_into_the_log(
     user.goauth = "login s3cret"
     client = user.client()
     with capture_logs() as logs, pytest.raises(Refused, match=r"credentials are required \(netrc or GOAUTH\)"):
-        await client.get(secure.url, MOD.url_path, Want.MOD)
+        await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     assert {line["command"] for line in logs if line["event"] != "upstream request failed"} == {"login"}
     assert "s3cret" not in repr(logs)
     client.close()
@@ -278,16 +284,20 @@ async def test_invalid_goauth_is_reported(user: User, secure: FakeUpstream, goau
     user.goauth = goauth
     client = user.client()
     with pytest.raises(Refused, match="GOAUTH: "):
-        await client.get(secure.url, MOD.url_path, Want.MOD)
+        await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     assert not client.is_anonymous(secure.url)
     client.close()
 
 
 def test_goauth_is_parsed_like_go(tmp_path: Path) -> None:
-    assert parse_goauth("") == (Method("netrc"),)
+    assert parse_goauth("") == (AuthMethod("netrc"),)
     assert parse_goauth("off") == ()
     methods = parse_goauth(f" a 'b c' \"d\"e ; git {tmp_path};netrc")
-    assert methods == (Method("command", ("a", "b c", "d", "e")), Method("git", (str(tmp_path),)), Method("netrc"))
+    assert methods == (
+        AuthMethod("command", ("a", "b c", "d", "e")),
+        AuthMethod("git", (str(tmp_path),)),
+        AuthMethod("netrc"),
+    )
 
 
 BLOCK = "https://example.com\n\nAuthorization: Basic a\n\n"
@@ -335,7 +345,7 @@ async def test_go_command_sends_the_same_credentials(user: User, secure: FakeUps
     user.program("login", "if url: say(url, 'Bearer late')")
     user.goauth = "login"
     client = user.client()
-    await client.get(secure.url, MOD.url_path, Want.MOD)
+    await client.get(secure.url, MOD.url_path, ResourceKind.MOD)
     client.close()
     sent_by_node, secure.log[:] = sent(secure), []
     environ = {"GOAUTH": "login", "GOPROXY": secure.url, "GOSUMDB": "off", "GOENV": "off", "GOTOOLCHAIN": "local"}

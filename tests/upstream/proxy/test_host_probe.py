@@ -10,8 +10,8 @@ import trio
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
-from p2pmods.upstream.limits import UpstreamLimits, Want
-from p2pmods.upstream.net.reachability import WANTED_FOR, OfflineState
+from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
+from p2pmods.upstream.net.reachability import PROBE_DURATION, HostReachability
 from p2pmods.upstream.proxy.host_probe import HostProbe
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 HOST = "proxy.example.com:443"
 LIMITS = UpstreamLimits()
-EVERY = LIMITS.probe_every
+EVERY = LIMITS.probe_interval
 MODULE = "x/@v/v1.0.0.mod"
 
 
@@ -30,12 +30,12 @@ class Line:
 
     def __init__(self) -> None:
         self.limits = LIMITS
-        self.offline = OfflineState()
+        self.offline = HostReachability()
         self.authorities = frozenset({HOST})
         self.looks: list[float] = []
         self.given_up: list[float] = []
         now = trio.current_time()
-        self.offline.wait(HOST, now=now)
+        self.offline.begin_attempt(HOST, now=now)
         self.offline.failed(HOST, started=now, now=now)
 
     def log_long_waits(self) -> None:
@@ -59,7 +59,7 @@ async def test_host_is_probed_every_two_seconds_while_recently_requested(autojum
     stub = Line()
     start = trio.current_time()
     await look_out(stub, 1000)
-    assert [round(at - start, 3) for at in stub.looks] == [EVERY * n for n in range(1, int(WANTED_FOR / EVERY))]
+    assert [round(at - start, 3) for at in stub.looks] == [EVERY * n for n in range(1, int(PROBE_DURATION / EVERY))]
 
 
 async def test_probes_have_jitter_and_a_timeout(autojump_clock: MockClock) -> None:
@@ -67,7 +67,7 @@ async def test_probes_have_jitter_and_a_timeout(autojump_clock: MockClock) -> No
     await look_out(stub, 100, fraction=0.8)
     pauses = [round(after - before, 3) for before, after in zip(stub.looks, stub.looks[1:], strict=False)]
     assert set(pauses) == {EVERY * 1.2}
-    assert stub.given_up[0] - stub.looks[0] == pytest.approx(LIMITS.probe)
+    assert stub.given_up[0] - stub.looks[0] == pytest.approx(LIMITS.probe_timeout)
 
 
 async def test_reachable_host_is_not_probed(autojump_clock: MockClock) -> None:
@@ -83,7 +83,7 @@ async def fail_to_reach(client: ProxyClient) -> tuple[FakeUpstream, str]:
     async with server.running():
         url = server.url
     with pytest.raises(Unreachable):
-        await client.get(url, MODULE, Want.MOD)
+        await client.get(url, MODULE, ResourceKind.MOD)
     (authority,) = client.authorities
     return server, authority
 
@@ -91,12 +91,12 @@ async def fail_to_reach(client: ProxyClient) -> tuple[FakeUpstream, str]:
 async def test_successful_probe_ends_the_outage_and_names_no_module(client: ProxyClient) -> None:
     server, authority = await fail_to_reach(client)
     events: list[str] = []
-    client.offline.on_back = lambda: events.append("back")
+    client.reachability.on_online = lambda: events.append("back")
     async with server.running():
         await client.probe(authority)
         assert server.requests == ["/sumdb/sum.golang.org/supported"]
-        assert client.offline.wait(authority, now=trio.current_time()) == 0
-        assert client.offline.wait(authority, now=trio.current_time()) == 0
+        assert client.reachability.begin_attempt(authority, now=trio.current_time()) == 0
+        assert client.reachability.begin_attempt(authority, now=trio.current_time()) == 0
         assert events == ["back"]
 
 
@@ -106,7 +106,7 @@ async def test_any_http_response_ends_the_outage(client: ProxyClient, fault: fau
     server.fault("", fault)
     async with server.running():
         await client.probe(authority)
-        assert not client.offline.offline
+        assert not client.reachability.is_offline
 
 
 @pytest.mark.parametrize("fault", [faults.login_page(), faults.hang()])
@@ -115,20 +115,20 @@ async def test_login_page_or_timeout_does_not_end_the_outage(client: ProxyClient
     server.fault("", fault)
     async with server.running():
         await client.probe(authority)
-        assert client.offline.offline
+        assert client.reachability.is_offline
 
 
 async def test_failed_probe_keeps_the_node_offline(client: ProxyClient) -> None:
     _, authority = await fail_to_reach(client)
     await client.probe(authority)
-    assert client.offline.offline
+    assert client.reachability.is_offline
 
 
 async def test_connection_from_before_an_outage_is_not_reused(client: ProxyClient) -> None:
     server = FakeUpstream()
     server.files = {f"/{MODULE}": b"module x\n"}
     async with server.running():
-        await client.get(server.url, MODULE, Want.MOD)
+        await client.get(server.url, MODULE, ResourceKind.MOD)
         (authority,) = client.authorities
         server.fault("v2.0.0", faults.hang())
         # Two concurrent requests open two connections, one of which is then idle.
@@ -136,12 +136,12 @@ async def test_connection_from_before_an_outage_is_not_reused(client: ProxyClien
 
             async def hang() -> None:
                 with pytest.raises(Unreachable):
-                    await client.get(server.url, "x/@v/v2.0.0.mod", Want.MOD)
+                    await client.get(server.url, "x/@v/v2.0.0.mod", ResourceKind.MOD)
 
             nursery.start_soon(hang)
             await trio.testing.wait_all_tasks_blocked()
-            await client.get(server.url, MODULE, Want.MOD)
+            await client.get(server.url, MODULE, ResourceKind.MOD)
         before = server.connections
-        client.offline.succeeded(authority, now=trio.current_time())
-        await client.get(server.url, MODULE, Want.MOD)
+        client.reachability.succeeded(authority, now=trio.current_time())
+        await client.get(server.url, MODULE, ResourceKind.MOD)
         assert server.connections == before + 1

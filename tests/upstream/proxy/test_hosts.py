@@ -5,16 +5,16 @@ from __future__ import annotations
 import trio
 import trio.testing
 
-from p2pmods.concurrency.waiters import Demand, client_waits
+from p2pmods.concurrency.waiters import Waiters, client_waits
 from p2pmods.upstream.proxy.hosts import RequestSlots
 
 
 async def test_request_with_a_waiting_client_goes_before_prefetches() -> None:
     slots, order = RequestSlots(1), []
-    waiters = {name: Demand() for name in ("ahead 1", "ahead 2", "joined")}
+    waiters = {name: Waiters() for name in ("ahead 1", "ahead 2", "joined")}
 
     async def work(name: str) -> None:
-        waiters[name].begin()
+        waiters[name].attach_current_task()
         async with slots:
             order.append(name)
 
@@ -37,8 +37,8 @@ async def test_request_with_a_waiting_client_goes_before_prefetches() -> None:
         await slots.__aenter__()
 
 
-async def _wait_for(demand: Demand) -> None:
-    with client_waits(), demand.shared():
+async def _wait_for(demand: Waiters) -> None:
+    with client_waits(), demand.waiting():
         await trio.sleep_forever()
 
 

@@ -11,10 +11,10 @@ import trio
 import trustme
 
 from p2pmods.errors import Unavailable
-from p2pmods.upstream.limits import Want
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.limits import ResourceKind
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.proxy.http1 import MAX_HEAD
+from p2pmods.upstream.proxy.http1 import MAX_HEAD_SIZE
 from tests.upstream.raw import RawServer
 from tests.upstream.world import QUICK
 
@@ -26,9 +26,9 @@ PLAIN = OK + b"Content-Length: 9\r\n\r\nmodule x\n"
 
 
 async def ask(server: RawServer, *, times: int = 1) -> tuple[list[bytes], ProxyClient]:
-    client = ProxyClient(OfflineState(), limits=QUICK, environ={}, netrc={})
+    client = ProxyClient(HostReachability(), limits=QUICK, environ={}, netrc={})
     try:
-        return [await client.get(server.url, "x/@v/v1.0.0.mod", Want.MOD) for _ in range(times)], client
+        return [await client.get(server.url, "x/@v/v1.0.0.mod", ResourceKind.MOD) for _ in range(times)], client
     finally:
         client.close()
 
@@ -93,16 +93,16 @@ async def test_connection_is_not_reused_after_content_length_with_chunked() -> N
         OK + b"Transfer-Encoding: chunked\r\n\r\nx\r\nmodule x\n\r\n0\r\n\r\n",
         b"SSH-2.0-OpenSSH_9.2\r\n",
         b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: h2c\r\nConnection: Upgrade\r\n\r\n",
-        OK + b"X: " + b"x" * MAX_HEAD + b"\r\n\r\n",
-        b"HTTP/1.1 100 Continue\r\n\r\n" * (MAX_HEAD // 20),
+        OK + b"X: " + b"x" * MAX_HEAD_SIZE + b"\r\n\r\n",
+        b"HTTP/1.1 100 Continue\r\n\r\n" * (MAX_HEAD_SIZE // 20),
     ],
 )
 async def test_truncated_or_invalid_response_fails_on_every_attempt(answer: bytes) -> None:
-    server = RawServer(*[answer] * QUICK.attempts, end=True)
+    server = RawServer(*[answer] * QUICK.max_attempts, end=True)
     async with server.running():
         with pytest.raises(Unavailable, match="connection lost"):
             await ask(server)
-    assert server.connections == QUICK.attempts
+    assert server.connections == QUICK.max_attempts
 
 
 async def test_connection_with_extra_bytes_is_not_reused() -> None:
@@ -124,15 +124,15 @@ CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n9\r\nmodule x\n\r\n"
 @pytest.mark.parametrize(
     "answer",
     [
-        OK + b"X: x\r\n" * MAX_HEAD,
-        CHUNKED + b"0\r\n" + b"X: x\r\n" * MAX_HEAD,
-        CHUNKED + b"0\r\nX: " + b"x" * (MAX_HEAD * 8),
-        CHUNKED + b"1;x=" + b"x" * (MAX_HEAD * 8),
+        OK + b"X: x\r\n" * MAX_HEAD_SIZE,
+        CHUNKED + b"0\r\n" + b"X: x\r\n" * MAX_HEAD_SIZE,
+        CHUNKED + b"0\r\nX: " + b"x" * (MAX_HEAD_SIZE * 8),
+        CHUNKED + b"1;x=" + b"x" * (MAX_HEAD_SIZE * 8),
     ],
     ids=["headers", "trailers", "one trailer", "a chunk's extension"],
 )
 async def test_endless_headers_are_rejected(answer: bytes) -> None:
-    server = RawServer(*[answer] * QUICK.attempts)  # the connection stays open
+    server = RawServer(*[answer] * QUICK.max_attempts)  # the connection stays open
     async with server.running():
         with pytest.raises(Unavailable, match="headers exceed"):
             await ask(server)
@@ -155,12 +155,12 @@ async def test_tls_body_without_a_length_requires_close_notify(tmp_path: Path, *
         listeners = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
         url = f"https://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
         environ = {"SSL_CERT_FILE": str(tmp_path / "ca.pem")}
-        client = ProxyClient(OfflineState(), limits=QUICK, environ=environ, netrc={})
+        client = ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc={})
         if farewell:
-            assert await client.get(url, "x/@v/v1.0.0.mod", Want.MOD) == b"module x\n"
+            assert await client.get(url, "x/@v/v1.0.0.mod", ResourceKind.MOD) == b"module x\n"
         else:
             with pytest.raises(Unavailable, match="connection lost"):
-                await client.get(url, "x/@v/v1.0.0.mod", Want.MOD)
+                await client.get(url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
         client.close()
         nursery.cancel_scope.cancel()
 
@@ -177,7 +177,7 @@ async def test_tls_body_without_a_length_requires_close_notify(tmp_path: Path, *
 async def test_date_header_reveals_clock_error(headers: bytes, error: float | None) -> None:
     now = 1_796_122_800.0  # 11:00 UTC on the same day
     async with RawServer(OK + headers + b"Content-Length: 9\r\n\r\nmodule x\n").running() as server:
-        client = ProxyClient(OfflineState(), limits=QUICK, environ={}, netrc={}, clock=lambda: now)
-        await client.get(server.url, "x/@v/v1.0.0.mod", Want.MOD)
+        client = ProxyClient(HostReachability(), limits=QUICK, environ={}, netrc={}, clock=lambda: now)
+        await client.get(server.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
         client.close()
     assert [host.clock_error for host in client.statistics()] == [error]

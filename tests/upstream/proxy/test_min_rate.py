@@ -2,28 +2,28 @@
 
 from __future__ import annotations
 
-from p2pmods.upstream.limits import RateFloor, UpstreamLimits
+from p2pmods.upstream.limits import MinRateCheck, UpstreamLimits
 
-LIMITS = UpstreamLimits(floor=1000, window=10)
+LIMITS = UpstreamLimits(min_rate=1000, rate_window=10)
 
 
 def test_rate_is_checked_once_per_window() -> None:
-    check = RateFloor(LIMITS, now=0)
-    assert check.receive(1, sharers=1, now=9.9)
-    assert not check.receive(1, sharers=1, now=10)
+    check = MinRateCheck(LIMITS, now=0)
+    assert check.receive(1, concurrent_bodies=1, now=9.9)
+    assert not check.receive(1, concurrent_bodies=1, now=10)
 
 
 def test_each_window_is_measured_separately() -> None:
-    check = RateFloor(LIMITS, now=0)
-    assert check.receive(10_000, sharers=1, now=10)
-    assert not check.receive(9_999, sharers=1, now=20)
+    check = MinRateCheck(LIMITS, now=0)
+    assert check.receive(10_000, concurrent_bodies=1, now=10)
+    assert not check.receive(9_999, concurrent_bodies=1, now=20)
 
 
 def test_each_of_ten_bodies_needs_a_tenth_of_the_rate() -> None:
-    assert RateFloor(LIMITS, now=0).receive(1000, sharers=10, now=10)
-    assert not RateFloor(LIMITS, now=0).receive(999, sharers=10, now=10)
+    assert MinRateCheck(LIMITS, now=0).receive(1000, concurrent_bodies=10, now=10)
+    assert not MinRateCheck(LIMITS, now=0).receive(999, concurrent_bodies=10, now=10)
 
 
 def test_default_rate_tolerates_congested_conference_wifi() -> None:
-    assert RateFloor(UpstreamLimits(), now=0).receive(15 * 5000, sharers=1, now=15)
-    assert not RateFloor(UpstreamLimits(), now=0).receive(15 * 4000, sharers=1, now=15)
+    assert MinRateCheck(UpstreamLimits(), now=0).receive(15 * 5000, concurrent_bodies=1, now=15)
+    assert not MinRateCheck(UpstreamLimits(), now=0).receive(15 * 4000, concurrent_bodies=1, now=15)

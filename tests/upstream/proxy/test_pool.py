@@ -12,14 +12,14 @@ import trio
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
-from p2pmods.upstream.limits import UpstreamLimits, Want
-from p2pmods.upstream.net.connect_watchdog import Contact
+from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
+from p2pmods.upstream.net.connect_watchdog import ConnectWatchdog
 from p2pmods.upstream.net.dial import NameResolver, dial, interleaved
-from p2pmods.upstream.net.reachability import OfflineState
-from p2pmods.upstream.net.sockets import DEAD, TcpStream
+from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.sockets import TCP_DEAD_TIMEOUT, TcpStream
 from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.proxy.pool import Connections
-from p2pmods.upstream.proxy.url import parse_origin
+from p2pmods.upstream.proxy.pool import ConnectionPool
+from p2pmods.upstream.proxy.url import parse_request_url
 from tests.upstream.world import QUICK, ZIP
 
 
@@ -29,10 +29,10 @@ async def test_keepalive_detects_a_dead_server_long_before_the_response_timeout(
     stream = TcpStream(ends[0])
     try:
         assert ends[0].getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
-        for name, value in (("TCP_KEEPIDLE", DEAD), ("TCP_USER_TIMEOUT", DEAD * 1000)):
+        for name, value in (("TCP_KEEPIDLE", TCP_DEAD_TIMEOUT), ("TCP_USER_TIMEOUT", TCP_DEAD_TIMEOUT * 1000)):
             if hasattr(socket, name):
                 assert ends[0].getsockopt(socket.IPPROTO_TCP, getattr(socket, name)) == value
-        assert UpstreamLimits().answer > DEAD * 3
+        assert UpstreamLimits().response_timeout > TCP_DEAD_TIMEOUT * 3
     finally:
         stream.close()
         ends[1].close()
@@ -46,19 +46,21 @@ def tcp_pair() -> tuple[socket.socket, socket.socket]:
 async def test_sequential_requests_share_one_connection(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(40)} | {"/x/@v/v1.0.0.zip": ZIP}
     for path in fake.files:
-        assert await client.get(fake.url, path.removeprefix("/"), Want.ZIP if path.endswith("zip") else Want.MOD)
+        assert await client.get(
+            fake.url, path.removeprefix("/"), ResourceKind.ZIP if path.endswith("zip") else ResourceKind.MOD
+        )
     assert fake.connections == 1
 
 
 async def test_abandoned_request_does_not_affect_later_ones(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
     fake.fault("v2.0.0", faults.hang())
-    assert await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
+    assert await client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
     with pytest.raises(Unreachable, match="timed out"):
-        await client.get(fake.url, "x/@v/v2.0.0.mod", Want.MOD)
-    client.offline.network_changed()
+        await client.get(fake.url, "x/@v/v2.0.0.mod", ResourceKind.MOD)
+    client.reachability.network_changed()
     for _ in range(3):
-        assert await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
+        assert await client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
     assert fake.connections == 2  # the abandoned connection is not reused
 
 
@@ -67,16 +69,16 @@ async def test_connection_closed_by_the_server_is_replaced(client: ProxyClient) 
     server.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
     for _ in range(2):
         async with server.running():  # on the same port each time
-            assert await client.get(server.url, "x/@v/v1.0.0.mod", Want.MOD)
+            assert await client.get(server.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
     assert server.connections == 2
     assert client.statistics()[0].retries == 0
 
 
 async def test_connection_is_closed_after_the_idle_timeout(fake: FakeUpstream) -> None:
-    client = ProxyClient(OfflineState(), limits=replace(QUICK, idle=0), environ={}, netrc={})
+    client = ProxyClient(HostReachability(), limits=replace(QUICK, idle_timeout=0), environ={}, netrc={})
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(3)}
     for path in fake.files:
-        assert await client.get(fake.url, path.removeprefix("/"), Want.MOD)
+        assert await client.get(fake.url, path.removeprefix("/"), ResourceKind.MOD)
     client.close()
     assert fake.connections == 3
 
@@ -86,8 +88,8 @@ async def test_at_most_eight_zips_are_downloaded_concurrently(fake: FakeUpstream
         fake.files[f"/x/@v/v1.{number}.0.zip"] = ZIP
     async with trio.open_nursery() as nursery:
         for path in [path for path in fake.files if path.startswith("/x/")]:
-            nursery.start_soon(client.get, fake.url, path.removeprefix("/"), Want.ZIP)
-    assert fake.connections <= QUICK.zips
+            nursery.start_soon(client.get, fake.url, path.removeprefix("/"), ResourceKind.ZIP)
+    assert fake.connections <= QUICK.max_concurrent_zips
 
 
 async def test_concurrent_lookups_share_one_dns_query(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -139,22 +141,22 @@ async def test_dial_reports_the_error_if_all_addresses_fail() -> None:
 
 async def test_connection_released_after_the_pool_closes_is_closed(fake: FakeUpstream) -> None:
     fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
-    pool = Connections({}, QUICK.idle)
-    origin = parse_origin(fake.url, "x/@v/v1.0.0.mod", {})
-    watchdog = Contact(OfflineState(), origin.authority, silence=5, patience=5)
+    pool = ConnectionPool({}, QUICK.idle_timeout)
+    origin = parse_request_url(fake.url, "x/@v/v1.0.0.mod", {})
+    watchdog = ConnectWatchdog(HostReachability(), origin.authority, unresponsive_timeout=5, connect_timeout=5)
     connection = await pool.connect(origin, watchdog)
-    await connection.ask(b"GET /x/@v/v1.0.0.mod HTTP/1.1\r\nHost: x\r\n\r\n")
+    await connection.send_request(b"GET /x/@v/v1.0.0.mod HTTP/1.1\r\nHost: x\r\n\r\n")
     while await connection.read():
         pass
     assert connection.is_reusable
     pool.close()
-    pool.put_back(origin, connection)
+    pool.release(origin, connection)
     assert not connection.is_quiet()  # it is closed
 
 
 async def test_network_change_closes_idle_connections(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.files = {"/x/@v/v1.0.0.mod": b"module x\n"}
-    await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
+    await client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
     client.network_changed()
-    await client.get(fake.url, "x/@v/v1.0.0.mod", Want.MOD)
+    await client.get(fake.url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
     assert fake.connections == 2

@@ -10,8 +10,8 @@ import trustme
 
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.upstream.limits import Want
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.limits import ResourceKind
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.goauth import authorization, basic_auth
 from p2pmods.upstream.sink import BytesSink, TransferListener
@@ -29,16 +29,16 @@ class Listening(TransferListener):
     def __init__(self) -> None:
         self.heard: list[Any] = []
 
-    def comes_from(self, servers: Any) -> None:
+    def on_servers(self, servers: Any) -> None:
         self.heard.append(servers)
 
 
 async def heard(url: str, environ: dict[str, str] | None = None, netrc: dict[str, Any] | None = None) -> list[Any]:
     """Fetch a file, and return the servers that were reported for each response body."""
     listener = Listening()
-    client = ProxyClient(OfflineState(), limits=QUICK, environ=environ or {}, netrc=netrc or {})
+    client = ProxyClient(HostReachability(), limits=QUICK, environ=environ or {}, netrc=netrc or {})
     try:
-        await client.fetch(url, MOD.url_path, Want.MOD, BytesSink(), listener)
+        await client.fetch(url, MOD.url_path, ResourceKind.MOD, BytesSink(), listener)
     finally:
         client.close()
     return listener.heard

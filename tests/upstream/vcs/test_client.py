@@ -30,14 +30,14 @@ from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.upstream.errors import ProxiesLackIt, StepFailures, Unreachable, UpstreamNotFound
-from p2pmods.upstream.limits import Want
-from p2pmods.upstream.net.reachability import OfflineState
+from p2pmods.upstream.errors import NotOnAnyProxy, StepFailures, Unreachable, UpstreamNotFound
+from p2pmods.upstream.limits import ResourceKind
+from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
 from p2pmods.upstream.vcs.client import VcsLimits, VersionControl
 from p2pmods.upstream.vcs.env import go_environment, read_git_http_config
-from p2pmods.upstream.vcs.errors import HostRule, NeedsNewerGo, explain
+from p2pmods.upstream.vcs.errors import InternalHostGuard, NeedsNewerGo, classify_error
 from simulations.virtual.git_repos import GitHost, git
 from tests.polling import wait_until
 from tests.scripts import need_git
@@ -89,23 +89,23 @@ def control_with(
     *,
     go: str | None = None,
     limits: VcsLimits | None = None,
-    hosts: HostRule | None = None,
+    hosts: InternalHostGuard | None = None,
     settings: Mapping[str, str] | None = None,
     node: str = "",
 ) -> VersionControl:
     found = go or shutil.which("go")
     if found is None:
         pytest.skip("no go command")
-    guard = hosts or HostRule(environ={}, resolve=nowhere)
+    guard = hosts or InternalHostGuard(environ={}, resolve=nowhere)
     return VersionControl(
         temp.__class__(found),
         temp,
-        offline=OfflineState(),
+        reachability=HostReachability(),
         limits=limits,
         hosts=guard,
         extra_env=extra_env,
         settings=lambda _environ: settings or {},
-        node=lambda: node,
+        node_url=lambda: node,
     )
 
 
@@ -199,7 +199,7 @@ async def test_authentication_failure_explains_how_to_pass_credentials(temp: Pat
             "GIT_CONFIG_VALUE_0": "https://",
             "GIT_ALLOW_PROTOCOL": "http",
         }
-        hosts = HostRule(Patterns(private), environ={}, resolve=nowhere)
+        hosts = InternalHostGuard(Patterns(private), environ={}, resolve=nowhere)
         vcs = control_with(temp, env, settings={"GOPRIVATE": private}, hosts=hosts)
         with pytest.raises(
             UpstreamNotFound, match=r"cannot access the repository: .*could not read Username"
@@ -276,7 +276,7 @@ async def test_toolchain_is_downloaded_from_the_node_if_gotoolchain_allows(
     log, archive = ForkableLog(), make_module_zip(TOOLCHAIN, files)
     h1 = hash1((f"{TOOLCHAIN}/{name}".encode(), hashlib.sha256(data).digest()) for name, data in files.items())
     log.add(TOOLCHAIN, h1, None)
-    node = FakeUpstream(sumdb=log.answer)
+    node = FakeUpstream(sumdb=log.respond)
     node.add(TOOLCHAIN, archive)
     newer, settings = commit_newer(host), {"GOTOOLCHAIN": setting, "GOSUMDB": log.verifier_key}
     async with node.running():
@@ -321,7 +321,7 @@ async def inside(host: str) -> list[str]:
 
 
 async def test_name_with_an_internal_address_is_refused_unless_it_is_private() -> None:
-    guard = HostRule(Patterns("intranet.example/ours"), environ={}, resolve=inside)
+    guard = InternalHostGuard(Patterns("intranet.example/ours"), environ={}, resolve=inside)
     with pytest.raises(Refused, match=r"192\.168\.1\.7"):
         await guard.check("intranet.example/x")
     await guard.check("intranet.example/ours")
@@ -332,7 +332,7 @@ async def test_fake_ip_from_a_local_proxy_is_not_internal() -> None:
     async def fake(host: str) -> list[str]:
         return ["198.18.0.7"]
 
-    guard = HostRule(environ={}, resolve=fake)
+    guard = InternalHostGuard(environ={}, resolve=fake)
     await guard.check("git.example.com/x")
     with pytest.raises(Refused, match=r"internal (host|address)"):
         await guard.check("198.18.0.7/x")
@@ -343,7 +343,7 @@ async def test_shared_address_space_is_internal_and_the_error_names_the_exemptio
         return ["100.64.1.2"]
 
     with pytest.raises(Refused, match="GOPRIVATE or GONOPROXY"):
-        await HostRule(environ={}, resolve=shared).check("git.example.com/x")
+        await InternalHostGuard(environ={}, resolve=shared).check("git.example.com/x")
 
 
 @pytest.mark.parametrize(
@@ -361,7 +361,7 @@ async def test_shared_address_space_is_internal_and_the_error_names_the_exemptio
     ],
 )
 async def test_internal_repository_url_is_refused_in_any_spelling(url: str) -> None:
-    guard = HostRule(environ={}, resolve=inside)
+    guard = InternalHostGuard(environ={}, resolve=inside)
     with pytest.raises(Refused, match=r"internal (host|address)"):
         await guard.check_url(url, "git.example.com/x")
     await guard.check_url("https://github.com/x/y", "git.example.com/x")
@@ -383,10 +383,18 @@ async def test_unresponsive_vcs_host_fails_the_request(
         await trio.sleep_forever()
 
     monkeypatch.setattr(trio.socket, "getaddrinfo", getaddrinfo)
-    client = ProxyClient(OfflineState(), limits=replace(QUICK, unanswered=0.1, connect=1.0), environ={}, netrc={})
-    go, guard = Path(program(tmp_path, "time.sleep(600)")), HostRule(environ={}, resolve=nowhere)
+    client = ProxyClient(
+        HostReachability(), limits=replace(QUICK, unresponsive_timeout=0.1, connect_timeout=1.0), environ={}, netrc={}
+    )
+    go, guard = Path(program(tmp_path, "time.sleep(600)")), InternalHostGuard(environ={}, resolve=nowhere)
     vcs = VersionControl(
-        go, temp, offline=client.offline, hosts=guard, environ={}, settings=lambda _environ: {}, reach=client.reach
+        go,
+        temp,
+        reachability=client.reachability,
+        hosts=guard,
+        environ={},
+        settings=lambda _environ: {},
+        host_checker=client.host_checker,
     )
     for seconds in (10, 0.5):
         with trio.fail_after(seconds), pytest.raises(Unreachable), client_waits():
@@ -398,7 +406,7 @@ async def test_unresponsive_vcs_host_fails_the_request(
 def test_dns_timeout_is_unreachable_rather_than_not_found() -> None:
     lookup = "dial tcp: lookup rsc.io on 192.0.2.4:53: read udp 192.0.2.1:41454->192.0.2.4:53: i/o timeout"
     text = f'unrecognized import path "rsc.io/x": https fetch: Get "https://rsc.io/x?go-get=1": {lookup}'
-    assert isinstance(explain(text, "/nowhere"), Unreachable)
+    assert isinstance(classify_error(text, "/nowhere"), Unreachable)
 
 
 @posix
@@ -411,7 +419,7 @@ async def test_timeout_kills_the_process_tree_and_removes_the_checkout(tmp_path:
         f"open({str(pids)!r}, 'w').write(f'{{os.getpid()}} {{child.pid}}')\n"
         f"time.sleep(600)",
     )
-    vcs = control_with(temp, {}, go=go, limits=VcsLimits(deadline=2.0))
+    vcs = control_with(temp, {}, go=go, limits=VcsLimits(run_timeout=2.0))
     with pytest.raises(Unavailable, match="killed: timed out after 2 s"):
         await fetch(vcs, FileKind.MOD)
     for pid in map(int, pids.read_text().split()):
@@ -485,7 +493,7 @@ async def test_oversized_file_is_refused(tmp_path: Path, temp: Path) -> None:
         tmp_path,
         f"file = os.environ['GOMODCACHE'] + '/cache/download/{FileKey(V1, FileKind.MOD).url_path}'\n"
         "os.makedirs(os.path.dirname(file))\n"
-        f"open(file, 'wb').truncate({Want.MOD.cap + 1})\n"
+        f"open(file, 'wb').truncate({ResourceKind.MOD.max_size + 1})\n"
         "print('{}')",
     )
     vcs = control_with(temp, {}, go=go)
@@ -504,7 +512,7 @@ async def test_content_from_an_internal_repository_is_never_served(tmp_path: Pat
         "open(file, 'w').write('secret')\n"
         "print(json.dumps({'Origin': {'VCS': 'git', 'URL': 'https://intranet.example/repo'}}))",
     )
-    vcs = control_with(temp, {}, go=go, hosts=HostRule(environ={}, resolve=inside))
+    vcs = control_with(temp, {}, go=go, hosts=InternalHostGuard(environ={}, resolve=inside))
     for _ in range(2):
         with pytest.raises(Refused, match=r"internal (host|address)"):
             await fetch(vcs, FileKind.MOD)
@@ -613,7 +621,7 @@ async def test_checkouts_left_by_a_killed_node_are_removed(temp: Path) -> None:
 
 @pytest.mark.go
 async def test_expired_checkouts_are_removed(host: GitHost, temp: Path) -> None:
-    vcs = control_with(temp, host.extra_env, limits=VcsLimits(keep=0.0))
+    vcs = control_with(temp, host.extra_env, limits=VcsLimits(checkout_idle_timeout=0.0))
     await fetch(vcs, FileKind.MOD)
     assert list(temp.iterdir()) == []
 
@@ -643,7 +651,7 @@ async def test_module_on_no_proxy_is_marked_as_such_if_its_repository_is_unreach
     for _ in range(2):  # the second request finds the host in an outage
         with pytest.raises(Unreachable) as caught:
             await upstreams.fetch_latest("vanity.example/widget")
-        assert isinstance(caught.value, ProxiesLackIt) is is_lacking
+        assert isinstance(caught.value, NotOnAnyProxy) is is_lacking
     await vcs.aclose()
 
 
