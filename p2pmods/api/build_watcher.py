@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 import trio
 
-from p2pmods.api.build_processes import BuildScanner, caches_in_use, temporary_directory, wait_for_exit
+from p2pmods.api.build_processes import BuildScanner, temporary_directory, wait_for_exit
 from p2pmods.api.client_process import is_alive
 from p2pmods.api.go_work_dirs import NewWorkDirs, open_watcher
 from p2pmods.buildcache.builds import NoCache, NotShared, describe_build
@@ -60,7 +60,6 @@ class BuildWatcher:
         self._environ = environ
         self._last_busy = trio.current_time()
         self._tracked: set[trio.Event] = set()  # one event for each running build, set when it finishes
-        cache.caches_in_use = caches_in_use
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Watch for builds until canceled. No process is inspected while the shared build cache is off."""

@@ -235,7 +235,7 @@ class ControlApi:
     async def _fetch(self, request: Request, _rest: str) -> Response:
         session, here, left = await self._take_held(request)
         wanted = dict.fromkeys(key for _, key in left if key is not None)
-        lines = self._bulk_fetch(Access(replace(session, prefetch_plan=None), strict=True), wanted, here=here)
+        lines = self._bulk_fetch(Access(replace(session, prefetch_plan=None), strict=True), wanted, cached=here)
         return Response(200, [("Content-Type", "application/jsonl"), _NO_STORE], lines)
 
     async def _take_held(self, request: Request) -> tuple[Session, list[FileKey], list[tuple[Any, FileKey | None]]]:
