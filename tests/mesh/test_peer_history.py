@@ -1,4 +1,4 @@
-"""Byte counts by peer, and the last providers of files: bounded, with correct totals."""
+"""Tests that the byte counts per peer and the record of each file's last provider are bounded and correct."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ def holder(node: str) -> Holder:
 
 
 def test_counts_by_peer_and_in_total() -> None:
-    given = ByteCounts()
-    given.add("ann", 10)
-    given.add("ann", 5, files=1)
-    given.add("bob", 7, files=2)
-    assert given.for_peer("ann") == FileTraffic(1, 15)
-    assert given.for_peer("eve") == FileTraffic()
-    assert given.total == FileTraffic(3, 22)
+    uploaded = ByteCounts()
+    uploaded.add("ann", 10)
+    uploaded.add("ann", 5, files=1)
+    uploaded.add("bob", 7, files=2)
+    assert uploaded.for_peer("ann") == FileTraffic(1, 15)
+    assert uploaded.for_peer("eve") == FileTraffic()
+    assert uploaded.total == FileTraffic(3, 22)
 
 
 def test_idle_peers_are_dropped_but_not_from_the_total() -> None:
-    given = ByteCounts()
+    uploaded = ByteCounts()
     for number in range(byte_counts.MAX_PEERS):
-        given.add(f"n{number}", 1)
-    given.add("n0", 1)
-    given.add("one more", 1)
-    assert given.for_peer("n0") == FileTraffic(0, 2)
-    assert given.for_peer("n1") == FileTraffic()
-    assert given.total.bytes == byte_counts.MAX_PEERS + 2
+        uploaded.add(f"n{number}", 1)
+    uploaded.add("n0", 1)
+    uploaded.add("one more", 1)
+    assert uploaded.for_peer("n0") == FileTraffic(0, 2)
+    assert uploaded.for_peer("n1") == FileTraffic()
+    assert uploaded.total.bytes == byte_counts.MAX_PEERS + 2
 
 
 def test_last_provider_is_remembered() -> None:

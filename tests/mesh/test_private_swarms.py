@@ -1,4 +1,4 @@
-"""A running node joins and leaves swarms of the user's own, beside the swarm of its settings."""
+"""Tests for joining and leaving teams while a node runs, alongside the swarm in its settings."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ from p2pmods.trust.evidence import SumdbProof
 from p2pmods.trust.files import ExpectedHash
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
+from tests.polling import wait_until
 from tests.world import WIDGET, Client, Room, World, wait_met, wait_offered, zip_h1
 
 if TYPE_CHECKING:
@@ -39,29 +40,34 @@ OFFICE = PrivateSwarm("office", b"\x0f" * 32)
 
 
 async def join(client: Client, *others: Client, swarm: PrivateSwarm = OFFICE) -> Any:
-    """As `p2pmods swarm join` with an invitation that names the others' addresses."""
+    """Join `swarm` as `p2pmods swarm join` does, with an invite that lists the addresses of `others`."""
     peers = [await address(other, swarm.name) for other in others]
     return await client.control("POST", "swarms", {**swarm.to_json(), "peers": peers})
 
 
 async def members(client: Client, name: str = OFFICE.name) -> int:
-    return int({one["name"]: one["members"] for one in (await client.status())["swarms"]}.get(name, -1))
+    return int({entry["name"]: entry["members"] for entry in (await client.status())["swarms"]}.get(name, -1))
 
 
 async def address(client: Client, name: str) -> str:
-    return str({one["name"]: one["address"] for one in (await client.status())["swarms"]}[name])
+    return str({entry["name"]: entry["address"] for entry in (await client.status())["swarms"]}[name])
 
 
 async def wait_members(client: Client, count: int = 1, name: str = OFFICE.name) -> None:
-    """Until it has none, or at least so many: those whom it was given bring others."""
+    """Wait until the swarm has at least `count` other members, or none if `count` is 0.
+
+    There may be more, because the members in the invite introduce others.
+    """
     wanted = range(count, sys.maxsize) if count else [0]
-    with trio.fail_after(20):
-        while await members(client, name) not in wanted:  # noqa: ASYNC110 - HTTP brings no event
-            await trio.sleep(0.02)
+
+    async def has_members() -> bool:
+        return await members(client, name) in wanted
+
+    await wait_until(has_members, interval=0.02)
 
 
 async def start_strangers(world: World, room: Room, **settings: Any) -> tuple[Client, Client]:
-    """Ann, whose module cache has WIDGET, and Bob; each alone in the swarm of its settings, and nothing outside."""
+    """Start two offline nodes, each alone in the swarm of its settings. Only Ann has WIDGET, in her module cache."""
     world.publish()
     cache = fill_module_cache(world, world.directory / "ann-cache")
     ann = await room.start(
@@ -72,12 +78,12 @@ async def start_strangers(world: World, room: Room, **settings: Any) -> tuple[Cl
 
 
 async def get_zip(client: Client, world: World) -> int:
-    answer = await (await command(client, go_sum(world)))(WIDGET, "zip")
-    assert answer.status_code != 200 or answer.content == world.zips[WIDGET]
-    return answer.status_code
+    response = await (await command(client, go_sum(world)))(WIDGET, "zip")
+    assert response.status_code != 200 or response.content == world.zips[WIDGET]
+    return response.status_code
 
 
-async def test_two_that_join_while_they_run_give_each_other_what_go_sum_names(world: World, room: Room) -> None:
+async def test_nodes_that_join_while_running_share_the_files_in_go_sum(world: World, room: Room) -> None:
     ann, bob = await start_strangers(world, room)
     before = bob.node.mesh
     assert await get_zip(bob, world) == 503
@@ -85,10 +91,10 @@ async def test_two_that_join_while_they_run_give_each_other_what_go_sum_names(wo
     await join(bob, ann)
     await wait_members(bob)
     assert await get_zip(bob, world) == 200
-    assert bob.node.mesh is before, "the swarm of the settings goes on"
+    assert bob.node.mesh is before, "the configured swarm is not restarted"
 
 
-async def test_the_page_shows_a_colleague_of_two_swarms_once(world: World, room: Room) -> None:
+async def test_dashboard_shows_a_peer_in_two_teams_once(world: World, room: Room) -> None:
     ann, bob = await start_strangers(world, room)
     for swarm in (OFFICE, PrivateSwarm("other", b"\xee" * 32)):
         await join(ann, swarm=swarm)
@@ -101,7 +107,7 @@ async def test_the_page_shows_a_colleague_of_two_swarms_once(world: World, room:
     assert peer["receiving"] == str(WIDGET)
 
 
-async def test_the_swarm_of_the_settings_still_hears_of_new_files(world: World, room: Room) -> None:
+async def test_new_files_are_still_advertised_in_the_configured_swarm(world: World, room: Room) -> None:
     ann = await room.start("ann")
     bob = await room.start("bob", ann)
     await wait_met(ann, bob)
@@ -113,17 +119,17 @@ async def test_the_swarm_of_the_settings_still_hears_of_new_files(world: World, 
     await wait_offered(bob)
 
 
-async def test_a_restarted_node_is_in_its_swarms_again(world: World, room: Room) -> None:
+async def test_restarted_node_rejoins_its_teams(world: World, room: Room) -> None:
     ann, bob = await start_strangers(world, room)
     await join(ann)
     await join(bob, ann)
     await wait_members(bob)
     await room.stop(bob)
     bob = await room.start("bob", offline=True)
-    assert await get_zip(bob, world) == 200, "its first request waits until it had time to meet them"
+    assert await get_zip(bob, world) == 200, "the first request waits for the warmup"
 
 
-async def test_who_left_gets_nothing_and_keeps_no_secret(world: World, room: Room) -> None:
+async def test_node_that_left_gets_nothing_and_keeps_no_secret(world: World, room: Room) -> None:
     ann, bob = await start_strangers(world, room)
     await join(ann)
     await join(bob, ann)
@@ -138,8 +144,8 @@ async def test_who_left_gets_nothing_and_keeps_no_secret(world: World, room: Roo
     assert await bob.control("DELETE", "swarms/office") == {"left": False}
 
 
-async def test_private_modules_of_a_former_swarm_are_named_to_no_database(world: World, room: Room) -> None:
-    """Those that plain go brought: no command told the node that they are private."""
+async def test_private_modules_of_a_former_team_are_not_looked_up_in_the_sumdb(world: World, room: Room) -> None:
+    """These were downloaded by the plain `go` command, so no command told the node that they are private."""
     world.publish(recorded=False)
     cache = world.directory / "cache"
     ann = await room.start("ann", module_cache=str(cache))
@@ -148,24 +154,28 @@ async def test_private_modules_of_a_former_swarm_are_named_to_no_database(world:
     assert await ann.control("DELETE", "swarms/office") == {"left": True}
     await room.stop(ann)
     ann = await room.start("ann", module_cache=str(cache))
-    with trio.fail_after(20):
-        while (found := (await ann.status())["held"]["unproven"]) is None:  # noqa: ASYNC110 - HTTP brings no event
-            await trio.sleep(0.02)
-    assert found == 0, "nothing waits for a proof"
+    counts: list[int | None] = []
+
+    async def is_scanned() -> bool:
+        counts.append((await ann.status())["held"]["unproven"])
+        return counts[-1] is not None
+
+    await wait_until(is_scanned, interval=0.02)
+    assert counts[-1] == 0, "nothing is waiting to be verified"
     assert not world.asked("widget")
 
 
-async def test_colleagues_are_asked_before_the_public_swarm(
+async def test_teammates_are_asked_before_the_public_swarm(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ann, bob = await start_strangers(world, room)
     eve = await room.start("eve", bob, swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
     assert bob.node.mesh is not None
     bob.node.mesh.policy.is_public = True
-    asked = []
+    requested = []
 
     async def fetch(*_arguments: object, **_named: object) -> str:
-        asked.append("public")
+        requested.append("public")
         raise PeerError("", "nobody has it")
 
     monkeypatch.setattr(bob.node.mesh.by_hash, "fetch", fetch)
@@ -174,21 +184,21 @@ async def test_colleagues_are_asked_before_the_public_swarm(
     await wait_members(bob)
     await wait_members(eve, 1, "bobs")
     assert await get_zip(bob, world) == 200
-    assert asked == []
+    assert requested == []
     other = hash_go_mod(b"other")
     unknown = await command(bob, go_sum(world).replace(zip_h1(WIDGET, world.zips[WIDGET]), other))
     assert (await unknown(WIDGET, "zip")).status_code == 503
-    assert asked == [], "without a proof"
+    assert requested == [], "not while the hash is unverified"
 
-    async def proven(*_arguments: object, **_named: object) -> list[ExpectedHash]:
+    async def expected_hashes(*_arguments: object, **_named: object) -> list[ExpectedHash]:
         return [ExpectedHash(other, SumdbProof("sum.example.org", 0, 1))]
 
-    monkeypatch.setattr(Prover, "expected_hashes", proven)
+    monkeypatch.setattr(Prover, "expected_hashes", expected_hashes)
     assert (await unknown(WIDGET, "zip")).status_code == 503
-    assert asked == ["public"], "only then"
+    assert requested == ["public"], "only once the hash is verified"
 
 
-async def test_what_one_swarm_began_to_send_spoils_nothing_from_the_next(
+async def test_partial_download_from_one_swarm_does_not_corrupt_the_next(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ann, bob = await start_strangers(world, room)
@@ -198,29 +208,29 @@ async def test_what_one_swarm_began_to_send_spoils_nothing_from_the_next(
     await wait_members(bob)
     await wait_members(bob, 1, "bobs")
 
-    async def break_off(_key: object, _digest: bytes, sink: ByteSink, **_named: object) -> str:
+    async def fail_midway(_key: object, _digest: bytes, sink: ByteSink, **_named: object) -> str:
         sink.write(b"rubbish")
         raise PeerError("eve", "connection closed by peer")
 
     assert bob.node.mesh is not None
-    monkeypatch.setattr(bob.node.mesh.by_hash, "fetch", break_off)
+    monkeypatch.setattr(bob.node.mesh.by_hash, "fetch", fail_midway)
     assert await get_zip(bob, world) == 200
 
 
 async def is_told_of_swarms(client: Client, sums: str | None) -> bool:
-    """Whether a build that lacks WIDGET ends with how to open colleagues' caches."""
-    answer = await (await command(client, sums))(WIDGET, "zip")
-    assert answer.status_code == 503
-    return "`p2pmods swarm create NAME`" in answer.text.splitlines()[-1]
+    """Return whether the error of a build that lacks WIDGET ends with a hint to create a team."""
+    response = await (await command(client, sums))(WIDGET, "zip")
+    assert response.status_code == 503
+    return "`p2pmods swarm create NAME`" in response.text.splitlines()[-1]
 
 
-async def test_only_who_lacks_colleagues_is_told_how_to_ask_them(world: World, room: Room) -> None:
+async def test_team_hint_is_shown_only_to_a_node_without_teammates(world: World, room: Room) -> None:
     world.publish()
     ann = await room.start("ann", offline=True)
     bob = await room.start("bob", ann, offline=True)
     await wait_met(ann, bob)
     assert bob.node.mesh is not None
-    assert not await is_told_of_swarms(bob, go_sum(world)), "the swarm of the settings is bob's own"
+    assert not await is_told_of_swarms(bob, go_sum(world)), "bob's configured swarm is a team"
     bob.node.mesh.policy.is_public = True
     assert await is_told_of_swarms(bob, go_sum(world))
     assert not await is_told_of_swarms(bob, None), "without a hash nobody could help"
@@ -228,14 +238,14 @@ async def test_only_who_lacks_colleagues_is_told_how_to_ask_them(world: World, r
     assert not await is_told_of_swarms(bob, go_sum(world))
 
 
-async def test_somebody_alone_is_not_told_to_ask_colleagues(world: World, room: Room) -> None:
+async def test_team_hint_is_not_shown_to_a_node_without_peers(world: World, room: Room) -> None:
     _ann, bob = await start_strangers(world, room)
     assert bob.node.mesh is not None
     bob.node.mesh.policy.is_public = True
     assert not await is_told_of_swarms(bob, go_sum(world))
 
 
-async def test_a_stranger_gets_nothing_of_what_members_get(world: World, room: Room) -> None:
+async def test_non_member_cannot_get_what_teammates_get(world: World, room: Room) -> None:
     ann, _ = await start_strangers(world, room)
     await join(ann)
     assert ann.node.mesh is not None
@@ -244,21 +254,21 @@ async def test_a_stranger_gets_nothing_of_what_members_get(world: World, room: R
     await wait_met(ann, eve)
     assert await get_zip(eve, world) == 503
     await join(eve, ann, swarm=PrivateSwarm("office", b"\xee" * 32))
-    assert (await members(ann), await members(eve)) == (0, 0), "the name alone opens nothing"
+    assert (await members(ann), await members(eve)) == (0, 0), "the name alone gives no access"
 
 
-async def test_private_paths_are_neither_asked_nor_given(world: World, room: Room) -> None:
+async def test_private_paths_are_neither_requested_nor_uploaded(world: World, room: Room) -> None:
     ann, bob = await start_strangers(world, room, private="example.org/acme")
     await join(ann)
     await join(bob, ann)
     await wait_members(bob)
-    assert await get_zip(bob, world) == 503, "ann calls the path private"
+    assert await get_zip(bob, world) == 503, "the path is private for ann"
 
 
 TEAM = replace(OFFICE, patterns=Patterns("example.org/acme"))
 
 
-async def test_members_share_the_private_paths_of_their_swarm(world: World, room: Room) -> None:
+async def test_teammates_share_the_private_paths_of_their_team(world: World, room: Room) -> None:
     ann, bob = await start_strangers(world, room)
     await join(ann, swarm=TEAM)
     await join(bob, ann, swarm=TEAM)
@@ -267,8 +277,10 @@ async def test_members_share_the_private_paths_of_their_swarm(world: World, room
     assert await get_zip(bob, world) == 200
 
 
-async def test_who_lacks_the_patterns_gets_the_answer_for_what_is_not_held(world: World, room: Room) -> None:
-    """A member of another swarm, one of the swarm of the settings, and a colleague after this node has left."""
+async def test_peer_outside_the_team_is_refused_as_if_the_file_were_not_cached(world: World, room: Room) -> None:
+    """This holds for a member of another team, a peer in the configured swarm, and a teammate after the node has
+    left.
+    """
     ann, bob = await start_strangers(world, room)
     eve = await room.start("eve", ann, swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
     await wait_met(ann, eve)
@@ -281,18 +293,18 @@ async def test_who_lacks_the_patterns_gets_the_answer_for_what_is_not_held(world
     await wait_members(bob)
     h1 = h1_digest(zip_h1(WIDGET, world.zips[WIDGET]))
     for mesh in (eve.node.mesh, *eve.node.swarms.meshes()[1:]):
-        answers = []
+        refusals = []
         for path in (WIDGET.path, "example.com/nobody/has"):
             with pytest.raises(PeerRefused) as refusal:
                 await mesh.links.request(
                     ann.node_id, GetByHash(path, "v1.0.0", ZIP, h1), deadline=trio.current_time() + 10
                 )
-            answers.append((refusal.value.code, refusal.value.text))
-        assert answers[0] == answers[1]
+            refusals.append((refusal.value.code, refusal.value.text))
+        assert refusals[0] == refusals[1]
     assert await get_zip(eve, world) == 503
     assert await get_zip(bob, world) == 200
     await ann.control("DELETE", "swarms/office")
-    assert await get_zip(eve, world) == 503, "to leave a swarm publishes nothing"
+    assert await get_zip(eve, world) == 503, "leaving does not make the path public"
 
 
 async def test_a_private_path_is_in_no_message_to_another_swarm(
@@ -306,8 +318,10 @@ async def test_a_private_path_is_in_no_message_to_another_swarm(
     for mesh in (bob.node.mesh, *bob.node.swarms.meshes()[1:]):
         request = mesh.links.request
 
-        async def spy(node: str, message: Any, *, of: str = mesh.swarm.name, ask: Any = request, **how: Any) -> Any:
-            sent.append((of, message))
+        async def spy(
+            node: str, message: Any, *, swarm_name: str = mesh.swarm.name, ask: Any = request, **how: Any
+        ) -> Any:
+            sent.append((swarm_name, message))
             return await ask(node, message, **how)
 
         monkeypatch.setattr(mesh.links, "request", spy)
@@ -316,14 +330,17 @@ async def test_a_private_path_is_in_no_message_to_another_swarm(
     assert await get_zip(bob, world) == 200
     key, h1 = FileKey(WIDGET, FileKind.ZIP), h1_digest(zip_h1(WIDGET, world.zips[WIDGET]))
     hidden = (WIDGET.path.encode(), h1, key_of_file(bob.node.mesh.swarm, key))
-    assert any(of == "office" and isinstance(message, GetByHash) for of, message in sent)
-    for of, message in sent:
-        if of != "office":
+    assert any(swarm_name == "office" and isinstance(message, GetByHash) for swarm_name, message in sent)
+    for swarm_name, message in sent:
+        if swarm_name != "office":
             assert not any(part in encode(message) for part in hidden), message
 
 
-async def test_no_home_is_asked_for_a_private_path_for_it_would_ask_its_upstream(world: World, room: Room) -> None:
-    """The joined swarm is the one for everything, and a member of an earlier version knows no patterns."""
+async def test_private_path_is_never_sent_to_a_home(world: World, room: Room) -> None:
+    """A home would pass it on to its upstream.
+
+    Here the team is the first swarm, and an older member has no patterns.
+    """
     world.publish()
     bob = await room.start("bob", swarm="public", offline=True)
     await join(bob, swarm=TEAM)
@@ -341,7 +358,7 @@ async def test_no_home_is_asked_for_a_private_path_for_it_would_ask_its_upstream
     cache = str(world.directory / "old-cache")
     old = await room.start("old", bob, swarm=f"office:{OFFICE.secret.hex()}", module_cache=cache, offline=True)
     await wait_met(old, bob)
-    assert await get_zip(bob, world) == 200, "what it holds it gives"
+    assert await get_zip(bob, world) == 200, "a cached file is still uploaded"
     assert world.asked("widget") == 0
 
 
@@ -350,8 +367,8 @@ async def test_patterns_hide_their_paths_from_proxy_and_database(world: World, r
     bob = await room.start("bob")
     await join(bob, swarm=TEAM)
     for _ in range(2):
-        for what in ("@v/list", "@latest", "@v/v1.0.0.mod", "@v/v1.0.0.zip"):
-            assert (await bob.get(f"/{WIDGET.path}/{what}")).status_code != 200
+        for suffix in ("@v/list", "@latest", "@v/v1.0.0.mod", "@v/v1.0.0.zip"):
+            assert (await bob.get(f"/{WIDGET.path}/{suffix}")).status_code != 200
         await bob.get(f"/sumdb/sum.example.org/lookup/{WIDGET}")
         assert world.asked("widget") == 0
         await room.stop(bob)
@@ -360,7 +377,7 @@ async def test_patterns_hide_their_paths_from_proxy_and_database(world: World, r
     assert (await bob.file(WIDGET, "zip")).status_code == 200
 
 
-async def test_what_a_commands_own_setting_names_is_closed_while_it_runs(world: World, room: Room) -> None:
+async def test_private_setting_of_a_command_blocks_sharing_while_it_runs(world: World, room: Room) -> None:
     ann, bob = await start_strangers(world, room)
     await join(ann, swarm=TEAM)
     await join(bob, ann, swarm=TEAM)
@@ -376,7 +393,7 @@ async def test_what_a_commands_own_setting_names_is_closed_while_it_runs(world: 
 
 
 def open_session_body(private: Iterable[PrivateLists]) -> Any:
-    """What a command sends to the node."""
+    """Return the request body that a command sends to open a session."""
     sent: list[Any] = []
 
     class Node:
@@ -388,16 +405,16 @@ def open_session_body(private: Iterable[PrivateLists]) -> Any:
     return json.loads(json.dumps(sent[0]))
 
 
-async def test_what_the_setting_private_names_stays_closed_and_that_is_said(world: World, room: Room) -> None:
+async def test_private_setting_overrides_team_patterns_with_a_note(world: World, room: Room) -> None:
     ann, bob = await start_strangers(world, room, private="example.org/acme/widget")
-    told = await join(ann, swarm=TEAM)
-    assert told["notes"] == ["example.org/acme/widget is not shared, because it matches the `private` setting"]
+    result = await join(ann, swarm=TEAM)
+    assert result["notes"] == ["example.org/acme/widget is not shared, because it matches the `private` setting"]
     await join(bob, ann, swarm=TEAM)
     await wait_members(bob)
     assert await get_zip(bob, world) == 503
 
 
-async def test_pause_counts_in_all_swarms_also_in_those_joined_later(world: World, room: Room) -> None:
+async def test_pause_applies_to_all_swarms_including_those_joined_later(world: World, room: Room) -> None:
     ann, bob = await start_strangers(world, room)
     await ann.control("POST", "pause", {"paused": True})
     await join(ann)
@@ -446,78 +463,74 @@ async def test_a_refused_swarm_changes_nothing(
     ann = await room.start("ann")
     await join(ann)
     before = await ann.status()
-    answer = await ann.http.post(
+    response = await ann.http.post(
         "/-/api/v1/swarms", json=change(OFFICE.to_json()), headers={"Authorization": f"Bearer {ann.secret}"}
     )
-    problem = answer.text.strip().partition("\nhint: ")[0]
-    assert (answer.status_code, "\n" in problem) == (status, False), answer.text
+    problem = response.text.strip().partition("\nhint: ")[0]
+    assert (response.status_code, "\n" in problem) == (status, False), response.text
     assert (await ann.status())["swarms"] == before["swarms"]
 
 
-async def test_a_swarm_that_the_settings_name_later_runs_once(world: World, room: Room) -> None:
+async def test_team_that_later_becomes_the_configured_swarm_runs_once(world: World, room: Room) -> None:
     ann = await room.start("ann")
     await join(ann)
     await room.stop(ann)
     ann = await room.start("ann", swarm=f"office:{OFFICE.secret.hex()}")
-    assert [one["name"] for one in (await ann.status())["swarms"]] == ["office"]
+    assert [entry["name"] for entry in (await ann.status())["swarms"]] == ["office"]
 
 
-async def test_who_may_not_be_in_the_public_swarm_uses_the_joined_one_for_everything(
-    world: World, room: Room
-) -> None:
+async def test_node_excluded_from_the_public_swarm_uses_its_team_as_first_swarm(world: World, room: Room) -> None:
     world.publish()
-    ann = await room.start("ann", swarm="public")  # whose checksum database is another one
+    ann = await room.start("ann", swarm="public")  # The tests' checksum database is not the public one.
     assert ann.node.mesh is None
     assert "\nhint: restart the node" in (await join(ann))["problem"]
     await room.stop(ann)
     ann = await room.start("ann", swarm="public")
-    assert (await join(ann))["addresses"] == [ann.peer], "typed again"
+    assert (await join(ann))["addresses"] == [ann.peer], "joining again is harmless"
     bob = await room.start("bob", ann, swarm=f"office:{OFFICE.secret.hex()}")
     await wait_met(ann, bob)
     await download(ann)
     await ann.wait_proven()
     await wait_offered(bob)
     assert (await download(bob))["zip"] == "peer"
-    assert [one["name"] for one in (await ann.status())["swarms"]] == ["office"]
+    assert [entry["name"] for entry in (await ann.status())["swarms"]] == ["office"]
 
 
-async def test_without_a_mesh_the_swarm_is_kept_and_the_reason_said(world: World) -> None:
+async def test_join_without_a_mesh_saves_the_team_and_reports_the_reason(world: World) -> None:
     async with world.node("ann") as ann:
         assert await join(ann) == {"addresses": [], "problem": "`--no-mesh` or `mesh = false` is set", "notes": []}
         office = {"name": "office", "members": 0, "nodes": [], "address": None, "patterns": ""}
         assert (await ann.status())["swarms"] == [office]
 
 
-async def test_a_damaged_file_stops_no_node_and_is_not_overwritten(world: World, room: Room) -> None:
+async def test_damaged_swarms_file_does_not_stop_the_node_and_is_not_overwritten(world: World, room: Room) -> None:
     data = world.directory / "ann"
     data.mkdir(mode=0o700)
     (data / "swarms.json").write_text("{")
     ann = await room.start("ann")
-    answer = await ann.http.post(
+    response = await ann.http.post(
         "/-/api/v1/swarms", json=OFFICE.to_json(), headers={"Authorization": f"Bearer {ann.secret}"}
     )
-    assert (answer.status_code, "is damaged\nhint: delete it" in answer.text) == (409, True)
+    assert (response.status_code, "is damaged\nhint: delete it" in response.text) == (409, True)
     assert (data / "swarms.json").read_text() == "{"
 
 
 async def test_a_cloned_machine_gets_one_new_key_for_all_its_swarms(world: World, room: Room) -> None:
     ann = await room.start("ann")
     await join(ann)
-    was = ann.node_id
+    old_id = ann.node_id
 
-    def own():
+    def team_meshes():
         return ann.node.swarms.meshes()[1:]
 
-    for mesh in (ann.node.mesh, *own()):
+    for mesh in (ann.node.mesh, *team_meshes()):
         assert mesh is not None
         mesh.key_cloned.set()
-    with trio.fail_after(20):
-        while {mesh.node_id for mesh in own()} != {ann.node_id} or ann.node_id == was:  # noqa: ASYNC110
-            await trio.sleep(0.02)
+    await wait_until(lambda: ann.node_id != old_id and {mesh.node_id for mesh in team_meshes()} == {ann.node_id})
     assert ann.node.mesh is not None
     assert ann.node.mesh.node_id == ann.node_id
 
 
-def test_an_invitations_addresses_are_kept() -> None:
+def test_invite_addresses_survive_a_json_round_trip() -> None:
     swarm = replace(OFFICE, peers=(Address("127.0.0.1", 3072),))
     assert PrivateSwarm.from_json(swarm.to_json()) == swarm

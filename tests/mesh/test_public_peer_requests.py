@@ -1,4 +1,6 @@
-"""What requests of strangers cause at a home: only anonymous upstream requests, and nothing lasting."""
+"""Tests that a public peer's requests make a home send only anonymous upstream requests, and store nothing
+lasting.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +32,7 @@ from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
 from tests.mesh.hostile_peer import digest, sending, versions_at
 from tests.mesh.test_shared_files import body, get, refused
+from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -42,7 +45,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def own_version(scene: Scene) -> Callable[..., ModuleVersion]:
-    """Each call publishes a module version whose first home is Ann."""
+    """A function that publishes a new module version whose first home is Ann."""
     versions = versions_at(scene.ann.node.node_id, scene.eve.node_id)
     return lambda **settings: scene.world.publish(versions(), **settings)
 
@@ -52,12 +55,12 @@ def question(module: ModuleVersion, kind: int = MOD) -> GetMetadata:
 
 
 async def small(scene: Scene, module: ModuleVersion, kind: int = MOD) -> MetadataFiles:
-    """The small files that Eve gets."""
+    """Return the metadata files that Eve gets from Ann."""
     return unpack_metadata((await body(scene.eve, scene.ann, question(module, kind)))[1]).files
 
 
 def on_disk(scene: Scene) -> dict[Path, int]:
-    """All files of Ann that may grow, except the index's write-ahead log."""
+    """Return the size of each of Ann's files, except the index's write-ahead log."""
     files = [path for path in scene.ann.node.config.data.rglob("*") if path.is_file()]
     return {path: path.stat().st_size for path in files if not path.name.endswith(("-wal", "-shm"))}
 
@@ -73,15 +76,15 @@ def mod_of(module: ModuleVersion) -> bytes:
 async def test_credentials_are_never_used_for_peers(
     scene: Scene, own_version: Callable[..., ModuleVersion], monkeypatch: pytest.MonkeyPatch, kind: int
 ) -> None:
-    """Neither for the file nor for its proof, and not later either."""
-    monkeypatch.setattr(ProxyClient, "is_anonymous", lambda _client, _base: False)  # as with a password for it
+    """They are used neither for the file nor for its proof, and not later either."""
+    monkeypatch.setattr(ProxyClient, "is_anonymous", lambda _client, _base: False)  # As if it needed a password.
     module = own_version()
-    asked = len(scene.world.upstream.requests)
+    request_count = len(scene.world.upstream.requests)
     with pytest.raises(PeerError):
         await body(scene.eve, scene.ann, question(module, kind))
-    await trio.sleep(0.7)  # longer than the queue of proofs takes
-    assert scene.world.upstream.requests[asked:] == []
-    assert (await scene.ann.file(module, "mod")).status_code == 200  # the user's own go is served
+    await trio.sleep(0.7)  # Longer than the verification queue takes.
+    assert scene.world.upstream.requests[request_count:] == []
+    assert (await scene.ann.file(module, "mod")).status_code == 200  # The user's own `go` is still served.
 
 
 async def test_relay_needs_a_proof_without_credentials(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -96,14 +99,14 @@ async def test_relay_needs_a_proof_without_credentials(scene: Scene, monkeypatch
 # The store.
 
 
-async def test_files_fetched_for_others_stay_off_the_disk(
+async def test_files_fetched_for_peers_are_not_written_to_disk(
     scene: Scene, own_version: Callable[..., ModuleVersion]
 ) -> None:
     first = own_version()
     assert (await scene.ann.file(first, "mod")).status_code == 200
     await scene.ann.wait_proven()
     before, held = on_disk(scene), (await scene.ann.status())["held"]
-    scene.world.log.grow(1000)  # so that other tiles are needed, and a newer head
+    scene.world.log.grow(1000)  # Other tiles and a newer head are now needed.
     unknown = own_version(recorded=False)
     for kind in (INFO, MOD):
         for module in [own_version() for _ in range(5)]:
@@ -114,31 +117,31 @@ async def test_files_fetched_for_others_stay_off_the_disk(
     assert on_disk(scene) == before
 
 
-async def test_peers_and_own_go_share_one_upstream_request(
+async def test_peers_and_local_go_share_one_upstream_request(
     scene: Scene, own_version: Callable[..., ModuleVersion]
 ) -> None:
-    """This machine's own go uses it too, and then it is stored with its record."""
+    """Once this machine's own `go` command uses the file too, it is stored with its record."""
     module = own_version()
     for _ in range(3):
         assert (await small(scene, module)).mod == mod_of(module)
-    asking = AskRecord(scene.world.log.name, module.path, module.version, 0, 8)
-    record = (await scene.eve.ask(scene.ann, asking)).message
+    record_request = AskRecord(scene.world.log.name, module.path, module.version, 0, 8)
+    record = (await scene.eve.ask(scene.ann, record_request)).message
     assert isinstance(record, RecordBundle)
-    asked = list(scene.world.upstream.requests)
-    assert sum(path.endswith(f"{module.version}.mod") for path in asked) == 1
-    assert sum("/lookup/" in path for path in asked) == 1
+    requests = list(scene.world.upstream.requests)
+    assert sum(path.endswith(f"{module.version}.mod") for path in requests) == 1
+    assert sum("/lookup/" in path for path in requests) == 1
     assert (await scene.ann.file(module, "mod")).content == mod_of(module)
     await scene.ann.wait_proven()
-    assert scene.world.upstream.requests == asked
-    [kept] = [one for one in (await scene.ann.why(module))["files"] if one["name"] == "mod"]
-    assert kept["proven"]
+    assert scene.world.upstream.requests == requests
+    [stored] = [file for file in (await scene.ann.why(module))["files"] if file["name"] == "mod"]
+    assert stored["proven"]
     assert list((scene.ann.node.config.data / "modules" / "sumdb").rglob(f"*@{module.version}"))
 
 
 async def test_stored_files_are_not_fetched_again_for_peers(
     scene: Scene, own_version: Callable[..., ModuleVersion]
 ) -> None:
-    """Even if the database was unreachable when it was fetched."""
+    """This holds even if the checksum database was unreachable when the file was downloaded."""
     module = own_version()
     scene.world.upstream.fault("/sumdb/", faults.status(500))
     assert (await scene.ann.file(module, "mod")).status_code == 200
@@ -149,34 +152,33 @@ async def test_stored_files_are_not_fetched_again_for_peers(
 
 
 @pytest.mark.limits(for_peers=PeerFetchLimits(max_cache_bytes=4 * metadata_cache.ENTRY_OVERHEAD))
-async def test_memory_for_others_is_limited(scene: Scene, own_version: Callable[..., ModuleVersion]) -> None:
+async def test_metadata_cache_for_peers_is_bounded(scene: Scene, own_version: Callable[..., ModuleVersion]) -> None:
     modules = [own_version() for _ in range(8)]
     for module in modules:
         assert (await small(scene, module)).mod == mod_of(module)
-    asked = len(scene.world.upstream.requests)
+    request_count = len(scene.world.upstream.requests)
     assert (await small(scene, modules[-1])).mod is not None
-    assert len(scene.world.upstream.requests) == asked
-    assert (await small(scene, modules[0])).mod is not None  # fetched anew
-    assert len(scene.world.upstream.requests) == asked + 1
+    assert len(scene.world.upstream.requests) == request_count
+    assert (await small(scene, modules[0])).mod is not None  # Evicted, so it is downloaded again.
+    assert len(scene.world.upstream.requests) == request_count + 1
 
 
 @pytest.mark.limits(for_peers=PeerFetchLimits(max_in_flight=1))
-async def test_simultaneous_requests_by_strangers_are_limited(
+async def test_concurrent_requests_from_public_peers_are_limited(
     scene: Scene, own_version: Callable[..., ModuleVersion]
 ) -> None:
     first, second = own_version(), own_version()
     scene.world.upstream.fault(first.version, faults.hang())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(refused, scene.eve, scene.ann, question(first))
-        while not scene.world.asked(first.version):  # noqa: ASYNC110 - the upstream of a test brings no event
-            await trio.sleep(0.01)
+        await wait_until(lambda: scene.world.asked(first.version))
         with trio.fail_after(5):
             await refused(scene.eve, scene.ann, question(second))
         assert scene.world.asked(second.version) == 0
         nursery.cancel_scope.cancel()
 
 
-async def test_too_large_go_mod_is_cut_off(scene: Scene, own_version: Callable[..., ModuleVersion]) -> None:
+async def test_oversized_go_mod_is_cut_off(scene: Scene, own_version: Callable[..., ModuleVersion]) -> None:
     module = own_version()
     scene.world.upstream.fault(".mod", faults.endless(b"module x\n"))
     with trio.fail_after(5):
@@ -185,10 +187,10 @@ async def test_too_large_go_mod_is_cut_off(scene: Scene, own_version: Callable[.
     assert host.received < 1 << 20
 
 
-async def test_lying_provider_does_not_hide_a_file(
+async def test_malicious_provider_is_banned_and_does_not_hide_a_file(
     scene: Scene, own_version: Callable[..., ModuleVersion], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A provider that lied to Ann, who is the file's home."""
+    """The provider sends tampered data to Ann, who is the file's home."""
     module = own_version()
     bad = MetadataBody(MetadataFiles(None, b"module evil.example/other\n"), None)
 
@@ -201,12 +203,14 @@ async def test_lying_provider_does_not_hide_a_file(
     assert scene.mesh.bans.is_banned(scene.eve.node_id)
 
 
-async def test_lying_upstream_raises_an_alarm(scene: Scene, own_version: Callable[..., ModuleVersion]) -> None:
+async def test_tampering_upstream_raises_an_alarm_only_for_local_requests(
+    scene: Scene, own_version: Callable[..., ModuleVersion]
+) -> None:
     module = own_version()
     scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"] = b"module evil.example/other\n"
     for _ in range(2):
         await refused(scene.eve, scene.ann, question(module))
-    assert (await scene.ann.status())["alarms"] == []  # nobody else can raise one
+    assert (await scene.ann.status())["alarms"] == []  # A peer's request cannot raise an alarm.
     assert (await scene.ann.file(module, "mod")).status_code == 403
     assert len((await scene.ann.status())["alarms"]) == 1
 
@@ -229,22 +233,22 @@ async def test_only_version_and_time_of_an_info_are_sent(
     assert (await small(scene, module, INFO)).info == full
     await refused(scene.eve, scene.ann, GetFile(module.path, module.version, INFO, 0))
     await small(scene, module)
-    assert (await body(scene.eve, scene.ann, get(module, MOD)))[1] == mod_of(module)  # proven, so it may be had
+    assert (await body(scene.eve, scene.ann, get(module, MOD)))[1] == mod_of(module)  # Verified now, so it is shared.
 
 
-# Zips that are got for others.
+# Zips that are relayed for peers.
 
 
 async def bring(scene: Scene, module: ModuleVersion) -> None:
-    """Make Ann relay a zip of Eve's."""
+    """Make Ann relay a zip that Eve has."""
     data = scene.world.zips[module]
     scene.eve.answers[GetFile] = sending(FileHead(len(data), digest(data)), data, length=len(data))
-    brought: Any = scene.mesh.relay.download
-    await brought(FileKey(module, FileKind.ZIP), scene.eve.holder(data, digest(data)), RelayJob(bytes(16)))
+    download: Any = scene.mesh.relay.download
+    await download(FileKey(module, FileKind.ZIP), scene.eve.holder(data, digest(data)), RelayJob(bytes(16)))
 
 
 async def kept_zips(scene: Scene) -> set[bytes]:
-    """The zips in Ann's store, after pending commits."""
+    """Return the zips in Ann's store, after pending commits."""
     await scene.ann.status()
     return {path.read_bytes() for path in (scene.ann.node.config.data / "modules").rglob("*.zip")}
 
@@ -270,10 +274,10 @@ async def test_relayed_zips_are_limited(scene: Scene) -> None:
         await bring(scene, scene.next_version())
 
 
-# The public swarm, which no test joins: these nodes are of it by their settings, and have no mesh.
+# The public swarm, which no test joins. These nodes are configured for it, but have no mesh.
 
 
-async def test_local_upstreams_are_not_used_for_strangers(world: World) -> None:
+async def test_local_upstreams_are_not_used_for_public_peers(world: World) -> None:
     """The upstream in this test is on loopback."""
     module = world.publish()
     key = FileKey(module, FileKind.MOD)

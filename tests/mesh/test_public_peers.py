@@ -1,4 +1,4 @@
-"""Connections from outside the swarm are refused and disturb no member."""
+"""Tests that connections from outside the swarm are refused and do not disturb its members."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def tls_to(links: Links, context: ssl.SSLContext) -> trio.SSLStream[trio.S
 
 
 async def ends(stream: trio.abc.Stream) -> bool:
-    """Wait until the other side closes the connection, whatever it sends first."""
+    """Wait until the other side closes the connection, discarding anything that it sends first."""
     try:
         while await stream.receive_some():
             pass
@@ -52,9 +52,9 @@ async def ends(stream: trio.abc.Stream) -> bool:
 async def test_other_swarm_is_refused_on_both_sides(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, eve = await w.start(), await w.start(swarm=OTHER_SWARM)
-        for one, other in ((ann, eve), (eve, ann)):
+        for dialer, other in ((ann, eve), (eve, ann)):
             with pytest.raises(PeerError, match="not in this swarm"):
-                await one.dial(place_of(other), deadline=soon())
+                await dialer.dial(place_of(other), deadline=soon())
         assert ann.linked() == eve.linked() == frozenset()
 
 
@@ -62,10 +62,10 @@ async def test_refusal_shows_at_the_first_read(tmp_path: Path) -> None:
     """In TLS 1.3 the client's handshake ends before the server has checked its certificate."""
     async with world(tmp_path) as w:
         ann = await w.start()
-        stranger = tls_contexts(OTHER_SWARM, KEYS[7], tmp_path).client
-        stranger.check_hostname = False
-        stranger.verify_mode = ssl.CERT_NONE
-        stream = await tls_to(ann, stranger)
+        outsider = tls_contexts(OTHER_SWARM, KEYS[7], tmp_path).client
+        outsider.check_hostname = False
+        outsider.verify_mode = ssl.CERT_NONE
+        stream = await tls_to(ann, outsider)
         await stream.do_handshake()
         assert await ends(stream)
         assert ann.statistics().failed == 1
@@ -84,7 +84,7 @@ async def test_without_a_certificate_there_is_no_link(tmp_path: Path) -> None:
         assert ann.linked() == frozenset()
 
 
-async def test_tls_1_2_is_not_spoken(tmp_path: Path) -> None:
+async def test_tls_1_2_is_refused(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann = await w.start()
         context = client_context(tmp_path)
@@ -109,14 +109,14 @@ async def test_member_with_another_protocol_is_refused(tmp_path: Path, alpn: str
 
 
 @pytest.mark.parametrize(
-    "said", [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", os.urandom(500), b""], ids=["HTTP", "noise", "end"]
+    "data", [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", os.urandom(500), b""], ids=["HTTP", "noise", "end"]
 )
-async def test_non_tls_connection_is_closed(tmp_path: Path, said: bytes) -> None:
+async def test_non_tls_connection_is_closed(tmp_path: Path, data: bytes) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         stream = await trio.open_tcp_stream("127.0.0.1", ann.port)
-        await stream.send_all(said)
-        if not said:
+        await stream.send_all(data)
+        if not data:
             await stream.send_eof()
         assert await ends(stream)
         assert await ask(bob, ann) == Echo("hello")
@@ -127,39 +127,39 @@ async def test_http_inside_tls_is_refused_with_a_reason(tmp_path: Path) -> None:
         ann = await w.start()
         stream = await tls_to(ann, client_context(tmp_path))
         await stream.send_all(b"GET / HTTP/1.1\r\n\r\n")
-        heard = b""
+        received = b""
         while data := await stream.receive_some():
-            heard += data
+            received += data
         await trio.aclose_forcefully(stream)
-        assert b"not the p2pmods protocol" in heard
+        assert b"not the p2pmods protocol" in received
 
 
 @pytest.mark.parametrize("stage", ["tcp", "tls"])
-async def test_silent_connection_times_out(tmp_path: Path, stage: str) -> None:
+async def test_idle_connection_times_out_during_the_handshake(tmp_path: Path, stage: str) -> None:
     async with world(tmp_path) as w:
         ann = await w.start(limits=LinkLimits(handshake_timeout=0.05))
         if stage == "tcp":
             assert await ends(await trio.open_tcp_stream("127.0.0.1", ann.port))
         else:
             stream = await tls_to(ann, client_context(tmp_path))
-            with contextlib.suppress(trio.BrokenResourceError):  # on a machine that is slow today
+            with contextlib.suppress(trio.BrokenResourceError):  # A slow machine may time out during the handshake.
                 await stream.do_handshake()
             assert await ends(stream)
         assert ann.linked() == frozenset()
 
 
-async def test_dial_to_a_silent_host_times_out(tmp_path: Path) -> None:
+async def test_dial_to_an_unresponsive_host_times_out(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann = await w.start(limits=LinkLimits(handshake_timeout=0.05))
-        with listening() as silent:
-            place = Endpoint("127.0.0.1", silent.getsockname()[1])
+        with listening() as unresponsive:
+            endpoint = Endpoint("127.0.0.1", unresponsive.getsockname()[1])
             with pytest.raises(PeerError, match="timed out"):
-                await ann.dial(place, deadline=soon())
+                await ann.dial(endpoint, deadline=soon())
             with pytest.raises(PeerError, match="connection timed out"):
-                await ann.dial(place, deadline=trio.current_time() + 0.01)
+                await ann.dial(endpoint, deadline=trio.current_time() + 0.01)
 
 
-async def test_flood_from_one_address_leaves_room(tmp_path: Path) -> None:
+async def test_flood_from_one_address_does_not_lock_out_members(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(limits=LinkLimits(max_half_open=20, max_half_open_per_address=16)), await w.start()
         flood = [socket.socket() for _ in range(1200)]
@@ -176,7 +176,7 @@ async def test_flood_from_one_address_leaves_room(tmp_path: Path) -> None:
                 sock.close()
 
 
-async def test_silent_connections_make_room_for_new_ones(tmp_path: Path) -> None:
+async def test_idle_half_open_connections_are_evicted_for_new_ones(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(limits=LinkLimits(max_half_open=20)), await w.start()
         flood = [socket.socket() for _ in range(200)]
@@ -209,18 +209,18 @@ async def test_existing_link_survives_ten_thousand_connections(tmp_path: Path) -
 
 
 async def flood_with(count: int, links: Links) -> None:
-    """Open silent connections, some hundred at a time."""
-    held: deque[socket.socket] = deque()
+    """Open `count` connections that send nothing, keeping a few hundred open at a time."""
+    connections: deque[socket.socket] = deque()
     for number in range(count):
         sock = socket.socket()
         sock.setblocking(False)
         sock.connect_ex(("127.0.0.1", links.port))
-        held.append(sock)
-        if len(held) > 300:
-            held.popleft().close()
+        connections.append(sock)
+        if len(connections) > 300:
+            connections.popleft().close()
         if number % 20 == 0:
             await trio.lowlevel.checkpoint()
-    for sock in held:
+    for sock in connections:
         sock.close()
 
 

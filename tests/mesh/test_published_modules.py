@@ -1,4 +1,4 @@
-"""What one member of a swarm publishes, the others can build with."""
+"""Tests that teammates can build with a module that one of them has published."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 
-async def test_a_colleague_gets_what_was_published(world: World, room: Room) -> None:
+async def test_teammate_gets_a_published_module(world: World, room: Room) -> None:
     mod = f"module {WIDGET.path}\n".encode()
     data = world.zips[WIDGET] = quick_zip(WIDGET, {"go.mod": mod, "widget.go": b"package widget\n"})
     ann = await room.start("ann", offline=True, swarm=f"anns:{TEAM.secret.hex()}")
@@ -37,4 +37,4 @@ async def test_a_colleague_gets_what_was_published(world: World, room: Room) -> 
     await wait_members(cid)
     refused = await cid.http.put(url, content=other, auth=httpx.BasicAuth("cid", cid.secret))
     assert (refused.status_code, "with different content" in refused.text) == (409, True)
-    assert (await cid.file(WIDGET, "zip")).content == data, "the first still builds"
+    assert (await cid.file(WIDGET, "zip")).content == data, "the first version is still served"

@@ -1,4 +1,4 @@
-"""Whatever a member asks or says again and again costs this node once."""
+"""Tests that a request or report which a member repeats costs the node its work only once."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from p2pmods.trust.manifest import Manifest, sign_manifest
 from tests.mesh.test_manifests import LIB, TEAM, start, take
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.transfer.test_by_hash import fill_module_cache
+from tests.polling import wait_until
 from tests.world import WIDGET, Client, Room, World, noise, wait_met, zip_h1
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ ASKED = 12
 
 @pytest.fixture
 def reads(monkeypatch: pytest.MonkeyPatch) -> list[FileKey]:
-    """The zips of a module cache that were read whole."""
+    """The zips in a module cache that were read in full."""
     found: list[FileKey] = []
     check = pinned.check_file
 
@@ -46,7 +47,7 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> list[FileKey]:
 
 
 def damage(cache: Path) -> None:
-    """Change a byte near the end of the only zip, as a bad disk does."""
+    """Flip a bit near the end of the only zip, as a failing disk would."""
     (path,) = cache.rglob("*.zip")
     data = bytearray(path.read_bytes())
     data[-3000] ^= 1
@@ -54,18 +55,18 @@ def damage(cache: Path) -> None:
 
 
 async def ask(client: Client, other: Client, module: ModuleVersion, question: type) -> None:
-    """Put one question ASKED times at once, and then as often one after the other."""
+    """Send a request of this type REPEATS times concurrently, and then REPEATS times in sequence."""
     [mesh, *_] = [*client.node.swarms.meshes()[1:], client.node.mesh]
     assert mesh is not None
 
     async def once(number: int) -> None:
-        wanted = {
+        message = {
             GetByHash: lambda: GetByHash(module.path, module.version, ZIP, bytes([number]) * 32),
             GetFile: lambda: GetFile(module.path, module.version, ZIP, 0),
             GetManifest: lambda: GetManifest(module.path, module.version),
         }[question]()
         with suppress(PeerRefused):
-            await mesh.links.request(other.node_id, wanted, deadline=trio.current_time() + 20)
+            await mesh.links.request(other.node_id, message, deadline=trio.current_time() + 20)
 
     async with trio.open_nursery() as nursery:
         for number in range(ASKED):
@@ -74,25 +75,25 @@ async def ask(client: Client, other: Client, module: ModuleVersion, question: ty
         await once(number)
 
 
-@pytest.mark.parametrize("is_noted", [True, False], ids=["with go's note of its hash", "without"])
+@pytest.mark.parametrize("has_ziphash", [True, False], ids=["with a .ziphash", "without"])
 @pytest.mark.parametrize("is_damaged", [False, True], ids=["whole", "damaged"])
-async def test_a_zip_is_read_once_at_most_for_all_who_ask_by_other_hashes(
-    world: World, room: Room, reads: list[FileKey], is_damaged: bool, is_noted: bool
+async def test_zip_is_read_at_most_once_for_requests_with_other_hashes(
+    world: World, room: Room, reads: list[FileKey], is_damaged: bool, has_ziphash: bool
 ) -> None:
     world.publish(text=noise(1 << 20))
     cache = fill_module_cache(world, world.directory / "cache")
     if is_damaged:
         damage(cache)
-    if not is_noted:
+    if not has_ziphash:
         next(cache.rglob("*.ziphash")).unlink()
     ann = await room.start("ann", module_cache=str(cache))
     eve = await room.start("eve", ann)
     await wait_met(ann, eve)
     await ask(eve, ann, WIDGET, GetByHash)
-    assert len(reads) == (0 if is_noted else 1)
+    assert len(reads) == (0 if has_ziphash else 1)
 
 
-async def test_a_proven_zip_that_was_damaged_is_read_once_for_all_who_ask_by_name(
+async def test_damaged_verified_zip_is_read_once_for_requests_by_name(
     world: World, room: Room, reads: list[FileKey]
 ) -> None:
     world.publish(text=noise(1 << 20))
@@ -100,34 +101,37 @@ async def test_a_proven_zip_that_was_damaged_is_read_once_for_all_who_ask_by_nam
     ann = await room.start("ann", module_cache=str(cache))
     eve = await room.start("eve", ann)
     await wait_met(ann, eve)
-    with trio.fail_after(20):
-        while len((await ann.control("GET", "offered"))["files"]) < 2:  # noqa: ASYNC110 - HTTP brings no event
-            await trio.sleep(0.02)
+
+    async def is_offered() -> bool:
+        return len((await ann.control("GET", "offered"))["files"]) >= 2
+
+    await wait_until(is_offered, interval=0.02)
     damage(cache)
     await ask(eve, ann, WIDGET, GetFile)
     assert len(reads) == 1
     assert len((await ann.why(WIDGET))["refused"]) == 1
 
 
-async def test_a_damaged_private_zip_is_read_once_for_all_who_ask_who_vouches(
+async def test_damaged_private_zip_is_read_once_for_manifest_requests(
     world: World, room: Room, reads: list[FileKey]
 ) -> None:
     world.publish(LIB, noise(1 << 20), recorded=False)
     cache = fill_module_cache(world, world.directory / "cache", LIB)
     (info,) = cache.rglob("*.info")
-    info.write_text(f'{{"Version":"{LIB.version}","Origin":{{"VCS":"git"}}}}')  # go had it from its repository
+    # `go` downloaded it from its repository.
+    info.write_text(f'{{"Version":"{LIB.version}","Origin":{{"VCS":"git"}}}}')
     damage(cache)
     ann = await start(room, "ann", module_cache=str(cache), offline=True)
     eve = await start(room, "eve", ann, offline=True)
     await ask(eve, ann, LIB, GetManifest)
     assert len(reads) == 1
     log = (ann.node.config.data / "audit.jsonl").read_text()
-    assert log.count('"refused"') <= 2, "by the scan, and for the first question"
-    assert (await ann.status())["failures"] == [], "its user misses nothing"
+    assert log.count('"refused"') <= 2, "once by the scan, and once for the first request"
+    assert (await ann.status())["failures"] == [], "no local request has failed"
 
 
-async def test_why_names_who_took_part_of_a_private_zip_and_hung_up(world: World, room: Room) -> None:
-    """Each file in a zip can be read without the others."""
+async def test_why_lists_a_teammate_that_downloaded_part_of_a_private_zip(world: World, room: Room) -> None:
+    """A partial download counts, because each file in a zip can be read without the others."""
     world.publish(LIB, noise(2 << 20), recorded=False)
     ann = await start(room, "ann")
     assert await take(ann) == {200}
@@ -135,48 +139,52 @@ async def test_why_names_who_took_part_of_a_private_zip_and_hung_up(world: World
     digest = h1_digest(zip_h1(LIB, world.zips[LIB]))
     assert digest is not None
     [mesh] = eve.node.swarms.meshes()[1:]
-    question = GetByHash(LIB.path, LIB.version, ZIP, digest)
+    request = GetByHash(LIB.path, LIB.version, ZIP, digest)
     for _ in range(ASKED):
-        answer = await mesh.links.request(ann.node_id, question, deadline=trio.current_time() + 20)
-        async for piece in answer:
+        response = await mesh.links.request(ann.node_id, request, deadline=trio.current_time() + 20)
+        async for piece in response:
             assert world.zips[LIB].startswith(piece)
             break
-        assert [one["to"] for one in (await ann.why(LIB))["given"]] == [eve.node_id], "while it still reads"
-        await answer.discard()
+        assert [upload["to"] for upload in (await ann.why(LIB))["given"]] == [eve.node_id], "during the download"
+        await response.discard()
     assert (ann.node.config.data / "audit.jsonl").read_text().count('"given"') == 1
 
 
 def signed(module: ModuleVersion, seed: int) -> bytes:
-    """A manifest of made-up content, by a made-up key."""
+    """Return a manifest with fabricated hashes, signed by a fabricated key."""
     h1 = f"h1:{base64.b64encode(bytes([seed]) * 32).decode()}"
     return sign_manifest(Manifest(module, h1, h1), parse_key(format_key(bytes([seed]) * 32))).note
 
 
 async def tell(eve: Client, ann: Client, modules: Iterable[ModuleVersion]) -> None:
-    """Eve tells Ann that each of these is signed with two contents."""
+    """Make Eve report to Ann that each of `modules` has been signed with two different contents."""
     [mesh] = eve.node.swarms.meshes()[1:]
-    notices = [ManifestConflict(one.path, one.version, signed(one, 1), signed(one, 2)) for one in modules]
+    reports = [
+        ManifestConflict(module.path, module.version, signed(module, 1), signed(module, 2)) for module in modules
+    ]
     while True:
         link = mesh.links.table.find(ann.node_id)
-        for notice in notices:
-            await mesh.links.notify(ann.node_id, notice)
+        for report in reports:
+            await mesh.links.notify(ann.node_id, report)
         with suppress(PeerRefused):  # The response to a later request on the same link shows that they arrived.
             await mesh.links.request(ann.node_id, GetFile("a.example/b", "v1.0.0", ZIP, 0), deadline=math.inf)
-        # Notices are not acknowledged. If both nodes dialed at once, those on the duplicate link may have been lost.
+        # Notifications are not acknowledged. If both nodes dialed at once, those on the duplicate link may be lost.
         if mesh.links.table.find(ann.node_id) is link:
             return
 
 
 async def wait_alarms(client: Client, count: int) -> list[str]:
-    """Until there are so many; their ids."""
-    with trio.fail_after(20):
-        while len(alarms := (await client.status())["alarms"]) < count:  # noqa: ASYNC110 - HTTP brings no event
-            await trio.sleep(0.02)
-    return [alarm["id"] for alarm in alarms]
+    """Wait until the node has at least `count` alarms, and return their IDs."""
+
+    async def alarm_ids() -> list[str]:
+        alarms = (await client.status())["alarms"]
+        return [alarm["id"] for alarm in alarms] if len(alarms) >= count else []
+
+    return await wait_until(alarm_ids, interval=0.02)
 
 
-async def test_made_up_versions_raise_no_alarm_and_keep_no_true_one_out(world: World, room: Room) -> None:
-    """Also not at a member that has no use for it, and passes it on."""
+async def test_fabricated_conflicts_raise_no_alarm_and_do_not_suppress_a_real_one(world: World, room: Room) -> None:
+    """This also holds at a member that does not use the module and only forwards the report."""
     world.publish(LIB, recorded=False)
     ann = await start(room, "ann")
     assert await take(ann) == {200}
@@ -195,7 +203,7 @@ async def test_made_up_versions_raise_no_alarm_and_keep_no_true_one_out(world: W
         assert await wait_alarms(client, 1) == [f"signed:{LIB}"]
 
 
-async def test_one_member_raises_a_few_alarms_about_what_is_here(world: World, room: Room) -> None:
+async def test_alarms_from_one_member_are_rate_limited(world: World, room: Room) -> None:
     ann = await start(room, "ann")
     modules = [ModuleVersion(LIB.path, f"v1.0.{number}") for number in range(int(ACCEPT_RATE_PER_PEER[1]) + 10)]
     for module in modules:
@@ -208,8 +216,8 @@ async def test_one_member_raises_a_few_alarms_about_what_is_here(world: World, r
     assert set(await wait_alarms(ann, len(modules))) == {f"signed:{module}" for module in modules}
 
 
-async def test_a_false_alarm_keeps_no_true_one_out(world: World, room: Room) -> None:
-    """About the same version, and also once somebody has cleared it."""
+async def test_false_alarm_does_not_suppress_a_real_one(world: World, room: Room) -> None:
+    """This holds for the same version, and even after the false alarm was cleared."""
     world.publish(LIB, recorded=False)
     ann = await start(room, "ann")
     assert await take(ann) == {200}
@@ -225,27 +233,27 @@ async def test_a_false_alarm_keeps_no_true_one_out(world: World, room: Room) -> 
     assert (await cid.file(LIB, "zip")).status_code == 403
     assert await wait_alarms(ann, 1) == [f"signed:{LIB}"]
     [alarm] = (await ann.control("GET", "alarms"))["alarms"]
-    named = {node for content in alarm["facts"]["signed"] for node in content["by"]}
-    assert {ann.node_id, bob.node_id} < named
+    signers = {node for content in alarm["facts"]["signed"] for node in content["by"]}
+    assert {ann.node_id, bob.node_id} < signers
 
 
-async def test_versions_that_members_made_up_for_a_list_raise_no_alarm(
+async def test_fabricated_versions_in_a_list_raise_no_alarm(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Two of them sign each with other content."""
+    """Two members sign each of the versions with different contents."""
     ann = await start(room, "ann", offline=True)
     eve, dan = await start(room, "eve", ann, offline=True), await start(room, "dan", ann, offline=True)
-    made_up = [f"v1.9.{number}" for number in range(20)]
+    fabricated = [f"v1.9.{number}" for number in range(20)]
     for seed, client in enumerate((eve, dan), 1):
         [mesh] = client.node.swarms.meshes()[1:]
 
-        async def vouch(module: ModuleVersion, seed: int = seed) -> ManifestReply:
+        async def signed_manifest(module: ModuleVersion, seed: int = seed) -> ManifestReply:
             return ManifestReply(signed(module, seed), b"{}")
 
-        monkeypatch.setattr(mesh.version_lists, "_shareable_versions", lambda _path: made_up)
-        monkeypatch.setattr(mesh.context.peer_files, "signed_manifest", vouch)
+        monkeypatch.setattr(mesh.version_lists, "_shareable_versions", lambda _path: fabricated)
+        monkeypatch.setattr(mesh.context.peer_files, "signed_manifest", signed_manifest)
     await ann.get(f"/{LIB.path}/@v/list")
     assert (await ann.status())["alarms"] == []
     assert not list((ann.node.config.data / "modules").rglob("*.manifest"))
-    assert (await ann.file(ModuleVersion(LIB.path, made_up[0]), "zip")).status_code == 403
-    assert len(await wait_alarms(ann, 1)) == 1, "about the one that somebody wants"
+    assert (await ann.file(ModuleVersion(LIB.path, fabricated[0]), "zip")).status_code == 403
+    assert len(await wait_alarms(ann, 1)) == 1, "only for the version that was requested"

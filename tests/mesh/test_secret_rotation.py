@@ -1,4 +1,4 @@
-"""A swarm goes on under another secret: nobody notices but the member that is put out."""
+"""Tests that a team continues under a new secret without disruption, except for the member that is revoked."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.membership.messages import NewSecret
 from tests.mesh.test_private_swarms import OFFICE, TEAM, get_zip, join, members, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
+from tests.polling import wait_until
 from tests.world import WIDGET, Client, Room, World, noise, wait_met
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def mesh_of(client: Client, name: str = OFFICE.name) -> Mesh:
-    """The mesh under the newest secret."""
+    """Return the team's mesh under its newest secret."""
     return [mesh for mesh in client.node.swarms.meshes()[1:] if mesh.swarm.name == name][-1]
 
 
@@ -37,13 +38,13 @@ async def rotate(client: Client, without: str | None = None) -> Any:
 
 
 async def start_team(world: World, room: Room) -> tuple[Client, Client, Client]:
-    """Ann, who has WIDGET, Bob and Eve, in one swarm that shares its path; each alone in that of the settings."""
+    """Start Ann, who has WIDGET, Bob and Eve in a team that shares its path. Their configured swarms are separate."""
     world.publish()
     cache = str(fill_module_cache(world, world.directory / "ann-cache"))
     team = []
     for name in ("ann", "bob", "eve"):
-        own = {"module_cache": cache} if name == "ann" else {}
-        client = await room.start(name, swarm=f"{name}s:{OFFICE.secret.hex()}", offline=True, **own)
+        settings = {"module_cache": cache} if name == "ann" else {}
+        client = await room.start(name, swarm=f"{name}s:{OFFICE.secret.hex()}", offline=True, **settings)
         await join(client, *team, swarm=TEAM)
         team.append(client)
     for client in team:
@@ -52,7 +53,7 @@ async def start_team(world: World, room: Room) -> tuple[Client, Client, Client]:
     return ann, bob, eve
 
 
-async def test_the_others_go_on_and_who_is_put_out_gets_nothing(world: World, room: Room) -> None:
+async def test_team_continues_and_the_revoked_member_gets_nothing(world: World, room: Room) -> None:
     ann, bob, eve = await start_team(world, room)
     assert await rotate(bob, eve.node_id[:10]) == {ann.node_id: None}
     assert kept(ann).secret == kept(bob).secret != OFFICE.secret
@@ -65,25 +66,23 @@ async def test_the_others_go_on_and_who_is_put_out_gets_nothing(world: World, ro
         await wait_one_mesh(client)
     again = await room.start("mallory", swarm=f"mallorys:{OFFICE.secret.hex()}", offline=True)
     await join(again, ann, bob, swarm=TEAM)
-    assert await get_zip(again, world) == 503, "the old secret opens nothing, whoever has it"
+    assert await get_zip(again, world) == 503, "the old secret no longer works for anyone"
 
 
 async def wait_one_mesh(client: Client) -> None:
-    """Until the membership under the old secret has ended, and left nothing."""
+    """Wait until the mesh under the old secret has stopped and its directory is gone."""
     directories = client.node.config.data / "swarms"
-    with trio.fail_after(20):
-        while len(list(directories.iterdir())) != 1:  # noqa: ASYNC110 - no event tells
-            await trio.sleep(0.02)
+    await wait_until(lambda: len(list(directories.iterdir())) == 1)
     assert len(client.node.swarms.meshes()[1:]) == 1
 
 
-async def test_a_build_that_runs_meanwhile_passes(world: World, room: Room) -> None:
+async def test_build_succeeds_during_rotations(world: World, room: Room) -> None:
     modules = [world.publish(ModuleVersion(WIDGET.path, f"v1.0.{i}")) for i in range(1, 40)]
     for module in modules:
         fill_module_cache(world, world.directory / "ann-cache", module)
     ann, bob, eve = await start_team(world, room)
     get = await command(bob, "".join(go_sum(world, module) for module in modules))
-    answers = []
+    statuses = []
 
     async with trio.open_nursery() as nursery:
         for i, module in enumerate(modules):
@@ -92,46 +91,44 @@ async def test_a_build_that_runs_meanwhile_passes(world: World, room: Room) -> N
             if i == 20:
                 await wait_one_mesh(bob)
                 nursery.start_soon(rotate, bob)
-            answers.append((await get(module, "zip")).status_code)
-    assert answers == [200] * len(modules)
+            statuses.append((await get(module, "zip")).status_code)
+    assert statuses == [200] * len(modules)
 
 
-async def test_what_is_under_way_is_finished_under_the_old_secret(
+async def test_transfer_in_flight_finishes_under_the_old_secret(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     large = world.publish(ModuleVersion(WIDGET.path, "v2.0.0+incompatible"), noise(2_000_000))
     fill_module_cache(world, world.directory / "ann-cache", large)
     ann, bob, _eve = await start_team(world, room)
-    old, goes_on = mesh_of(ann), trio.Event()
-    take = old.sender.rate_limiter.acquire
+    old, resume = mesh_of(ann), trio.Event()
+    acquire = old.sender.rate_limiter.acquire
 
     async def stop_half_way(size: int) -> None:
         if old.sender.statistics().bytes:
-            await goes_on.wait()
-        await take(size)
+            await resume.wait()
+        await acquire(size)
 
     monkeypatch.setattr(old.sender.rate_limiter, "acquire", stop_half_way)
     get = await command(bob, go_sum(world, large))
-    answers = []
+    statuses = []
 
     async def fetch() -> None:
-        answers.append((await get(large, "zip")).status_code)
+        statuses.append((await get(large, "zip")).status_code)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch)
         with trio.fail_after(20):
-            while not old.sender.statistics().bytes:  # noqa: ASYNC110 - no event tells
-                await trio.sleep(0.01)
+            await wait_until(lambda: old.sender.statistics().bytes)
             await rotate(ann)
-            while old.links.linked():  # noqa: ASYNC110
-                await trio.sleep(0.01)
-        assert not answers
-        goes_on.set()
-    assert answers == [200]
+            await wait_until(lambda: not old.links.linked())
+        assert not statuses
+        resume.set()
+    assert statuses == [200]
     assert old.sender.statistics().bytes == len(world.zips[large]), "once"
 
 
-async def test_who_is_put_out_by_the_second_change_gets_nothing_under_any_secret(world: World, room: Room) -> None:
+async def test_member_revoked_by_a_second_rotation_gets_nothing_under_any_secret(world: World, room: Room) -> None:
     ann, bob, eve = await start_team(world, room)
     assert await rotate(ann) == {bob.node_id: None, eve.node_id: None}
     for client in (ann, bob):
@@ -144,32 +141,32 @@ async def test_who_is_put_out_by_the_second_change_gets_nothing_under_any_secret
 
 
 @pytest.mark.limits(mesh=MeshLimits(members=MemberLimits(max_secrets=1)))
-async def test_secrets_that_follow_each_other_too_fast_are_refused(world: World, room: Room) -> None:
-    """A member could open sockets without end."""
+async def test_rotations_are_rate_limited(world: World, room: Room) -> None:
+    """Otherwise a member could make the node open sockets without limit."""
     ann, bob, _eve = await start_team(world, room)
-    told = NewSecret(new_secret(OFFICE.secret), None, ())
+    message = NewSecret(new_secret(OFFICE.secret), None, ())
     with pytest.raises(PeerRefused, match="rate limited"):
-        await mesh_of(bob).links.request(ann.node_id, told, deadline=trio.current_time() + 10)
+        await mesh_of(bob).links.request(ann.node_id, message, deadline=trio.current_time() + 10)
     assert kept(ann).secret == OFFICE.secret
 
 
-async def test_who_was_away_joins_by_the_new_line(world: World, room: Room) -> None:
+async def test_offline_member_rejoins_with_the_new_invite(world: World, room: Room) -> None:
     ann, bob, eve = await start_team(world, room)
     await room.stop(bob)
     assert await rotate(ann) == {eve.node_id: None}
     bob = await room.start("bob", swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
-    line = PrivateSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
-    assert (await bob.control("POST", "swarms", line.to_json()))["problem"] is None
+    invite = PrivateSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
+    assert (await bob.control("POST", "swarms", invite.to_json()))["problem"] is None
     await wait_members(bob, 2)
     assert await get_zip(bob, world) == 200
-    stranger = replace(line, secret=new_secret())
-    answer = await bob.http.post(
-        "/-/api/v1/swarms", json=stranger.to_json(), headers={"Authorization": f"Bearer {bob.secret}"}
+    unrelated = replace(invite, secret=new_secret())
+    response = await bob.http.post(
+        "/-/api/v1/swarms", json=unrelated.to_json(), headers={"Authorization": f"Bearer {bob.secret}"}
     )
-    assert "cannot join team office" in answer.text
+    assert "cannot join team office" in response.text
 
 
-async def test_after_a_crash_a_node_is_in_the_new_swarm(
+async def test_node_that_crashes_during_rotation_restarts_with_the_new_secret(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ann, bob, _eve = await start_team(world, room)
@@ -190,38 +187,38 @@ async def test_after_a_crash_a_node_is_in_the_new_swarm(
     ann = await room.start("ann", swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
     assert kept(ann).secret != OFFICE.secret
     assert await members(ann) == 0
-    line = PrivateSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
-    await bob.control("POST", "swarms", line.to_json())
+    invite = PrivateSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
+    await bob.control("POST", "swarms", invite.to_json())
     await wait_members(ann, 1)
 
 
-async def test_a_member_of_an_earlier_version_stays_and_is_named(world: World, room: Room) -> None:
+async def test_older_member_keeps_the_old_secret_and_is_reported(world: World, room: Room) -> None:
     ann, bob, eve = await start_team(world, room)
     del mesh_of(eve).links._handlers[NewSecret]
-    told = await rotate(ann)
-    assert told == {bob.node_id: None, eve.node_id: "its version of p2pmods does not support secret rotation"}
+    outcomes = await rotate(ann)
+    assert outcomes == {bob.node_id: None, eve.node_id: "its version of p2pmods does not support secret rotation"}
     assert kept(eve).secret == OFFICE.secret
 
 
 @pytest.mark.parametrize("without", [None, "nobody", "own"])
-async def test_what_cannot_be_done_changes_nothing(world: World, room: Room, without: str | None) -> None:
+async def test_rejected_rotation_changes_nothing(world: World, room: Room, without: str | None) -> None:
     ann = await room.start("ann")
     await join(ann)
     name = "other" if not without else OFFICE.name
-    answer = await ann.http.post(
+    response = await ann.http.post(
         f"/-/api/v1/rotate/{name}",
         json={"without": ann.node_id if without == "own" else without},
         headers={"Authorization": f"Bearer {ann.secret}"},
     )
-    assert answer.status_code == 409
-    problem = answer.text.strip().partition("\nhint: ")[0]
+    assert response.status_code == 409
+    problem = response.text.strip().partition("\nhint: ")[0]
     assert "\n" not in problem
     assert ("not rotated" if without else "cannot rotate") in problem
     assert kept(ann).secret == OFFICE.secret
 
 
-async def test_a_member_changes_its_own_swarm_only_and_to_nothing_else(world: World, room: Room) -> None:
-    """The message names no swarm: it is about that of its link. A secret that does not follow is refused."""
+async def test_member_can_rotate_only_its_own_team_and_only_to_a_successor_secret(world: World, room: Room) -> None:
+    """The message names no team, so it applies to that of its link. A secret that is not a successor is refused."""
     ann, bob, _eve = await start_team(world, room)
     other = PrivateSwarm("other", b"\xee" * 32)
     await join(ann, swarm=other)
@@ -229,21 +226,21 @@ async def test_a_member_changes_its_own_swarm_only_and_to_nothing_else(world: Wo
     await wait_members(bob, 1, "other")
     links = mesh_of(bob, "other").links
 
-    async def tell(secret: bytes, of: Any = links) -> Any:
-        answer = await of.request(ann.node_id, NewSecret(secret, None, ()), deadline=trio.current_time() + 10)
-        return answer.message
+    async def send_secret(secret: bytes, of: Any = links) -> Any:
+        response = await of.request(ann.node_id, NewSecret(secret, None, ()), deadline=trio.current_time() + 10)
+        return response.message
 
     for secret in (b"\xff" * 32, new_secret(OFFICE.secret)):
         with pytest.raises(PeerRefused, match="cannot join team other"):
-            await tell(secret)
+            await send_secret(secret)
     following = new_secret(other.secret)
-    assert await tell(following) == await tell(following), "told again"
+    assert await send_secret(following) == await send_secret(following), "repeating it is harmless"
     with pytest.raises(PeerError, match="has a different secret"):
-        await tell(new_secret(other.secret))
+        await send_secret(new_secret(other.secret))
     assert (kept(ann, "other").secret, kept(ann)) == (following, TEAM)
 
 
-async def test_a_member_that_nobody_reaches_meets_the_others_too(
+async def test_unreachable_member_reconnects_after_rotation(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ann, bob, eve = await start_team(world, room)
@@ -253,18 +250,18 @@ async def test_a_member_that_nobody_reaches_meets_the_others_too(
         await wait_members(client, 2)
 
 
-async def test_no_member_makes_another_connect_to_who_is_no_member(world: World, room: Room) -> None:
+async def test_rotation_cannot_make_a_node_connect_to_a_non_member(world: World, room: Room) -> None:
     ann, bob, _eve = await start_team(world, room)
     with socket.create_server(("127.0.0.1", 0)) as victim:
         victim.setblocking(False)
-        told = NewSecret(new_secret(OFFICE.secret), None, (Endpoint(*victim.getsockname()),))
-        await mesh_of(bob).links.request(ann.node_id, told, deadline=trio.current_time() + 10)
+        message = NewSecret(new_secret(OFFICE.secret), None, (Endpoint(*victim.getsockname()),))
+        await mesh_of(bob).links.request(ann.node_id, message, deadline=trio.current_time() + 10)
         await wait_one_mesh(ann)
         with pytest.raises(BlockingIOError):
             victim.accept()
 
 
-async def test_nobody_changes_the_swarm_of_the_settings(world: World, room: Room) -> None:
+async def test_configured_swarm_cannot_be_rotated(world: World, room: Room) -> None:
     ann = await room.start("ann")
     bob = await room.start("bob", ann)
     await wait_met(ann, bob)
@@ -275,7 +272,7 @@ async def test_nobody_changes_the_swarm_of_the_settings(world: World, room: Room
         )
 
 
-async def test_it_also_works_in_the_swarm_that_is_used_for_everything(world: World, room: Room) -> None:
+async def test_rotation_works_in_a_team_that_is_the_first_swarm(world: World, room: Room) -> None:
     """See `with_fallback_swarm`."""
     world.publish()
     cache = str(fill_module_cache(world, world.directory / "ann-cache"))
@@ -289,8 +286,8 @@ async def test_it_also_works_in_the_swarm_that_is_used_for_everything(world: Wor
     before = bob.node.mesh
     assert await rotate(ann) == {bob.node_id: None}
     assert await get_zip(bob, world) == 200
-    with trio.fail_after(20):
-        while bob.node.mesh is before or ann.node.mesh is None or not ann.node.mesh.links.linked():  # noqa: ASYNC110
-            await trio.sleep(0.02)
+    await wait_until(
+        lambda: bob.node.mesh is not before and ann.node.mesh is not None and ann.node.mesh.links.linked()
+    )
     assert await get_zip(bob, world) == 200
-    assert [(one["name"], one["members"]) for one in (await bob.status())["swarms"]] == [("office", 1)]
+    assert [(entry["name"], entry["members"]) for entry in (await bob.status())["swarms"]] == [("office", 1)]

@@ -1,4 +1,4 @@
-"""A seed copies files that other nodes fetched, so that they stay available."""
+"""Tests that a seed copies the files that other nodes download, so that they stay available."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ from p2pmods.protocol.wire.events import Code
 from p2pmods.sharing.replicator import FOREIGN_NETWORK
 from p2pmods.testing.modzips import make_module_zip
 from tests.mesh.hostile_peer import digest, open_eve, sending, versions_at
+from tests.polling import wait_until
 from tests.world import SWARM, WIDGET, noise, wait_met, wait_offered
 
 if TYPE_CHECKING:
@@ -54,56 +55,55 @@ async def seed_report(client: Client) -> dict[str, Any]:
 
 
 async def wait_report(seed: Client, is_so: Callable[[dict[str, Any]], bool]) -> None:
-    with trio.fail_after(20):
-        while not is_so(await seed_report(seed)):  # noqa: ASYNC110 - HTTP brings no event
-            await trio.sleep(0.05)
+
+    async def is_satisfied() -> bool:
+        return is_so(await seed_report(seed))
+
+    await wait_until(is_satisfied, interval=0.05)
 
 
 async def wait_copied(seed: Client, *modules: ModuleVersion) -> None:
     """Wait until the seed has copied these zips and its queue is empty."""
     await wait_report(seed, lambda report: (report["copied"], report["waiting"]) == (len(modules), 0))
-    with trio.fail_after(20):
-        for module in modules:
-            while not seed.node.store.indexed_copies(FileKey(module, FileKind.ZIP)):  # noqa: ASYNC110 - it is on its way
-                await trio.sleep(0.02)
+    await wait_until(lambda: all(is_held(seed, module) for module in modules))
 
 
 def is_held(client: Client, module: ModuleVersion) -> bool:
-    """Whether it has the module's zip. Small files it may have as their home."""
+    """Return whether the node has the module's zip. It may have the metadata anyway, as its home."""
     return bool(client.node.store.indexed_copies(FileKey(module, FileKind.ZIP)))
 
 
 def named(client: Client) -> set[ModuleVersion]:
-    """The modules whose zips this node names to seeds."""
+    """Return the modules whose zips this node announces to seeds."""
     assert client.node.mesh is not None
     return {key.module for key in client.node.mesh.replication._files if key.kind is FileKind.ZIP}
 
 
 async def fetch(client: Client, module: ModuleVersion, *kinds: str) -> None:
     for kind in kinds or ("info", "mod", "zip"):
-        answer = await client.file(module, kind)
-        assert answer.status_code == 200, answer.text
+        response = await client.file(module, kind)
+        assert response.status_code == 200, response.text
 
 
 async def test_seed_serves_zips_of_a_laptop_that_left(world: World, room: Room) -> None:
-    world.publish(WIDGET, noise(3 << 20))  # in pieces
+    world.publish(WIDGET, noise(3 << 20))  # Large enough to be sent in pieces.
     world.publish(SMALL)
     seed = await room.start("seed", seed=True, upstream="off")
     ann = await room.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET)
     await fetch(ann, SMALL, "mod")
-    asked = len(world.upstream.requests)
+    request_count = len(world.upstream.requests)
     await wait_copied(seed, WIDGET)
     assert world.asked(".zip") == 1
-    assert len(world.upstream.requests) == asked, world.upstream.requests[asked:]
+    assert len(world.upstream.requests) == request_count, world.upstream.requests[request_count:]
     await room.stop(ann)
     bob = await room.start("bob", seed, offline=True)
     await wait_met(seed, bob)
     for module, kinds in ((WIDGET, ("info", "mod", "zip")), (SMALL, ("mod",))):
         for kind in kinds:
-            answer = await bob.file(module, kind)
-            assert (answer.status_code, answer.headers["P2pmods-Source"]) == (200, "peer"), answer.text
+            response = await bob.file(module, kind)
+            assert (response.status_code, response.headers["P2pmods-Source"]) == (200, "peer"), response.text
     why = await seed.why(WIDGET)
     assert {file["source"]["id"] for file in why["files"]} == {ann.node_id}
     assert FileKey(WIDGET, FileKind.ZIP) in seed.node.mesh.store_advertiser.offered()  # type: ignore[union-attr]
@@ -111,35 +111,33 @@ async def test_seed_serves_zips_of_a_laptop_that_left(world: World, room: Room) 
 
 @pytest.mark.limits(
     search=SearchLimits(min_home_timeout=20.0, max_home_timeout=20.0)
-)  # also on a busy machine its answer counts
+)  # Wait for the home's response even on a busy machine.
 async def test_seed_copies_a_go_mod_fetched_by_a_home(world: World, room: Room) -> None:
-    """The home keeps it only in memory, so the node that requested it names it."""
+    """The home keeps it only in memory, so the node that requested it announces it."""
     seed = await room.start("seed", seed=True, upstream="off")
     ann = await room.start("ann", seed)
     bob = await room.start("bob", seed, ann, upstream="off")
     await wait_met(seed, ann, bob)
     nodes = [node.node_id for node in (seed, ann, bob)]
-    module = next(one for one in VERSIONS if first_home(one, nodes) == ann.node_id)
+    module = next(version for version in VERSIONS if first_home(version, nodes) == ann.node_id)
     world.publish(module)
     await fetch(bob, module, "mod")
-    with trio.fail_after(20):
-        while not seed.node.store.indexed_copies(FileKey(module, FileKind.MOD)):  # noqa: ASYNC110 - it is copied later
-            await trio.sleep(0.05)
+    await wait_until(lambda: seed.node.store.indexed_copies(FileKey(module, FileKind.MOD)))
     assert not ann.node.store.indexed_copies(FileKey(module, FileKind.MOD))
     assert world.asked(".mod") == 1
 
 
 async def entrust(eve: Eve, seed: Client, *names: str) -> object:
-    """The seed's answer to Eve: a message, or the code of a refusal."""
+    """Make Eve ask the seed to replicate `names`. Return the response, or the code of a refusal."""
     try:
-        answer = await eve.links.request(seed.node_id, Replicate(names), deadline=trio.current_time() + 10)
+        response = await eve.links.request(seed.node_id, Replicate(names), deadline=trio.current_time() + 10)
     except PeerRefused as error:
         return error.code
-    await answer.discard()
-    return answer.message
+    await response.discard()
+    return response.message
 
 
-async def test_only_new_public_proven_files_are_copied(
+async def test_only_new_public_verified_files_are_copied(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before, private, plain = world.publish(), world.publish(SMALL), world.publish(PLAIN)
@@ -160,7 +158,7 @@ async def test_only_new_public_proven_files_are_copied(
         await fetch(bob, module)
     await wait_copied(seed, plain)
     assert {module for module in (before, private, unproven, plain) if is_held(seed, module)} == {plain}
-    # Neither was named by anybody: what Ann had, and what Bob got from her.
+    # Nobody announces the module that Ann had before, or the ones that Bob got from her.
     assert named(bob) == set()
     assert named(ann) == {private, plain}
 
@@ -183,7 +181,7 @@ async def test_copy_queue_survives_a_restart(world: World, room: Room) -> None:
     assert world.asked(".zip") == 1
 
 
-async def test_files_fetched_while_paused_are_named_later(world: World, room: Room) -> None:
+async def test_files_fetched_while_paused_are_announced_later(world: World, room: Room) -> None:
     world.publish()
     seed = await room.start("seed", seed=True)
     ann = await room.start("ann", seed)
@@ -195,7 +193,7 @@ async def test_files_fetched_while_paused_are_named_later(world: World, room: Ro
     await wait_copied(seed, WIDGET)
 
 
-async def test_restarted_node_names_files_of_the_last_day(world: World, room: Room) -> None:
+async def test_restarted_node_announces_files_of_the_last_day(world: World, room: Room) -> None:
     world.publish()
     ann = await room.start("ann")
     await fetch(ann, WIDGET)
@@ -213,7 +211,9 @@ async def test_failed_copy_is_retried(world: World, room: Room, monkeypatch: pyt
     ann = await room.start("ann", seed)
     await wait_met(seed, ann)
     assert ann.node.mesh is not None
-    monkeypatch.setattr(ann.node.mesh.sender, "policy", SimpleNamespace(gives=False, may_look_up=lambda _: True))
+    monkeypatch.setattr(
+        ann.node.mesh.sender, "policy", SimpleNamespace(is_uploading=False, may_look_up=lambda _: True)
+    )
     await fetch(ann, WIDGET)
     await wait_report(seed, lambda report: report["waiting"] == 1)
     monkeypatch.setattr(ann.node.mesh.sender, "policy", ann.node.mesh.policy)
@@ -223,20 +223,20 @@ async def test_failed_copy_is_retried(world: World, room: Room, monkeypatch: pyt
 
 @pytest.mark.parametrize("reason", ["store", "in use", "disk", "paused"])
 @pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(poll_interval=0.1)))
-async def test_full_or_paused_seed_refuses_for_now(
+async def test_full_or_paused_seed_postpones_copies(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch, reason: str
 ) -> None:
     world.publish()
     seed = await room.start("seed", seed=True)
     assert seed.node.mesh is not None
-    work = seed.node.commands.mesh_commands.replicator
-    assert work is not None
+    replicator = seed.node.commands.mesh_commands.replicator
+    assert replicator is not None
     usage = SimpleNamespace(free=10**9, total=10**11)
     if reason == "store":
-        monkeypatch.setattr(work._disk_limiter, "_limit", lambda: 0)
-    elif reason == "in use":  # above high water, and nothing of it may go
-        monkeypatch.setattr(work._disk_limiter, "is_stuck", True)
-        monkeypatch.setattr(work._disk_limiter, "_limit", lambda: 1000)
+        monkeypatch.setattr(replicator._disk_limiter, "_limit", lambda: 0)
+    elif reason == "in use":  # Above the high-water mark, with nothing that can be evicted.
+        monkeypatch.setattr(replicator._disk_limiter, "is_stuck", True)
+        monkeypatch.setattr(replicator._disk_limiter, "_limit", lambda: 1000)
         monkeypatch.setattr("p2pmods.maintenance.disk_limit.is_above_high_water", lambda held, limit: limit == 1000)
     elif reason == "disk":
         monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
@@ -247,15 +247,15 @@ async def test_full_or_paused_seed_refuses_for_now(
     await fetch(ann, WIDGET)
     await wait_report(seed, lambda report: report["problem"] is not None)
     report = await seed_report(seed)
-    said = {
+    expected = {
         "store": "the cache is near its disk_limit",
         "in use": "the cache is near its disk_limit",
         "disk": "the disk is",
         "paused": "uploads are off (paused)",
     }[reason]
-    assert report["problem"].startswith(said)
+    assert report["problem"].startswith(expected)
     assert (report["copied"], report["waiting"]) == (0, 1)
-    monkeypatch.setattr(work._disk_limiter, "_limit", lambda: 10**9)
+    monkeypatch.setattr(replicator._disk_limiter, "_limit", lambda: 10**9)
     usage.free = 10**11
     await seed.control("POST", "pause", {"paused": False})
     await wait_copied(seed, WIDGET)
@@ -266,17 +266,15 @@ async def test_copy_waits_for_disk_space(world: World, room: Room, monkeypatch: 
     world.publish(WIDGET, noise(400_000))
     world.publish(SMALL)
     seed = await room.start("seed", seed=True)
-    work = seed.node.commands.mesh_commands.replicator
-    assert work is not None
-    monkeypatch.setattr(work._disk_limiter, "_limit", lambda: 100_000)
+    replicator = seed.node.commands.mesh_commands.replicator
+    assert replicator is not None
+    monkeypatch.setattr(replicator._disk_limiter, "_limit", lambda: 100_000)
     ann = await room.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET)
     await fetch(ann, SMALL)
     await wait_report(seed, lambda report: (report["copied"], report["waiting"]) == (1, 1))
-    with trio.fail_after(20):
-        while not seed.node.store.indexed_copies(FileKey(SMALL, FileKind.ZIP)):  # noqa: ASYNC110 - it is on its way
-            await trio.sleep(0.02)
+    await wait_until(lambda: seed.node.store.indexed_copies(FileKey(SMALL, FileKind.ZIP)))
     assert not seed.node.store.indexed_copies(FileKey(WIDGET, FileKind.ZIP))
 
 
@@ -302,7 +300,7 @@ async def test_malformed_copy_requests_are_ignored(world: World, room: Room, tmp
     assert world.upstream.requests == []
 
 
-async def test_stranger_cannot_fill_a_public_seed(
+async def test_remote_peer_cannot_fill_a_public_seed(
     world: World, room: Room, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish()
@@ -312,39 +310,43 @@ async def test_stranger_cannot_fill_a_public_seed(
     async with open_eve(tmp_path / "eve", seed) as eve:
         monkeypatch.setattr(mesh.policy, "is_public", True)
         assert await entrust(eve, seed, str(WIDGET)) == ReplicateAck(1)
-        monkeypatch.setattr(mesh, "local_addresses", SimpleNamespace(is_within=lambda host: host != "127.0.0.1"))
+        monkeypatch.setattr(
+            mesh, "local_addresses", SimpleNamespace(is_local_or_internal=lambda host: host != "127.0.0.1")
+        )
         assert await entrust(eve, seed, str(WIDGET)) == FOREIGN_NETWORK
 
 
 @pytest.mark.usefixtures("only_asked")
 async def test_public_seed_looks_up_without_credentials(world: World, room: Room) -> None:
-    """For the proof of a zip whose provider has no `.mod`, and so sends no record."""
+    """The lookup is for a zip whose provider has no `.mod`, and so sends no record."""
     world.publish()
     seed = await room.start("seed", seed=True)
-    work = seed.node.commands.mesh_commands.replicator
-    assert work is not None
-    asked = trio.Event()
+    replicator = seed.node.commands.mesh_commands.replicator
+    assert replicator is not None
+    started = trio.Event()
 
     def start(_module: ModuleVersion) -> SharedWork[Any]:
-        asked.set()
+        started.set()
         refused: SharedWork[Any] = SharedWork()
         refused.fail(SumdbError("nobody could"))
         return refused
 
-    work._peer_sumdb = SimpleNamespace(start=start)  # type: ignore[assignment]
+    replicator._peer_sumdb = SimpleNamespace(start=start)  # type: ignore[assignment]
     ann = await room.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET, "zip")
     await ann.wait_proven()
     looked_up = world.asked("/lookup/")
     with trio.fail_after(20):
-        await asked.wait()
+        await started.wait()
     await trio.testing.wait_all_tasks_blocked(0.05)
     assert world.asked("/lookup/") == looked_up
     assert not is_held(seed, WIDGET)
 
 
-async def test_wrong_copy_is_not_stored(world: World, room: Room, tmp_path: Path) -> None:
+async def test_tampered_copy_is_not_stored_and_its_provider_is_banned(
+    world: World, room: Room, tmp_path: Path
+) -> None:
     seed = await room.start("seed", seed=True)
     mesh = seed.node.mesh
     assert mesh is not None
@@ -357,9 +359,7 @@ async def test_wrong_copy_is_not_stored(world: World, room: Room, tmp_path: Path
             eve.node_id, Holding(key, digest(other), len(other)), now=0.0
         )
         assert await entrust(eve, seed, str(module)) == ReplicateAck(1)
-        with trio.fail_after(20):
-            while not mesh.bans.is_banned(eve.node_id):  # noqa: ASYNC110 - no event tells
-                await trio.sleep(0.05)
+        await wait_until(lambda: mesh.bans.is_banned(eve.node_id))
     report = await seed_report(seed)
     assert (report["copied"], report["waiting"]) == (0, 1)
     assert not seed.node.store.indexed_copies(FileKey(module, FileKind.ZIP))

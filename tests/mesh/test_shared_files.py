@@ -1,4 +1,4 @@
-"""Peers get only proven files with public paths, whatever they request."""
+"""Tests that peers get only verified files with public paths, whatever they request."""
 
 from __future__ import annotations
 
@@ -35,6 +35,7 @@ from p2pmods.protocol.wire.sumdb_messages import AskRecord, NotHeld
 from p2pmods.system.files import unlink
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_peer import TOKEN, Eve, digest, open_eve, versions_at
+from tests.polling import wait_until
 from tests.world import SWARM, WIDGET, Client, Room, World, noise
 
 if TYPE_CHECKING:
@@ -46,13 +47,13 @@ SECRET = ModuleVersion("corp.example/secret/widget", "v1.0.0")
 
 
 async def body(eve: Eve, node: Client, message: object) -> tuple[Any, bytes]:
-    """The head and the body of the answer to Eve."""
-    answer = await eve.ask(node, message)
-    return answer.message, b"".join([piece async for piece in answer])
+    """Send a request from Eve, and return the head and the body of the response."""
+    response = await eve.ask(node, message)
+    return response.message, b"".join([piece async for piece in response])
 
 
 async def refused(eve: Eve, node: Client, message: object) -> int:
-    """The code of the refusal."""
+    """Send a request from Eve that must be refused, and return the refusal's code."""
     with pytest.raises(PeerRefused) as caught:
         await body(eve, node, message)
     return caught.value.code
@@ -67,20 +68,20 @@ def get_small(module: ModuleVersion, *, held_only: bool = True) -> GetMetadata:
 
 
 async def hold(scene: Scene, module: ModuleVersion, *, proven: bool = True) -> None:
-    """Make Ann fetch all files of the module from upstream."""
+    """Make Ann download all files of the module from the upstream."""
     for kind in FileKind:
         assert (await scene.ann.get(FileKey(module, kind))).status_code == 200
     if proven:
         await scene.ann.wait_proven()
 
 
-async def test_a_proven_file_from_any_offset(scene: Scene) -> None:
+async def test_verified_file_is_served_from_any_offset(scene: Scene) -> None:
     module = scene.next_version()
     await hold(scene, module)
     data = scene.world.zips[module]
     head = FileHead(len(data), digest(data))
-    for wanted in (get(module), get(module, sha256=digest(data))):
-        assert await body(scene.eve, scene.ann, wanted) == (head, data)
+    for request in (get(module), get(module, sha256=digest(data))):
+        assert await body(scene.eve, scene.ann, request) == (head, data)
     assert await body(scene.eve, scene.ann, get(module, offset=100)) == (head, data[100:])
     assert await body(scene.eve, scene.ann, get(module, offset=len(data))) == (head, b"")
     await scene.mesh.sender.wait_idle()
@@ -88,41 +89,41 @@ async def test_a_proven_file_from_any_offset(scene: Scene) -> None:
     assert scene.mesh.sender.statistics().in_flight == 0
 
 
-async def test_small_files_come_with_their_record(scene: Scene) -> None:
+async def test_metadata_is_sent_with_its_checksum_record(scene: Scene) -> None:
     module = scene.next_version()
     await hold(scene, module)
     head, data = await body(scene.eve, scene.ann, get_small(module))
-    small = unpack_metadata(data)
+    metadata = unpack_metadata(data)
     assert head == MetadataHead(READY)
     mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
     info = f'{{"Version":"{module.version}","Time":"2024-01-02T03:04:05Z"}}'.encode()
-    assert small.files == MetadataFiles(info, mod)
-    assert small.record is not None
-    assert f"{module.path} {module.version}/go.mod h1:".encode() in small.record.text
+    assert metadata.files == MetadataFiles(info, mod)
+    assert metadata.record is not None
+    assert f"{module.path} {module.version}/go.mod h1:".encode() in metadata.record.text
 
 
-async def test_wrong_requests_are_refused(scene: Scene) -> None:
+async def test_unsatisfiable_requests_are_refused(scene: Scene) -> None:
     module = scene.next_version()
     await hold(scene, module)
     size = len(scene.world.zips[module])
-    for wanted in (
+    for request in (
         get(module, offset=size + 1),
         get(module, sha256=bytes(32)),
-        get(module, INFO),  # nothing proves it: it goes along with a `.mod`
+        get(module, INFO),  # An `.info` cannot be verified, so it is sent only along with a `.mod`.
         get(ModuleVersion(module.path, "v1.9.9")),
         get(ModuleVersion(module.path, "v1.9.9"), token=TOKEN),
     ):
-        assert await refused(scene.eve, scene.ann, wanted) == NOT_HELD
+        assert await refused(scene.eve, scene.ann, request) == NOT_HELD
 
 
-async def test_who_comes_after_the_end_of_a_lease_gets_the_file_that_is_held(scene: Scene) -> None:
+async def test_request_with_an_expired_lease_token_gets_the_cached_file(scene: Scene) -> None:
     module = scene.next_version()
     await hold(scene, module)
-    answer = await scene.eve.ask(scene.ann, get(module, token=TOKEN))
-    assert b"".join([piece async for piece in answer]) == scene.world.zips[module]
+    response = await scene.eve.ask(scene.ann, get(module, token=TOKEN))
+    assert b"".join([piece async for piece in response]) == scene.world.zips[module]
 
 
-async def test_unlisted_module_is_refused(scene: Scene) -> None:
+async def test_module_missing_from_the_sumdb_is_refused(scene: Scene) -> None:
     module = scene.world.publish(scene.versions(), recorded=False)
     await hold(scene, module, proven=False)
     for kind in (MOD, ZIP):
@@ -131,7 +132,7 @@ async def test_unlisted_module_is_refused(scene: Scene) -> None:
     assert scene.mesh.store_advertiser.offered() == {}
 
 
-async def test_unproven_file_is_refused_until_proven(scene: Scene) -> None:
+async def test_unverified_file_is_refused_until_it_is_verified(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault("/sumdb/", faults.status(503))
     await hold(scene, module, proven=False)
@@ -159,7 +160,7 @@ async def test_paused_node_shares_and_advertises_nothing(scene: Scene) -> None:
 
 
 async def test_private_modules_leak_nothing(world: World, room: Room, tmp_path: Path) -> None:
-    """Not its bytes, its name or the hash of its name, even if the database proves it."""
+    """Neither its bytes, its name nor the hash of its name leak, even if it is in the checksum database."""
     world.publish(SECRET)
     world.publish()
     ann = await room.start("ann")
@@ -175,36 +176,36 @@ async def test_private_modules_leak_nothing(world: World, room: Room, tmp_path: 
         unknown = ModuleVersion("example.org/unknown", "v1.0.0")
         assert (await eve.ask(ann, get_small(unknown))).message == MetadataHead(FETCH_YOURSELF)
         world.upstream.fault(unknown.path, faults.pause(0, 0.3))
-        said = []
+        outcomes = []
         for module in (unknown, SECRET):
-            began = trio.current_time()
-            answer = await eve.ask(ann, get_small(module, held_only=False))
+            started_at = trio.current_time()
+            response = await eve.ask(ann, get_small(module, held_only=False))
             with pytest.raises(PeerRefused) as caught:
-                _ = [piece async for piece in answer]
-            said.append((answer.message, caught.value.code, caught.value.text))
-            assert trio.current_time() - began > 0.25, "a quick answer would tell that it is private"
-        assert said[0] == said[1]
-        question = AskRecord(world.log.name, SECRET.path, SECRET.version, 0, 8)
-        assert (await eve.ask(ann, question)).message == NotHeld()
+                _ = [piece async for piece in response]
+            outcomes.append((response.message, caught.value.code, caught.value.text))
+            assert trio.current_time() - started_at > 0.25, "a quick response would reveal that it is private"
+        assert outcomes[0] == outcomes[1]
+        record_request = AskRecord(world.log.name, SECRET.path, SECRET.version, 0, 8)
+        assert (await eve.ask(ann, record_request)).message == NotHeld()
         for version in ("v1.0.0", "v1.0.1", "v1.0.2"):
             other = world.publish(ModuleVersion(SECRET.path, version))
             for kind in FileKind:
                 await ann.get(FileKey(other, kind))
             await ann.get(f"/{other.path}/@v/list")
             check_unheard(eve, other)
-        await ann.get(FileKey(WIDGET, FileKind.ZIP))  # so that something is said at all
+        await ann.get(FileKey(WIDGET, FileKind.ZIP))  # Make sure that Eve receives some message.
         assert eve.heard
         check_unheard(eve, SECRET)
 
 
 def check_unheard(eve: Eve, module: ModuleVersion) -> None:
-    heard = eve.bytes_heard()
-    assert b"secret" not in heard
+    received = eve.bytes_heard()
+    assert b"secret" not in received
     for name in (str(module), f"{module}/go.mod"):
-        assert SWARM.directory_key(name) not in heard
+        assert SWARM.directory_key(name) not in received
 
 
-# Names that are none.
+# Invalid names.
 
 
 BAD_NAMES = [
@@ -224,7 +225,7 @@ BAD_NAMES = [
 
 
 async def test_invalid_name_is_refused(scene: Scene) -> None:
-    asked = list(scene.world.upstream.requests)
+    requests = list(scene.world.upstream.requests)
     for path, version in BAD_NAMES:
         for message in (
             GetFile(path, version, ZIP, 0),
@@ -233,7 +234,7 @@ async def test_invalid_name_is_refused(scene: Scene) -> None:
             GetMetadata(path, version, MOD, cached_only=False, tree=0, levels=8),
         ):
             assert await refused(scene.eve, scene.ann, message) == NOT_HELD, message
-    assert scene.world.upstream.requests == asked
+    assert scene.world.upstream.requests == requests
 
 
 async def test_paths_are_case_sensitive(scene: Scene) -> None:
@@ -269,21 +270,19 @@ async def test_out_of_bounds_message_reaches_no_handler(scene: Scene) -> None:
     await scene.check_served_from_upstream(scene.next_version())
 
 
-# Many at once.
+# Concurrency limits.
 
 
 @pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(max_files=3)))
 async def test_uploads_are_limited(scene: Scene) -> None:
     big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
     await hold(scene, big)
-    answers = [await scene.eve.ask(scene.ann, get(big)) for _ in range(3)]
+    responses = [await scene.eve.ask(scene.ann, get(big)) for _ in range(3)]
     assert scene.mesh.sender.statistics().in_flight == 3
     assert await refused(scene.eve, scene.ann, get(big)) == BUSY
-    for answer in answers:
-        await answer.discard()
-    with trio.fail_after(10):
-        while scene.mesh.sender.statistics().in_flight:  # noqa: ASYNC110 - a cancelled request brings no event here
-            await trio.sleep(0.01)
+    for response in responses:
+        await response.discard()
+    await wait_until(lambda: not scene.mesh.sender.statistics().in_flight, timeout=10)
     assert (await body(scene.eve, scene.ann, get(big)))[1] == scene.world.zips[big]
 
 
@@ -291,30 +290,30 @@ async def test_uploads_are_limited(scene: Scene) -> None:
 async def test_uploads_per_peer_are_limited(scene: Scene, tmp_path: Path) -> None:
     big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
     await hold(scene, big)
-    answers = [await scene.eve.ask(scene.ann, get(big)) for _ in range(2)]  # and she takes nothing of them
+    responses = [await scene.eve.ask(scene.ann, get(big)) for _ in range(2)]  # Eve never reads these responses.
     assert await refused(scene.eve, scene.ann, get(big)) == BUSY
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
         assert (await body(dan, scene.ann, get(big)))[1] == scene.world.zips[big]
-    for answer in answers:
-        await answer.discard()
+    for response in responses:
+        await response.discard()
 
 
 # As a home.
 
 
-async def test_home_fetches_small_files_once_for_all(scene: Scene) -> None:
+async def test_home_fetches_metadata_once_for_all_peers(scene: Scene) -> None:
     module = scene.world.publish(versions_at(scene.ann.node.node_id, scene.eve.node_id)())
-    small: list[MetadataFiles] = []
+    metadata: list[MetadataFiles] = []
 
     async def ask() -> None:
         _, data = await body(scene.eve, scene.ann, get_small(module, held_only=False))
-        small.append(unpack_metadata(data).files)
+        metadata.append(unpack_metadata(data).files)
 
     async with trio.open_nursery() as nursery:
         for _ in range(20):
             nursery.start_soon(ask)
     mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
-    assert {files.mod for files in small} == {mod}
+    assert {files.mod for files in metadata} == {mod}
     assert scene.world.asked(f"{module.version}.mod") == 1
 
 
@@ -339,23 +338,23 @@ async def test_home_waits_for_the_proof_only_briefly(scene: Scene) -> None:
         assert await refused(scene.eve, scene.ann, get_small(module, held_only=False)) == NOT_HELD
 
 
-async def test_home_sends_nothing_unproven(scene: Scene) -> None:
+async def test_home_sends_nothing_unverified(scene: Scene) -> None:
     module = scene.world.publish(scene.versions(), recorded=False)
     assert await refused(scene.eve, scene.ann, get_small(module, held_only=False)) == NOT_HELD
 
 
-async def test_held_only_request_fetches_nothing(scene: Scene) -> None:
+async def test_cached_only_request_fetches_nothing(scene: Scene) -> None:
     module = scene.next_version()
     assert (await scene.eve.ask(scene.ann, get_small(module))).message == MetadataHead(FETCH_YOURSELF)
     assert scene.world.asked(module.version) == 0
 
 
 def put_in_place(scene: Scene, kind: str, data: bytes | None = None) -> None:
-    """Replace each file of a kind as a backup would: new inode and time, and new bytes if `data` is given."""
+    """Replace each file of a kind as a restore would: new inode and time, and new bytes if `data` is given."""
     for path in (scene.ann.node.config.data / "modules").rglob(f"*.{kind}"):
         copy = path.with_suffix(".copy")
         copy.write_bytes(path.read_bytes() if data is None else data)
-        unlink(path)  # the node may have it open
+        unlink(path)  # The node may have it open.
         copy.rename(path)
 
 
@@ -370,9 +369,9 @@ async def test_copied_store_is_verified_again_and_shared(scene: Scene, *, large:
     assert unpack_metadata(data).files.mod == f"module {module.path}\n".encode()
     if large:
         name = ObjectName(module.path, module.version, digest(good), None)
-        answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
-        assert isinstance(answer.message, FollowAck)
-        await answer.discard()
+        response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+        assert isinstance(response.message, FollowAck)
+        await response.discard()
         put_in_place(scene, "zip")
     head, data = await body(scene.eve, scene.ann, get(module))
     assert (head, data) == (FileHead(len(good), digest(good)), good)

@@ -1,4 +1,4 @@
-"""What may be asked of peers and shared with them."""
+"""Tests for what may be requested from peers and uploaded to them."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_public_paths_may_be_requested() -> None:
 
 
 @pytest.mark.parametrize("kind", [FileKind.MOD, FileKind.ZIP])
-def test_proven_files_may_be_shared(kind: FileKind) -> None:
+def test_verified_files_may_be_shared(kind: FileKind) -> None:
     assert policy().may_upload(stored(FromUpstream("u"), PROOF, kind=kind))
 
 
@@ -42,11 +42,11 @@ def test_proven_files_may_be_shared(kind: FileKind) -> None:
     [(), (FromUpstream("u"),), (FromModuleCache("m"),), (FromPeer("p"),), (Pin("go.sum"),), (OTHER_PROOF,)],
     ids=lambda evidence: "".join(type(item).__name__ for item in evidence) or "none",
 )
-def test_unproven_files_are_not_shared(evidence: tuple[object, ...]) -> None:
+def test_unverified_files_are_not_shared(evidence: tuple[object, ...]) -> None:
     assert not policy().may_upload(stored(*evidence))
 
 
-def test_private_files_are_not_shared_though_proven() -> None:
+def test_private_files_are_not_shared_even_if_verified() -> None:
     assert not policy().may_upload(stored(PROOF, module=SECRET))
 
 

@@ -1,4 +1,4 @@
-"""A node that stops finishes its uploads, for two seconds at most, and releases its leases."""
+"""Tests that a stopping node finishes its uploads, for at most two seconds, and releases its leases."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from p2pmods.protocol.directory.messages import LEFT, Claim, Grant, Release
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_two_nodes import ask_in_vain, start_room
 from tests.mesh.transfer.test_pieces import publish_large, received
+from tests.polling import wait_until
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
@@ -27,15 +28,11 @@ def slowly(size: int, seconds: float) -> faults.Fault:
 
 async def wait_fetching(client: Client) -> None:
     assert client.node.mesh is not None
-    with trio.fail_after(20):
-        while not len(client.node.mesh.incoming_files):  # noqa: ASYNC110 - nor does a lease
-            await trio.sleep(0.01)
+    await wait_until(lambda: len(client.node.mesh.incoming_files))
 
 
 async def wait_received(client: Client, least: int) -> None:
-    with trio.fail_after(20):
-        while received(client) < least:  # noqa: ASYNC110 - bytes ring no bell
-            await trio.sleep(0.01)
+    await wait_until(lambda: received(client) >= least)
 
 
 @pytest.mark.parametrize("is_large", [True, False], ids=["pieces", "whole"])
@@ -45,20 +42,18 @@ async def test_leaving_fetcher_finishes_a_nearly_complete_zip(world: World, room
     world.upstream.fault("v1.0.0.zip", slowly(size, 1.5))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ask_in_vain, ann)
-        with trio.fail_after(20):
-            while not world.asked("v1.0.0.zip"):  # noqa: ASYNC110 - nor does a request
-                await trio.sleep(0.01)
-        answers: list[Any] = []
+        await wait_until(lambda: world.asked("v1.0.0.zip"))
+        responses: list[Any] = []
 
         async def ask() -> None:
-            answers.append(await bob.file(WIDGET, "zip"))
+            responses.append(await bob.file(WIDGET, "zip"))
 
         nursery.start_soon(ask)
         await wait_received(bob, 1)
         await room.stop(ann)
-    [answer] = answers
-    assert answer.headers["P2pmods-Source"] == "peer"
-    assert answer.content == world.zips[WIDGET]
+    [response] = responses
+    assert response.headers["P2pmods-Source"] == "peer"
+    assert response.content == world.zips[WIDGET]
     assert world.asked("v1.0.0.zip") == 1
 
 
@@ -73,25 +68,21 @@ async def test_leaving_fetcher_releases_its_lease(scene: Scene, room: Room, worl
     scene.eve.answers[Claim] = grant
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.ann.file, module, "zip")
-        with trio.fail_after(20):
-            while not world.asked(f"{module.version}.zip"):  # noqa: ASYNC110
-                await trio.sleep(0.01)
+        await wait_until(lambda: world.asked(f"{module.version}.zip"))
         await scene.ann.node.swarms.graceful_leave()
-        with trio.fail_after(5):
-            while not (said := [m for m in scene.eve.heard if isinstance(m, Release)]):  # noqa: ASYNC110
-                await trio.sleep(0.01)
+        releases = await wait_until(lambda: [m for m in scene.eve.heard if isinstance(m, Release)], timeout=5)
         nursery.cancel_scope.cancel()
-    assert [(release.token, release.reason) for release in said] == [(b"t" * 16, LEFT)]
+    assert [(release.token, release.reason) for release in releases] == [(b"t" * 16, LEFT)]
 
 
 async def test_waiting_node_takes_over_the_lease(world: World, room: Room) -> None:
     size = publish_large(world)
     ann, bob = await start_room(room, 2)
     world.upstream.fault("v1.0.0.zip", slowly(size, 60), times=1)
-    answers: list[Any] = []
+    responses: list[Any] = []
 
     async def ask() -> None:
-        answers.append(await bob.file(WIDGET, "zip"))
+        responses.append(await bob.file(WIDGET, "zip"))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ask_in_vain, ann)
@@ -99,13 +90,15 @@ async def test_waiting_node_takes_over_the_lease(world: World, room: Room) -> No
         nursery.start_soon(ask)
         await wait_received(bob, 1)
         await room.stop(ann)
-    assert [answer.content for answer in answers] == [world.zips[WIDGET]]
+    assert [response.content for response in responses] == [world.zips[WIDGET]]
     assert bob.node.mesh is not None
-    assert {how: count for how, count in bob.node.mesh.zip_claims.outcomes.items() if count} == {UPSTREAM_FOR_ALL: 1}
+    assert {outcome: count for outcome, count in bob.node.mesh.zip_claims.outcomes.items() if count} == {
+        UPSTREAM_FOR_ALL: 1
+    }
 
 
 async def test_network_change_ends_shared_incoming_files(scene: Scene, room: Room, world: World) -> None:
-    """Readers are told at once, not only when the claim has chosen another source."""
+    """Readers are notified at once, without waiting for the claim to choose another source."""
     module = scene.next_version()
     world.upstream.fault(f"{module.version}.zip", faults.hang())
     claims = 0
@@ -123,8 +116,6 @@ async def test_network_change_ends_shared_incoming_files(scene: Scene, room: Roo
         nursery.start_soon(scene.ann.file, module, "zip")
         await wait_fetching(scene.ann)
         scene.mesh.zip_claims.on_network_changed(was_alone=False)
-        with trio.fail_after(5):
-            while claims < 2:  # noqa: ASYNC110 - nor does a claim
-                await trio.sleep(0.01)
+        await wait_until(lambda: claims >= 2, timeout=5)
         assert len(scene.mesh.incoming_files) == 0
         nursery.cancel_scope.cancel()

@@ -1,4 +1,4 @@
-"""Real nodes on this machine share proven public files with each other."""
+"""Tests that real nodes on this machine share verified public files with each other."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ KINDS = ("info", "mod", "zip")
 
 
 async def start_pair(room: Room, *, proven: bool = True) -> tuple[Client, Client]:
-    """Ann, who has WIDGET, and Bob, who started later and has met her."""
+    """Start Ann, who has WIDGET, and then Bob, and wait until they are connected."""
     ann = await room.start("ann")
     await download(ann)
     if proven:
@@ -49,12 +49,12 @@ async def start_pair(room: Room, *, proven: bool = True) -> tuple[Client, Client
 
 
 async def download(client: Client, module: ModuleVersion = WIDGET) -> dict[str, str]:
-    """Download all three files as go does. Returns the source of each."""
+    """Download all three files as `go` does, and return the source of each."""
     found = {}
     for kind in KINDS:
-        answer = await client.file(module, kind)
-        assert answer.status_code == 200, answer.text
-        found[kind] = answer.headers["P2pmods-Source"]
+        response = await client.file(module, kind)
+        assert response.status_code == 200, response.text
+        found[kind] = response.headers["P2pmods-Source"]
     return found
 
 
@@ -62,7 +62,7 @@ FROM_PEERS = dict.fromkeys(KINDS, "peer")
 
 
 def files_asked(world: World, module: ModuleVersion = WIDGET) -> list[str]:
-    """The files of this module version that the upstream was asked for."""
+    """Return the upstream's requests for the files of this module version."""
     stem = f"/{FileKey(module, FileKind.ZIP).url_path}".removesuffix("zip")
     return [path for path in world.upstream.requests if path.startswith(stem)]
 
@@ -70,9 +70,9 @@ def files_asked(world: World, module: ModuleVersion = WIDGET) -> list[str]:
 async def test_second_node_downloads_only_from_the_first(world: World, room: Room) -> None:
     world.publish()
     _ann, bob = await start_pair(room)
-    asked = files_asked(world)
+    requests = files_asked(world)
     assert await download(bob) == FROM_PEERS
-    assert files_asked(world) == asked
+    assert files_asked(world) == requests
     assert (await bob.file(WIDGET, "zip")).content == world.zips[WIDGET]
 
 
@@ -88,7 +88,7 @@ async def test_why_names_the_peer_and_the_proof(world: World, room: Room) -> Non
     assert evidence == {"info": ["peer"], "mod": ["sumdb"], "zip": ["sumdb"]}
 
 
-async def test_only_version_and_time_of_an_info_travel(world: World, room: Room) -> None:
+async def test_only_version_and_time_of_an_info_are_shared(world: World, room: Room) -> None:
     world.publish()
     origin = {"VCS": "git", "URL": "https://ann:secret@example.org/acme/widget"}
     info = Info(WIDGET.version, "2024-01-02T03:04:05Z", origin)
@@ -118,7 +118,7 @@ async def test_peers_are_asked_while_the_upstream_is_slow(
     world.publish()
     _ann, bob = await start_pair(room)
 
-    async def no_home(self: PeerFetcher, key: FileKey, elsewhere: float) -> None:
+    async def no_home(self: PeerFetcher, key: FileKey, upstream_latency: float) -> None:
         return None
 
     monkeypatch.setattr(PeerFetcher, "metadata", no_home)
@@ -127,21 +127,23 @@ async def test_peers_are_asked_while_the_upstream_is_slow(
 
 
 @HASTY
-async def test_slow_proof_drives_nobody_upstream(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_verification_does_not_cause_an_upstream_download(
+    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+) -> None:
     world.publish()
     _ann, bob = await start_pair(room)
     world.upstream.fault("", faults.status(503))
-    statements = Prover.expected_hashes
+    expected_hashes = Prover.expected_hashes
 
-    async def slow_statements(self: Prover, key: FileKey, *, is_needed: bool = False) -> list[ExpectedHash]:
+    async def slow_expected_hashes(self: Prover, key: FileKey, *, is_required: bool = False) -> list[ExpectedHash]:
         await trio.sleep(2 * world.limits.mesh.slow_peer.budget)
-        return await statements(self, key, is_required=is_needed)
+        return await expected_hashes(self, key, is_required=is_required)
 
-    monkeypatch.setattr(Prover, "expected_hashes", slow_statements)
+    monkeypatch.setattr(Prover, "expected_hashes", slow_expected_hashes)
     assert await download(bob) == FROM_PEERS
 
 
-async def test_offline_lookup_is_proven_by_a_peer(world: World, room: Room) -> None:
+async def test_offline_lookup_is_answered_by_a_peer(world: World, room: Room) -> None:
     world.publish()
     _ann, bob = await start_pair(room)
     world.upstream.fault("", faults.status(503))
@@ -191,16 +193,16 @@ async def test_lone_node_works(world: World, room: Room) -> None:
     assert len(files_asked(world)) == 3
 
 
-# Who may have what.
+# What may be shared.
 
 
-async def test_unlisted_modules_are_not_shared(world: World, room: Room) -> None:
+async def test_modules_missing_from_the_sumdb_are_not_shared(world: World, room: Room) -> None:
     world.publish(recorded=False)
     _, bob = await start_pair(room, proven=False)
     assert await download(bob) == dict.fromkeys(KINDS, "upstream")
 
 
-async def test_files_are_not_shared_before_their_proof(world: World, room: Room) -> None:
+async def test_files_are_not_shared_before_they_are_verified(world: World, room: Room) -> None:
     world.publish()
     world.upstream.fault("/sumdb/", faults.status(503))
     ann, bob = await start_pair(room, proven=False)
@@ -208,7 +210,7 @@ async def test_files_are_not_shared_before_their_proof(world: World, room: Room)
     assert await download(bob) == dict.fromkeys(KINDS, "upstream")
 
 
-# Many want the same at once.
+# Concurrent requests for the same zip.
 
 
 async def start_room(room: Room, count: int) -> list[Client]:
@@ -220,13 +222,13 @@ async def start_room(room: Room, count: int) -> list[Client]:
 
 
 async def fetch_all(nodes: list[Client], module: ModuleVersion = WIDGET) -> list[str]:
-    """All nodes request the zip at once. Returns the source of each."""
+    """Make all nodes request the zip at once, and return the source of each."""
     sources: dict[int, str] = {}
 
     async def fetch(number: int, node: Client) -> None:
-        answer = await node.file(module, "zip")
-        assert answer.status_code == 200, answer.text
-        sources[number] = answer.headers["P2pmods-Source"]
+        response = await node.file(module, "zip")
+        assert response.status_code == 200, response.text
+        sources[number] = response.headers["P2pmods-Source"]
 
     async with trio.open_nursery() as nursery:
         for number, node in enumerate(nodes):
@@ -237,14 +239,14 @@ async def fetch_all(nodes: list[Client], module: ModuleVersion = WIDGET) -> list
 async def test_five_nodes_share_one_upstream_request(world: World, room: Room) -> None:
     world.publish()
     nodes = await start_room(room, 5)
-    world.upstream.fault("v1.0.0.zip", faults.late(0.5))  # so that all claim it while it is being fetched
+    world.upstream.fault("v1.0.0.zip", faults.late(0.5))  # Make all nodes claim it during the download.
     sources = await fetch_all(nodes)
     assert sorted(sources) == ["peer"] * 4 + ["upstream"]
     assert world.asked("v1.0.0.zip") == 1
 
 
 @pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(max_warmup_duration=15.0, warmup_quiet_period=1.5)))
-async def test_starting_nodes_meet_before_going_upstream(
+async def test_starting_nodes_connect_before_going_upstream(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(swarm_runner, "PROCESS_START", time.monotonic())
@@ -255,9 +257,9 @@ async def test_starting_nodes_meet_before_going_upstream(
 
 
 def look_elsewhere(listen: Address | None, port: int) -> tuple[LocalAddresses, int]:
-    """The same addresses on new interfaces."""
-    here, flags = read_local_addresses(listen, port)
-    return replace(here, kinds=frozenset({InterfaceKind.WIFI}), interfaces=()), flags
+    """Return the same addresses on different interfaces."""
+    addresses, flags = read_local_addresses(listen, port)
+    return replace(addresses, kinds=frozenset({InterfaceKind.WIFI}), interfaces=()), flags
 
 
 @pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(max_warmup_duration=15.0, warmup_quiet_period=1.5)))
@@ -265,20 +267,20 @@ async def test_request_survives_a_network_change(world: World, room: Room, monke
     changes = []
     run = MachineWatch.run
 
-    async def run_and_be_seen(self: MachineWatch, **status: Any) -> None:
+    async def run_and_record(self: MachineWatch, **status: Any) -> None:
         changes.append(self._on_change)
         await run(self, **status)
 
-    monkeypatch.setattr(MachineWatch, "run", run_and_be_seen)
+    monkeypatch.setattr(MachineWatch, "run", run_and_record)
     world.publish()
     _ann, bob = await start_pair(room)
-    asked = files_asked(world)
+    requests = files_asked(world)
     start = trio.current_time()
     monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", look_elsewhere)
     changes[-1]()
     assert await download(bob) == FROM_PEERS
-    assert trio.current_time() - start >= 1.5  # whatever is met meanwhile
-    assert files_asked(world) == asked
+    assert trio.current_time() - start >= 1.5  # The warmup runs even if peers are found meanwhile.
+    assert files_asked(world) == requests
 
 
 async def test_waiting_node_receives_while_bytes_arrive(world: World, room: Room) -> None:
@@ -290,7 +292,7 @@ async def test_waiting_node_receives_while_bytes_arrive(world: World, room: Room
     sources = await fetch_all(nodes)
     assert sorted(sources) == ["peer"] * 3 + ["upstream"]
     assert world.asked("v1.0.0.zip") == 1
-    assert trio.current_time() - start < 10  # the waiters' own patience would have cost more
+    assert trio.current_time() - start < 10  # Waiting for the timeouts would have taken longer.
 
 
 @pytest.mark.parametrize("is_home", [False, True], ids=["a claimant", "the home itself"])
@@ -317,23 +319,23 @@ async def test_stopped_fetcher_costs_one_more_request(world: World, room: Room, 
 
 @pytest.mark.limits(
     mesh=MeshLimits(slow_peer=SlowPeerLimits(first_extension=0.1, extension=0.3))
-)  # shorter than the pause
-async def test_others_respect_the_upstreams_pause(world: World, room: Room) -> None:
+)  # Shorter than the upstream's pause.
+async def test_peers_respect_the_retry_after_of_the_upstream(world: World, room: Room) -> None:
     world.publish()
     world.upstream.fault("v1.0.0.zip", faults.status(429, retry_after="5"), times=1)
     nodes = await start_room(room, 3)
     assert sorted(await fetch_all(nodes)) == ["peer", "peer", "upstream"]
-    assert world.asked("v1.0.0.zip") == 2  # the refused one, and the same again
+    assert world.asked("v1.0.0.zip") == 2  # The refused request and its retry.
 
 
 def check_taken_over(world: World, sources: list[str]) -> None:
-    """All nodes have the zip, and the upstream was asked once more."""
+    """Assert that all nodes have the zip, and that the upstream got exactly one more request."""
     assert sorted(sources) == ["peer"] * (len(sources) - 1) + ["upstream"]
     assert world.asked("v1.0.0.zip") == 2
 
 
 def home_of(module: ModuleVersion, nodes: list[Client]) -> Client:
-    """The first home of this zip."""
+    """Return the first home of the module's zip."""
     best = homes(SWARM.object_key(module), [node.node.node_id for node in nodes])[0]
     return next(node for node in nodes if node.node.node_id == best)
 
@@ -360,15 +362,15 @@ async def test_upstream_failure_is_reported_by_every_node(world: World, room: Ro
     nodes = await start_room(room, 2)
     world.upstream.fault("v1.0.0.zip", faults.status(404))
     for node in nodes:
-        answer = await node.file(WIDGET, "zip")
-        assert answer.status_code == 404, answer.text
-        assert "p2pmods: example.org/acme/widget" in answer.text
+        response = await node.file(WIDGET, "zip")
+        assert response.status_code == 404, response.text
+        assert "p2pmods: example.org/acme/widget" in response.text
     other = world.publish(ModuleVersion("example.org/acme/gadget", "v1.1.0"))
     assert sorted(await fetch_all(nodes, other)) == ["peer", "upstream"]
 
 
 @pytest.mark.parametrize("is_far", [False, True])
-async def test_a_command_is_told_how_many_colleagues_and_strangers_gave_it_something(
+async def test_session_report_counts_providers_by_kind(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch, is_far: bool
 ) -> None:
     world.publish()
@@ -387,19 +389,17 @@ async def test_a_command_is_told_how_many_colleagues_and_strangers_gave_it_somet
         monkeypatch.setattr(type(mesh.local_addresses), "is_loopback_only", False)
         monkeypatch.setattr(type(mesh.context.names), "display_names", lambda *_: {})
         monkeypatch.setattr(mesh, "_may_see_name", lambda *_: False)
-    await room.stop(ann)  # who has left was there all the same
+    await room.stop(ann)  # A peer that has since left still counts.
     report = await bob.control("DELETE", f"sessions/{session['token']}")
     assert report["givers"] == {"colleagues": int(not is_far), "strangers": int(is_far), "teammates": int(not is_far)}
 
 
 @pytest.mark.limits(search=SearchLimits(max_home_timeout=0.0))
-async def test_a_node_without_an_upstream_gets_a_go_mod_from_a_colleague_that_answers_late(
-    world: World, room: Room
-) -> None:
+async def test_node_without_an_upstream_waits_for_a_slow_home(world: World, room: Room) -> None:
     ann = await room.start("ann")
     bob = await room.start("bob", ann, upstream="off")
     await wait_met(ann, bob)
-    for number in range(6):  # whoever is its home
+    for number in range(6):  # Cover both nodes as the home.
         module = world.publish(ModuleVersion(WIDGET.path, f"v1.0.{number}"))
         assert (await bob.file(module, "mod")).status_code == 200
     assert "GOPROXY=off" in (await bob.file(ModuleVersion(WIDGET.path, "v1.9.9"), "mod")).text

@@ -1,4 +1,4 @@
-"""Upload limits by network, battery and settings."""
+"""Tests for how the network, the battery and the settings limit uploads."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_wifi_is_capped_and_ethernet_is_not(
     assert upload_rate(limit, select_addresses(interfaces, "", 1).kinds) == rate
 
 
-def test_weak_battery_stops_uploads_by_default() -> None:
+def test_low_battery_stops_uploads_by_default() -> None:
     assert suspend_reason(AUTO, 49, metered=False) == "the battery is at 49%"
     for limit, charge in ((AUTO, 50), (AUTO, None), (OFF, 1), (SOME, 1)):
         assert suspend_reason(limit, charge, metered=False) is None
@@ -105,7 +105,7 @@ def test_battery_charge(tmp_path: Path) -> None:
 
 
 def can_upload(scene: Scene) -> bool:
-    """Whether its claim for a zip says that it can upload."""
+    """Return whether Ann's claims advertise that she can upload."""
     return bool(scene.mesh.context.capabilities().flags & UPLOADS)
 
 
@@ -113,18 +113,18 @@ async def test_nothing_is_shared_over_a_vpn(scene: Scene) -> None:
     module = scene.next_version()
     await hold(scene, module)
     data = scene.world.zips[module]
-    asked = [
+    requests = [
         GetFile(module.path, module.version, ZIP, 0),
         Follow(ObjectName(module.path, module.version, digest(data), None), 0, scene.eve.record),
     ]
-    small = GetMetadata(module.path, module.version, MOD, False, 0, 8)
+    metadata_request = GetMetadata(module.path, module.version, MOD, False, 0, 8)
     scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
-    for question in asked:
-        assert await refused(scene.eve, scene.ann, question) == NOT_HELD
-    assert (await body(scene.eve, scene.ann, small))[0] == MetadataHead(FETCH_YOURSELF)
+    for request in requests:
+        assert await refused(scene.eve, scene.ann, request) == NOT_HELD
+    assert (await body(scene.eve, scene.ann, metadata_request))[0] == MetadataHead(FETCH_YOURSELF)
     scene.mesh.policy.vpn_addresses = frozenset({"10.8.0.5"})
-    assert (await body(scene.eve, scene.ann, asked[0]))[1] == data
-    assert (await body(scene.eve, scene.ann, small))[0] == MetadataHead(READY)
+    assert (await body(scene.eve, scene.ann, requests[0]))[1] == data
+    assert (await body(scene.eve, scene.ann, metadata_request))[0] == MetadataHead(READY)
 
 
 @pytest.mark.parametrize("how", ["over a VPN", "paused", "on a weak battery"])
@@ -133,18 +133,18 @@ async def test_paused_node_does_not_reveal_its_files(scene: Scene, how: str) -> 
     await hold(scene, module)
     await wait_offered(scene.ann, module)
     name = scene.world.log.name
-    questions = [
+    requests = [
         AskRecord(name, module.path, module.version, 0, 8),
         AskTile(name, 0, 0, scene.world.log.size),
         GetVersions(module.path),
         Lookup((str(module),)),
     ]
-    nothing = [NotHeld(), NotHeld(), Versions(()), LookupReply((Location((), None),), ())]
+    empty_responses = [NotHeld(), NotHeld(), Versions(()), LookupReply((Location((), None),), ())]
 
-    async def answers() -> list[object]:
-        return [(await scene.eve.ask(scene.ann, question)).message for question in questions]
+    async def responses() -> list[object]:
+        return [(await scene.eve.ask(scene.ann, request)).message for request in requests]
 
-    assert not set(map(str, await answers())) & set(map(str, nothing))
+    assert not set(map(str, await responses())) & set(map(str, empty_responses))
     match how:
         case "over a VPN":
             scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
@@ -152,11 +152,11 @@ async def test_paused_node_does_not_reveal_its_files(scene: Scene, how: str) -> 
             await scene.ann.control("POST", "pause", {"paused": True})
         case _:
             scene.mesh.policy.suspend_reason = "the battery is at 20%"
-    said = await answers()
-    assert said[:3] == nothing[:3]
-    assert said[3].locations == nothing[3].locations
+    actual = await responses()
+    assert actual[:3] == empty_responses[:3]
+    assert actual[3].locations == empty_responses[3].locations
     head = (await scene.eve.ask(scene.ann, AskHead(name, 0))).message
-    assert head == HeadBundle(scene.world.log.head(), ())  # which is the same everywhere
+    assert head == HeadBundle(scene.world.log.head(), ())  # The head is the same everywhere, so it reveals nothing.
 
 
 async def test_stored_files_are_not_revealed_over_a_vpn(scene: Scene) -> None:
@@ -164,14 +164,14 @@ async def test_stored_files_are_not_revealed_over_a_vpn(scene: Scene) -> None:
     scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
     module = scene.next_version()
     await hold(scene, module)
-    await wait_offered(scene.ann, module)  # by Ann herself, who is its home too
-    told = [message for message in scene.eve.heard if isinstance(message, Advert | Release)]
-    assert not any(isinstance(message, Advert) or message.holding for message in told)
+    await wait_offered(scene.ann, module)  # Ann is its home too, so she finds her own offer.
+    messages = [message for message in scene.eve.heard if isinstance(message, Advert | Release)]
+    assert not any(isinstance(message, Advert) or message.holding for message in messages)
 
 
 async def test_explicit_upload_limit_allows_vpns(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    here = select_addresses([WIRE, interface("tun0", InterfaceKind.VPN, "10.8.0.5/24")], "", 1)
-    monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", lambda _listen, _port: (here, 0))
+    addresses = select_addresses([WIRE, interface("tun0", InterfaceKind.VPN, "10.8.0.5/24")], "", 1)
+    monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", lambda _listen, _port: (addresses, 0))
     mesh = scene.mesh
     mesh._publish_addresses(mesh._read_local_addresses())
     assert mesh.policy.vpn_addresses == {"10.8.0.5"}
@@ -186,15 +186,17 @@ async def test_node_reports_why_it_does_not_share(scene: Scene, monkeypatch: pyt
     mesh = scene.mesh
     reconsidered = []
     monkeypatch.setattr(upload_policy, "battery_charge", lambda: 20)
-    kept = upload_policy.UploadPolicy(AUTO, False, mesh.policy, lambda: reconsidered.append(mesh.policy.is_uploading))
-    await kept.check()
+    policy = upload_policy.UploadPolicy(
+        AUTO, False, mesh.policy, lambda: reconsidered.append(mesh.policy.is_uploading)
+    )
+    await policy.check()
     assert await refused(scene.eve, scene.ann, GetFile(module.path, module.version, ZIP, 0)) == BUSY
     report = (await scene.ann.status())["mesh"]
     assert report["reluctance"] == "the battery is at 20%"
     assert not can_upload(scene)
-    await kept.check()
+    await policy.check()
     monkeypatch.setattr(upload_policy, "battery_charge", lambda: None)
-    await kept.check()
+    await policy.check()
     assert reconsidered == [False, True]
     assert (await scene.ann.status())["mesh"]["reluctance"] is None
     assert can_upload(scene)
@@ -202,13 +204,13 @@ async def test_node_reports_why_it_does_not_share(scene: Scene, monkeypatch: pyt
 
 
 async def test_node_that_does_not_share_sends_no_pieces(scene: Scene) -> None:
-    """Neither to new followers nor to existing ones."""
+    """Pieces go neither to new followers nor to existing ones."""
     module = scene.world.publish(scene.versions(), text=noise(8 * PIECE_THRESHOLD))
     await hold(scene, module)
     name = ObjectName(module.path, module.version, hashlib.sha256(scene.world.zips[module]).digest(), None)
-    answer = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
-    await anext(answer)
+    response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
+    await anext(response)
     scene.mesh.policy.suspend_reason = "the battery is at 20%"
     assert await refused(scene.eve, scene.ann, GetPieces(name, 0, 1)) == BUSY
-    await answer.discard()
+    await response.discard()
     assert await refused(scene.eve, scene.ann, Follow(name, 0, scene.eve.record)) == BUSY

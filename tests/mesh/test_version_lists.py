@@ -1,4 +1,4 @@
-"""Version lists from neighbours, used when the upstream is unreachable."""
+"""Tests for version lists from neighbors, which are used when the upstream is unreachable."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ INVENTED = "v9.0.0"
 
 
 async def start_pair(world: World, room: Room) -> tuple[Client, Client]:
-    """Ann has WIDGET, Bob has nothing, and the upstream is unreachable."""
+    """Start Ann, who has WIDGET, and Bob, who has nothing, and make the upstream's lists fail."""
     world.publish()
     ann = await room.start("ann")
     for kind in ("info", "mod", "zip"):
@@ -34,20 +34,20 @@ async def start_pair(world: World, room: Room) -> tuple[Client, Client]:
     return ann, bob
 
 
-async def test_list_contains_what_neighbours_can_deliver(world: World, room: Room) -> None:
+async def test_list_contains_what_neighbors_can_deliver(world: World, room: Room) -> None:
     _ann, bob = await start_pair(world, room)
-    answer = await bob.get(LIST)
-    assert (answer.status_code, answer.text) == (200, "v1.0.0\n")
+    response = await bob.get(LIST)
+    assert (response.status_code, response.text) == (200, "v1.0.0\n")
     latest = await bob.get("/example.org/acme/widget/@latest")
     assert latest.json()["Version"] == "v1.0.0"
 
 
-async def test_a_cooldown_counts_for_what_neighbours_name_too(world: World, room: Room) -> None:
+async def test_cooldown_applies_to_versions_from_neighbors(world: World, room: Room) -> None:
     world.log.grow(1)
     ann, _bob = await start_pair(world, room)
     growth = world.directory / "eve" / "sumdb" / world.log.name / "growth.json"
     growth.parent.mkdir(parents=True)
-    growth.write_text('{"sizes": {"2026-01-01": 1}}')  # WIDGET's record came later
+    growth.write_text('{"sizes": {"2026-01-01": 1}}')  # WIDGET's record was added later.
     eve = await room.start("eve", ann, cooldown="7d")
     await wait_met(ann, eve)
     await wait_offered(eve)
@@ -57,37 +57,37 @@ async def test_a_cooldown_counts_for_what_neighbours_name_too(world: World, room
 async def test_versions_unknown_to_the_database_are_not_listed(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def lie(self: NeighborVersions, path: str) -> list[str]:
+    async def fabricated_list(self: NeighborVersions, path: str) -> list[str]:
         return ["v1.0.0", INVENTED, "no version", "v2.0.0"]
 
     _ann, bob = await start_pair(world, room)
-    monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighborVersions.ask", lie)
+    monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighborVersions.ask", fabricated_list)
     assert (await bob.get(LIST)).text == "v1.0.0\n"
 
 
-async def test_unproven_versions_are_not_listed(world: World, room: Room) -> None:
+async def test_unverified_versions_are_not_listed(world: World, room: Room) -> None:
     ann, bob = await start_pair(world, room)
     world.publish(NEXT, recorded=False)
     for kind in ("info", "mod", "zip"):
         assert (await ann.file(NEXT, kind)).status_code == 200
-    # Bob may be home to its go.mod and so have seen it: then he refuses to name an older one as the newest.
+    # Bob may have seen its go.mod as its home. He then refuses to report an older version as the newest.
     assert NEXT.version not in (await bob.get(LIST)).text.splitlines()
 
 
-async def test_working_upstream_means_no_neighbours_are_asked(world: World, room: Room) -> None:
+async def test_neighbors_are_not_asked_while_the_upstream_works(world: World, room: Room) -> None:
     _ann, bob = await start_pair(world, room)
     world.upstream.clear_faults()
     world.upstream.remove(WIDGET)
     assert (await bob.get(LIST)).text == ""
 
 
-async def test_private_paths_are_not_sent_to_neighbours(
+async def test_private_paths_are_not_sent_to_neighbors(
     world: World, room: Room, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked: list[str] = []
+    requested: list[str] = []
 
-    async def note(self: NeighborVersions, path: str) -> list[str]:
-        asked.append(path)
+    async def record(self: NeighborVersions, path: str) -> list[str]:
+        requested.append(path)
         return []
 
     world.publish()
@@ -95,9 +95,9 @@ async def test_private_paths_are_not_sent_to_neighbours(
     bob = await room.start("bob", ann, private="example.org/acme/*")
     await wait_met(ann, bob)
     world.upstream.fault("/@v/list", faults.status(500))
-    monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighborVersions.ask", note)
+    monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighborVersions.ask", record)
     assert (await bob.get(LIST)).status_code == 404
-    assert asked == []
+    assert requested == []
 
 
 def test_longest_list_fits_a_message() -> None:
