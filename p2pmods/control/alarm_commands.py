@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.alarms.kinds import AlarmContext, alarm_advice, alarm_kind, alarm_summary
-from p2pmods.control.reports import alarm_json
+from p2pmods.control.store_reports import alarm_json
 from p2pmods.errors import UserError, printable
 from p2pmods.hints import hint
 

@@ -17,8 +17,8 @@ import trio
 from p2pmods.buildcache.report import build_cache_status, who_compiled
 from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.control.alarm_commands import clear_alarms, list_alarms, show_alarm
-from p2pmods.control.reports import held_report, refused_report, why_report
 from p2pmods.control.store_commands import StoreCommands, verify_files
+from p2pmods.control.store_reports import held_report, refused_report, why_report
 from p2pmods.errors import InvalidPath, InvalidVersion, P2pmodsError, UserError
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.protocol.identity.key import NODE_ID_SIZE

@@ -13,8 +13,8 @@ import trio
 
 from p2pmods.api.dashboard import STATIC_FILES, DashboardKeys
 from p2pmods.api.limits import ApiLimits
-from p2pmods.control.reports import MAX_LISTED
 from p2pmods.control.running_node import NodeCommands
+from p2pmods.control.store_reports import MAX_LISTED
 from p2pmods.fetch import projects
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits

@@ -28,7 +28,7 @@ from p2pmods.cli.commands.status import format_status as status_human
 from p2pmods.cli.go.required_files import find_required_files
 from p2pmods.cli.modules.get_plan import Query, plan_targets
 from p2pmods.cli.run_child import NoSuchProgram, NotExecutable, execute, find_program
-from p2pmods.control.reports import status_report
+from p2pmods.control.store_reports import status_report
 from p2pmods.errors import UsageError, UserError
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.gocmd.project import find_go_files, read_sums

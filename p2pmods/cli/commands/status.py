@@ -57,7 +57,7 @@ def status_report_for(data: Path) -> dict[str, Any]:
     """Return the report of `status --json`. Its `api` is None if no node is running."""
     with suppress(NoStore), connect_to_node(data) as node:
         return dict(node.get("status"))
-    from p2pmods.control.reports import status_report
+    from p2pmods.control.store_reports import status_report
     from p2pmods.store.store import StoreStatistics
 
     return status_report(StoreStatistics(), None, None)

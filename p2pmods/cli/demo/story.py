@@ -11,7 +11,7 @@ from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.demo.world import DATABASE, GOOD_MODULES, TAMPERED_MODULE, proxy_get
 from p2pmods.cli.report.session_summary import summary
 from p2pmods.cli.terminal.output import echo, plural, table
-from p2pmods.control.reports import why_report
+from p2pmods.control.store_reports import why_report
 from p2pmods.errors import UserError, printable
 from p2pmods.gomod.module import FileKey, FileKind
 
