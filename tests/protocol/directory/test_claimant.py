@@ -274,7 +274,7 @@ def test_fetcher_lost_during_a_request_is_reported_immediately() -> None:
     (tells,) = ann.lose()
     assert (tells.node, tells.message.stalled, tells.message.urgent) == (FIRST.id, bytes(16), True)
     # a stale response from before the complaint
-    assert ann.claim.answered(last_ask.ask, waiting_for(BOB), now=ann.now) == []
+    assert ann.claim.answered(last_ask.ask_id, waiting_for(BOB), now=ann.now) == []
     assert of(StreamFromFetcher, ann.answer(waiting_for(EVE, b"e" * 16)))
 
 
@@ -509,8 +509,8 @@ def test_every_claim_is_decided_by_its_deadline(seed: int) -> None:
     rng = Random(seed)
     ann = Ann()
     messages = [
-        waiting_for(BOB), waiting_for(EVE, b"e" * 16), waiting_for(BOB, limited=True), held_by(BOB), FetchYourself(700),
-        LookupReply((), ()), Grant(changed(terms(), proof=bytes(64))),
+        waiting_for(BOB), waiting_for(EVE, b"e" * 16), waiting_for(BOB, limited=True), held_by(BOB),
+        FetchYourself(700), LookupReply((), ()), Grant(changed(terms(), signature=bytes(64))),
     ]  # fmt: skip
     deadline = ann.now + LIMITS.claim_budget
     while ann.now < deadline:

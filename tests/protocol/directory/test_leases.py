@@ -202,7 +202,7 @@ def test_a_fetcher_that_restarts_gets_its_lease_again(room: VirtualRoom) -> None
 # Forged notices and claims.
 
 FORGED = {
-    "a wrong signature": changed(sign_lease(SECOND.key, KEY, EVE.id, TOKEN), proof=bytes(64)),
+    "a wrong signature": changed(sign_lease(SECOND.key, KEY, EVE.id, TOKEN), signature=bytes(64)),
     "another fetcher's": sign_lease(SECOND.key, KEY, DAN.id, TOKEN),
     "of another key": sign_lease(SECOND.key, b"k" * 16, EVE.id, TOKEN),
     "granted by no director": sign_lease(FAY.key, KEY, EVE.id, TOKEN),
@@ -295,7 +295,7 @@ NONSENSE = {
     "nobody": Providers((), ()),
     "wait for yourself": Wait(ActiveDownload(ANN.id, TOKEN, 0), False, None),
     "another's lease": Grant(sign_lease(FIRST.key, KEY, DAN.id, TOKEN)),
-    "a forged lease": Grant(changed(sign_lease(FIRST.key, KEY, ANN.id, TOKEN), proof=bytes(64))),
+    "a forged lease": Grant(changed(sign_lease(FIRST.key, KEY, ANN.id, TOKEN), signature=bytes(64))),
     "a lease of another key": Grant(sign_lease(FIRST.key, bytes(16), ANN.id, TOKEN)),
 }
 

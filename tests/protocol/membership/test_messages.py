@@ -29,7 +29,7 @@ ACCUSATION = Accusation(bytes(32), bytes(8), 1, bytes(32), bytes(64))
 def test_the_example_accusation_is_signed() -> None:
     [example] = re.findall(r"\*\*Gossip\*\*\n\n```hex\n([0-9a-f\n]+)```", PAGE.read_text(encoding="utf-8"))
     gossip = decode(bytes.fromhex(example))
-    gossip.news.accusations[0].probe()
+    gossip.news.accusations[0].check()
 
 
 @pytest.mark.parametrize(

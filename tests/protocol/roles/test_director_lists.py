@@ -18,7 +18,7 @@ def exchange(reader, listed):
     while not is_done:
         request = encode(reader.next_request(OWN))
         answer = encode(listed.answer(decode(request)))
-        size, is_done = size + len(request) + len(answer), reader.take(decode(answer), reader.list.records)
+        size, is_done = size + len(request) + len(answer), reader.receive(decode(answer), reader.list.records)
     assert reader.list.records == listed.records
     return size
 

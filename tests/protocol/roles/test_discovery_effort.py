@@ -27,22 +27,22 @@ def hearing(own, nodes, view=ROOM):
 
 
 def test_lowest_directors_answer_mdns_and_the_next_replaces_one_that_died():
-    assert [own_id for own_id in IDS if hearing(own_id, IDS).looking(ROOM, 5).announces] == IDS[:MDNS_RESPONDERS]
-    assert hearing(IDS[MDNS_RESPONDERS], IDS).looking(View(frozenset(IDS[1:])), 5).announces
+    assert [own_id for own_id in IDS if hearing(own_id, IDS).effort(ROOM, 5).announces] == IDS[:MDNS_RESPONDERS]
+    assert hearing(IDS[MDNS_RESPONDERS], IDS).effort(View(frozenset(IDS[1:])), 5).announces
 
 
 def test_announcements_of_non_directors_do_not_stop_a_node_from_answering():
-    assert hearing(IDS[-1], (f"made up {number}" for number in range(100))).looking(ROOM, 5).announces
+    assert hearing(IDS[-1], (f"made up {number}" for number in range(100))).effort(ROOM, 5).announces
 
 
 def test_thousands_of_announcements_do_not_evict_known_directors():
     policy = hearing(IDS[-1], [*IDS, *map(str, range(5 * MAX_HEARD))])
-    assert not policy.looking(ROOM, 5).announces
+    assert not policy.effort(ROOM, 5).announces
     assert len(policy._heard) <= MAX_HEARD
 
 
 def test_dialing_slows_down_with_enough_links():
-    assert [hearing(IDS[0], IDS).looking(ROOM, links).pause for links in (ENOUGH_LINKS - 1, ENOUGH_LINKS)] == [
+    assert [hearing(IDS[0], IDS).effort(ROOM, links).dial_interval for links in (ENOUGH_LINKS - 1, ENOUGH_LINKS)] == [
         FAST_DIAL_INTERVAL,
         SLOW_DIAL_INTERVAL,
     ]
@@ -50,8 +50,8 @@ def test_dialing_slows_down_with_enough_links():
 
 def test_leaf_in_crowd_mode_stops_mdns_unless_it_is_needed_or_has_no_director():
     settled, lost = (View(ROOM.directors, is_crowded=True, via_directors=through) for through in (tuple(IDS[:3]), ()))
-    assert hearing("leaf", IDS[:2]).looking(settled, 3) == DiscoveryEffort(
+    assert hearing("leaf", IDS[:2]).effort(settled, 3) == DiscoveryEffort(
         announces=False, listens=False, dial_interval=math.inf
     )
-    assert hearing("leaf", IDS[:1]).looking(settled, 3) == DiscoveryEffort(dial_interval=math.inf)
-    assert hearing("leaf", IDS).looking(lost, 0) == DiscoveryEffort()
+    assert hearing("leaf", IDS[:1]).effort(settled, 3) == DiscoveryEffort(dial_interval=math.inf)
+    assert hearing("leaf", IDS).effort(lost, 0) == DiscoveryEffort()
