@@ -129,7 +129,8 @@ def read_config_file(path: Path) -> dict[str, RawValue] | None:
     for key in table:
         if key not in BY_KEY:
             raise UsageError(
-                f"{path}: unknown setting {printable(key)}{did_you_mean(key, list(BY_KEY))}\nhint: correct or remove it"
+                f"{path}: unknown setting {printable(key)}{did_you_mean(key, list(BY_KEY))}"
+                "\nhint: correct or remove it"
             )
     return {key: RawValue(raw, str(path)) for key, raw in table.items()}
 

@@ -37,20 +37,20 @@ PATIENCE: Final = 0.3  # seconds; some requests are answered late by design
 
 # The response types that a node expects for each request.
 ANSWERS: Final = {
-    "Claim": ("Providers", "Wait", "Grant", "Alone"),
-    "Lookup": ("Found",),
-    "Advert": ("Advertised",),
+    "Claim": ("Providers", "Wait", "Grant", "FetchYourself"),
+    "Lookup": ("LookupReply",),
+    "Advert": ("AdvertAck",),
     "GetFile": ("FileHead",),
-    "GetSmall": ("SmallHead",),
-    "Follow": ("Followed",),
+    "GetMetadata": ("MetadataHead",),
+    "Follow": ("FollowAck",),
     "GetPieces": ("Pieces",),
     "WhoDirects": ("Directors",),
-    "DialBack": ("DialledBack",),
+    "DialBack": ("DialBackReply",),
     "AskRecord": ("RecordBundle", "NotHeld"),
     "AskTile": ("TileBytes", "NotHeld"),
     "AskHead": ("HeadBundle", "NotHeld"),
 }
-NEWS: Final = ("ListGrew", "Have", "Others", "SmallFiles")
+NEWS: Final = ("PieceHashes", "Have", "OtherFollowers", "MetadataFiles")
 
 
 def odd_words(world: World, eve: Eve, *nodes: Client) -> OddMessages:

@@ -282,7 +282,7 @@ class Killed(BaseException):
     """Simulates the process being killed."""
 
 
-@pytest.mark.parametrize("where", ["audit.evicted", "rows.delete", "publish"])
+@pytest.mark.parametrize("where", ["audit.evicted", "rows.delete", "update_file_proxy"])
 async def test_kill_during_eviction_leaves_a_consistent_store(
     store: Store, data: Path, monkeypatch: pytest.MonkeyPatch, where: str
 ) -> None:

@@ -66,7 +66,7 @@ class Case:
         self.own_record.seeds = frozenset(seeds)
         self.nursery.start_soon(self.replication.run)
 
-    async def _request(self, node: str, message: Replicate, *, deadline: float, not_at: frozenset[str]) -> Any:
+    async def _request(self, node: str, message: Replicate, *, deadline: float, not_over: frozenset[str]) -> Any:
         await trio.lowlevel.checkpoint()
         assert deadline > trio.current_time()
         self.asked.append((node, message.files))

@@ -71,7 +71,7 @@ class FakeLinks:
     def __init__(self) -> None:
         self.handlers: dict[type, Any] = {}
         self.ends_at = "10.9.0.2"
-        self.pace = AdaptiveTimeout()
+        self.adaptive_timeout = AdaptiveTimeout()
         self.asked: list[tuple[str, object]] = []
         self.told: list[tuple[str, object]] = []
         self.says: object = PeerError("", "does not answer")
@@ -82,10 +82,10 @@ class FakeLinks:
     def is_linked(self, node: str) -> bool:
         return True
 
-    def here(self, node: str) -> str:
+    def local_host(self, node: str) -> str:
         return self.ends_at
 
-    async def ask(self, node: str, message: object, seconds: float, *, not_at: frozenset[str] = frozenset()) -> Any:
+    async def ask(self, node: str, message: object, seconds: float, *, not_over: frozenset[str] = frozenset()) -> Any:
         await trio.lowlevel.checkpoint()
         self.asked.append((node, message))
         if isinstance(self.says, Exception):
@@ -102,7 +102,7 @@ class FakeLinks:
 
 class FakeCall:
     def __init__(self, peer: str, message: object) -> None:
-        self.peer, self.message, self.here = peer, message, "10.9.0.2"
+        self.peer, self.message, self.local_host = peer, message, "10.9.0.2"
         self.answer: Any = None
 
     async def reply(self, message: object) -> None:

@@ -154,7 +154,7 @@ async def test_cancel_transfers_cancels_the_download(autojump_clock: MockClock, 
 
     async def move() -> None:
         await wait_all_tasks_blocked()
-        case.machine.says["moved"] = [NOTICE, CancelTransfers()]
+        case.machine.says["network_changed"] = [NOTICE, CancelTransfers()]
         case.claim.on_network_changed()
         await wait_all_tasks_blocked()
         assert case.ended == [FIRST]
@@ -168,7 +168,7 @@ async def test_cancel_transfers_cancels_the_download(autojump_clock: MockClock, 
 
 
 async def test_cancel_transfers_drops_a_pending_decision(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["moved"] = [FIRST, CancelTransfers()]
+    case.machine.says["network_changed"] = [FIRST, CancelTransfers()]
     case.claim.on_network_changed()
     case.machine.says["handle_timer"] = [ALONE]
     case.run()

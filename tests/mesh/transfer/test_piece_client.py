@@ -97,7 +97,7 @@ async def test_piece_arrives_while_another_request_starts(
     _round: int, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     links: Any = FakeLinks()
-    own_record: Any = SimpleNamespace(know=None, record=SimpleNamespace(raw=b"record"))
+    own_record: Any = SimpleNamespace(learn=None, record=SimpleNamespace(raw=b"record"))
     banned: list[str] = []
     piece_client = PieceClient(links, PieceSources(), own_record, Random(_round), banned.append)
     spool = Spool(lambda: TempFile(tmp_path))
@@ -159,7 +159,7 @@ class Room:
         """Download the object, and return its contents and the peers that were banned."""
         links, own_record = (
             self,
-            SimpleNamespace(record=SimpleNamespace(raw=b"record"), know=lambda _record: None),
+            SimpleNamespace(record=SimpleNamespace(raw=b"record"), learn=lambda _record: None),
         )
         banned: list[str] = []
         piece_client = PieceClient(links, PieceSources(), own_record, Random(1), banned.append)  # type: ignore[arg-type]

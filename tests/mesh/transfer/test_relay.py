@@ -51,7 +51,7 @@ class FakeCall:
     message: Any
     peer: str = EVE
     code: int | None = None
-    here: str = "192.0.2.1"
+    local_host: str = "192.0.2.1"
 
     async def refuse(self, code: int, text: str) -> None:
         await trio.lowlevel.checkpoint()
@@ -80,11 +80,11 @@ class Case:
     def __post_init__(self) -> None:
         policy = SharingPolicy("sum.example.org", lambda path: path.startswith(self.private), is_public=True)
         peer_files: Any = SimpleNamespace(open_file=self._open, has_by_hash=lambda key, _h1: key in self.found)
-        sender: Any = SimpleNamespace(file=self._give, by_hash=self._give)
+        sender: Any = SimpleNamespace(send_file=self._give, send_by_hash=self._give)
         links: Any = SimpleNamespace(
             on=self.handlers.__setitem__, linked=lambda: frozenset(self.near), request=self._request
         )
-        introductions: Any = SimpleNamespace(directors_near=lambda _node: (ANN, DAN), unreachable=frozenset)
+        introductions: Any = SimpleNamespace(directors_for=lambda _node: (ANN, DAN), relay_only_nodes=frozenset)
         self.policy = policy
         self.answers: dict[str, Any] = {}
         self.asked: list[tuple[str, Any]] = []
@@ -350,8 +350,8 @@ async def test_relayed_zip_is_verified_before_it_is_stored(scene: Scene) -> None
     module = scene.next_version()
     bad = make_module_zip(module, {"go.mod": b"module example.org/acme/widget\n", "widget.go": b"package evil\n"})
     scene.eve.answers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
-    bring, key, job = scene.mesh.relay.download, FileKey(module, FileKind.ZIP), RelayJob(bytes(16))
-    assert bring is not None
+    download, key, job = scene.mesh.relay.download, FileKey(module, FileKind.ZIP), RelayJob(bytes(16))
+    assert download is not None
     holder = scene.eve.holder(bad, digest(bad))
     seen: list[Any] = []
 
@@ -361,7 +361,7 @@ async def test_relayed_zip_is_verified_before_it_is_stored(scene: Scene) -> None
     async with trio.open_nursery() as nursery:
         nursery.start_soon(find)
         with pytest.raises(PeerError):
-            await bring(key, holder, job)
+            await download(key, holder, job)
     assert seen[0].size == len(bad)  # The requester could read it, and does its own verification.
     assert len(scene.mesh.incoming_files) == 0
     assert scene.mesh.bans.is_banned(scene.eve.node_id)
@@ -382,4 +382,4 @@ async def test_request_by_hash_is_not_forwarded_for_unshared_files(case: Case, w
     case.policy.is_public, case.policy.paused = why == "public", why == "paused"
     path = {"private": case.private, "no name": "../etc"}.get(why, WIDGET.path)
     await case.receive(FindFor(path, WIDGET.version, ZIP, SHA))
-    assert (case.found, len(case.given)) == ([], 1), "it is answered as a GetByHash, which refuses"
+    assert (case.found, len(case.given)) == ([], 1), "it is handled as a GetByHash, which is refused"

@@ -57,7 +57,7 @@ class Call:
     message: object
     order: list[object]
     peer: str = BOB
-    here: str = "10.9.0.1"
+    local_host: str = "10.9.0.1"
     sent: list[bytes] = field(default_factory=list)
 
     async def reply_stream(self, message: object, length: int | None = None) -> None:
@@ -89,7 +89,7 @@ async def test_every_chunk_waits_for_the_upload_cap() -> None:
             order.append(count)
 
     class FakePeerFiles:
-        async def look_again(self, module: object) -> bool:
+        async def reverify(self, module: object) -> bool:
             raise AssertionError
 
         def open_file(self, key: FileKey, sha256: str | None) -> OpenFile:
@@ -102,7 +102,7 @@ async def test_every_chunk_waits_for_the_upload_cap() -> None:
         peer_files,  # type: ignore[arg-type]
         SharingPolicy("sum.example.org", lambda _path: False, is_public=True),
         cap,  # type: ignore[arg-type]
-        lambda *one: uploads.append(one),
+        lambda *upload: uploads.append(upload),
     )
     call: Any = Call(GetFile(WIDGET.path, WIDGET.version, ZIP, 4), order)
     await sender.send_file(call)
@@ -122,7 +122,7 @@ async def test_large_incoming_file_is_sent_in_pieces(in_pieces: bool, answer: ob
         None,  # type: ignore[arg-type]
         SharingPolicy("sum.example.org", lambda _path: False, is_public=True),
         UploadRateLimiter(None),
-        lambda *_one: None,
+        lambda *_upload: None,
     )
     growing = IncomingFile(InMemory(), open_gate())
     growing.on_response(PIECE_THRESHOLD)

@@ -92,7 +92,7 @@ def test_private_pattern_closes_it_at_any_time() -> None:
 
 
 async def test_waiters_wake_when_it_opens_or_closes_for_good() -> None:
-    for end, is_open in (("state", True), ("close", False)):
+    for end, is_open in (("set_expected_hash", True), ("close", False)):
         gate, decisions = new_gate(), []
         gate.comes_from([PUBLIC])
 
@@ -108,7 +108,7 @@ async def test_waiters_wake_when_it_opens_or_closes_for_good() -> None:
 
 
 @pytest.mark.parametrize(
-    ("server", "own", "public"),
+    ("server", "team", "public"),
     [
         ("8.8.8.8", True, True),
         ("10.1.2.3", True, False),
@@ -127,15 +127,15 @@ async def test_waiters_wake_when_it_opens_or_closes_for_good() -> None:
         ("", False, False),
     ],
 )
-def test_internal_servers_count_as_shared_only_within_a_team(server: str, *, own: bool, public: bool) -> None:
+def test_internal_servers_count_as_shared_only_within_a_team(server: str, *, team: bool, public: bool) -> None:
     address = ipaddress.ip_interface("9.9.9.9/24")
-    here = select_addresses([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
+    addresses = select_addresses([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
     policies = [SharingPolicy("sum.example", lambda _: False, is_public=is_public) for is_public in (False, True)]
-    assert [is_open_to_swarm(server, here, policy) for policy in policies] == [own, public]
+    assert [is_open_to_swarm(server, addresses, policy) for policy in policies] == [team, public]
 
 
 @pytest.mark.parametrize(
-    ("server", "outside"),
+    ("server", "is_internet"),
     [
         ("8.8.8.8", True),
         ("2606:4700::1", True),
@@ -150,7 +150,7 @@ def test_internal_servers_count_as_shared_only_within_a_team(server: str, *, own
         ("9.9.9.7", False),  # on the local subnet, although the address is public
     ],
 )
-def test_internet_server_is_in_neither_a_local_nor_a_private_network(server: str, *, outside: bool) -> None:
+def test_internet_server_is_in_neither_a_local_nor_a_private_network(server: str, *, is_internet: bool) -> None:
     address = ipaddress.ip_interface("9.9.9.9/24")
-    here = select_addresses([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
-    assert is_internet_address(server, here) == outside
+    addresses = select_addresses([Interface("eth0", 1, InterfaceKind.WIRED, (address,), True)], "", 4000)
+    assert is_internet_address(server, addresses) == is_internet
