@@ -43,11 +43,17 @@ class Advertiser:
     """
 
     def __init__(
-        self, session: bytes, record: bytes, rendezvous: Rendezvous, limits: DirectoryLimits | None = None
+        self,
+        session: bytes,
+        record: bytes,
+        rendezvous: Rendezvous,
+        limits: DirectoryLimits | None = None,
+        *,
+        on_home_recovered: Callable[[str], None] = lambda _home: None,
     ) -> None:
         self._limits = limits or DirectoryLimits()
         self.record = record
-        self.on_home_recovered: Callable[[str], None] = lambda _home: None
+        self.on_home_recovered = on_home_recovered
         self._session = session
         self._rendezvous = rendezvous
         self._holdings: dict[bytes, Holding] = {}  # this node's own file for each key, or else a leaf's
