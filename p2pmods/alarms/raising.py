@@ -103,8 +103,9 @@ class Alarms:
             f", but had already been served to {', '.join(client for _, client in deliveries)}" if deliveries else ""
         )
         text = (
-            f"checksum mismatch for {mismatch.key} from {mismatch.source.id}: got {mismatch.got}, but {mismatch.proof.database} "
-            f"(record {mismatch.proof.record}) has {mismatch.want}; the file was rejected{served}"
+            f"checksum mismatch for {mismatch.key} from {mismatch.source.id}: got {mismatch.got}, "
+            f"but {mismatch.proof.database} (record {mismatch.proof.record}) has {mismatch.want}; "
+            f"the file was rejected{served}"
         )
         log.error("file does not match the checksum database", file=str(mismatch.key), served_to=deliveries)
         self._store.refuse(mismatch.key, mismatch.source, text)

@@ -270,7 +270,8 @@ class ManifestVerifier:
             count = len(self._signers.trusted(nodes))
             raise Refused(
                 TEAMMATES_SOURCE,
-                f"{key.module} has {count} of {self._signers.required} required signatures (signed by {_short_ids(nodes)})",
+                f"{key.module} has {count} of {self._signers.required} required signatures "
+                f"(signed by {_short_ids(nodes)})",
                 advice="ask another trusted signer to download it, or check the team's `signers` and `need` settings",
             )
 
@@ -286,12 +287,12 @@ class ManifestVerifier:
     ) -> tuple[SignedManifest, ...]:
         manifests: dict[Manifest, SignedManifest] = {}
 
-        def on_reply(node: str, vouched: ManifestReply) -> bool:
+        def on_reply(node: str, reply: ManifestReply) -> bool:
             """Record one reply and return whether to stop waiting. The first reply may be from an untrusted
             signer.
             """
             try:
-                signed = open_manifest(vouched.manifest, module)
+                signed = open_manifest(reply.manifest, module)
             except MalformedData as error:
                 log.info("rejected a manifest from a peer", peer=node, reason=str(error))
                 mesh.bans.ban(node)
@@ -299,7 +300,7 @@ class ManifestVerifier:
             same = manifests.get(signed.manifest)
             manifests[signed.manifest] = signed if same is None else same.merge_signatures(signed, self._signers)
             if module not in self._infos or self._is_trusted(signed):
-                self._infos[module] = node, vouched.info
+                self._infos[module] = node, reply.info
             return bool(self._trusted_hashes(FileKind.MOD, manifests.values()))
 
         await mesh.manifests.ask(module, on_reply)

@@ -53,8 +53,8 @@ class PeerFiles:
         fetcher: Fetcher,
         manifest_signer: ManifestSigner,
     ) -> None:
-        self.signed_manifest = manifest_signer.vouch
-        self.handle_conflict = manifest_signer.warned
+        self.signed_manifest = manifest_signer.signed_manifest
+        self.handle_conflict = manifest_signer.handle_conflict
         self._store = store
         self._sumdb = sumdb
         self._policy = policy

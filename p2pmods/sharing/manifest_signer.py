@@ -56,9 +56,9 @@ class ManifestSigner:
         self._manifests = manifests
         self._key = key
         manifests.local_hash, manifests.sign = self._local_hash, self._sign
-        self.warned = ConflictReports(store, fetcher, manifests).on_report
+        self.handle_conflict = ConflictReports(store, fetcher, manifests).on_report
 
-    async def vouch(self, module: ModuleVersion) -> ManifestReply | None:
+    async def signed_manifest(self, module: ModuleVersion) -> ManifestReply | None:
         """Return the manifest to send to a teammate, or None if there is none.
 
         This node signs the manifest if it got the version from its origin. Otherwise it sends the stored one.

@@ -88,7 +88,7 @@ class LogSources:
             raise Unavailable(self._log.name, "the node is shutting down") from None
         except P2pmodsError as failure:
             if isinstance(failure, Unresponsive) and has_waiting_client():
-                return await self.with_upstream(attempt, is_hasty=False)
+                return await self.with_upstream(attempt, should_fail_fast=False)
             if isinstance(failure, final) or not tried_peers:
                 raise
             raise Unavailable(
@@ -109,12 +109,17 @@ class LogSources:
                 pass  # This peer cannot help; try the next.
         raise NoOffer
 
-    async def with_upstream(self, attempt: Callable[[LogSource], Awaitable[T]], *, is_hasty: bool = True) -> T:
+    async def with_upstream(
+        self, attempt: Callable[[LogSource], Awaitable[T]], *, should_fail_fast: bool = True
+    ) -> T:
         """Run `attempt` against the upstream only.
 
-        With `fail_fast`, give up early on an unresponsive host so that peers can be tried.
+        With `should_fail_fast`, give up early on an unresponsive host so that peers can be tried.
         """
-        with fail_fast(0.0 if is_hasty else math.inf), timeout_unless_client_waits(self._limits.upstream_timeout):
+        with (
+            fail_fast(0.0 if should_fail_fast else math.inf),
+            timeout_unless_client_waits(self._limits.upstream_timeout),
+        ):
             return await attempt(self._upstream)
         raise Unavailable(self._log.name, f"lookup timed out after {self._limits.upstream_timeout:.0f} seconds")
 

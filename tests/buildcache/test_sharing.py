@@ -269,7 +269,9 @@ async def test_oldest_downloads_are_evicted_beyond_the_size_limit(office, ann):
     bob = await office.machine("bob")
     await bob.bring()
     # Make these the newest downloads.
-    bob.index.record_downloaded(bob.cache, [bob.index.find_by_name(module.path)[0].words for module in (LOW, HIGH)])
+    bob.index.record_downloaded(
+        bob.cache, [bob.index.find_by_name(module.path)[0].attestations for module in (LOW, HIGH)]
+    )
     assert bob.index.evict(bob.compiled(LOW.path).size + bob.compiled(HIGH.path).size, caches_in_use).evicted == 1
     assert await bob.build() == {"unicode/utf8"}
     assert bob.index.evict(0, caches_in_use).evicted == 2

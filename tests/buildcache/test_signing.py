@@ -173,4 +173,4 @@ def test_an_archive_that_may_contain_a_local_path_is_machine_specific(
 @pytest.mark.parametrize(("flags", "expected"), [((), set()), (("-trimpath",), {"crypto/internal/fips140"})])
 def test_the_fips_snapshot_in_the_module_cache_is_shared_only_with_trimpath(tmp_path, flags, expected):
     listed = {"ImportPath": "crypto/internal/fips140", "Standard": True, "Dir": str(tmp_path / "mod" / "fips140")}
-    assert build_in(tmp_path, *flags)._read(json.dumps(listed, indent="\t") + "\n", {}).missing == expected
+    assert build_in(tmp_path, *flags)._parse_listing(json.dumps(listed, indent="\t") + "\n", {}).missing == expected

@@ -150,9 +150,9 @@ async def test_attestations_that_do_not_match_are_ignored(office, ann, monkeypat
 
 
 @pytest.mark.parametrize("body", [b"\xff" * 100, zlib.compress(bytes(1 << 20), wbits=-15), bytes(20 << 20)], ids=len)
-@pytest.mark.parametrize("answer", ["_words", "_package"])
-async def test_malformed_and_oversize_bodies_are_rejected(office, ann, monkeypatch, answer, body):
-    monkeypatch.setattr(BuildCacheServer, answer, lambda *_: body)
+@pytest.mark.parametrize("handler", ["_read_attestations", "_read_package"])
+async def test_malformed_and_oversize_bodies_are_rejected(office, ann, monkeypatch, handler, body):
+    monkeypatch.setattr(BuildCacheServer, handler, lambda *_: body)
     bob, taken = await take_from_patched(office)
     assert taken == 0
     assert await bob.build() == SHARED

@@ -163,7 +163,7 @@ async def test_queue_looks_up_its_own_records_first_and_asks_homes_for_the_rest(
         name="test.sum",
         prove=prove,
         receive=receive,
-        held_proof=lambda _: None,
+        cached_proof=lambda _: None,
         statistics=lambda: SimpleNamespace(state="ok"),
     )
     unused: Any = None

@@ -139,7 +139,9 @@ async def test_wait_empty_flushes_the_queue_during_a_burst(stormy: Stormy) -> No
     await stormy.write_behind.wait_empty()
 
 
-@pytest.mark.parametrize(("field", "limit"), [("files", 4), ("in_memory", 4 * len(GO_MOD)), ("temporary", 4)])
+@pytest.mark.parametrize(
+    ("field", "limit"), [("max_files", 4), ("max_memory_bytes", 4 * len(GO_MOD)), ("max_temp_files", 4)]
+)
 async def test_full_queue_applies_backpressure(
     store: Store,
     nursery: trio.Nursery,
@@ -160,7 +162,7 @@ async def test_full_queue_applies_backpressure(
     monkeypatch.setattr(store, "commit", slow)
 
     async def put(number: int) -> None:
-        if field != "temporary":
+        if field != "max_temp_files":
             await burst_queue.write_behind.put(verified(number), GO_MOD)
             return
         module = ModuleVersion(WIDGET.path, f"v1.0.{number}")

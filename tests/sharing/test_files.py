@@ -45,19 +45,19 @@ class Case:
     @property
     def peer_files(self) -> PeerFiles:
         store: Any = SimpleNamespace(
-            held=lambda key: [file for file in self.held if file.key == key],
+            indexed_copies=lambda key: [file for file in self.held if file.key == key],
             open_file=lambda stored: os.open(stored.path, os.O_RDONLY),
         )
         sumdb: Any = SimpleNamespace(
             limits=PeerFetchLimits(),
             name="sum.example.org",
-            held_proof=lambda _module: self.proof,
+            cached_proof=lambda _module: self.proof,
             reply=lambda _question: NotHeld(),
             start=self.start,
         )
         fetcher: Any = SimpleNamespace(get_uncommitted=self.coming.get, get_for_peer=self.fetch)
         policy = SharingPolicy("sum.example.org", lambda path: path.startswith("corp.example/"), is_public=True)
-        manifest_signer = SimpleNamespace(vouch=None, warned=None)  # Only private modules use it.
+        manifest_signer = SimpleNamespace(signed_manifest=None, handle_conflict=None)  # Only private modules use it.
         return PeerFiles(store, sumdb, policy, None, fetcher, manifest_signer)  # type: ignore[arg-type]
 
     def hold(self, kind: FileKind, data: bytes, *, proven: bool, module: ModuleVersion = WIDGET) -> None:
@@ -198,9 +198,9 @@ async def test_changed_file_is_verified_again_only_if_its_record_is_cached(case:
     case.proof = proof() if is_recorded else None
     peer_files, requests = case.peer_files, []
 
-    async def get(key: FileKey, *, only_held: bool) -> None:
+    async def get(key: FileKey, *, cached_only: bool) -> None:
         await trio.lowlevel.checkpoint()
-        requests.append((key.kind, only_held))
+        requests.append((key.kind, cached_only))
 
     def changed(_stored: StoredFile) -> int:
         raise StoreError("it changed")

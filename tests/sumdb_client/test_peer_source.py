@@ -526,7 +526,7 @@ def test_only_the_upper_levels_of_a_large_log_are_checked_for_completeness() -> 
         def head(self) -> Tree:
             return Tree(10_000_000, b"")
 
-        def held_tile(self, position: Position) -> bytes:
+        def cached_tile(self, position: Position) -> bytes:
             self.looked += 1
             return b"held"
 
