@@ -184,14 +184,14 @@ FAULTY: Final = (
     (Membership, "handle_timer"),
     (Membership, "receive_datagram"),
     (Membership, "receive_request"),
-    (Roles, "heard"),
-    (Prover, "_round"),
+    (Roles, "apply_events"),
+    (Prover, "_run_round"),
     (Replication, "seeds"),
     (RoleDriver, "run"),
-    (Store, "look_at_disk"),
+    (Store, "check_disk"),
     (SwimDriver, "_act"),
     (SwimDriver, "_send"),
-    (UploadPolicy, "look"),
+    (UploadPolicy, "check"),
 )
 
 
@@ -236,7 +236,7 @@ async def test_internal_error_in_the_mesh_stops_neither_the_node_nor_the_mesh(
     assert faults
 
 
-@pytest.mark.parametrize("name", ["take_peer_small", "take_peer_zip", "claim"])
+@pytest.mark.parametrize("name", ["ingest_peer_metadata", "ingest_peer_zip", "claim"])
 async def test_internal_error_while_handling_peer_data_does_not_fail_the_build(
     world: World, monkeypatch: pytest.MonkeyPatch, faults: list[str], name: str
 ) -> None:
@@ -252,5 +252,5 @@ async def test_internal_error_while_handling_peer_data_does_not_fail_the_build(
         failing, _ = _failing(getattr(owner, name), 100)
         monkeypatch.setattr(owner, name, failing)
         found = await download(bob)
-        assert found["mod" if name == "take_peer_small" else "zip"] == "upstream"
+        assert found["mod" if name == "ingest_peer_metadata" else "zip"] == "upstream"
     assert faults

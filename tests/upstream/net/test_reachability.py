@@ -76,9 +76,9 @@ def test_unresponsive_host_that_accepts_a_connection_recovers_and_raises_the_tim
     assert state.is_offline
     state.connected(HOST, elapsed=3, now=3)
     assert not state.is_offline
-    assert state.complaint_deadline(1.5) > 3
+    assert state.unresponsive_timeout(1.5) > 3
     state.network_changed()
-    assert state.complaint_deadline(1.5) == 1.5
+    assert state.unresponsive_timeout(1.5) == 1.5
 
 
 def test_later_success_overrides_failure_of_an_earlier_request() -> None:

@@ -30,13 +30,13 @@ class Line:
 
     def __init__(self) -> None:
         self.limits = LIMITS
-        self.offline = HostReachability()
+        self.reachability = HostReachability()
         self.authorities = frozenset({HOST})
         self.looks: list[float] = []
         self.given_up: list[float] = []
         now = trio.current_time()
-        self.offline.begin_attempt(HOST, now=now)
-        self.offline.failed(HOST, started=now, now=now)
+        self.reachability.begin_attempt(HOST, now=now)
+        self.reachability.failed(HOST, started=now, now=now)
 
     def log_long_waits(self) -> None:
         """Do nothing, because no request is waiting."""
@@ -72,7 +72,7 @@ async def test_probes_have_jitter_and_a_timeout(autojump_clock: MockClock) -> No
 
 async def test_reachable_host_is_not_probed(autojump_clock: MockClock) -> None:
     stub = Line()
-    stub.offline.succeeded(HOST, now=trio.current_time())
+    stub.reachability.succeeded(HOST, now=trio.current_time())
     await look_out(stub, 100)
     assert stub.looks == []
 
