@@ -21,8 +21,8 @@ NOWHERE = "http://127.0.0.1:9"  # Nothing listens there.
 class FakeNode:
     """A fake of the node's control API that records the requests it receives."""
 
-    def __init__(self, served: int, proven_late: int | None, *, is_lasting: bool = False) -> None:
-        self.served, self.proven_late, self.is_lasting = served, proven_late, is_lasting
+    def __init__(self, served: int, proven_late: int | None, *, outlives_command: bool = False) -> None:
+        self.served, self.proven_late, self.outlives_command = served, proven_late, outlives_command
         self.asked: list[tuple[str, Any]] = []
 
     def post(self, path: str, body: Any) -> Any:
@@ -33,7 +33,7 @@ class FakeNode:
             "prove": {"unproven": self.proven_late},
         }[path]
 
-    def post_for_lines(self, path: str, body: Any) -> Iterator[Any]:
+    def post_streaming(self, path: str, body: Any) -> Iterator[Any]:
         self.asked.append((path, body))
         yield from ([*file, "not found"] for file in body["files"])
 
@@ -76,7 +76,7 @@ def test_get_waits_for_verification_before_its_node_stops(
 def test_files_in_go_sum_are_verified_first_only_if_the_node_will_stop(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, outlives_command: bool, verified: list[str]
 ) -> None:
-    node = FakeNode(0, 0, is_lasting=outlives_command)
+    node = FakeNode(0, 0, outlives_command=outlives_command)
     monkeypatch.setattr(get_command, "leased_node", lambda _flags: contextlib.nullcontext(node))
     sums = tmp_path / "go.sum"
     sums.write_text(f"example.com/a v1.0.0/go.mod h1:{'A' * 43}=\n")
