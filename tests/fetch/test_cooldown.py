@@ -1,4 +1,4 @@
-"""With a cooldown lists and `@latest` leave out young versions; what is named exactly is served as ever."""
+"""The cooldown hides young versions from lists and `@latest`. Exact versions are still served."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def ago(days: float) -> str:
 
 
 def have_seen_log(world: World, *, days: int, name: str = "node") -> None:
-    """The node saw the log as it is now so many days ago."""
+    """Make it look as if the node saw the log's current size `days` days ago."""
     file = world.directory / name / "sumdb" / world.log.name / "growth.json"
     file.parent.mkdir(parents=True, exist_ok=True)
     day = (NOW - timedelta(days=days)).date().isoformat()
@@ -53,7 +53,7 @@ def have_seen_log(world: World, *, days: int, name: str = "node") -> None:
 
 
 def publish(world: World, *versions: str, days: float | None = None) -> None:
-    """`days`: the age that the `.info` states; else it says 2024."""
+    """Publish versions whose `.info` files claim an age of `days`, or by default a time in 2024."""
     for version in versions:
         world.publish(widget(version))
         if days is not None:
@@ -65,12 +65,12 @@ def tell(world: World, version: str, time: str | None) -> None:
 
 
 async def listed(node: Client) -> str:
-    answer = await node.get(LIST)
-    assert answer.status_code == 200, answer.text
-    return " ".join(answer.text.split())
+    response = await node.get(LIST)
+    assert response.status_code == 200, response.text
+    return " ".join(response.text.split())
 
 
-async def test_a_young_record_is_left_out_whatever_the_info_says(world: World) -> None:
+async def test_version_with_a_young_record_is_hidden_regardless_of_its_info(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0")
     have_seen_log(world, days=8)
     publish(world, "v1.2.0")
@@ -79,13 +79,13 @@ async def test_a_young_record_is_left_out_whatever_the_info_says(world: World) -
         assert (await node.get(LATEST)).json()["Version"] == "v1.1.0"
         for kind in FileKind:
             assert (await node.file(widget("v1.2.0"), kind)).status_code == 200
-    async with world.node(cooldown="9d") as node:  # no head is so old: the `.info` says 2024
+    async with world.node(cooldown="9d") as node:  # no tree head is that old, so the 2024 time in `.info` counts
         assert await listed(node) == "v1.0.0 v1.1.0 v1.2.0"
     async with world.node() as node:
         assert await listed(node) == "v1.0.0 v1.1.0 v1.2.0"
 
 
-async def test_a_version_without_a_record_is_left_out(world: World) -> None:
+async def test_version_without_a_record_is_hidden(world: World) -> None:
     publish(world, "v1.0.0")
     have_seen_log(world, days=8)
     world.publish(widget("v1.1.0"), recorded=False)
@@ -93,9 +93,9 @@ async def test_a_version_without_a_record_is_left_out(world: World) -> None:
         assert await listed(node) == "v1.0.0"
 
 
-async def test_before_any_head_is_old_enough_the_info_counts(world: World) -> None:
+async def test_info_time_is_used_until_a_tree_head_is_old_enough(world: World) -> None:
     publish(world, "v1.0.0", days=8)
-    publish(world, "v1.1.0", days=7)  # to the day
+    publish(world, "v1.1.0", days=7)  # exactly at the boundary
     async with world.node(cooldown="7d") as node:
         for _ in range(2):
             assert await listed(node) == "v1.0.0"
@@ -106,7 +106,7 @@ async def test_before_any_head_is_old_enough_the_info_counts(world: World) -> No
     ("time", "expected"),
     [("1970-01-01T00:00:00Z", "v1.0.0 v1.1.0"), ("2999-01-01T00:00:00Z", "v1.0.0"), (None, "v1.0.0")],
 )
-async def test_a_time_in_the_future_or_none_is_young(world: World, time: str | None, expected: str) -> None:
+async def test_future_or_missing_time_counts_as_young(world: World, time: str | None, expected: str) -> None:
     publish(world, "v1.0.0", "v1.1.0")
     tell(world, "v1.1.0", time)
     async with world.node(cooldown="7d") as node:
@@ -117,7 +117,7 @@ async def test_a_time_in_the_future_or_none_is_young(world: World, time: str | N
 
 
 def dated(days: float) -> faults.Fault:
-    """An upstream whose clock is ahead of this machine's by so many days."""
+    """Return a fault that makes the upstream's clock `days` days ahead of the local one."""
 
     async def answer(exchange: faults.Exchange) -> None:
         date = format_datetime(datetime.now(UTC) + timedelta(days=days), usegmt=True)
@@ -127,7 +127,7 @@ def dated(days: float) -> faults.Fault:
     return answer
 
 
-async def test_a_clock_that_is_ahead_makes_no_version_older(world: World) -> None:
+async def test_fast_local_clock_does_not_make_versions_older(world: World) -> None:
     publish(world, "v1.0.0", days=20)
     publish(world, "v1.1.0", days=9)
     world.upstream.fault("/", dated(-5))
@@ -135,7 +135,7 @@ async def test_a_clock_that_is_ahead_makes_no_version_older(world: World) -> Non
         assert await listed(node) == "v1.0.0"
 
 
-async def test_a_clock_that_is_behind_dates_no_head_back(world: World) -> None:
+async def test_slow_local_clock_does_not_backdate_tree_heads(world: World) -> None:
     world.upstream.fault("/", dated(5))
     publish(world, "v1.0.0")
     async with world.node() as node:
@@ -147,7 +147,7 @@ async def test_a_clock_that_is_behind_dates_no_head_back(world: World) -> None:
 
 @pytest.mark.parametrize("trouble", [faults.status(500), faults.hang()])
 @pytest.mark.limits(search=SearchLimits(age_timeout=0.5))
-async def test_a_database_in_trouble_opens_nothing(world: World, trouble: faults.Fault) -> None:
+async def test_failing_checksum_database_does_not_reveal_young_versions(world: World, trouble: faults.Fault) -> None:
     publish(world, "v1.0.0", "v1.1.0")
     have_seen_log(world, days=8)
     publish(world, "v1.2.0")
@@ -158,7 +158,7 @@ async def test_a_database_in_trouble_opens_nothing(world: World, trouble: faults
         assert await listed(node) == "v1.0.0 v1.1.0"
 
 
-async def test_what_the_hidden_latest_retracts_is_left_out_too(world: World) -> None:
+async def test_retractions_in_the_hidden_latest_version_apply(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0", "v1.2.0")
     have_seen_log(world, days=8)
     world.publish(widget("v1.2.1"), mod=f"module {WIDGET.path}\n\nretract [v1.1.0, v1.2.1] // leaks\n".encode())
@@ -166,7 +166,7 @@ async def test_what_the_hidden_latest_retracts_is_left_out_too(world: World) -> 
         assert await listed(node) == "v1.0.0"
 
 
-async def test_a_late_patch_of_an_earlier_minor_version_is_left_out(world: World) -> None:
+async def test_recent_patch_of_an_earlier_minor_version_is_hidden(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0", "v1.2.0-rc.1", "v1.2.1-rc.1", "v2.0.0+incompatible")
     have_seen_log(world, days=8)
     publish(world, "v1.0.1", "v1.2.0", "v2.0.1+incompatible", "v1.3.0-rc.1")
@@ -174,21 +174,21 @@ async def test_a_late_patch_of_an_earlier_minor_version_is_left_out(world: World
         assert await listed(node) == "v1.0.0 v1.1.0 v1.2.0-rc.1 v1.2.1-rc.1 v2.0.0+incompatible"
 
 
-async def test_a_module_of_young_versions_names_the_setting(world: World) -> None:
+async def test_error_names_the_setting_when_all_versions_are_hidden(world: World) -> None:
     world.log.grow(1)
     have_seen_log(world, days=8)
     publish(world, "v0.1.0", "v0.2.0")
     until = (datetime.now(UTC) + timedelta(days=8)).date().isoformat()
     async with world.node(cooldown="7d") as node:
         for path in (LIST, LATEST, LIST.replace("/@v", "/cmd/tool/@v")):
-            answer = await node.get(path)
-            assert answer.status_code == 404
-            assert "cooldown setting (7d)" in answer.text
-        assert f"{widget('v0.2.0')}, is hidden until {until}" in answer.text
-        assert f"`go get {widget('v0.2.0')}`" in answer.text.partition("\nhint: ")[2]
+            response = await node.get(path)
+            assert response.status_code == 404
+            assert "cooldown setting (7d)" in response.text
+        assert f"{widget('v0.2.0')}, is hidden until {until}" in response.text
+        assert f"`go get {widget('v0.2.0')}`" in response.text.partition("\nhint: ")[2]
 
 
-async def test_of_a_module_without_tags_the_newest_commit_counts(world: World) -> None:
+async def test_untagged_module_is_judged_by_its_newest_commit(world: World) -> None:
     old, young = (f"v0.0.0-{(NOW - timedelta(days=days)):%Y%m%d%H%M%S}-abcdefabcdef" for days in (9, 1))
     for version, status in ((old, 200), (young, 404)):
         publish(world, version)
@@ -203,7 +203,7 @@ async def test_of_a_module_without_tags_the_newest_commit_counts(world: World) -
             assert (await listed(node)) == ""
 
 
-async def test_a_question_for_what_is_held_is_answered_whatever_its_age(world: World) -> None:
+async def test_cached_only_list_ignores_the_cooldown(world: World) -> None:
     publish(world, "v1.0.0", days=1)
     async with world.node(cooldown="7d") as node:
         for kind in FileKind:
@@ -212,7 +212,7 @@ async def test_a_question_for_what_is_held_is_answered_whatever_its_age(world: W
         assert (await node.get(f"/cached-only{LIST}")).text == "v1.0.0\n"
 
 
-async def test_a_run_is_told_what_was_held_back(world: World) -> None:
+async def test_session_report_lists_hidden_versions(world: World) -> None:
     publish(world, "v1.0.0", days=9)
     publish(world, "v1.1.0", "v1.2.0", days=1)
     async with world.node(cooldown="7d") as node:
@@ -223,7 +223,7 @@ async def test_a_run_is_told_what_was_held_back(world: World) -> None:
     assert report["held_back"] == [f"{widget('v1.2.0')} until {until}"]
 
 
-async def test_a_version_that_the_run_downloaded_is_not_reported_as_hidden(world: World) -> None:
+async def test_version_that_the_session_downloaded_is_not_reported_as_hidden(world: World) -> None:
     publish(world, "v1.0.0", days=9)
     publish(world, "v1.1.0", days=1)
     async with world.node(cooldown="7d") as node:
@@ -240,7 +240,7 @@ async def test_private_modules_have_no_cooldown(world: World) -> None:
         assert await listed(node) == "v1.0.0"
 
 
-async def test_a_list_is_cleaned_before_it_is_judged(world: World) -> None:
+async def test_list_is_canonicalized_before_the_cooldown_applies(world: World) -> None:
     publish(world, "v1.0.0", days=9)
     publish(world, "v1.1.0", days=1)
     world.upstream.files[LIST] = b" v1.1.0 \r\nv1.0.0\r\n\r\nv1.0.0\r\nv1.1.0 2020-01-01T00:00:00Z\r\n"
@@ -248,7 +248,7 @@ async def test_a_list_is_cleaned_before_it_is_judged(world: World) -> None:
         assert await listed(node) == "v1.0.0"
 
 
-async def test_an_answer_that_stands_in_for_the_upstream_has_the_same_cooldown(world: World) -> None:
+async def test_cooldown_applies_to_the_cached_list_when_the_upstream_fails(world: World) -> None:
     publish(world, "v1.0.0")
     have_seen_log(world, days=8)
     publish(world, "v1.1.0")
@@ -258,7 +258,7 @@ async def test_an_answer_that_stands_in_for_the_upstream_has_the_same_cooldown(w
         assert await listed(node) == "v1.0.0"
 
 
-async def test_offline_what_is_young_is_neither_listed_nor_missed(world: World) -> None:
+async def test_offline_young_versions_are_hidden_and_cause_no_error(world: World) -> None:
     publish(world, "v1.0.0")
     have_seen_log(world, days=8)
     publish(world, "v1.1.0", "v1.2.0")
@@ -273,7 +273,7 @@ async def test_offline_what_is_young_is_neither_listed_nor_missed(world: World) 
         assert (await node.get(LATEST)).json()["Version"] == "v1.0.0"
 
 
-async def test_offline_before_any_head_is_old_enough_the_info_that_is_held_counts(world: World) -> None:
+async def test_offline_cached_info_is_used_until_a_tree_head_is_old_enough(world: World) -> None:
     publish(world, "v1.0.0", days=9)
     publish(world, "v1.1.0", days=1)
     async with world.node(cooldown="7d") as node:
@@ -284,7 +284,7 @@ async def test_offline_before_any_head_is_old_enough_the_info_that_is_held_count
         assert await listed(node) == "v1.0.0"
 
 
-async def test_offline_the_newest_that_is_old_enough_is_missed(world: World) -> None:
+async def test_offline_list_fails_if_the_newest_visible_version_is_not_cached(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0")
     have_seen_log(world, days=8)
     publish(world, "v1.2.0")
@@ -297,7 +297,7 @@ async def test_offline_the_newest_that_is_old_enough_is_missed(world: World) -> 
         assert "v1.1.0, is not cached" in (await node.get(LIST)).text
 
 
-async def test_a_record_is_looked_up_once(world: World) -> None:
+async def test_each_record_is_looked_up_once(world: World) -> None:
     publish(world, *(f"v1.{minor}.{patch}" for minor in range(20) for patch in range(3)))
     have_seen_log(world, days=8)
     publish(world, "v1.20.0")
@@ -308,14 +308,14 @@ async def test_a_record_is_looked_up_once(world: World) -> None:
     assert world.asked("/lookup/") == MAX_EARLIER_MINORS + 3
 
 
-async def test_why_says_until_when_a_version_is_held_back_and_what_tells_its_age(world: World) -> None:
+async def test_why_reports_when_a_hidden_version_appears_and_the_evidence_for_its_age(world: World) -> None:
     publish(world, "v1.0.0")
     have_seen_log(world, days=8)
     publish(world, "v1.1.0")
     async with world.node(cooldown="7d") as node:
         today = datetime.now(UTC).date()
-        held_back = (await node.why(widget("v1.1.0")))["cooldown"]
-        assert held_back == {
+        cooldown = (await node.why(widget("v1.1.0")))["cooldown"]
+        assert cooldown == {
             "days": 7,
             "until": (today + timedelta(days=8)).isoformat(),
             "since": today.isoformat(),
@@ -326,7 +326,7 @@ async def test_why_says_until_when_a_version_is_held_back_and_what_tells_its_age
 
 
 class Published:
-    """Stands in for the upstream: versions of some age in days, and how many times were asked for."""
+    """A fake upstream with versions of given ages in days. It counts the requests that it gets."""
 
     def __init__(self, ages: dict[str, float]) -> None:
         self.ages = ages
@@ -354,11 +354,11 @@ def cooldown_of(days: int, published: Published) -> Cooldown:
 
 
 @pytest.mark.parametrize("young", [0, 1, 2, 5, 300, 19_999, 20_000])
-async def test_of_20_000_versions_few_are_looked_up(young: int) -> None:
+async def test_few_of_20_000_versions_are_looked_up(young: int) -> None:
     versions = [f"v1.0.{patch}" for patch in range(20_000)]
     published = Published({version: 1 if i >= 20_000 - young else 99 for i, version in enumerate(versions)})
-    left = await cooldown_of(7, published).old_enough(WIDGET.path, versions)
-    assert left == versions[: 20_000 - young]
+    visible = await cooldown_of(7, published).old_enough(WIDGET.path, versions)
+    assert visible == versions[: 20_000 - young]
     assert published.asked <= min(2 * young + 1, 300)
 
 
@@ -370,7 +370,7 @@ def test_toolchains_have_no_cooldown() -> None:
 
 
 @pytest.mark.go
-async def test_go_chooses_only_what_is_old_enough(world: World) -> None:
+async def test_go_chooses_only_versions_that_are_old_enough(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0", "v1.2.0")
     have_seen_log(world, days=8)
     world.publish(widget("v1.3.0"), mod=f"module {WIDGET.path}\n\nretract v1.2.0\n".encode())
@@ -383,22 +383,22 @@ async def test_go_chooses_only_what_is_old_enough(world: World) -> None:
     async with world.node(cooldown="7d") as node:
         go = partial(run_go, project, node.node.url, world.log.verifier_key)
 
-        async def said(*arguments: str) -> str:
+        async def go_output(*arguments: str) -> str:
             return await trio.to_thread.run_sync(go, *arguments)
 
-        assert (await said("list", "-m", "-versions", WIDGET.path)).split()[1:] == ["v1.0.0", "v1.1.0"]
-        assert "added example.org/acme/widget v1.1.0" in await said("get", f"{WIDGET.path}@latest")
-        assert "v1.1.0 => v1.3.0" in await said("get", f"{WIDGET.path}@v1.3.0")
-        await said("build", "./...")
+        assert (await go_output("list", "-m", "-versions", WIDGET.path)).split()[1:] == ["v1.0.0", "v1.1.0"]
+        assert "added example.org/acme/widget v1.1.0" in await go_output("get", f"{WIDGET.path}@latest")
+        assert "v1.1.0 => v1.3.0" in await go_output("get", f"{WIDGET.path}@v1.3.0")
+        await go_output("build", "./...")
         for keeps in (("get", "-u", "./..."), ("get", WIDGET.path), ("get", f"{WIDGET.path}@patch")):
-            assert "=>" not in await said(*keeps)
-        assert "cooldown setting (7d)" in await said("get", f"{new.path}@latest")
-        assert "added example.org/brand/new v0.1.0" in await said("get", str(new))
-        assert f"{new.path} {new.version}" in (await said("list", "-m", "-u", "all")).splitlines()
+            assert "=>" not in await go_output(*keeps)
+        assert "cooldown setting (7d)" in await go_output("get", f"{new.path}@latest")
+        assert "added example.org/brand/new v0.1.0" in await go_output("get", str(new))
+        assert f"{new.path} {new.version}" in (await go_output("list", "-m", "-u", "all")).splitlines()
 
 
 def run_go(project: Path, proxy: str, sumdb: str, *arguments: str) -> str:
-    """All that it prints."""
+    """Run `go` and return its stdout and stderr."""
     home = project.parent / "home"
     settings = {
         "HOME": home,
@@ -413,7 +413,7 @@ def run_go(project: Path, proxy: str, sumdb: str, *arguments: str) -> str:
     }
     keep = {name: value for name, value in os.environ.items() if not name.startswith("GO")}
     environ = keep | {name: str(value) for name, value in settings.items()}
-    ended = subprocess.run(
+    process = subprocess.run(
         ["go", *arguments], cwd=project, env=environ, capture_output=True, text=True, timeout=120, check=False
     )
-    return ended.stdout + ended.stderr
+    return process.stdout + process.stderr

@@ -1,4 +1,4 @@
-"""The one way that a request takes, told with a real node over real sockets."""
+"""The path of a request for a module file, tested with a real node over real sockets."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LATEST = "/example.org/acme/widget/@latest"
 ADVICE = "to get it from a peer's cache, run `p2pmods swarm create NAME` and have the peer join the team"
 
 
-async def test_the_first_request_comes_from_upstream_and_the_second_from_the_store(world: World) -> None:
+async def test_first_request_is_served_from_the_upstream_and_the_second_from_the_store(world: World) -> None:
     world.publish()
     async with world.node() as node:
         for kind in FileKind:
@@ -37,7 +37,7 @@ async def test_the_first_request_comes_from_upstream_and_the_second_from_the_sto
     assert world.asked("v1.0.0.zip") == 1
 
 
-async def test_a_mod_request_downloads_no_zip(world: World) -> None:
+async def test_mod_request_downloads_no_zip(world: World) -> None:
     world.publish()
     async with world.node() as node:
         await node.file(WIDGET, "mod")
@@ -45,35 +45,35 @@ async def test_a_mod_request_downloads_no_zip(world: World) -> None:
     assert world.asked(".zip") == 0
 
 
-async def test_64_clients_that_want_the_same_zip_cause_one_upstream_request(world: World) -> None:
+async def test_64_concurrent_requests_for_a_zip_cause_one_upstream_request(world: World) -> None:
     world.publish()
     async with world.node() as node:
-        answers: list[bytes] = []
+        bodies: list[bytes] = []
 
-        async def one() -> None:
-            answers.append((await node.file(WIDGET, "zip")).content)
+        async def download() -> None:
+            bodies.append((await node.file(WIDGET, "zip")).content)
 
         async with trio.open_nursery() as nursery:
             for _ in range(64):
-                nursery.start_soon(one)
-        assert answers == [world.zips[WIDGET]] * 64
+                nursery.start_soon(download)
+        assert bodies == [world.zips[WIDGET]] * 64
     assert world.asked("v1.0.0.zip") == 1
 
 
-async def test_a_client_that_hangs_up_does_not_stop_the_fetch(world: World) -> None:
+async def test_download_continues_when_its_client_disconnects(world: World) -> None:
     world.publish()
     released = trio.Event()
-    asked = trio.Event()
+    requested = trio.Event()
 
     async def slow(exchange: faults.Exchange) -> None:
-        asked.set()
+        requested.set()
         await released.wait()
         await faults.send(exchange)
 
     world.upstream.fault(".zip", slow)
     async with world.node() as node, trio.open_nursery() as nursery:
         nursery.start_soon(node.file, WIDGET, "zip")
-        await asked.wait()
+        await requested.wait()
         nursery.cancel_scope.cancel()
         with trio.CancelScope(shield=True):
             released.set()
@@ -81,7 +81,7 @@ async def test_a_client_that_hangs_up_does_not_stop_the_fetch(world: World) -> N
     assert world.asked("v1.0.0.zip") == 1
 
 
-async def test_what_was_fetched_is_served_when_the_upstream_is_gone(world: World) -> None:
+async def test_cached_module_is_served_offline(world: World) -> None:
     world.publish()
     async with world.node() as node:
         for kind in FileKind:
@@ -94,7 +94,7 @@ async def test_what_was_fetched_is_served_when_the_upstream_is_gone(world: World
         assert (await node.get("/example.org/acme/widget/@latest")).json()["Version"] == "v1.0.0"
 
 
-async def test_what_was_not_found_a_moment_ago_is_looked_for_again(world: World) -> None:
+async def test_not_found_is_not_cached(world: World) -> None:
     async with world.node() as node:
         assert (await node.file(WIDGET, "info")).status_code == 404
         assert (await node.get(LATEST)).status_code == 404
@@ -103,29 +103,29 @@ async def test_what_was_not_found_a_moment_ago_is_looked_for_again(world: World)
         assert (await node.get(LATEST)).status_code == 200
 
 
-async def test_upstreams_403_stops_the_client_too(world: World) -> None:
+async def test_upstream_403_is_passed_to_the_client(world: World) -> None:
     world.upstream.fault("acme", faults.status(403, "not for you"))
     async with world.node() as node:
-        answer = await node.file(WIDGET, "mod")
-    assert answer.status_code == 403
-    assert "not for you" in answer.text
+        response = await node.file(WIDGET, "mod")
+    assert response.status_code == 403
+    assert "not for you" in response.text
 
 
-async def test_cannot_answer_now_is_404_so_that_the_next_proxy_can_help_and_503_when_none_follows(
+async def test_upstream_failure_is_404_if_another_proxy_follows_and_503_otherwise(
     world: World,
 ) -> None:
     world.upstream.fault("acme", faults.status(500))
     async with world.node() as node:
         assert (await node.file(WIDGET, "mod")).status_code == 404
         session = await node.control("POST", "sessions", {})
-        answer = await node.get(f"/{session['token']}/{FileKey(WIDGET, FileKind.MOD).url_path}")
-        assert answer.status_code == 503
+        response = await node.get(f"/{session['token']}/{FileKey(WIDGET, FileKind.MOD).url_path}")
+        assert response.status_code == 503
         report = await node.control("DELETE", f"sessions/{session['token']}")
     assert report["missing"][0]["name"] == "example.org/acme/widget@v1.0.0.mod"
     assert any("500" in reason for _, reason in report["missing"][0]["tried"])
 
 
-async def test_an_error_text_fits_what_go_prints(world: World) -> None:
+async def test_error_text_fits_within_what_go_prints(world: World) -> None:
     world.upstream.fault("acme", faults.status(404, "first line\n\nsecond " + "x" * 4000))
     async with world.node() as node:
         text = (await node.file(WIDGET, "mod")).text
@@ -143,7 +143,7 @@ async def test_an_error_text_fits_what_go_prints(world: World) -> None:
         "/sumdb/sum.example.org/two%c2%85lines",
     ],
 )
-async def test_so_does_one_that_names_an_endless_path(world: World, path: str) -> None:
+async def test_error_text_for_a_very_long_path_fits_within_what_go_prints(world: World, path: str) -> None:
     async with world.node() as node:
         text = (await node.get(path)).text
     assert text.startswith("p2pmods: ")
@@ -152,7 +152,7 @@ async def test_so_does_one_that_names_an_endless_path(world: World, path: str) -
     assert len(text.splitlines()) <= 4
 
 
-def test_however_many_were_asked_and_whatever_they_said_go_can_print_it() -> None:
+def test_error_text_with_many_long_reasons_fits_within_what_go_prints() -> None:
     tried = [Unavailable(f"https://proxy{n}.example", "y" * 500) for n in range(9)]
     text = FetchFailed("x" * 900, FailureVerdict.UNAVAILABLE, tried, "z" * 900).text()
     assert len(text) <= 648
@@ -160,7 +160,7 @@ def test_however_many_were_asked_and_whatever_they_said_go_can_print_it() -> Non
     assert "proxy0.example" in text
 
 
-def test_advice_comes_last_and_takes_no_reasons_place() -> None:
+def test_advice_comes_last_and_never_displaces_a_reason() -> None:
     def text(count: int, size: int) -> str:
         tried = [Unavailable(f"https://proxy{n}.example", "y" * size) for n in range(count)]
         return FetchFailed("a@v1.0.0.zip", FailureVerdict.UNAVAILABLE, tried, advice=ADVICE).text()
@@ -183,7 +183,7 @@ def test_only_an_outage_gets_the_default_hint() -> None:
 
 
 @pytest.mark.parametrize("ask", ["header", "prefix"])
-async def test_a_request_for_what_is_held_goes_nowhere_else(world: World, ask: str) -> None:
+async def test_cached_only_request_does_not_reach_the_upstream(world: World, ask: str) -> None:
     world.publish()
     path = f"/{FileKey(WIDGET, FileKind.MOD).url_path}"
 
@@ -200,7 +200,7 @@ async def test_a_request_for_what_is_held_goes_nowhere_else(world: World, ask: s
         assert await get() == 200
 
 
-async def test_so_does_one_for_the_checksum_database(world: World) -> None:
+async def test_cached_only_sumdb_request_does_not_reach_the_upstream(world: World) -> None:
     world.publish()
     world.log.grow(300)
     endpoints = ["supported", "latest", f"lookup/{WIDGET}", "tile/8/0/001.p/45", "tile/8/0/000"]
@@ -209,41 +209,43 @@ async def test_so_does_one_for_the_checksum_database(world: World) -> None:
     async with world.node() as node:
 
         async def statuses(prefix: str, *endpoints: str) -> list[int]:
-            return [(await node.get(f"{prefix}/sumdb/{world.log.name}/{one}")).status_code for one in endpoints]
+            return [
+                (await node.get(f"{prefix}/sumdb/{world.log.name}/{endpoint}")).status_code for endpoint in endpoints
+            ]
 
         assert await statuses("/cached-only", *endpoints, data_tile) == [404] * 6
         assert world.upstream.requests == []
         assert await statuses("", *endpoints, data_tile) == [200] * 6
-        asked = len(world.upstream.requests)
+        request_count = len(world.upstream.requests)
         absent = (data_tile, "tile/8/0/nonsense", "tile/8/0/" + "x999/" * 6 + "999")
         assert await statuses("/cached-only", *endpoints, *absent) == [200] * 5 + [404] * 3
-        answer = await node.get(f"/cached-only/sumdb/{world.log.name}/{data_tile}")
-        assert "temporarily unavailable" in answer.text
-        assert len(world.upstream.requests) == asked
+        response = await node.get(f"/cached-only/sumdb/{world.log.name}/{data_tile}")
+        assert "temporarily unavailable" in response.text
+        assert len(world.upstream.requests) == request_count
 
 
 @pytest.mark.usefixtures("only_asked")
-async def test_an_info_is_synthesised_when_only_it_is_missing_and_never_kept(world: World) -> None:
+async def test_missing_info_is_synthesized_for_a_cached_module_and_not_stored(world: World) -> None:
     world.publish()
     world.upstream.fault("v1.0.0.info", faults.status(404))
     async with world.node() as node:
         assert (await node.file(WIDGET, "info")).status_code == 404
     async with world.node("other") as node:
         await node.file(WIDGET, "mod")
-        answer = await node.file(WIDGET, "info")
-        assert answer.json() == {"Version": "v1.0.0"}
+        response = await node.file(WIDGET, "info")
+        assert response.json() == {"Version": "v1.0.0"}
         why = await node.why(WIDGET)
         assert [file["name"] for file in why["files"]] == ["mod"]
 
 
-async def test_a_query_that_is_no_version_is_resolved_by_the_upstream_and_not_kept(world: World) -> None:
+async def test_branch_query_is_resolved_by_the_upstream_and_stores_no_file(world: World) -> None:
     world.publish()
     world.upstream.files["/example.org/acme/widget/@v/main.info"] = b'{"Version":"v1.0.0"}'
     async with world.node() as node:
-        answer = await node.get("/example.org/acme/widget/@v/main.info")
-        assert answer.json() == {"Version": "v1.0.0"}
-        held = await node.status()
-        assert held["held"]["files"] == 0
+        response = await node.get("/example.org/acme/widget/@v/main.info")
+        assert response.json() == {"Version": "v1.0.0"}
+        status = await node.status()
+        assert status["held"]["files"] == 0
 
 
 @pytest.mark.parametrize(
@@ -261,14 +263,14 @@ async def test_a_query_that_is_no_version_is_resolved_by_the_upstream_and_not_ke
         "/sumdb/sum.example.com/lookup/a.b@v1.0.0",
     ],
 )
-async def test_hostile_paths_reach_nobody(world: World, path: str) -> None:
+async def test_malicious_paths_are_rejected_without_an_upstream_request(world: World, path: str) -> None:
     async with world.node() as node:
-        answer = await node.get(path)
-    assert (answer.status_code, answer.headers["Cache-Control"]) == (404, "public, max-age=60")
+        response = await node.get(path)
+    assert (response.status_code, response.headers["Cache-Control"]) == (404, "public, max-age=60")
     assert world.upstream.requests == []
 
 
-async def test_the_node_does_not_ask_upstream_what_a_login_page_says(world: World, tmp_path: Path) -> None:
+async def test_captive_portal_page_is_neither_served_nor_stored(world: World, tmp_path: Path) -> None:
     world.publish()
     world.upstream.fault("widget", faults.login_page())
     async with world.node() as node:

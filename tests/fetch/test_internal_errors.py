@@ -1,4 +1,4 @@
-"""Faults inside the node while requests are under way cost these requests at most, never the node or the truth."""
+"""An internal error fails at most the requests in flight. It never stops the node or lets wrong data through."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.trust.files import VerifiedFile, admit, check_mod
 from p2pmods.upstream.errors import UpstreamUnavailable
 from p2pmods.upstream.proxy.url import parse_request_url, resolve_redirect
+from tests.polling import wait_until
 from tests.world import WIDGET, World
 
 if TYPE_CHECKING:
@@ -36,19 +37,19 @@ def verified_mod(text: bytes) -> VerifiedFile:
     return admit(check_mod(MOD, text), Source(SourceKind.UPSTREAM, "tests", 1.0), [])
 
 
-async def test_a_request_that_looked_just_before_a_file_arrived_does_not_fetch_it_again(
+async def test_request_that_missed_just_before_the_file_arrived_does_not_fetch_it_again(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish()
     async with world.node() as node:
-        looked, arrived, written = trio.Event(), trio.Event(), threading.Event()
+        looked_up, arrived, written = trio.Event(), trio.Event(), threading.Event()
         store = node.node.store
-        look, commit = store.get, store.commit
+        real_get, commit = store.get, store.commit
 
         async def get(key: FileKey) -> object:
-            found = await look(key)
-            if not looked.is_set():
-                looked.set()
+            found = await real_get(key)
+            if not looked_up.is_set():
+                looked_up.set()
                 await arrived.wait()
             return found
 
@@ -60,7 +61,7 @@ async def test_a_request_that_looked_just_before_a_file_arrived_does_not_fetch_i
         monkeypatch.setattr(store, "commit", slow)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(node.get, MOD)
-            await looked.wait()
+            await looked_up.wait()
             assert (await node.get(MOD)).status_code == 200
             arrived.set()
         written.set()
@@ -68,7 +69,7 @@ async def test_a_request_that_looked_just_before_a_file_arrived_does_not_fetch_i
     assert world.asked("v1.0.0.mod") == 1
 
 
-async def test_the_same_file_may_arrive_twice_and_a_commit_may_fail_in_any_way(
+async def test_write_behind_survives_duplicate_files_and_failing_commits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = Store.open(tmp_path)
@@ -91,30 +92,30 @@ async def test_the_same_file_may_arrive_twice_and_a_commit_may_fail_in_any_way(
             write_behind = WriteBehind(
                 store, nursery, BurstDetector(), lambda _: done.append("committed"), limits=CommitLimits(max_files=2)
             )
-            for _ in range(4):  # more than there are places
+            for _ in range(4):  # more than the queue holds
                 await write_behind.put(verified_mod(text), text)
             await write_behind.wait_empty()
     assert len(write_behind) == 0
     store.close()
 
 
-async def test_a_disk_that_takes_nothing_keeps_no_answer_back(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_full_disk_does_not_prevent_responses(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.publish()
 
     def full(*_: object) -> object:
         raise StoreError("the disk is full: free some space")
 
     async with world.node() as node:
-        for place in ("write", "query"):
-            monkeypatch.setattr(Database, place, full)
+        for method in ("write", "query"):
+            monkeypatch.setattr(Database, method, full)
             for what in ("@v/list", "@latest", "@v/v1.0.0.info", "@v/v1.0.0.mod", "@v/v1.0.0.zip"):
-                answer = await node.get(f"/{WIDGET.path}/{what}")
-                assert answer.status_code == 200, (place, what, answer.text)
+                response = await node.get(f"/{WIDGET.path}/{what}")
+                assert response.status_code == 200, (method, what, response.text)
         monkeypatch.undo()
         assert (await node.get(MOD)).status_code == 200
 
 
-async def test_a_module_that_is_removed_while_it_is_taken_from_the_module_cache_is_refused(
+async def test_module_removed_during_import_from_the_module_cache_is_refused(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish()
@@ -123,32 +124,33 @@ async def test_a_module_that_is_removed_while_it_is_taken_from_the_module_cache_
     cached.write_bytes(f"module {WIDGET.path}\n".encode())
     async with world.node(module_cache=str(tmp_path / "cache"), upstream="off") as node:
         store = node.node.store
-        look = store.get
-        looks = 0
+        real_get = store.get
+        lookups = 0
 
         async def get(key: FileKey) -> object:
-            nonlocal looks
-            looks += 1
-            if looks == 2:
+            nonlocal lookups
+            lookups += 1
+            if lookups == 2:
                 raise Tombstoned(str(key.module), 0.0)
-            return await look(key)
+            return await real_get(key)
 
         monkeypatch.setattr(store, "get", get)
-        answer = await node.get(MOD)
-        assert answer.status_code in (403, 404)
-        assert "p2pmods rm" in answer.text
+        response = await node.get(MOD)
+        assert response.status_code in (403, 404)
+        assert "p2pmods rm" in response.text
         assert (await node.get(MOD)).status_code == 200
 
 
-async def test_a_contradiction_that_is_known_before_the_commit_takes_the_file_out_at_once(
+async def test_mismatch_found_before_the_commit_removes_the_file_immediately(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish(recorded=False)
     world.log.add(WIDGET, "h1:" + "A" * 43 + "=", "h1:" + "A" * 43 + "=")
     async with world.node() as node:
-        proofs = node.node.prover
-        monkeypatch.setattr(proofs._burst, "is_active", lambda **_: True)  # so the answer waits for no proof …
-        monkeypatch.setattr(proofs._burst, "background_delay", lambda **_: 1.0)  # … and the queue does not look
+        prover = node.node.prover
+        # so that the response does not wait for verification
+        monkeypatch.setattr(prover._burst, "is_active", lambda **_: True)
+        monkeypatch.setattr(prover._burst, "background_delay", lambda **_: 1.0)  # so that the verification queue stays idle
         written = threading.Event()
         commit = node.node.store.commit
 
@@ -158,17 +160,18 @@ async def test_a_contradiction_that_is_known_before_the_commit_takes_the_file_ou
 
         monkeypatch.setattr(node.node.store, "commit", slow)
         assert (await node.get(MOD)).status_code == 200
-        await proofs.start(WIDGET).wait()
+        await prover.start(WIDGET).wait()
         written.set()
-        with trio.fail_after(10):
+
+        async def status_after_removal() -> Any:
             status = await node.status()
-            while not status["alarms"] or status["held"]["files"]:  # the alarm comes first
-                await trio.sleep(0.02)
-                status = await node.status()
+            return status if status["alarms"] and not status["held"]["files"] else None  # the alarm comes first
+
+        status = await wait_until(status_after_removal)
         assert "served to" in status["alarms"][0]["text"]
 
 
-async def test_a_session_pins_only_the_bytes_it_was_given(world: World, tmp_path: Path) -> None:
+async def test_session_pins_only_the_copy_that_matches_its_go_sum(world: World, tmp_path: Path) -> None:
     world.publish()
     cached = tmp_path / "cache" / "cache" / "download" / MOD.url_path
     async with world.node(module_cache=str(tmp_path / "cache"), sumdb="off") as node:
@@ -190,16 +193,16 @@ async def test_a_session_pins_only_the_bytes_it_was_given(world: World, tmp_path
     assert kinds == {False: ["upstream", "pin"], True: []}
 
 
-async def test_a_private_path_is_never_named_to_the_database_whoever_asks(world: World) -> None:
+async def test_client_lookup_of_a_private_path_is_not_sent_to_the_checksum_database(world: World) -> None:
     module = world.publish(ModuleVersion("corp.example.com/secret", "v1.0.0"))
     async with world.node(private="corp.example.com") as node:
-        answer = await node.get(f"/sumdb/sum.example.org/lookup/{module}")
-        assert answer.status_code == 403
-        assert "no_sumdb" in answer.text
+        response = await node.get(f"/sumdb/sum.example.org/lookup/{module}")
+        assert response.status_code == 403
+        assert "no_sumdb" in response.text
     assert not world.asked("corp.example.com")
 
 
-def test_a_proof_put_off_before_the_clock_was_set_back_is_due(tmp_path: Path) -> None:
+def test_postponed_verification_is_due_after_the_clock_is_set_back(tmp_path: Path) -> None:
     now = 2_000_000_000.0
     store = Store.open(tmp_path, clock=lambda: now)
     text = b"module example.org/acme/widget\n"
@@ -212,13 +215,13 @@ def test_a_proof_put_off_before_the_clock_was_set_back_is_due(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("location", ["http://[::1/x", f"http://{'a' * 70}.example.org/", "http://a..b/x"])
-def test_a_redirect_to_no_host_is_a_failure_of_the_upstream(location: str) -> None:
+def test_redirect_to_an_invalid_host_is_an_upstream_failure(location: str) -> None:
     origin = parse_request_url("http://127.0.0.1:1", "example.org/acme/widget/@v/list", {})
     with pytest.raises(UpstreamUnavailable):
         resolve_redirect(origin, location, origin)
 
 
-async def test_offline_a_version_of_which_only_the_go_mod_is_held_is_no_reason_to_downgrade(
+async def test_offline_list_does_not_downgrade_when_only_the_newest_go_mod_is_cached(
     world: World, tmp_path: Path
 ) -> None:
     newer = ModuleVersion(WIDGET.path, "v1.5.0")
@@ -227,17 +230,17 @@ async def test_offline_a_version_of_which_only_the_go_mod_is_held_is_no_reason_t
     async with world.node() as node:
         for kind in FileKind:
             await node.file(WIDGET, kind)
-        await node.file(newer, "mod")  # as `go list -m all` does: no list was ever asked for
+        await node.file(newer, "mod")  # like `go list -m all`, without requesting the version list
     assert not (tmp_path / "node" / "modules" / WIDGET.path / "@v" / "list").exists()
     async with world.node(offline=True) as node:
         for what in ("@v/list", "@latest"):
-            answer = await node.get(f"/{WIDGET.path}/{what}")
-            assert answer.status_code == 404
-            assert "v1.5.0" in answer.text
+            response = await node.get(f"/{WIDGET.path}/{what}")
+            assert response.status_code == 404
+            assert "v1.5.0" in response.text
         assert (await node.file(WIDGET, "zip")).status_code == 200
 
 
-async def test_a_fault_while_a_proof_is_fetched_fails_who_waits_for_it_and_not_the_node(
+async def test_internal_error_in_a_checksum_lookup_fails_only_that_request(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(*_: object) -> object:
@@ -252,7 +255,7 @@ async def test_a_fault_while_a_proof_is_fetched_fails_who_waits_for_it_and_not_t
         assert (await node.get(lookup)).status_code == 200
 
 
-async def test_what_follows_a_commit_may_fail(tmp_path: Path) -> None:
+async def test_failing_after_commit_callback_does_not_stop_the_next(tmp_path: Path) -> None:
     done: list[str] = []
 
     def fail() -> None:
@@ -270,7 +273,7 @@ async def test_what_follows_a_commit_may_fail(tmp_path: Path) -> None:
     assert done == ["after it"]
 
 
-async def test_a_file_that_cannot_be_read_by_a_fault_is_fetched_anew(
+async def test_internal_error_in_a_cache_read_causes_a_new_download(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(*_: object) -> object:
@@ -279,8 +282,8 @@ async def test_a_file_that_cannot_be_read_by_a_fault_is_fetched_anew(
     world.publish()
     async with world.node() as node:
         assert (await node.file(WIDGET, "zip")).status_code == 200
-        await node.control("POST", "verify", {"all": True})  # it is written by then
+        await node.control("POST", "verify", {"all": True})  # waits until the file is written
         monkeypatch.setattr(Store, "get", fail)
-        answer = await node.file(WIDGET, "zip")
-        assert answer.content == world.zips[WIDGET]
-        assert answer.headers["P2pmods-Source"] == "upstream"
+        response = await node.file(WIDGET, "zip")
+        assert response.content == world.zips[WIDGET]
+        assert response.headers["P2pmods-Source"] == "upstream"

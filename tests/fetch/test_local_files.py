@@ -1,4 +1,4 @@
-"""What is held of one version is the same whether one file is asked about or all of the module."""
+"""LocalFiles gives the same answer for one version as for the whole module."""
 
 import pytest
 
@@ -10,28 +10,28 @@ from tests.world import WIDGET
 
 
 @pytest.mark.usefixtures("only_asked")
-async def test_one_file_and_the_whole_module_tell_the_same(world, tmp_path):
+async def test_lookups_by_version_and_by_module_agree(world, tmp_path):
     world.publish()
     other = world.publish(type(WIDGET)(WIDGET.path, "v1.1.0"))
     async with world.node("ann") as ann:
-        for kind in ("mod", "zip"):  # and an .info is made up
+        for kind in ("mod", "zip"):  # the .info file is only synthesized, not stored
             assert (await ann.file(WIDGET, kind)).status_code == 200
         assert (await ann.file(other, "info")).status_code == 200
         data = ann.node.config.data
     cache = ModuleCache(tmp_path / "cache")
-    place = cache.download / FileKey(other, FileKind.ZIP).url_path
-    place.parent.mkdir(parents=True)
-    place.write_bytes(world.zips[other])
+    zip_path = cache.download / FileKey(other, FileKind.ZIP).url_path
+    zip_path.parent.mkdir(parents=True)
+    zip_path.write_bytes(world.zips[other])
     store = Store.open(data)
     try:
-        holdings = LocalFiles(store, cache)
-        assert holdings.kinds(WIDGET.path) == {
+        local_files = LocalFiles(store, cache)
+        assert local_files.kinds(WIDGET.path) == {
             "v1.0.0": {FileKind.MOD, FileKind.ZIP},
             "v1.1.0": {FileKind.INFO, FileKind.ZIP},
         }
         for module in (WIDGET, other):
-            assert holdings.version_kinds(module) == holdings.kinds(WIDGET.path)[module.version]
+            assert local_files.version_kinds(module) == local_files.kinds(WIDGET.path)[module.version]
         store.remove(WIDGET)
-        assert holdings.version_kinds(WIDGET) == set()
+        assert local_files.version_kinds(WIDGET) == set()
     finally:
         store.close()

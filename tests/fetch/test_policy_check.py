@@ -1,4 +1,4 @@
-"""`go` gets no zip from a peer or the cache that the upstream refuses, and a failing upstream stops no build."""
+"""`go` gets no zip from a peer or the cache that the upstream refuses, and a failing upstream breaks no build."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from p2pmods.testing import upstream_faults as faults
 from tests.api.test_go_sessions import go, project
 from tests.api.test_publishing import put
 from tests.fetch.test_prefetch import sums
+from tests.polling import wait_until
 from tests.world import WIDGET, noise, open_room, wait_met, wait_offered
 
 KINDS: Final = ("info", "mod", "zip")
@@ -31,17 +32,17 @@ OTHERS: Final = [ModuleVersion(f"example.org/other{number}", "v1.0.0") for numbe
 NOTICE: Final = "SECURITY ERROR\nThe module proxy considers this module to be malicious\nand will not serve it."
 MALWARE: Final = faults.status(403, NOTICE)
 
-# A busy test machine must not make an answer late. Tests of the deadline set their own limits.
+# A busy test machine must not make a verdict late. Tests of the deadline set their own limits.
 pytestmark = pytest.mark.limits(policy=PolicyLimits(verdict_wait=15))
 impatient = pytest.mark.limits(policy=PolicyLimits(verdict_wait=0.05))
 
 
 @pytest.fixture
 async def lan(world):
-    """The upstream is a public mirror, until a test clears `world.internet`."""
+    """A cluster whose upstream counts as a public mirror, until a test clears `world.internet`."""
     world.publish()
-    async with open_room(world) as room:
-        yield room
+    async with open_room(world) as cluster:
+        yield cluster
 
 
 async def download(node, *modules):
@@ -52,7 +53,7 @@ async def download(node, *modules):
 
 
 async def two_nodes(lan, *modules, **settings):
-    """Ann has downloaded the modules, and Bob has nothing."""
+    """Return two connected nodes: ann has downloaded the modules, and bob has nothing."""
     ann = await lan.start("ann", **settings)
     await download(ann, *modules)
     bob = await lan.start("bob", ann, **settings)
@@ -64,12 +65,6 @@ async def two_nodes(lan, *modules, **settings):
 
 def let_a_day_pass(node):
     node.node.store.verdicts._clock = lambda: time.time() + 25 * 3600
-
-
-async def until(condition):
-    with trio.fail_after(20):
-        while not condition():  # noqa: ASYNC110 - no event signals these conditions
-            await trio.sleep(0.01)
 
 
 def alarms_of(node):
@@ -85,20 +80,20 @@ async def open_session(world, node, *modules):
 # Refusals
 
 
-async def test_malware_does_not_come_from_a_peer_and_that_peer_withdraws_it_too(world, lan):
+async def test_malware_from_a_peer_is_refused_and_that_peer_withdraws_it_too(world, lan):
     ann, bob = await two_nodes(lan)
     world.upstream.fault(OF_WIDGET, MALWARE)
-    answer = await bob.file(WIDGET, "zip")
-    assert answer.status_code == 403
-    assert f"the upstream has withdrawn {WIDGET} as malware" in answer.text
-    assert "considers this module to be malicious" in answer.text
-    assert "\nhint: " in answer.text
-    await until(lambda: alarms_of(ann))
+    response = await bob.file(WIDGET, "zip")
+    assert response.status_code == 403
+    assert f"the upstream has withdrawn {WIDGET} as malware" in response.text
+    assert "considers this module to be malicious" in response.text
+    assert "\nhint: " in response.text
+    await wait_until(lambda: alarms_of(ann))
     for node in (ann, bob):
         assert [alarm.id for alarm in alarms_of(node)] == [f"malware:{WIDGET}"]
         assert [(await node.file(WIDGET, kind)).status_code for kind in KINDS] == [403] * 3
         assert not list(node.node.store.modules.rglob("*.zip"))  # GOPROXY=file:// reads this directory
-    await until(lambda: ZIP not in ann.node.mesh.store_advertiser.offered())
+    await wait_until(lambda: ZIP not in ann.node.mesh.store_advertiser.offered())
     carl = await lan.start("carl", ann, upstream="off")
     await wait_met(ann, carl)
     session = await open_session(world, carl, WIDGET)
@@ -106,7 +101,7 @@ async def test_malware_does_not_come_from_a_peer_and_that_peer_withdraws_it_too(
 
 
 @pytest.mark.usefixtures("only_asked")
-async def test_a_malware_notice_for_a_go_mod_withdraws_the_whole_version(world):
+async def test_malware_notice_for_a_go_mod_withdraws_the_whole_version(world):
     world.publish()
     async with world.node() as node:
         assert (await node.file(WIDGET, "zip")).status_code == 200
@@ -117,17 +112,17 @@ async def test_a_malware_notice_for_a_go_mod_withdraws_the_whole_version(world):
 
 @pytest.mark.parametrize("is_corporate", [True, False])
 @pytest.mark.parametrize("status", [403, 451])
-async def test_a_blocked_zip_does_not_come_from_a_peer_until_the_block_is_lifted(world, lan, status, is_corporate):
+async def test_blocked_zip_from_a_peer_is_refused_until_the_block_is_lifted(world, lan, status, is_corporate):
     if is_corporate:
         world.internet.clear()
     ann, bob = await two_nodes(lan)
     world.upstream.fault(OF_WIDGET + "zip", faults.status(status, "it has a known vulnerability"))
     session = await open_session(world, bob, WIDGET)
     for prefix in (f"/{session}", ""):
-        answer = await bob.get(f"{prefix}/{OF_WIDGET}zip")
-        assert answer.status_code == 403
-        assert "it has a known vulnerability" in answer.text
-    await until(lambda: alarms_of(ann))
+        response = await bob.get(f"{prefix}/{OF_WIDGET}zip")
+        assert response.status_code == 403
+        assert "it has a known vulnerability" in response.text
+    await wait_until(lambda: alarms_of(ann))
     assert (await ann.get(f"/cached-only/{OF_WIDGET}mod")).status_code == 200  # a module graph may still need it
     world.upstream.clear_faults()
     assert (await ann.file(WIDGET, "zip")).headers["P2pmods-Source"] == "store"  # the block deleted nothing
@@ -135,14 +130,14 @@ async def test_a_blocked_zip_does_not_come_from_a_peer_until_the_block_is_lifted
     assert alarms_of(ann) == alarms_of(bob) == []
 
 
-async def test_a_corporate_proxy_with_an_allow_list_blocks_a_zip(world, lan):
+async def test_corporate_proxy_with_an_allow_list_blocks_a_zip(world, lan):
     world.internet.clear()
     _, bob = await two_nodes(lan)
     world.upstream.fault(".zip", faults.status(403))
     assert (await bob.file(WIDGET, "zip")).status_code == 403
 
 
-async def test_the_metadata_of_malware_is_served_only_if_the_upstream_serves_it(world):
+async def test_metadata_of_malware_is_served_only_if_the_upstream_serves_it(world):
     world.publish()
     async with world.node() as node:
         await download(node)
@@ -172,7 +167,7 @@ async def test_malware_stays_withdrawn_until_the_upstream_serves_it_again(world)
         assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
 
 
-async def test_malware_does_not_come_from_the_next_proxy_of_the_list(world):
+async def test_malware_is_not_fetched_from_the_next_proxy_in_the_list(world):
     world.publish()
     world.upstream.files[f"/second/{OF_WIDGET}zip"] = world.zips[WIDGET]
     world.upstream.fault("/first/example.org/", MALWARE)
@@ -180,7 +175,7 @@ async def test_malware_does_not_come_from_the_next_proxy_of_the_list(world):
         assert [(await node.file(WIDGET, "zip")).status_code for _ in range(2)] == [403, 403]
 
 
-async def test_a_zip_in_the_module_cache_needs_a_verdict_too(world, tmp_path):
+async def test_zip_in_the_module_cache_needs_a_verdict_too(world, tmp_path):
     world.publish()
     cached = tmp_path / "modcache" / "cache" / "download" / ZIP.url_path
     cached.parent.mkdir(parents=True)
@@ -191,7 +186,7 @@ async def test_a_zip_in_the_module_cache_needs_a_verdict_too(world, tmp_path):
     assert cached.exists()
 
 
-async def test_a_guest_of_share_gets_no_malware(world):
+async def test_share_guest_gets_no_malware(world):
     world.publish()
     async with world.node() as node, httpx.AsyncClient(trust_env=False, verify=False) as guest:
         await download(node)
@@ -202,7 +197,7 @@ async def test_a_guest_of_share_gets_no_malware(world):
         assert (await guest.get(f"{url}/{ZIP.url_path}")).status_code == 404
 
 
-async def test_the_notice_of_a_mirror_behind_a_redirecting_proxy_counts(world, lan):
+async def test_malware_notice_behind_a_redirect_counts(world, lan):
     _, bob = await two_nodes(lan)
     world.upstream.fault("/mirror/", MALWARE)
     world.upstream.fault(OF_WIDGET + "zip", faults.redirect(f"{world.upstream.url}/mirror/{ZIP.url_path}"))
@@ -227,13 +222,13 @@ async def test_go_stops_at_malware_and_the_alarm_names_every_project_that_uses_i
         build = await go(node, newer, "build .", check=False)
         assert build.returncode == 1
         assert b"as malware" in build.stderr
-        await until(lambda: alarms_of(node))
+        await wait_until(lambda: alarms_of(node))
         [alarm] = (await node.control("GET", "alarms"))["alarms"]
         assert alarm["facts"]["projects"] == [str(older), str(newer)]
         assert str(newer) in "\n".join(format_alarm(alarm, world.directory))
 
 
-# Failures that are no refusals
+# Failures that are not refusals
 
 
 @impatient
@@ -242,7 +237,7 @@ async def test_go_stops_at_malware_and_the_alarm_names_every_project_that_uses_i
     [faults.status(401), faults.status(404), faults.status(407), faults.status(500), faults.hang()],
     ids=["login", "deleted tag", "login at a web proxy", "error", "no answer"],
 )
-async def test_an_upstream_that_merely_fails_stops_no_build(world, lan, fault):
+async def test_failed_probe_does_not_break_the_build(world, lan, fault):
     _, bob = await two_nodes(lan)
     world.upstream.fault(OF_WIDGET, fault)
     assert (await bob.file(WIDGET, "zip")).headers["P2pmods-Source"] == "peer"
@@ -269,7 +264,7 @@ async def test_peers_keep_helping_when_the_upstream_refuses_everything(world, la
 
 
 @pytest.mark.parametrize("fault", [faults.status(403, "Request has expired"), MALWARE], ids=["expired", "notice"])
-async def test_a_refusal_by_the_storage_behind_a_redirect_is_no_verdict(world, lan, fault):
+async def test_refusal_by_the_storage_behind_a_redirect_is_not_a_verdict(world, lan, fault):
     _, bob = await two_nodes(lan)
     world.upstream.fault("/bucket/", fault)
     world.upstream.fault(OF_WIDGET + "zip", faults.redirect(f"{world.upstream.url}/bucket/1234?signature=x"))
@@ -287,7 +282,7 @@ async def test_a_failed_probe_is_not_remembered_as_a_verdict(world, lan, fault):
     assert (await bob.file(WIDGET, "zip")).status_code == 403
 
 
-# Slow answers
+# Slow responses
 
 
 def held_back(event, fault):
@@ -299,17 +294,17 @@ def held_back(event, fault):
 
 
 @impatient
-async def test_a_refusal_that_comes_too_late_still_raises_the_alarm(world, lan):
+async def test_late_refusal_still_raises_the_alarm(world, lan):
     _, bob = await two_nodes(lan)
     world.upstream.fault(OF_WIDGET, held_back(served := trio.Event(), MALWARE))
     assert (await bob.file(WIDGET, "zip")).status_code == 200
     served.set()
-    await until(lambda: alarms_of(bob))
+    await wait_until(lambda: alarms_of(bob))
     assert (await bob.file(WIDGET, "zip")).status_code == 403
 
 
 @pytest.mark.limits(policy=PolicyLimits(verdict_wait=1, short_wait=0))
-async def test_slow_answers_about_other_zips_do_not_switch_the_check_off(world):
+async def test_slow_probes_for_other_zips_do_not_disable_the_check(world):
     modules = [world.publish(module) for module in (WIDGET, *OTHERS)]
     async with world.node() as node:
         await download(node, *modules)
@@ -323,7 +318,7 @@ async def test_slow_answers_about_other_zips_do_not_switch_the_check_off(world):
 
 
 @pytest.mark.limits(policy=PolicyLimits(verdict_wait=0.05, short_wait=60))
-async def test_an_upstream_that_answers_no_probe_gets_the_short_wait(world):
+async def test_unresponsive_upstream_gets_the_short_wait(world):
     modules = [world.publish(module) for module in OTHERS[:4]]
     async with world.node() as node:
         await download(node, *modules)
@@ -335,7 +330,7 @@ async def test_an_upstream_that_answers_no_probe_gets_the_short_wait(world):
         assert node.node.store.verdicts._unsaved[modules[3]][1] > time.time()
 
 
-# What the upstream is asked
+# Which probes are sent
 
 
 async def test_a_verdict_lasts_a_day_and_survives_a_restart(world):
@@ -359,7 +354,7 @@ async def test_a_verdict_does_not_count_for_another_upstream(world):
         assert (await node.file(WIDGET, "zip")).status_code == 403
 
 
-async def test_an_index_from_before_verdicts_gets_them_without_a_rebuild(world):
+async def test_index_without_a_verdicts_table_is_upgraded_without_a_rebuild(world):
     world.publish()
     async with world.node() as node:
         await download(node)
@@ -370,10 +365,10 @@ async def test_an_index_from_before_verdicts_gets_them_without_a_rebuild(world):
         async with world.node() as node:
             assert (await node.file(WIDGET, "zip")).headers["P2pmods-Source"] == "store"
             assert node.node.store._core.database.rebuilds == 0
-        assert [asked.method for asked in world.upstream.log if "range" in asked.headers] == ["HEAD", "GET"]
+        assert [request.method for request in world.upstream.log if "range" in request.headers] == ["HEAD", "GET"]
 
 
-async def test_expired_verdicts_are_refreshed_before_go_asks(world):
+async def test_prefetching_renews_expired_verdicts(world):
     modules = [world.publish(module) for module in OTHERS]
     async with world.node() as node:
         await download(node, *modules)
@@ -381,7 +376,7 @@ async def test_expired_verdicts_are_refreshed_before_go_asks(world):
         session = await open_session(world, node, *modules)
         assert world.upstream.probes == []
         assert (await node.get(f"/{session}/{modules[0].path}/@v/v1.0.0.zip")).status_code == 200
-        await until(lambda: len(set(world.upstream.probes)) == len(modules))
+        await wait_until(lambda: len(set(world.upstream.probes)) == len(modules))
 
 
 async def test_only_zips_are_probed_and_each_once(world, lan):
@@ -393,12 +388,14 @@ async def test_only_zips_are_probed_and_each_once(world, lan):
             nursery.start_soon(download, bob, module)
     await download(bob, *modules)
     assert world.asked(".zip") == before
-    probed = [asked.path for asked in world.upstream.log if "range" in asked.headers and asked.method == "GET"]
+    probed = [
+        request.path for request in world.upstream.log if "range" in request.headers and request.method == "GET"
+    ]
     assert sorted(probed) == [f"/{module.path}/@v/v1.0.0.zip" for module in modules]
 
 
 @pytest.mark.parametrize("why", ["private", "offline"])
-async def test_no_probe_is_sent(world, why):
+async def test_no_probe_is_sent_for_a_private_module_or_offline(world, why):
     world.publish()
     async with world.node() as node:
         await download(node)
@@ -431,8 +428,10 @@ async def test_a_proxy_that_ignores_range_is_probed_with_head(world, claims_rang
         world.upstream.fault(modules[2].path, MALWARE)
         world.upstream.fault(".zip", ignore_range)
         assert [(await node.file(module, "zip")).status_code for module in modules] == [200, 200, 403]
-    downloads = [asked for asked in world.upstream.log if asked.method == "GET" and asked.path.endswith(".zip")]
-    assert len(downloads) == 1 + claims_ranges  # one reads the reason for the refusal
+    downloads = [
+        request for request in world.upstream.log if request.method == "GET" and request.path.endswith(".zip")
+    ]
+    assert len(downloads) == 1 + claims_ranges  # one GET reads the reason for the refusal
 
 
 @pytest.mark.parametrize("head", [faults.status(405), faults.status(404), faults.status(403), faults.send])
@@ -457,7 +456,7 @@ async def test_a_false_report_withdraws_nothing(world, lan):
     links = bob.node.mesh.links
     for path, version in [("../../etc", "\0"), (OTHERS[0].path, "v1.0.0"), (WIDGET.path, WIDGET.version)]:
         await links.notify(ann.node_id, WithdrawalReport(path, version))
-    await until(lambda: world.upstream.probes)
+    await wait_until(lambda: world.upstream.probes)
     assert (await ann.file(WIDGET, "zip")).status_code == 200
     assert set(world.upstream.probes) == {f"/{ZIP.url_path}"}  # nothing about a zip that Ann does not have
     assert alarms_of(ann) == []
@@ -472,5 +471,5 @@ async def test_a_flood_of_reports_causes_few_probes(world, lan, monkeypatch):
     monkeypatch.setattr(ann.node.store, "marks", lambda subject: received.append(subject) or marks(subject))
     for _ in range(20):
         await bob.node.mesh.links.notify(ann.node_id, WithdrawalReport(WIDGET.path, WIDGET.version))
-    await until(lambda: received.count(ZIP) >= 20)
+    await wait_until(lambda: received.count(ZIP) >= 20)
     assert rechecks == [WIDGET] * 2

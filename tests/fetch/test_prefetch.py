@@ -1,7 +1,8 @@
-"""What the go.sum of a command lists comes before go asks for it, in step with what go does ask for."""
+"""The files in a command's go.sum are prefetched, at a pace set by the requests that `go` really makes."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -15,6 +16,7 @@ from p2pmods.mesh import upload_policy
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.limits import UpstreamLimits
 from tests.mesh.transfer.test_by_hash import go_sum
+from tests.polling import wait_until
 from tests.unresponsive_host import on_linux, swallowing, url_of
 
 if TYPE_CHECKING:
@@ -29,7 +31,7 @@ def sums(world: World, modules: list[ModuleVersion]) -> str:
 
 
 class Line:
-    """Stands for the question whether the connection is metered, which may take seconds."""
+    """A fake check for a metered connection, which returns only when the test answers it."""
 
     def __init__(self) -> None:
         self._told = trio.Event()
@@ -45,7 +47,7 @@ class Line:
 
 
 class Command:
-    """A `run` in a project that needs `modules`."""
+    """The session of a `p2pmods run` command."""
 
     def __init__(self, node: Client, session: dict[str, Any]) -> None:
         self.node = node
@@ -61,19 +63,19 @@ class Command:
         return (await self.node.http.get(url)).status_code
 
     async def ahead(self, files: int) -> dict[str, int]:
-        """The report, once so many files came ahead."""
-        with trio.fail_after(20):
-            while True:
-                report = await self.node.control("GET", f"sessions/{self.session['token']}")
-                if report["ahead"]["files"] >= files:
-                    return dict(report["ahead"])
-                await trio.sleep(0.02)
+        """Wait until at least `files` files have been prefetched, and return the `ahead` section of the report."""
+
+        async def report_if_enough() -> dict[str, int] | None:
+            report = await self.node.control("GET", f"sessions/{self.session['token']}")
+            return report["ahead"] if report["ahead"]["files"] >= files else None
+
+        return dict(await wait_until(report_if_enough))
 
     async def end(self) -> dict[str, Any]:
         return dict(await self.node.control("DELETE", f"sessions/{self.session['token']}"))
 
 
-async def test_the_rest_comes_once_go_asks_for_one(world: World) -> None:
+async def test_first_request_starts_prefetching_files_of_the_same_kind(world: World) -> None:
     modules = [world.publish(module) for module in MODULES[:10]]
     async with world.node() as node:
         command = await Command.begin(node, sums(world, modules), modules)
@@ -91,7 +93,7 @@ async def test_the_rest_comes_once_go_asks_for_one(world: World) -> None:
         assert report["sources"]["upstream"]["files"] == 20
 
 
-async def test_a_command_that_needs_little_wastes_little(world: World) -> None:
+async def test_prefetching_is_limited_by_the_number_of_requests(world: World) -> None:
     modules = [world.publish(module) for module in MODULES[:60]]
     async with world.node() as node:
         command = await Command.begin(node, sums(world, modules), modules)
@@ -101,7 +103,7 @@ async def test_a_command_that_needs_little_wastes_little(world: World) -> None:
         assert report["ahead"]["vain_files"] == BUDGET_PER_REQUEST[FileKind.ZIP]
 
 
-async def test_an_upstream_that_bears_few_requests_fails_no_build(world: World) -> None:
+async def test_rate_limited_prefetches_do_not_fail_the_build(world: World) -> None:
     modules = [world.publish(module) for module in MODULES[:60]]
     async with world.node() as node:
         command = await Command.begin(node, sums(world, modules), modules)
@@ -112,7 +114,7 @@ async def test_an_upstream_that_bears_few_requests_fails_no_build(world: World) 
         assert {await command.get(module, "mod") for module in modules} == {200}
 
 
-async def test_nothing_more_comes_for_a_command_that_was_stopped(world: World) -> None:
+async def test_prefetching_stops_when_the_command_ends(world: World) -> None:
     modules = [world.publish(module) for module in MODULES[:150]]
     async with world.node() as node:
         command = await Command.begin(node, sums(world, modules), modules)
@@ -125,48 +127,47 @@ async def test_nothing_more_comes_for_a_command_that_was_stopped(world: World) -
 
         world.upstream.fault(".info", hold)
         assert await command.get(modules[0], "info") == 200
-        with trio.fail_after(20):
-            while world.asked(".info") < 1 + MAX_IN_FLIGHT:  # noqa: ASYNC110 - the fake upstream has no event for it
-                await trio.sleep(0.01)
+        await wait_until(lambda: world.asked(".info") >= 1 + MAX_IN_FLIGHT)
         await command.end()
         released.set()
         await node.wait_proven()
         assert world.asked(".info") == 1 + MAX_IN_FLIGHT < BUDGET_PER_REQUEST[FileKind.INFO]
 
 
-async def test_the_go_sum_of_another_project_brings_no_zip(world: World) -> None:
-    ours, *theirs = [world.publish(module) for module in MODULES[:30]]
+async def test_zips_that_go_sum_lists_but_the_build_does_not_use_are_not_prefetched(world: World) -> None:
+    needed, *unrelated = [world.publish(module) for module in MODULES[:30]]
     async with world.node() as node:
-        command = await Command.begin(node, sums(world, theirs), [ours])
+        command = await Command.begin(node, sums(world, unrelated), [needed])
         for kind in FileKind:
-            assert await command.get(ours, kind) == 200
+            assert await command.get(needed, kind) == 200
         await command.ahead(29)
         report = await command.end()
         assert (report["modules"], report["ahead"]["vain_files"], world.asked(".zip")) == (1, 29, 1)
 
 
-async def test_a_file_that_fails_ahead_is_asked_for_again_when_go_waits(world: World) -> None:
-    asked, ahead = [world.publish(module) for module in MODULES[:2]]
-    world.upstream.fault(f"{ahead.path}/@v/v1.0.0.mod", faults.status(503), times=UpstreamLimits().max_attempts)
+async def test_failed_prefetch_is_retried_when_go_requests_the_file(world: World) -> None:
+    requested, prefetched = [world.publish(module) for module in MODULES[:2]]
+    world.upstream.fault(f"{prefetched.path}/@v/v1.0.0.mod", faults.status(503), times=UpstreamLimits().max_attempts)
     async with world.node() as node:
-        command = await Command.begin(node, sums(world, [asked, ahead]), [])
-        assert await command.get(asked, "mod") == 200
-        with trio.fail_after(20):
-            while not world.asked(ahead.path):  # noqa: ASYNC110 - the fake upstream has no event for it
-                await trio.sleep(0.01)
-        assert await command.get(ahead, "mod") == 200
+        command = await Command.begin(node, sums(world, [requested, prefetched]), [])
+        assert await command.get(requested, "mod") == 200
+        await wait_until(lambda: world.asked(prefetched.path))
+        assert await command.get(prefetched, "mod") == 200
+
+
+async def is_offline(node: Client) -> bool:
+    return bool((await node.status())["upstream"]["state"] == "offline")
 
 
 @on_linux
-async def test_what_a_silent_upstream_did_not_give_ahead_comes_once_it_answers(world: World) -> None:
+async def test_prefetching_resumes_when_an_unresponsive_upstream_recovers(world: World) -> None:
     modules = [world.publish(module) for module in MODULES[:20]]
     with swallowing() as host:
         async with world.node(upstream=url_of(host)) as node, trio.open_nursery() as nursery:
             command = await Command.begin(node, sums(world, modules), [])
-            async with trio.open_nursery() as asking:
-                asking.start_soon(command.get, modules[0], "mod")
-                while (await node.status())["upstream"]["state"] != "offline":  # noqa: ASYNC110 - HTTP brings no event
-                    await trio.sleep(0.05)
+            async with trio.open_nursery() as requests:
+                requests.start_soon(command.get, modules[0], "mod")
+                await wait_until(partial(is_offline, node), interval=0.05)
                 host.listen(100)
                 await nursery.start(world.upstream.serve, trio.SocketListener(trio.socket.from_stdlib_socket(host)))
             assert await command.get(modules[1], "mod") == 200
@@ -174,7 +175,7 @@ async def test_what_a_silent_upstream_did_not_give_ahead_comes_once_it_answers(w
             nursery.cancel_scope.cancel()
 
 
-async def test_a_private_path_is_not_asked_for_unasked(world: World) -> None:
+async def test_private_module_is_not_prefetched(world: World) -> None:
     modules = [world.publish(module) for module in MODULES[:5]]
     async with world.node(private=modules[3].path, no_proxy="") as node:
         command = await Command.begin(node, sums(world, modules), modules)
@@ -185,36 +186,36 @@ async def test_a_private_path_is_not_asked_for_unasked(world: World) -> None:
 
 @pytest.mark.parametrize("mesh", [True, False])
 @pytest.mark.parametrize("setting", [None, "yes"])
-async def test_nothing_comes_ahead_on_a_metered_line(
+async def test_nothing_is_prefetched_on_a_metered_connection(
     world: World, monkeypatch: pytest.MonkeyPatch, mesh: bool, setting: str | None
 ) -> None:
-    monkeypatch.setattr(upload_policy, "is_metered", told := Line())
+    monkeypatch.setattr(upload_policy, "is_metered", metered_check := Line())
     modules = [world.publish(module) for module in MODULES[:10]]
     settings = {**(world.meshed() if mesh else {}), **({"metered": setting} if setting else {})}
     async with world.node(**settings) as node:
         command = await Command.begin(node, sums(world, modules), modules)
         assert await command.get(modules[0], "zip") == 200
-        assert (await node.file(modules[1], "zip")).status_code == 200  # of a go command without a go.sum
-        told.answer(metered=True)
+        assert (await node.file(modules[1], "zip")).status_code == 200  # from a `go` command without a go.sum
+        metered_check.answer(metered=True)
         await trio.testing.wait_all_tasks_blocked(0.2)
         assert len(world.upstream.requests) == world.asked("/sumdb/") + 2
 
 
-async def test_what_comes_ahead_waits_until_the_line_is_known_and_go_does_not(
+async def test_prefetching_waits_for_the_metered_check_but_requests_do_not(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(upload_policy, "is_metered", told := Line())
+    monkeypatch.setattr(upload_policy, "is_metered", metered_check := Line())
     modules = [world.publish(module) for module in MODULES[:10]]
     async with world.node() as node:
         command = await Command.begin(node, sums(world, modules), modules)
         assert await command.get(modules[0], "zip") == 200
         assert world.asked(".zip") == 1
-        told.answer(metered=False)
+        metered_check.answer(metered=False)
         await command.ahead(9)
         assert world.asked(".zip") == 10
 
 
-def test_an_old_line_of_go_sum_brings_no_zip() -> None:
+def test_zip_of_a_stale_go_sum_entry_is_not_prefetched() -> None:
     old, new = ModuleVersion("example.org/a", "v1.0.0"), ModuleVersion("example.org/a", "v1.1.0")
     h1 = f"h1:{'A' * 43}="
     text = "".join(f"{m.path} {m.version} {h1}\n{m.path} {m.version}/go.mod {h1}\n" for m in (old, new))

@@ -1,14 +1,14 @@
-"""Without a go.sum the node fetches ahead what go always asks for next, and stops where it guessed wrong."""
+"""Without a go.sum, the node prefetches what `go` always requests next, and stops after a wrong guess."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
-
-import trio
 
 from p2pmods.fetch.prefetch import BUDGET_PER_REQUEST
 from p2pmods.gomod.module import FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults as faults
+from tests.polling import wait_until
 from tests.world import WIDGET, Client, World
 
 if TYPE_CHECKING:
@@ -18,10 +18,8 @@ MODULES = [ModuleVersion(f"example.org/m{number:03}", "v1.0.0") for number in ra
 
 
 async def wait_asked(world: World, names: Iterable[str]) -> None:
-    with trio.fail_after(20):
-        for name in names:
-            while not world.asked(name):  # noqa: ASYNC110 - the fake upstream has no event for it
-                await trio.sleep(0.01)
+    for name in names:
+        await wait_until(partial(world.asked, name))
 
 
 async def get(node: Client, module: ModuleVersion, *kinds: str) -> None:
@@ -29,7 +27,7 @@ async def get(node: Client, module: ModuleVersion, *kinds: str) -> None:
         assert (await node.file(module, kind)).status_code == 200
 
 
-async def test_a_build_waits_once_for_each_module(world: World) -> None:
+async def test_zip_request_prefetches_the_mod_and_info_files(world: World) -> None:
     world.publish()
     async with world.node() as node:
         await get(node, WIDGET, "zip")
@@ -40,7 +38,7 @@ async def test_a_build_waits_once_for_each_module(world: World) -> None:
         assert (await node.status())["traffic"]["upstream"]["files"] == 3
 
 
-async def test_a_download_gets_the_newest_version_of_each_path_that_it_has_read(world: World) -> None:
+async def test_mod_download_prefetches_only_the_newest_version_of_each_path(world: World) -> None:
     older = world.publish(ModuleVersion(MODULES[1].path, "v0.9.0"))
     modules = [world.publish(module) for module in MODULES[:4]]
     async with world.node() as node:
@@ -54,19 +52,19 @@ async def test_a_download_gets_the_newest_version_of_each_path_that_it_has_read(
     assert world.asked("/v0.9.0.") == 1
 
 
-async def test_a_list_of_modules_brings_no_zip(world: World) -> None:
-    """`go list -m -json all` asks for the `.mod` and `.info` of all, as VS Code has it do."""
+async def test_go_list_prefetches_no_zips(world: World) -> None:
+    """`go list -m -json all`, which VS Code runs, requests the `.mod` and `.info` files of all modules."""
     modules = [world.publish(module) for module in MODULES]
     async with world.node() as node:
         for module in modules:
             await get(node, module, "mod", "info")
-        await get(node, world.publish(), "zip")  # of another command
+        await get(node, world.publish(), "zip")  # from another command
         await node.wait_proven()
     assert world.asked(".zip") == 1
 
 
-async def test_what_an_old_module_requires_is_read_with_it(world: World) -> None:
-    """go reads the go.mods below a module of before Go 1.17, and of a later one only its own."""
+async def test_requirements_of_an_unpruned_module_are_prefetched(world: World) -> None:
+    """`go` reads the go.mod files of requirements only for modules older than Go 1.17."""
     old, new, below, far, other = MODULES[:5]
     for module, text in (
         (old, f"require {below.path} v1.0.0\n"),
@@ -84,8 +82,8 @@ async def test_what_an_old_module_requires_is_read_with_it(world: World) -> None
     assert world.asked(other.path) == 0
 
 
-async def test_a_go_mod_that_requires_everything_costs_little(world: World) -> None:
-    """100,000 modules, itself, and some that do not exist."""
+async def test_go_mod_with_a_huge_number_of_requirements_causes_few_prefetches(world: World) -> None:
+    """The go.mod files require up to 100,000 modules that do not exist, and their own module."""
     huge, wide = MODULES[:2]
     for module, count in ((huge, 100_000), (wide, 1500)):
         lines = "".join(f"\te.org/{number} v1.0.0\n" for number in range(count))

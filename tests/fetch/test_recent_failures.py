@@ -1,4 +1,4 @@
-"""What `status` lists as failed is still missing."""
+"""`status` lists only the failed requests whose files are really still missing."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def failed(node: Client) -> list[str]:
     return [failure["name"] for failure in (await node.status())["failures"]]
 
 
-async def test_what_was_had_since_is_no_failure_any_more(world: World) -> None:
+async def test_failure_is_forgotten_when_the_request_succeeds(world: World) -> None:
     world.publish()
     world.upstream.fault("", faults.status(500))
     async with world.node() as node:
@@ -41,12 +41,12 @@ async def test_what_was_had_since_is_no_failure_any_more(world: World) -> None:
         world.upstream.clear_faults()
         world.upstream.files[f"/{WIDGET.path}/@v/main.info"] = world.upstream.files[f"/{WIDGET.path}/@latest"]
         for path in ASKED:
-            answer = await node.get(f"/{path}")
-            assert answer.status_code == 200, (path, answer.text)
+            response = await node.get(f"/{path}")
+            assert response.status_code == 200, (path, response.text)
         assert await failed(node) == [f"{GONE}.mod"]
 
 
-async def test_what_go_got_elsewhere_is_no_failure_any_more(world: World, tmp_path: Path) -> None:
+async def test_failure_is_forgotten_when_go_gets_the_file_elsewhere(world: World, tmp_path: Path) -> None:
     world.publish()
     world.upstream.fault("", faults.status(500))
     cache = tmp_path / "modcache"
@@ -60,7 +60,7 @@ async def test_what_go_got_elsewhere_is_no_failure_any_more(world: World, tmp_pa
         assert await failed(node) == []
 
 
-async def test_the_prefixes_among_which_go_looked_for_a_module_did_not_fail(world: World) -> None:
+async def test_prefix_probes_are_not_listed(world: World) -> None:
     world.publish()
     async with world.node() as node:
         below, above = f"{WIDGET.path}/package", WIDGET.path.rpartition("/")[0]

@@ -9,7 +9,8 @@ import trio.testing
 from p2pmods.fetch.fetcher import Fetcher
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.testing import upstream_faults as faults
-from tests.fetch.test_policy_check import OF_WIDGET, open_session, until
+from tests.fetch.test_policy_check import OF_WIDGET, open_session
+from tests.polling import wait_until
 from tests.world import WIDGET
 
 
@@ -27,22 +28,22 @@ async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, 
 
     monkeypatch.setattr(Fetcher, "_search_remote", counted)
 
-    async def held_back(exchange):
+    async def delayed(exchange):
         await release.wait()
         await faults.send(exchange)
 
     async def request(path):
         bodies.append((await node.get(path)).raise_for_status().content)
 
-    world.upstream.fault(OF_WIDGET + "zip", held_back)
+    world.upstream.fault(OF_WIDGET + "zip", delayed)
     async with world.node(**(world.meshed() if has_mesh else {})) as node:
         paths = [f"/{await open_session(world, node, WIDGET)}/{OF_WIDGET}zip", f"/{OF_WIDGET}zip"]
         first, second = paths if go_sum_first else reversed(paths)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(request, first)
-            await until(lambda: world.asked(OF_WIDGET + "zip"))
+            await wait_until(lambda: world.asked(OF_WIDGET + "zip"))
             nursery.start_soon(request, second)
-            await until(lambda: len(searches) == 2)
+            await wait_until(lambda: len(searches) == 2)
             await trio.testing.wait_all_tasks_blocked()
             release.set()
     assert bodies == [world.zips[WIDGET]] * 2
@@ -50,7 +51,7 @@ async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, 
 
 
 @pytest.mark.parametrize("peer_first", [True, False])
-async def test_a_home_downloads_a_go_mod_once_for_a_peer_and_for_its_own_prefetch(world, monkeypatch, peer_first):
+async def test_home_downloads_a_go_mod_once_for_a_peer_and_for_its_own_prefetch(world, monkeypatch, peer_first):
     world.publish()
     key, release, fetchers, bodies = FileKey(WIDGET, FileKind.MOD), trio.Event(), [], []
     create = Fetcher.__init__
@@ -59,7 +60,7 @@ async def test_a_home_downloads_a_go_mod_once_for_a_peer_and_for_its_own_prefetc
         create(fetcher, *arguments, **options)
         fetchers.append(fetcher)
 
-    async def held_back(exchange):
+    async def delayed(exchange):
         await release.wait()
         await faults.send(exchange)
 
@@ -67,11 +68,11 @@ async def test_a_home_downloads_a_go_mod_once_for_a_peer_and_for_its_own_prefetc
         bodies.append((await get(fetchers[0], key)).body)
 
     monkeypatch.setattr(Fetcher, "__init__", remembered)
-    world.upstream.fault(OF_WIDGET + "mod", held_back)
+    world.upstream.fault(OF_WIDGET + "mod", delayed)
     first, second = (Fetcher.get_for_peer, Fetcher.get) if peer_first else (Fetcher.get, Fetcher.get_for_peer)
     async with world.node(**world.meshed()), trio.open_nursery() as nursery:
         nursery.start_soon(request, first)
-        await until(lambda: world.asked(OF_WIDGET + "mod"))
+        await wait_until(lambda: world.asked(OF_WIDGET + "mod"))
         nursery.start_soon(request, second)
         await trio.testing.wait_all_tasks_blocked(0.05)
         release.set()

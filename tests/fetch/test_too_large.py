@@ -1,4 +1,4 @@
-"""What is beyond a limit, of Go or of ours, is refused for good, and says so: asking again would change nothing."""
+"""A file that exceeds a limit of Go or of p2pmods is refused permanently, because a retry cannot succeed."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ GO_MOD = f"module {WIDGET.path}\n".encode()
 
 
 async def ask(world: World, size: int, limit: int) -> None:
-    """For a zip of which something has `size`, when Go allows `limit` there."""
+    """Request the zip, in which something has `size`, and check that it is served only if that is within `limit`."""
     async with world.node() as node:
-        answer = await node.file(WIDGET, "zip")
+        response = await node.file(WIDGET, "zip")
     if size <= limit:
-        assert answer.content == world.zips[WIDGET]
+        assert response.content == world.zips[WIDGET]
         return
-    assert answer.status_code == 403
-    assert answer.text.startswith(f"p2pmods: {WIDGET}.zip: refused\n")
-    assert f"limit of {limit}" in answer.text
+    assert response.status_code == 403
+    assert response.text.startswith(f"p2pmods: {WIDGET}.zip: refused\n")
+    assert f"limit of {limit}" in response.text
 
 
 @pytest.mark.parametrize("missing", [0, 1])
-async def test_a_zip_of_one_byte_too_many(world: World, monkeypatch: pytest.MonkeyPatch, missing: int) -> None:
+async def test_zip_size_limit_is_exact(world: World, monkeypatch: pytest.MonkeyPatch, missing: int) -> None:
     world.publish()
     size = len(world.zips[WIDGET])
     monkeypatch.setattr(
@@ -44,13 +44,13 @@ async def test_a_zip_of_one_byte_too_many(world: World, monkeypatch: pytest.Monk
 
 
 def offer(world: World, *entries: CraftedEntry, ending: ArchiveDefects | None = None) -> None:
-    """A zip that the upstream has, and the checksum database does not."""
+    """Add a zip to the upstream but not to the checksum database."""
     world.zips[WIDGET] = craft_zip(entries, ending)
     world.upstream.add(WIDGET, world.zips[WIDGET], mod=GO_MOD)
 
 
 def zeros(name: str, size: int) -> CraftedEntry:
-    """A file of that many zeros, which are never all in memory."""
+    """Return a zip entry of `size` zero bytes, without ever holding all of them in memory."""
     block, (whole, rest) = bytes(1 << 20), divmod(size, 1 << 20)
     stream = zlib.compressobj(wbits=-zlib.MAX_WBITS)
     raw = (stream.compress(block) + stream.flush(zlib.Z_FULL_FLUSH)) * whole
@@ -65,17 +65,17 @@ def zeros(name: str, size: int) -> CraftedEntry:
 
 
 @pytest.mark.parametrize("more", [0, 1])
-async def test_contents_of_one_byte_too_many(world: World, more: int) -> None:
+async def test_unpacked_size_limit_is_exact(world: World, more: int) -> None:
     offer(world, zeros("a", MAX_UNPACKED - 9), zeros("b", 9 + more))
     await ask(world, MAX_UNPACKED + more, MAX_UNPACKED)
 
 
 @pytest.mark.parametrize("more", [0, 1])
-async def test_a_go_mod_of_one_byte_too_many(world: World, more: int) -> None:
+async def test_go_mod_size_limit_is_exact(world: World, more: int) -> None:
     offer(world, CraftedEntry(f"{WIDGET}/go.mod".encode(), GO_MOD.ljust(MAX_GO_MOD + more)))
     await ask(world, MAX_GO_MOD + more, MAX_GO_MOD)
 
 
-async def test_a_zip_of_one_file_more_than_we_read(world: World) -> None:
+async def test_zip_with_too_many_files_is_refused(world: World) -> None:
     offer(world, zeros("a", 1), ending=ArchiveDefects(count=ZIP_LIMITS.max_entries + 1))
     await ask(world, ZIP_LIMITS.max_entries + 1, ZIP_LIMITS.max_entries)

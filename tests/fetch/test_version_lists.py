@@ -1,4 +1,4 @@
-"""Lists, `@latest` and queries: authoritative online, never a silent downgrade offline."""
+"""Version lists, `@latest` and queries are authoritative online, and never cause a silent downgrade offline."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def hold(node: Client, *modules: ModuleVersion) -> None:
             assert (await node.file(module, kind)).status_code == 200
 
 
-async def test_a_version_that_was_tagged_a_moment_ago_is_listed(world: World) -> None:
+async def test_newly_tagged_version_is_listed(world: World) -> None:
     world.publish()
     async with world.node() as node:
         assert (await node.get(LIST)).text == "v1.0.0\n"
@@ -34,43 +34,45 @@ async def test_a_version_that_was_tagged_a_moment_ago_is_listed(world: World) ->
         assert (await node.get(LATEST)).json()["Version"] == "v1.1.0"
 
 
-async def test_a_list_drops_what_go_would_refuse(world: World) -> None:
+async def test_list_omits_versions_that_go_would_reject(world: World) -> None:
     world.publish()
     world.upstream.files[LIST] = b"v1.0.0\nv2.0.0\nnonsense\nv1.1.0-rc.1 2024-01-01T00:00:00Z\n"
     async with world.node() as node:
         assert (await node.get(LIST)).text == "v1.0.0\nv1.1.0-rc.1 2024-01-01T00:00:00Z\n"
 
 
-async def test_while_a_long_list_is_read_others_are_answered(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_parsing_a_long_list_does_not_block_other_requests(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     world.publish()
     world.upstream.files[LIST] = "".join(f"v1.0.{i}\n" for i in range(version_lists.MAX_INLINE_PARSE_SIZE)).encode()
-    begun, others_were_answered = threading.Event(), threading.Event()
+    parsing_started, others_were_answered = threading.Event(), threading.Event()
 
-    def parse_patiently(data: bytes, path: str) -> list[ListedVersion]:
-        begun.set()
+    def parse_slowly(data: bytes, path: str) -> list[ListedVersion]:
+        parsing_started.set()
         assert others_were_answered.wait(5)
         return parse_list(data, path)
 
-    async def ask_for_the_list() -> None:
+    async def request_list() -> None:
         assert (await node.get(LIST)).status_code == 200
 
     async with world.node() as node, trio.open_nursery() as nursery:
         await hold(node, WIDGET)
-        monkeypatch.setattr(version_lists, "parse_list", parse_patiently)
-        nursery.start_soon(ask_for_the_list)
-        await trio.to_thread.run_sync(begun.wait)
+        monkeypatch.setattr(version_lists, "parse_list", parse_slowly)
+        nursery.start_soon(request_list)
+        await trio.to_thread.run_sync(parsing_started.wait)
         assert (await node.file(WIDGET, "zip")).status_code == 200
         others_were_answered.set()
 
 
-async def test_an_empty_list_is_an_answer(world: World) -> None:
+async def test_empty_list_is_served(world: World) -> None:
     world.upstream.files[LIST] = b""
     async with world.node() as node:
-        answer = await node.get(LIST)
-    assert (answer.status_code, answer.text) == (200, "")
+        response = await node.get(LIST)
+    assert (response.status_code, response.text) == (200, "")
 
 
-async def test_offline_a_list_names_what_can_be_delivered(world: World) -> None:
+async def test_offline_list_contains_the_cached_versions(world: World) -> None:
     world.publish()
     world.publish(NEWER)
     async with world.node() as node:
@@ -82,26 +84,24 @@ async def test_offline_a_list_names_what_can_be_delivered(world: World) -> None:
 
 
 @pytest.mark.parametrize("path", [LIST, LATEST])
-async def test_offline_a_newest_version_that_is_not_held_is_an_error_that_names_what_is(
-    world: World, path: str
-) -> None:
+async def test_offline_error_names_the_newest_known_and_the_newest_cached_version(world: World, path: str) -> None:
     world.publish()
     world.publish(NEWER)
     async with world.node() as node:
         await hold(node, WIDGET)
-        for heard_just_now in (LIST, LATEST):
-            assert "v1.1.0" in (await node.get(heard_just_now)).text
+        for online_path in (LIST, LATEST):
+            assert "v1.1.0" in (await node.get(online_path)).text
     async with world.node(offline=True) as node:
-        answer = await node.get(path)
-        assert answer.status_code == 404
-        assert "v1.1.0" in answer.text
-        assert "v1.0.0" in answer.text
+        response = await node.get(path)
+        assert response.status_code == 404
+        assert "v1.1.0" in response.text
+        assert "v1.0.0" in response.text
         session = await node.control("POST", "sessions", {})
         assert (await node.get(f"/{session['token']}{path}")).status_code == 503
         assert (await node.file(WIDGET, "zip")).status_code == 200
 
 
-async def test_while_the_upstream_is_only_in_trouble_its_last_answer_stands_in(world: World) -> None:
+async def test_last_response_is_used_when_the_upstream_fails_but_is_online(world: World) -> None:
     world.publish()
     async with world.node() as node:
         await node.get(LIST)
@@ -113,26 +113,26 @@ async def test_while_the_upstream_is_only_in_trouble_its_last_answer_stands_in(w
 
 
 def age(node: Client, query: str) -> None:
-    """Make the remembered answer two minutes older."""
+    """Make the cached response two minutes older."""
     known = node.node.store.load_response(WIDGET.path, query)
     assert known is not None
     old = type(known.source)(known.source.kind, known.source.id, known.source.at - 120)
     node.node.store.save_response(WIDGET.path, query, type(known)(known.body, old))
 
 
-async def test_a_deleted_repository_still_lists_what_is_held(world: World) -> None:
+async def test_deleted_repository_still_lists_its_cached_versions(world: World) -> None:
     world.publish()
     async with world.node() as node:
         await hold(node, WIDGET)
         world.upstream.remove(WIDGET)
         for path in (LIST, LATEST):
             world.upstream.files.pop(path, None)
-        answer = await node.get(LIST)
-        assert (answer.status_code, answer.text) == (200, "v1.0.0\n")
+        response = await node.get(LIST)
+        assert (response.status_code, response.text) == (200, "v1.0.0\n")
 
 
 @pytest.mark.parametrize("path", [LIST, LATEST])
-async def test_a_deleted_module_whose_newest_is_not_held_does_not_stop_go(world: World, path: str) -> None:
+async def test_deleted_module_whose_newest_version_is_not_cached_is_not_found(world: World, path: str) -> None:
     world.publish()
     world.publish(NEWER)
     async with world.node() as node:
@@ -141,13 +141,14 @@ async def test_a_deleted_module_whose_newest_is_not_held_does_not_stop_go(world:
         age(node, "list")
         world.upstream.fault("", faults.status(404))
         session = await node.control("POST", "sessions", {})
-        answer = await node.get(f"/{session['token']}{path}")
-        assert answer.status_code == 404  # go keeps what it has; a 503 would end `go list -m -u all`, 200 downgrade
-        assert "v1.1.0, is not cached" in answer.text
-        assert f"`go get {WIDGET}`" in answer.text
+        response = await node.get(f"/{session['token']}{path}")
+        # On a 404, `go` keeps its version. A 503 would abort `go list -m -u all`, and a 200 would downgrade.
+        assert response.status_code == 404
+        assert "v1.1.0, is not cached" in response.text
+        assert f"`go get {WIDGET}`" in response.text
 
 
-async def test_a_branch_offline_is_what_it_last_was_if_that_is_held(world: World) -> None:
+async def test_branch_falls_back_to_its_last_version_only_if_that_is_cached(world: World) -> None:
     world.publish()
     branch = "/example.org/acme/widget/@v/main.info"
     world.upstream.files[branch] = b'{"Version":"v1.0.0"}'
@@ -164,7 +165,7 @@ async def test_a_branch_offline_is_what_it_last_was_if_that_is_held(world: World
 
 
 @pytest.mark.parametrize("branch", ["list", "@latest"])
-async def test_a_branch_may_be_called_as_what_go_asks_for(world: World, branch: str) -> None:
+async def test_branch_may_be_named_list_or_latest(world: World, branch: str) -> None:
     world.publish()
     world.publish(NEWER)
     query = f"/{WIDGET.path}/@v/{branch}.info"
@@ -183,7 +184,7 @@ async def test_a_branch_may_be_called_as_what_go_asks_for(world: World, branch: 
         assert never.text.startswith(f"p2pmods: example.org/acme/other@{branch.removeprefix('@')}: ")
 
 
-async def test_a_list_that_is_a_web_page_is_no_list(world: World) -> None:
+async def test_web_page_is_not_accepted_as_a_list(world: World) -> None:
     world.publish()
     world.upstream.fault("/@v/list", faults.body(b"<html><body>Please log in</body></html>", "text/plain"))
     async with world.node() as node:
@@ -191,8 +192,8 @@ async def test_a_list_that_is_a_web_page_is_no_list(world: World) -> None:
 
 
 @pytest.mark.parametrize("what", ["@v/list", "@latest", "@v/v1.0.0.info"])
-async def test_a_package_of_a_held_module_is_no_module_while_nobody_says_so(world: World, what: str) -> None:
-    """Else `go install module/cmd/x@latest` fails offline, though its module is held."""
+async def test_package_of_a_cached_module_is_not_found_while_the_upstream_fails(world: World, what: str) -> None:
+    """Otherwise `go install module/cmd/x@latest` would fail offline, although its module is cached."""
     files = {"go.mod": f"module {WIDGET.path}\n".encode(), "cmd/x/main.go": b"package main\n"}
     world.upstream.add(WIDGET, make_module_zip(WIDGET, files))
     async with world.node(sumdb="off") as node:
@@ -200,5 +201,5 @@ async def test_a_package_of_a_held_module_is_no_module_while_nobody_says_so(worl
         world.upstream.fault("", faults.status(503))
         session = (await node.control("POST", "sessions", {"strict": True}))["token"]
         for package, status in (("cmd/x", 404), ("cmd", 404), ("other", 503)):
-            answer = await node.get(f"/{session}/{WIDGET.path}/{package}/{what}")
-            assert (package, answer.status_code) == (package, status)
+            response = await node.get(f"/{session}/{WIDGET.path}/{package}/{what}")
+            assert (package, response.status_code) == (package, status)
