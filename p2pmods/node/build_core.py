@@ -86,8 +86,7 @@ def build_core(context: NodeContext) -> CoreParts:
         limits=context.limits.api,
     )
     go_settings = GoSettings(context.environ)
-    privacy = Privacy(config, go_settings)
-    privacy.sessions = sessions.private
+    privacy = Privacy(config, go_settings, sessions.private)
     unproven_deliveries = UnprovenDeliveries(time.time)
     return CoreParts(
         key=key,
