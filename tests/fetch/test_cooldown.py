@@ -390,8 +390,8 @@ async def test_go_chooses_only_versions_that_are_old_enough(world: World) -> Non
         assert "added example.org/acme/widget v1.1.0" in await go_output("get", f"{WIDGET.path}@latest")
         assert "v1.1.0 => v1.3.0" in await go_output("get", f"{WIDGET.path}@v1.3.0")
         await go_output("build", "./...")
-        for keeps in (("get", "-u", "./..."), ("get", WIDGET.path), ("get", f"{WIDGET.path}@patch")):
-            assert "=>" not in await go_output(*keeps)
+        for command in (("get", "-u", "./..."), ("get", WIDGET.path), ("get", f"{WIDGET.path}@patch")):
+            assert "=>" not in await go_output(*command)
         assert "cooldown setting (7d)" in await go_output("get", f"{new.path}@latest")
         assert "added example.org/brand/new v0.1.0" in await go_output("get", str(new))
         assert f"{new.path} {new.version}" in (await go_output("list", "-m", "-u", "all")).splitlines()

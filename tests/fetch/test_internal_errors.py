@@ -148,9 +148,9 @@ async def test_mismatch_found_before_the_commit_removes_the_file_immediately(
     world.log.add(WIDGET, "h1:" + "A" * 43 + "=", "h1:" + "A" * 43 + "=")
     async with world.node() as node:
         prover = node.node.prover
-        # so that the response does not wait for verification
+        # respond unverified
         monkeypatch.setattr(prover._burst, "is_active", lambda **_: True)
-        monkeypatch.setattr(prover._burst, "background_delay", lambda **_: 1.0)  # so that the verification queue stays idle
+        monkeypatch.setattr(prover._burst, "background_delay", lambda **_: 1.0)  # keeps the queue idle
         written = threading.Event()
         commit = node.node.store.commit
 

@@ -418,7 +418,7 @@ async def test_a_zip_that_was_published_here_is_not_probed(world):
 async def test_a_proxy_that_ignores_range_is_probed_with_head(world, claims_ranges):
     async def ignore_range(exchange):
         whole = exchange.full_response()
-        await faults.send(replace(exchange, answer=whole if claims_ranges else replace(whole, headers={})))
+        await faults.send(replace(exchange, response=whole if claims_ranges else replace(whole, headers={})))
 
     modules = [world.publish(module, noise(200_000)) for module in OTHERS[:3]]
     async with world.node() as node:
