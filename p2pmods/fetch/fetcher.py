@@ -4,7 +4,7 @@ A file that is not in the store may be in Go's module cache, on a peer or at the
 win, but any of them may be slow or gone, and a stalled build is worse than a duplicate download.
 
 The order is therefore written as three tables below, each a generator of attempts that `race` runs. An attempt starts
-when the previous one has failed, has nothing to offer or has used up its head start. The first verified file wins.
+when the previous one has failed, has nothing to offer or has used up its head start. The first valid file wins.
 
 1. `local_sources` come first, because they need no network.
 2. A private module that a team shares then uses `team_sources`: teammates, then the module's origin.
@@ -74,7 +74,7 @@ SourceTable = Iterator[Attempt[FetchResult]]
 
 
 def local_sources(search: Search) -> SourceTable:
-    """Yield the sources on this machine, other than the store's verified files."""
+    """Yield the sources on this machine, which are tried after a miss in the store."""
     yield _source(search.pinned)
     yield _source(search.module_cache)
 

@@ -92,7 +92,7 @@ class Sources:
         )
 
     def get_uncommitted(self, key: FileKey) -> FetchResult | None:
-        """Return a verified file that is not in the store: it is queued for writing or was fetched for peers."""
+        """Return a checked file that is not in the store: it is queued for writing or was fetched for peers."""
         if self.store.marks(key):
             return None
         return self.write_behind.get(key) or (None if self.peers is None else self.peers.metadata_cache.get(key))
@@ -101,7 +101,7 @@ class Sources:
 class Search:
     """One search for one file, with a method for each source.
 
-    Each of these methods returns the verified file, returns None if its source has nothing to offer, or raises
+    Each of these methods returns the checked file, returns None if its source has nothing to offer, or raises
     SourceError. `h1` is the hash in the client's go.sum, if that is known.
     """
 
