@@ -1,52 +1,124 @@
-"""Per-request options that follow a request into the tasks that it starts."""
+"""The `RequestContext`: what the node knows about the request that a task is working for.
+
+A request passes through the fetcher, singleflight, the HTTP client and the store, and often starts tasks of its own.
+A few of its properties matter at the bottom of that stack, such as whether the command was run with `--offline`.
+Instead of being passed through every call, they are kept in one immutable object in a context variable, which trio
+copies into each new task and worker thread.
+
+The HTTP API sets the context once per request, with `waiters.client_waits`. Code further down can override one field
+for a block, for example with `fail_fast`. Background work runs in the default context.
+
+Work that is shared between requests runs in the context of the request that started it. So two requests may share
+work only if their contexts cannot lead to different results, and `RequestContext.sharing_key` defines when that is.
+"""
 
 from __future__ import annotations
 
 import math
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    import weakref
+    from collections.abc import Callable, Iterator
+    from contextlib import AbstractContextManager
 
-_COMMAND_IS_OFFLINE: Final = ContextVar("command_is_offline", default=False)
-_FAIL_FAST_TIMEOUT: Final = ContextVar("haste", default=math.inf)
+
+class ClientEnv(Protocol):
+    """The part of `upstream.proxy.client_env.ClientEnvironment` that this lower layer needs."""
+
+    @property
+    def is_private(self) -> Callable[[str], bool]:
+        """A function that reports whether the user has marked a module path private."""
+
+
+class WaitingClients(Protocol):
+    """The part of `waiters.Waiters` that this module needs. That module imports this one."""
+
+    @property
+    def has_clients(self) -> bool:
+        """Whether any client is blocked on the work."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RequestContext:
+    """The properties of the request that a task is working for."""
+
+    is_offline: bool = False  # the command was run with `--offline`
+    fail_fast_timeout: float = math.inf  # seconds; see `fail_fast`
+    uses_reserve: bool = False  # files are stored even if the disk is low on space
+    # The client's environment. The reference is weak because a request's tasks may outlive the client's session.
+    client_env: weakref.ref[ClientEnv] | None = None
+    waiters: WaitingClients | None = None  # the clients that are blocked on this task's work
+
+    def client_env_for(self, path: str) -> ClientEnv | None:
+        """Return the client's environment if module `path` is private to that client, else None."""
+        client_env = None if self.client_env is None else self.client_env()
+        return client_env if client_env is not None and client_env.is_private(path) else None
+
+    def sharing_key(self, path: str | None = None) -> tuple[object, ...]:
+        """Return a key that is equal for exactly those requests that may share a piece of work.
+
+        An offline command must not cause a download, and a fail-fast caller gives up sooner than others, so each
+        shares work only with its own kind. `path` is the module that the work downloads with the client's
+        credentials, if any. A private module is not shared between clients, so that one client never gets another's
+        "access denied".
+        """
+        return self.is_offline, self.fail_fast_timeout, None if path is None else self.client_env_for(path)
+
+
+_DEFAULT: Final = RequestContext()
+_current: Final = ContextVar("request_context", default=_DEFAULT)
+
+
+def current_context() -> RequestContext:
+    """Return the context of the calling task."""
+    return _current.get()
+
+
+def set_context(context: RequestContext) -> None:
+    """Set the context for the rest of the calling task, and for the tasks that it starts.
+
+    An enclosing `using_context` block restores the earlier context when it ends.
+    """
+    _current.set(context)
 
 
 @contextmanager
-def offline_command(is_offline: bool) -> Iterator[None]:
-    """Set whether this block, and the tasks started in it, serve a command that was run with `--offline`."""
-    token = _COMMAND_IS_OFFLINE.set(is_offline)
+def using_context(context: RequestContext) -> Iterator[None]:
+    """Run this block, and the tasks started in it, in `context`."""
+    token = _current.set(context)
     try:
         yield
     finally:
-        _COMMAND_IS_OFFLINE.reset(token)
+        _current.reset(token)
+
+
+def offline_command(is_offline: bool) -> AbstractContextManager[None]:
+    """Set whether this block, and the tasks started in it, serve a command that was run with `--offline`."""
+    return using_context(replace(_current.get(), is_offline=is_offline))
 
 
 def is_command_offline() -> bool:
     """Return whether the calling task serves a command that was run with `--offline`."""
-    return _COMMAND_IS_OFFLINE.get()
+    return _current.get().is_offline
 
 
-@contextmanager
-def fail_fast(timeout: float = 0.0) -> Iterator[None]:
+def fail_fast(timeout: float = 0.0) -> AbstractContextManager[None]:
     """Fail requests to an unresponsive host early, so that the caller can try another source.
 
     Applies to this block and to tasks started in it. `timeout` is how many seconds such a host gets for each step of
     connecting; the default, 0, fails at once. A caller with no source left should retry with `math.inf`, because the
     connection may only be slow.
     """
-    token = _FAIL_FAST_TIMEOUT.set(timeout)
-    try:
-        yield
-    finally:
-        _FAIL_FAST_TIMEOUT.reset(token)
+    return using_context(replace(_current.get(), fail_fast_timeout=timeout))
 
 
 def fail_fast_timeout() -> float:
     """Return the timeout of the enclosing `fail_fast` block, or infinity if there is none."""
-    return _FAIL_FAST_TIMEOUT.get()
+    return _current.get().fail_fast_timeout
 
 
 def is_fail_fast() -> bool:

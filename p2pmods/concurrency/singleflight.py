@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 import trio
 
-from p2pmods.concurrency.request_context import fail_fast_timeout, is_command_offline
+from p2pmods.concurrency.request_context import current_context
 from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.concurrency.waiters import Waiters
 
@@ -75,13 +75,8 @@ class SharedWork(Generic[T]):
         return cast("T", self._value)
 
 
-class Singleflight(Generic[T]):
-    """Runs at most one call per key at a time, in `nursery`, so that the work outlives the callers that wait for it.
-
-    If the call raises an error, every waiter gets it. An error that is not `expected` is a bug: it is also logged,
-    and it fails these requests but not the node. Offline commands share work only with each other, and so do
-    fail-fast callers with the same timeout.
-    """
+class _SingleflightBase(Generic[T]):
+    """The table of work in progress. Its keys already include the caller's `RequestContext.sharing_key`."""
 
     def __init__(self, nursery: Tasks, expected: type[Exception] | tuple[type[Exception], ...]) -> None:
         self._nursery = nursery
@@ -91,22 +86,12 @@ class Singleflight(Generic[T]):
     def __len__(self) -> int:
         return len(self._in_flight)
 
-    def start(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> SharedWork[T]:
-        """Return the work in progress for `key`, or start it with `call` if there is none."""
-        key = (key, is_command_offline(), fail_fast_timeout())
+    def _start(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> SharedWork[T]:
         work = self._in_flight.get(key)
         if work is None:
             work = self._in_flight[key] = SharedWork()
             self._nursery.start_soon(self._run, key, call, work)
         return work
-
-    def running(self, key: Hashable) -> SharedWork[T] | None:
-        """Return the work in progress for `key`, or None."""
-        return self._in_flight.get((key, is_command_offline(), fail_fast_timeout()))
-
-    async def get(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
-        """Start or join the work for `key` and wait for its value."""
-        return await self.start(key, call).wait()
 
     async def _run(self, key: Hashable, call: Callable[[], Awaitable[Any]], work: SharedWork[T]) -> None:
         boundary = error_boundary("a shared fetch", expected=self._expected, work=_describe_key(key))
@@ -120,6 +105,38 @@ class Singleflight(Generic[T]):
             if not work.is_done:
                 work.fail(boundary.internal_error or trio.RunFinishedError("the node is shutting down"))
             del self._in_flight[key]
+
+
+class Singleflight(_SingleflightBase[T]):
+    """Runs at most one call per key at a time, in `nursery`, so that the work outlives the callers that wait for it.
+
+    If the call raises an error, every waiter gets it. An error that is not `expected` is a bug: it is also logged,
+    and it fails these requests but not the node. Callers share work only if their `RequestContext.sharing_key` is
+    equal. For work that may use a client's credentials, use `ModuleSingleflight` instead.
+    """
+
+    def start(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> SharedWork[T]:
+        """Return the work in progress for `key`, or start it with `call` if there is none."""
+        return self._start((key, current_context().sharing_key()), call)
+
+    def running(self, key: Hashable) -> SharedWork[T] | None:
+        """Return the work in progress for `key`, or None."""
+        return self._in_flight.get((key, current_context().sharing_key()))
+
+    async def get(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
+        """Start or join the work for `key` and wait for its value."""
+        return await self.start(key, call).wait()
+
+
+class ModuleSingleflight(_SingleflightBase[T]):
+    """Like `Singleflight`, for downloads of a module, which use the client's credentials if the module is private.
+
+    Each call names the module, so that two clients never share the download of a private one.
+    """
+
+    async def get(self, path: str, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
+        """Start or join the work for `key`, which downloads from module `path`, and wait for its value."""
+        return await self._start((key, current_context().sharing_key(path)), call).wait()
 
 
 def _describe_key(key: object) -> str:

@@ -15,16 +15,19 @@ once the last one has disconnected, the original deadline applies.
 from __future__ import annotations
 
 import math
+import weakref
 from contextlib import contextmanager
-from contextvars import ContextVar
-from typing import TYPE_CHECKING
+from dataclasses import replace
+from typing import TYPE_CHECKING, cast
 
 import trio
+
+from p2pmods.concurrency.request_context import RequestContext, current_context, set_context, using_context
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-_current_waiters: ContextVar[Waiters | None] = ContextVar("demand", default=None)
+    from p2pmods.concurrency.request_context import ClientEnv
 
 
 class Waiters:
@@ -41,12 +44,12 @@ class Waiters:
 
     def attach_current_task(self) -> None:
         """Assign the calling task, and the tasks that it starts, to this work."""
-        _current_waiters.set(self)
+        set_context(replace(current_context(), waiters=self))
 
     @contextmanager
     def waiting(self) -> Iterator[None]:
         """Count the calling task's clients as waiting for this work while the block runs."""
-        caller = _current_waiters.get()
+        caller = current_waiters()
         if caller is None:
             yield
             return
@@ -69,21 +72,32 @@ class Waiters:
 
 
 @contextmanager
-def client_waits() -> Iterator[None]:
-    """Mark this block, and the tasks started in it, as work that a client is waiting for."""
+def client_waits(
+    *, is_offline: bool = False, uses_reserve: bool = False, client_env: ClientEnv | None = None
+) -> Iterator[None]:
+    """Run this block, and the tasks started in it, as a request that a client is waiting for.
+
+    The arguments become the fields of the same name in the request's `RequestContext`.
+    """
     client = Waiters()
     client._add_clients(+1)
-    token = _current_waiters.set(client)
+    context = RequestContext(
+        is_offline=is_offline,
+        fail_fast_timeout=current_context().fail_fast_timeout,
+        uses_reserve=uses_reserve,
+        client_env=None if client_env is None else weakref.ref(client_env),
+        waiters=client,
+    )
     try:
-        yield
+        with using_context(context):
+            yield
     finally:
-        _current_waiters.reset(token)
         client._add_clients(-1)
 
 
 def current_waiters() -> Waiters | None:
     """Return the `Waiters` of the work that the calling task belongs to, or None."""
-    return _current_waiters.get()
+    return cast("Waiters | None", current_context().waiters)
 
 
 def has_waiting_client() -> bool:
@@ -93,7 +107,7 @@ def has_waiting_client() -> bool:
 
 def waiting_client_check() -> Callable[[], bool]:
     """Return a function that evaluates `has_waiting_client` for the calling task. Any task may call it later."""
-    waiters = _current_waiters.get()
+    waiters = current_context().waiters
     return lambda: waiters is not None and waiters.has_clients
 
 
@@ -101,7 +115,7 @@ def waiting_client_check() -> Callable[[], bool]:
 def timeout_unless_client_waits(seconds: float) -> Iterator[trio.CancelScope]:
     """Cancel the block after `seconds`, but not while a client is waiting for it."""
     deadline = trio.current_time() + seconds
-    waiters = _current_waiters.get()
+    waiters = current_waiters()
     if waiters is None:
         with trio.CancelScope(deadline=deadline) as scope:
             yield scope

@@ -20,9 +20,8 @@ if TYPE_CHECKING:
 
 ROUTE_TTL: Final = 600.0  # seconds until the route is chosen again; `go` chooses it once per process
 
-_UNSUPPORTED_STATUSES: Final = frozenset(
-    {400, 501}
-)  # sent by some corporate proxies that do not proxy checksum databases
+# Sent by some corporate proxies that do not proxy checksum databases.
+_UNSUPPORTED_STATUSES: Final = frozenset({400, 501})
 _PARTIAL_TILE: Final = re.compile(r"(tile/8/[0-9]+/(?:x[0-9]{3}/)*[0-9]{3})\.p/([0-9]{1,3})")
 _HASH_SIZE: Final = 32
 
@@ -77,9 +76,8 @@ class SumdbAccess:
             return full[: int(match[2]) * _HASH_SIZE]
 
     async def _route(self, name: str, url: str | None) -> _Route:
-        if (
-            self._reachability.is_offline
-        ):  # Skip the lock: one request may try the host, and the others must fail fast.
+        if self._reachability.is_offline:
+            # Skip the lock: one request may try the host, and the others must fail fast.
             return self._cached_route(name, url) or await self._refresh_route(name, url)
         async with self._route_lock:
             return self._cached_route(name, url) or await self._refresh_route(name, url)

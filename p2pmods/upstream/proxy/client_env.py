@@ -12,13 +12,14 @@ from __future__ import annotations
 import os
 import weakref
 from contextlib import contextmanager
-from contextvars import ContextVar
+from dataclasses import replace
 from functools import cached_property, partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
+from p2pmods.concurrency.request_context import current_context, using_context
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.goauth import GoAuth
@@ -28,8 +29,6 @@ if TYPE_CHECKING:
 
 MAX_ENVIRON_SIZE: Final = 6 << 20  # bytes; Linux cannot start a program with more (see bprm_stack_limits)
 
-# A weak reference, because tasks that a request starts may outlive the session.
-_OF_THIS_TASK: Final[ContextVar[weakref.ref[ClientEnvironment] | None]] = ContextVar("command_shell", default=None)
 # The `go` command runs one download per processor.
 MAX_DOWNLOADS: Final = min(max(os.cpu_count() or 1, 4), 16)
 _numbers: Final = count(1)
@@ -51,7 +50,7 @@ class ClientEnvironment:
         self.go_settings: Mapping[str, str] | None = None  # cached here by VersionControl after it has run `go env`
 
     def __repr__(self) -> str:
-        return f"<CommandShell {self.number}>"  # never reveal the variables
+        return f"<ClientEnvironment {self.number}>"  # never reveal the variables
 
     @cached_property
     def goauth(self) -> GoAuth:
@@ -80,15 +79,12 @@ def parse_environ(table: Any) -> dict[str, str]:
 @contextmanager
 def client_environment(client_env: ClientEnvironment | None) -> Iterator[None]:
     """Mark this block, and the tasks started in it, as serving a client with this environment."""
-    token = _OF_THIS_TASK.set(None if client_env is None else weakref.ref(client_env))
-    try:
+    with using_context(
+        replace(current_context(), client_env=None if client_env is None else weakref.ref(client_env))
+    ):
         yield
-    finally:
-        _OF_THIS_TASK.reset(token)
 
 
 def client_env_for(path: str) -> ClientEnvironment | None:
     """Return the environment of the client that the calling task serves if module `path` is private, else None."""
-    reference = _OF_THIS_TASK.get()
-    client_env = None if reference is None else reference()
-    return client_env if client_env is not None and client_env.is_private(path) else None
+    return cast("ClientEnvironment | None", current_context().client_env_for(path))

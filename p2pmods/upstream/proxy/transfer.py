@@ -223,9 +223,8 @@ class RangeProbe(Transfer):
 
     def receive(self, data: bytes) -> None:
         if not self._is_start_checked:
-            check_body_start(
-                self.source, ResourceKind.ZIP, data[:64]
-            )  # a captive portal's login page is not an approval
+            # A captive portal's login page is not an approval.
+            check_body_start(self.source, ResourceKind.ZIP, data[:64])
             self._is_start_checked = True
         if self.head.length is None or self.head.length > MAX_DRAINED:
             raise BodyStarted
