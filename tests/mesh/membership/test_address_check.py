@@ -164,7 +164,7 @@ async def test_linked_addresses_need_no_probe(autojump_clock):
     async with checking("10.0.0.1") as check:
         confirmed, other = Endpoint("10.0.0.7", 7000), Endpoint("10.0.0.8", 22)
         check._members.machine._core.sources.mark_validated(("10.0.0.2", 7000), trio.current_time())
-        assert check.linked("10.0.0.7", [confirmed, other]) == (confirmed,)
+        assert check.confirm("10.0.0.7", [confirmed, other]) == (confirmed,)
         assert await check.may_dial(confirmed)
         assert not await check.may_dial(other)
         check.forget()

@@ -29,9 +29,9 @@ async def test_reconnect_and_network_change_lift_different_bans() -> None:
     assert banned_roles("ann") == set(roles)
     for node in ("ann", "eve"):
         bans.unban(node)
-    assert banned_roles("ann") == {"unreached", "mute", "apart", "unknown"}
+    assert banned_roles("ann") == {"unreachable", "unresponsive", "needs_relay", "unknown"}
     bans.unban_all()
-    assert (banned_roles("ann"), banned_roles("eve")) == (set(), {"homes", "givers"})
+    assert (banned_roles("ann"), banned_roles("eve")) == (set(), {"homes", "providers"})
 
 
 async def test_linked_node_counts_as_reachable_despite_a_ban() -> None:

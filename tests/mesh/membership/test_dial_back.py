@@ -53,7 +53,11 @@ def record_of(key: Ed25519PrivateKey, *endpoints: Endpoint) -> bytes:
 def introduce_with(links: Links, key: Ed25519PrivateKey, directors: set[str], *endpoints: Endpoint) -> Introductions:
     raw = record_of(key, *endpoints)
     introductions = Introductions(
-        links, PeerBans("", links.linked), directors=lambda: frozenset(directors), record=lambda: raw
+        links,
+        PeerBans("", links.linked),
+        directors=lambda: frozenset(directors),
+        record=lambda: raw,
+        limits=MemberLimits(),
     )
     links.introduce = introductions.ask
     return introductions
@@ -143,7 +147,7 @@ class FakeLinks:
     def addresses(self, node: str) -> list[Endpoint]:
         return self.places.get(node, [])
 
-    async def dial_named(self, endpoint: Endpoint, *, expect: str, deadline: float) -> str:
+    async def dial_untrusted(self, endpoint: Endpoint, *, expect: str, deadline: float) -> str:
         await trio.lowlevel.checkpoint()
         self.dialled.append((endpoint, expect))
         if not self.is_reached:
@@ -173,6 +177,7 @@ class Case:
             self.blame,  # type: ignore[arg-type]
             directors=lambda: frozenset(self.directors),
             record=lambda: self.own,
+            limits=MemberLimits(),
         )
 
     def directors_near(self, node: str = BOB) -> tuple[str, ...]:

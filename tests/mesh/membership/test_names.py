@@ -67,7 +67,7 @@ async def test_teammates_see_each_others_names_and_versions(world: World, room: 
 
 
 @pytest.mark.parametrize(
-    ("changes", "name"), [({}, "ada"), ({"subnets": ()}, None), ({"tunnels": frozenset({"127.0.0.1"})}, None)]
+    ("changes", "name"), [({}, "ada"), ({"subnets": ()}, None), ({"vpn_addresses": frozenset({"127.0.0.1"})}, None)]
 )
 async def test_public_swarm_exchanges_names_only_on_the_local_network(
     world: World, room: Room, changes: dict[str, Any], name: str | None

@@ -79,7 +79,7 @@ class Links:
         self.handlers: dict[type, Any] = {}
         self.says: object = PeerError("bob", "does not answer")
         self.told: list[tuple[str, object]] = []
-        self.limits = SimpleNamespace(dial=1.0)
+        self.limits = SimpleNamespace(dial_timeout=1.0)
 
     def on(self, kind: type, handler: object) -> None:
         self.handlers[kind] = handler
@@ -97,7 +97,7 @@ class Links:
         await trio.lowlevel.checkpoint()
         self.told.append((node, message))
 
-    async def dial_named(self, endpoint: Endpoint, *, deadline: float) -> str:
+    async def dial_untrusted(self, endpoint: Endpoint, *, deadline: float) -> str:
         await trio.lowlevel.checkpoint()
         if isinstance(self.says, Exception):
             raise self.says
