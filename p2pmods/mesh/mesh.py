@@ -1,117 +1,51 @@
 """`Mesh`, a node's presence in one swarm.
 
-It builds the mesh's components, routes events between them and runs them.
+It assembles the mesh's components with `builders.py`, routes events between them and runs them.
 """
 
 from __future__ import annotations
 
-import math
 import random
-import secrets
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
 from p2pmods.concurrency.supervision import open_tasks, supervised
 from p2pmods.errors import MalformedData
-from p2pmods.mesh.coordinator import Coordinator
-from p2pmods.mesh.directory.advertise import StoreAdvertiser
-from p2pmods.mesh.directory.forwarding import DirectorForwarding
-from p2pmods.mesh.directory.keys import key_of_name
-from p2pmods.mesh.directory.lookup_client import LookupClient
-from p2pmods.mesh.directory.neighbor_queries import NeighborVersions, TeamManifests
-from p2pmods.mesh.directory.replicate import Replication
-from p2pmods.mesh.directory.service import DirectoryClient, DirectoryServer
-from p2pmods.mesh.directory.zip_claim import OpenClaims
-from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
-from p2pmods.mesh.discovery.dns_srv import lookup_srv_peers
+from p2pmods.mesh.builders import (
+    MeshContext,
+    MeshInputs,
+    MeshStart,
+    build_coordinator,
+    build_directory,
+    build_discovery,
+    build_links,
+    build_membership,
+    build_transfer,
+)
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
-from p2pmods.mesh.discovery.known_peers import KnownPeers
-from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.discovery.ports import open_sockets
-from p2pmods.mesh.links.pool import Links
-from p2pmods.mesh.membership.address_check import AddressCheck
-from p2pmods.mesh.membership.bans import PeerBans
-from p2pmods.mesh.membership.dial_back import Introductions
-from p2pmods.mesh.membership.names import Identification, MachineNames
-from p2pmods.mesh.membership.own_record import NodeRecords
-from p2pmods.mesh.membership.roles import RoleDriver
-from p2pmods.mesh.membership.swim_driver import SwimDriver
 from p2pmods.mesh.sumdb_peers import SumdbPeers
-from p2pmods.mesh.transfer.by_hash import HashClient
-from p2pmods.mesh.transfer.incoming_files import IncomingFiles
-from p2pmods.mesh.transfer.piece_client import PieceClient
-from p2pmods.mesh.transfer.piece_server import PieceServer
-from p2pmods.mesh.transfer.piece_sources import PieceLists
-from p2pmods.mesh.transfer.receiver import ZipReceiver
-from p2pmods.mesh.transfer.relay import ZipRelay
-from p2pmods.mesh.transfer.sender import FileSender, FilesForPeers
-from p2pmods.mesh.upload_policy import UploadPolicy, UploadRateLimiter, upload_rate
-from p2pmods.protocol.directory.adverts import Advertiser
-from p2pmods.protocol.directory.home import LeaseHome
-from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart
-from p2pmods.protocol.directory.leaves import LeafIndex
-from p2pmods.protocol.directory.providers import ProviderRecords
-from p2pmods.protocol.directory.rendezvous import Rendezvous
-from p2pmods.protocol.directory.slow_peer import ReceiveRate
+from p2pmods.mesh.upload_policy import UploadPolicy, upload_rate
 from p2pmods.protocol.identity.key import node_id as id_of_key
-from p2pmods.protocol.identity.records import SEED, SESSION_SIZE, SignedRecord, open_record
+from p2pmods.protocol.identity.records import SEED, SignedRecord, open_record
 from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Event, Joined
-from p2pmods.protocol.membership.machine import Membership
-from p2pmods.protocol.roles.machine import Roles
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.config import Config
     from p2pmods.config.values import Address
-    from p2pmods.gomod.module import FileKey
-    from p2pmods.mesh.limits import MeshLimits
+    from p2pmods.mesh.membership.own_record import NodeRecords
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.protocol.directory.messages import Capabilities
     from p2pmods.protocol.identity.swarm import Swarm
-    from p2pmods.protocol.wire.sumdb_messages import SumdbReply, SumdbRequest
     from p2pmods.store.store import Store
 
-
-@dataclass(frozen=True, slots=True)
-class MeshStart:
-    """The circumstances in which a mesh starts.
-
-    `ports` are the preferred peer ports (see `open_sockets`). `may_wait_for_peers` says whether the first download
-    may wait briefly for other nodes to appear; it is False in CI. `started_at` is when the process started, on trio's
-    clock.
-    """
-
-    ports: Sequence[int]
-    may_wait_for_peers: bool
-    started_at: float
-
-
-@dataclass(frozen=True, slots=True)
-class MeshContext:
-    """The services that a mesh needs from the rest of the node.
-
-    `capabilities` returns how well this node can download for others. `tree_state` is described in `LookupClient`.
-    `answer_sumdb` answers a peer's request about the checksum database, and `check_head` checks a peer's tree head.
-    `on_uploaded` is described in `FileSender`. All meshes of a node share `rate_limiter` and `names`.
-    """
-
-    peer_files: FilesForPeers
-    capabilities: Callable[[], Capabilities]
-    tree_state: Callable[[], tuple[int, int]]
-    answer_sumdb: Callable[[SumdbRequest], SumdbReply]
-    check_head: Callable[[bytes, str], Awaitable[object]]
-    on_uploaded: Callable[[str, FileKey, int, int], None]
-    rate_limiter: UploadRateLimiter
-    names: MachineNames
-    limits: MeshLimits
+__all__ = ["Mesh", "MeshContext", "MeshStart"]
 
 
 class Mesh:
@@ -134,180 +68,77 @@ class Mesh:
         start: MeshStart,
         context: MeshContext,
     ) -> None:
-        now, entropy, limits = trio.current_time(), random.SystemRandom(), context.limits
-        key_of = partial(key_of_name, swarm)
-        self.swarm = swarm
-        self.node_id = id_of_key(key)
-        self.policy = policy
+        entropy, now = random.SystemRandom(), trio.current_time()
+        self.swarm, self.node_id, self.policy, self.context = swarm, id_of_key(key), policy, context
+        self._settings, self._store = settings, store
         self.key_cloned = trio.Event()  # set when another running node turns out to have the same key
         # Only a node's first mesh advertises the store in its directory. Members of the other swarms request files by
         # hash.
         self.is_first = trio.Event()
-        self._settings = settings
-        self._store = store
-        self.context = context
         self.sockets = open_sockets(settings.peer_listen, settings.data, start.ports)
-        self.links = Links(
-            swarm,
-            key,
-            listeners=self.sockets.tcp,
-            addresses=lambda node: self.records.addresses(node),
-            directory=settings.data / "tmp",
-            limits=limits.links,
-        )
-        self.links.on_linked, self.links.on_unlinked = self._on_linked, self._on_unlinked
-        self._rendezvous = Rendezvous()
-        self.bans = PeerBans(self.node_id, self.links.linked)
-        self._provider_records = ProviderRecords(entropy, limits.directory)
-        self._cold_start = ColdStart(
-            started=start.started_at,
-            listening_since=now,
-            expects_peers=start.may_wait_for_peers,
-            limits=limits.directory,
-        )
-        self.receive_rate = ReceiveRate(
-            limits.slow_peer if policy.is_public else replace(limits.slow_peer, limited_timeout=math.inf)
-        )
-        machine = Membership(
-            key,
-            swarm.datagram_key,
-            entropy,
-            now=now,
-            incarnation=0,
-            distrust_accusations=policy.is_public,
-            seats=limits.seats,
-        )
-        self.members = SwimDriver(machine, self.links, self.sockets.udp, self._on_membership_events)
-        roles = Roles(self.node_id, self.links.port, machine, entropy, self.links.linked, self._on_record)
-        self.roles = RoleDriver(roles, self.links, self._reconcile)
-        self.records = NodeRecords(roles, self._provider_records.book)
-        self._address_check = AddressCheck(self.members, lambda: self.local_addresses)
-        self.links.may_dial = self._address_check.may_dial
-        advertiser = Advertiser(secrets.token_bytes(SESSION_SIZE), b"", self._rendezvous, limits.directory)
-        self._home = home = LeaseHome(
-            self.node_id,
-            key,
-            self._rendezvous,
-            self._provider_records,
-            entropy,
-            key_of,
-            self.receive_rate.is_uplink_slow,
-            self.bans.fetchers,
-            limits.directory,
-        )
-        advertiser.on_home_recovered = self.bans.unban
-        leaves = LeafIndex(advertiser, self._provider_records.book, entropy, limits.directory)
-        self.directory = DirectoryClient(
-            self.node_id,
-            self.links,
-            DirectoryServer(
-                self.node_id, self.links, home, self._provider_records, key_of, policy, leaves, limits.directory
-            ),
-            self._rendezvous,
-            advertiser,
-            policy,
-            lambda node, stop: self.zip_claims.on_stop(node, stop),
-            DirectorForwarding(self.links, self._rendezvous, self._on_director_unresponsive, limits.download),
-        )
-        claim_context = ClaimContext(
-            self.node_id,
-            self._rendezvous,
-            self.bans.homes,
-            self.bans.providers,
-            self.receive_rate,
-            self._cold_start,
-            self.links.round_trip,
-        )
-        self._coordinator = Coordinator(
-            roles, self.links.table, claim_context, home, self._provider_records, advertiser, leaves
-        )
-        self.directory.on_notice = self._on_notice
-        self._publish_addresses(self._read_local_addresses())
-        self.lookups = LookupClient(
-            swarm, self.links, self.directory, claim_context, context.tree_state, context.limits.download
-        )
-        self.zip_claims = OpenClaims(
-            swarm, self.directory, claim_context, context.capabilities, lambda: self.records.record.raw
-        )
-        self.incoming_files = IncomingFiles()
-        context.rate_limiter.rate = upload_rate(settings.upload_limit, self.local_addresses.kinds)
-        self.sender = FileSender(
-            self.incoming_files,
-            context.peer_files,
-            policy,
-            context.rate_limiter,
-            context.on_uploaded,
-            limits=limits.upload,
-        )
-        self.piece_lists = PieceLists(self.incoming_files, context.peer_files, policy, key)
-        piece_server = PieceServer(
-            self.links,
-            self.sender,
-            self.piece_lists,
-            self.records,
-            self.bans.ban,
-            limits.upload,
-            limits.download,
-        )
-        piece_client = PieceClient(
-            self.links, self.piece_lists.piece_sources, self.records, entropy, self.bans.ban, limits.download
-        )
-        self._introductions = Introductions(
-            self.links,
-            self.bans,
-            directors=lambda: self._rendezvous.directors,
-            record=lambda: self.records.record.raw,
-            limits=limits.members,
-        )
-        self.links.introduce = self._introductions.ask
-        self.relay = ZipRelay(
-            self.links, self._introductions, policy, context.peer_files, self.sender, limits=limits.upload
-        )
-        self.receiver = ZipReceiver(self.links, piece_client, self.relay, self.receive_rate)
-        self.by_hash = HashClient(
-            self.links,
-            lambda: self._rendezvous.directors,
-            piece_client.by_peer,
-            policy,
-            self.bans,
-            self.receive_rate,
-            limits.download,
-        )
-        self.store_advertiser = StoreAdvertiser(store, policy, advertiser, swarm, self.directory.wake, limits.seeds)
-        self.replication = Replication(
-            swarm, self.links, self.records, self._rendezvous, self._is_local_or_internal, policy, limits.seeds
-        )
-        self.store_advertiser.on_fetched = self.replication.fetched
-        self.lookups.on_fetched = self.store_advertiser.fetched_for_us
+        self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now))
+        self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
         self._upload_policy = UploadPolicy(
             settings.upload_limit, settings.metered, policy, self.store_advertiser.reconsider
         )
-        self.version_lists = NeighborVersions(
-            self.links, lambda: self._rendezvous.directors, context.peer_files.versions, policy
+        self._publish_addresses(self._read_local_addresses())
+        context.rate_limiter.rate = upload_rate(settings.upload_limit, self.local_addresses.kinds)
+        self.roles.wake()
+
+    def _build(self, inputs: MeshInputs) -> None:
+        """Build the layers from the bottom up, and connect their events to this object's handlers."""
+        network = build_links(
+            inputs,
+            self.sockets,
+            addresses=lambda node: self.records.addresses(node),
+            on_linked=self._on_linked,
+            on_unlinked=self._on_unlinked,
         )
-        self.manifests = TeamManifests(
-            self.links, lambda: self._rendezvous.directors, policy, context.peer_files, self.bans
+        self.links = network.links
+
+        membership = build_membership(
+            inputs,
+            network,
+            local_addresses=lambda: self.local_addresses,
+            connected=self.connected,
+            may_see_name=self._may_see_name,
+            on_events=self._on_membership_events,
+            on_record=self._on_record,
+            on_role_change=self._reconcile,
         )
-        self._identification = Identification(
-            self.links, context.names, self._may_see_name, lambda: () if roles.view.is_crowded else self.connected()
+        self.members, self.roles = membership.swim, membership.roles
+        self.records: NodeRecords = membership.records
+        self.bans, self._rendezvous = membership.bans, membership.rendezvous
+        self._address_check, self._identification = membership.address_check, membership.identification
+
+        transfer = build_transfer(inputs, self.links, membership)
+        self.sender, self.receiver, self.relay = transfer.sender, transfer.receiver, transfer.relay
+        self.incoming_files, self.piece_lists = transfer.incoming_files, transfer.piece_lists
+        self.by_hash, self.receive_rate = transfer.by_hash, transfer.receive_rate
+
+        self._coordinator = build_coordinator(inputs, self.links, membership, self.receive_rate)
+        self._cold_start = self._coordinator.claims.cold_start
+        directory = build_directory(
+            inputs,
+            self.links,
+            membership,
+            self._coordinator,
+            is_local_or_internal=self._is_local_or_internal,
+            on_notice=self._on_notice,
+            on_director_unresponsive=self._on_director_unresponsive,
         )
-        self.sender.serve(self.links)
-        piece_server.serve()
-        self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
-        self._mdns = Mdns(self.node_id, swarm.discovery_tag, limits.discovery) if settings.mdns else None
-        hints = self._mdns.hints if self._mdns is not None else None
-        remembered = KnownPeers(settings.data, swarm.discovery_tag)
-        self._discovery = Discovery(
+        self.directory, self.lookups, self.zip_claims = directory.client, directory.lookups, directory.zip_claims
+        self.store_advertiser, self.replication = directory.store_advertiser, directory.replication
+        self.version_lists, self.manifests = directory.version_lists, directory.manifests
+
+        discovery = build_discovery(
+            inputs,
             self.node_id,
-            self._dial,
-            AddressSources(settings.peers, remembered, hints, lookup_srv_peers if settings.mdns else None),
+            dial=self._dial,
             is_member=self._coordinator.needs_no_dial,
-            entropy=entropy,
             on_hint=self._on_mdns_hint,
         )
-        if self._mdns is not None:
-            self._mdns.on_goodbye = self._discovery.withdrawn
-        self.roles.wake()
+        self._discovery, self._mdns = discovery.discovery, discovery.mdns
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run until canceled. The task counts as started once requests can be sent, even if no peer is known yet."""
@@ -337,7 +168,7 @@ class Mesh:
     def unban_all(self) -> None:
         """Lift all bans except those for bad data, and let this home grant leases again. See `PeerBans.unban_all`."""
         self.bans.unban_all()
-        self._home.forget_failures(now=trio.current_time())
+        self._coordinator.home.forget_failures(now=trio.current_time())
 
     def learn_records(self, records: Iterable[bytes]) -> None:
         """Learn the addresses of other nodes from signed records that a peer forwarded. Ignore invalid records."""

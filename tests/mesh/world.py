@@ -12,6 +12,7 @@ import attrs
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.pool import Links
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from p2pmods.mesh.links.limits import LinkLimits
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.protocol.wire.outgoing import Budget
@@ -90,7 +90,7 @@ class World:
             listeners=[listener],
             addresses=lambda peer: self.places.get(peer, []),
             directory=self.directory,
-            limits=limits,
+            limits=limits or LinkLimits(),
             budget=budget,
         )
         links.on(Echo, echo)

@@ -36,7 +36,11 @@ log = structlog.get_logger()
 
 
 class StoreAdvertiser:
-    """Keeps the `advertiser` state machine in sync with the store. `wake` is called when it has adverts to send."""
+    """Keeps the `advertiser` state machine in sync with the store.
+
+    `wake` is called when it has adverts to send. `on_fetched` is called for each file that recently came from an
+    upstream or from version control.
+    """
 
     def __init__(
         self,
@@ -45,6 +49,7 @@ class StoreAdvertiser:
         advertiser: Advertiser,
         swarm: Swarm,
         wake: Callable[[], None],
+        on_fetched: Callable[[FileKey], None],
         limits: SeedLimits | None = None,
     ) -> None:
         self._store = store
@@ -57,8 +62,7 @@ class StoreAdvertiser:
         self._woken = trio.Event()
         self._needs_full_scan = True
         self._recent_cutoff = time.time() - (limits or SeedLimits()).max_backlog_age
-        # Called for each file that recently came from an upstream or from version control.
-        self.on_fetched: Callable[[FileKey], None] = lambda _key: None
+        self._on_fetched = on_fetched
         self._fetched_for_us: BoundedDict[FileKey, None] = BoundedDict(MAX_EXPECTED_FILES)
 
     def offered(self) -> dict[FileKey, Holding]:
@@ -158,4 +162,4 @@ class StoreAdvertiser:
             is_new = stored.key in self._fetched_for_us or stored.source.kind in _UPSTREAM_KINDS
             self._fetched_for_us.pop(stored.key, None)
             if is_new and stored.source.at >= self._recent_cutoff:
-                self.on_fetched(stored.key)
+                self._on_fetched(stored.key)

@@ -83,6 +83,8 @@ class LookupClient:
 
     `tree_state` returns the size of the checksum database's tree that this node has verified, and the number of tile
     levels that it may lack to verify a record. A home uses both to attach a proof to its response.
+
+    `on_fetched` is called for each `.mod` file that a home downloaded for this node and does not store.
     """
 
     def __init__(
@@ -92,6 +94,7 @@ class LookupClient:
         directory: DirectoryClient,
         claim_context: ClaimContext,
         tree_state: Callable[[], tuple[int, int]],
+        on_fetched: Callable[[FileKey], None],
         limits: DownloadLimits,
     ) -> None:
         self._limits = limits
@@ -107,8 +110,7 @@ class LookupClient:
         )
         self.metadata_by_peer = ByteCounts()
         self.last_seen = LastSeen(time.time)
-        # Called for each `.mod` file that a home downloaded for this node and does not store.
-        self.on_fetched: Callable[[FileKey], None] = lambda _key: None
+        self._on_fetched = on_fetched
 
     @property
     def is_alone(self) -> bool:
@@ -237,7 +239,7 @@ class LookupClient:
             return None
         metadata = await self._read(response)
         if metadata is not None and metadata.files.mod is not None and response.message.state == FETCHING:
-            self.on_fetched(FileKey(module, FileKind.MOD))
+            self._on_fetched(FileKey(module, FileKind.MOD))
         return metadata
 
     async def _read(self, response: PeerResponse) -> MetadataBody | None:

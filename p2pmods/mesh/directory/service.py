@@ -261,7 +261,8 @@ log = structlog.get_logger()
 class DirectoryClient:
     """Sends this node's directory requests, notices and adverts to homes.
 
-    `server` handles them when this node is itself the home. `on_stop(home, stop)` is called for every Stop notice.
+    `server` handles them when this node is itself the home. `on_stop(home, stop)` is called for every Stop notice
+    that arrives, and `on_notice` for every notice that is about to be sent.
     """
 
     def __init__(
@@ -274,9 +275,10 @@ class DirectoryClient:
         policy: SharingPolicy,
         on_stop: Callable[[str, Stop], None],
         forwarding: DirectorForwarding,
+        *,
+        on_notice: Callable[[object], None] = lambda _notice: None,
     ) -> None:
         self.forwarding = forwarding
-        self.on_notice: Callable[[object], None] = lambda _notice: None
         self.server = server
         self.advertiser = advertiser
         self._node = node
@@ -284,6 +286,7 @@ class DirectoryClient:
         self._rendezvous = rendezvous
         self._policy = policy
         self._on_stop = on_stop
+        self._on_notice = on_notice
         self._changed = trio.Event()
         self._nursery: Tasks | None = None
         links.on(Stop, self._on_stop_message)
@@ -336,7 +339,7 @@ class DirectoryClient:
     async def tell(self, tell: Tell) -> None:
         """Send a notice, or handle it locally if it is addressed to this node."""
         message = tell.message
-        self.on_notice(message)
+        self._on_notice(message)
         if tell.node != self._node:
             if isinstance(message, Release) and not self._policy.is_uploading_over(self._links.local_host(tell.node)):
                 message = Release(message.key, message.token, message.reason)

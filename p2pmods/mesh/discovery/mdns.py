@@ -314,9 +314,19 @@ class MdnsStatistics:
 
 
 class Mdns:
-    """Announces this node and finds the other nodes of its swarm. `tag` is the swarm's `discovery_tag`."""
+    """Announces this node and finds the other nodes of its swarm.
 
-    def __init__(self, node_id: str, tag: str, limits: DiscoveryLimits | None = None) -> None:
+    `tag` is the swarm's `discovery_tag`. `on_goodbye` is called when a node withdraws its announcement.
+    """
+
+    def __init__(
+        self,
+        node_id: str,
+        tag: str,
+        limits: DiscoveryLimits | None = None,
+        *,
+        on_goodbye: Callable[[str], None] = lambda _node: None,
+    ) -> None:
         self._limits = limits or DiscoveryLimits()
         self._node_id = node_id
         self._tag = tag
@@ -326,7 +336,7 @@ class Mdns:
         self._session: MdnsSession | None = None
         self._hints = 0
         self._dropped = 0
-        self.on_goodbye: Callable[[str], None] = lambda _node: None  # Called when a node withdraws its announcement.
+        self._on_goodbye = on_goodbye
         self._problem = ""
         self._effort = DiscoveryEffort()
 
@@ -399,7 +409,7 @@ class Mdns:
 
     def _on_hint(self, hint: Hint) -> None:
         if not hint.addresses:
-            self.on_goodbye(hint.node_id)
+            self._on_goodbye(hint.node_id)
             return
         try:
             self._send.send_nowait(hint)

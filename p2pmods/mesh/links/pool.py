@@ -59,6 +59,9 @@ class Links:
 
     The pool takes ownership of `listeners` and closes them. `addresses` returns the known addresses of a node ID,
     best first. The key is written to a temporary file in `directory`; the constructor raises OSError if that fails.
+
+    `on_linked` is called for every new link, whichever side dialed, and `on_unlinked` when the last link to a node
+    has ended.
     """
 
     def __init__(
@@ -71,6 +74,8 @@ class Links:
         directory: Path,
         limits: LinkLimits | None = None,
         budget: Budget | None = None,
+        on_linked: Callable[[str], None] = lambda _node_id: None,
+        on_unlinked: Callable[[str], None] = lambda _node_id: None,
     ) -> None:
         self.node_id = id_of_key(key)
         self.port: int = listeners[0].getsockname()[1] if listeners else 0
@@ -100,10 +105,8 @@ class Links:
         self._allowed_nodes: frozenset[str] | None = None
         self._nursery: trio.Nursery | None = None
         self._context = contextvars.copy_context()
-        # Called for every new link, whichever side dialed.
-        self.on_linked: Callable[[str], None] = lambda _node_id: None
-        # Called when the last link to a node has ended.
-        self.on_unlinked: Callable[[str], None] = lambda _node_id: None
+        self._on_linked = on_linked
+        self._on_unlinked = on_unlinked
         self._dialed = self._accepted = self._rejected = self._failed = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -301,7 +304,7 @@ class Links:
         self._admission.opened(link)
         if not link.is_dialer:
             self._dialer.on_inbound_link(link.peer, link)
-        self.on_linked(link.peer)
+        self._on_linked(link.peer)
 
     def handler_for(self, message_class: type) -> Handler | None:
         return self._handlers.get(message_class)
@@ -382,7 +385,7 @@ class Links:
             log.debug("peer connection closed", peer=link.peer or link.host, reason=link.reason)
             if link.mux.is_open and self._nursery is not None and self.table.find(link.peer) is None:
                 with error_boundary("peer disconnect handler", peer=link.peer):
-                    self.on_unlinked(link.peer)
+                    self._on_unlinked(link.peer)
 
     def _require_nursery(self) -> trio.Nursery:
         if self._nursery is None:

@@ -17,6 +17,7 @@ import trio
 from p2pmods.mesh.discovery.interfaces import LocalAddresses, read_interfaces, select_addresses
 from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.discovery.network_watch import MachineWatch
+from p2pmods.mesh.limits import DiscoveryLimits
 
 BEGAN = time.monotonic()
 PATIENCE = 30.0  # seconds until the process exits
@@ -28,7 +29,7 @@ def say(*words: object) -> None:
 
 
 async def main(node_id: str, tag: str, port: int) -> None:
-    mdns = Mdns(node_id, tag)
+    mdns = Mdns(node_id, tag, DiscoveryLimits())
 
     def local_addresses() -> LocalAddresses:
         return select_addresses(read_interfaces(), "", port)

@@ -55,10 +55,12 @@ def tag() -> str:
 
 
 @asynccontextmanager
-async def announced(tag: str, port: int, **limits: Any) -> AsyncIterator[tuple[Mdns, str]]:
+async def announced(
+    tag: str, port: int, on_goodbye: Callable[[str], None] = lambda _node: None, **limits: Any
+) -> AsyncIterator[tuple[Mdns, str]]:
     """Run a node that announces itself on the loopback interface, and yield it with its ID."""
     node_id = somebody()
-    mdns = Mdns(node_id, tag, DiscoveryLimits(**limits))
+    mdns = Mdns(node_id, tag, DiscoveryLimits(**limits), on_goodbye=on_goodbye)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(mdns.run, here(port))
         yield mdns, node_id
@@ -127,9 +129,8 @@ async def test_node_finds_the_others_again_after_a_network_change(tag: str) -> N
 
 
 async def test_the_goodbye_of_a_stopping_node_is_reported(tag: str) -> None:
-    async with announced(tag, 4001) as (ann, _):
-        goodbyes: list[str] = []
-        ann.on_goodbye = goodbyes.append
+    goodbyes: list[str] = []
+    async with announced(tag, 4001, goodbyes.append) as (ann, _):
         async with announced(tag, 4002) as (_, bob):
             await heard(ann)
         await wait_until(lambda: bob in goodbyes)
@@ -313,7 +314,7 @@ async def test_interfaces_without_multicast_are_reported(tag: str, monkeypatch: 
 
 
 async def test_no_session_without_an_interface(autojump_clock: trio.testing.MockClock, tag: str) -> None:
-    mdns = Mdns(somebody(), tag)
+    mdns = Mdns(somebody(), tag, DiscoveryLimits())
     with trio.move_on_after(10 * DiscoveryLimits().retry_delay):
         await mdns.run(NOWHERE)
     assert "no network interface" in mdns.statistics().problem

@@ -1,0 +1,390 @@
+"""Builds the components of a mesh, with one function for each folder of this package.
+
+`Mesh` calls the builders in the order of this file. Each takes the results of earlier ones. Events travel
+the other way, from a lower layer to a higher one, through callbacks that `Mesh` passes in as keyword arguments. No
+builder calls them.
+"""
+
+from __future__ import annotations
+
+import math
+import secrets
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from p2pmods.mesh.coordinator import Coordinator
+from p2pmods.mesh.directory.advertise import StoreAdvertiser
+from p2pmods.mesh.directory.forwarding import DirectorForwarding
+from p2pmods.mesh.directory.keys import key_of_name
+from p2pmods.mesh.directory.lookup_client import LookupClient
+from p2pmods.mesh.directory.neighbor_queries import NeighborVersions, TeamManifests
+from p2pmods.mesh.directory.replicate import Replication
+from p2pmods.mesh.directory.service import DirectoryClient, DirectoryServer
+from p2pmods.mesh.directory.zip_claim import OpenClaims
+from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
+from p2pmods.mesh.discovery.dns_srv import lookup_srv_peers
+from p2pmods.mesh.discovery.known_peers import KnownPeers
+from p2pmods.mesh.discovery.mdns import Mdns
+from p2pmods.mesh.links.pool import Links
+from p2pmods.mesh.membership.address_check import AddressCheck
+from p2pmods.mesh.membership.bans import PeerBans
+from p2pmods.mesh.membership.dial_back import Introductions
+from p2pmods.mesh.membership.names import Identification
+from p2pmods.mesh.membership.own_record import NodeRecords
+from p2pmods.mesh.membership.roles import RoleDriver
+from p2pmods.mesh.membership.swim_driver import SwimDriver
+from p2pmods.mesh.transfer.by_hash import HashClient
+from p2pmods.mesh.transfer.incoming_files import IncomingFiles
+from p2pmods.mesh.transfer.piece_client import PieceClient
+from p2pmods.mesh.transfer.piece_server import PieceServer
+from p2pmods.mesh.transfer.piece_sources import PieceLists
+from p2pmods.mesh.transfer.receiver import ZipReceiver
+from p2pmods.mesh.transfer.relay import ZipRelay
+from p2pmods.mesh.transfer.sender import FileSender
+from p2pmods.protocol.directory.adverts import Advertiser
+from p2pmods.protocol.directory.home import LeaseHome
+from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart
+from p2pmods.protocol.directory.leaves import LeafIndex
+from p2pmods.protocol.directory.providers import ProviderRecords
+from p2pmods.protocol.directory.rendezvous import Rendezvous
+from p2pmods.protocol.directory.slow_peer import ReceiveRate
+from p2pmods.protocol.identity.records import SESSION_SIZE
+from p2pmods.protocol.membership.machine import Membership
+from p2pmods.protocol.roles.machine import Roles
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Sequence
+
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+    from p2pmods.config import Config
+    from p2pmods.gomod.module import FileKey
+    from p2pmods.mesh.discovery.discovery import Dial
+    from p2pmods.mesh.discovery.interfaces import LocalAddresses
+    from p2pmods.mesh.discovery.ports import Sockets
+    from p2pmods.mesh.limits import MeshLimits
+    from p2pmods.mesh.membership.names import MachineNames
+    from p2pmods.mesh.sharing_policy import SharingPolicy
+    from p2pmods.mesh.transfer.sender import FilesForPeers
+    from p2pmods.mesh.upload_policy import UploadRateLimiter
+    from p2pmods.protocol.directory.messages import Capabilities
+    from p2pmods.protocol.identity.records import Endpoint, SignedRecord
+    from p2pmods.protocol.identity.swarm import Swarm
+    from p2pmods.protocol.membership.actions import Event
+    from p2pmods.protocol.wire.entropy import Entropy
+    from p2pmods.protocol.wire.sumdb_messages import SumdbReply, SumdbRequest
+    from p2pmods.store.store import Store
+
+
+@dataclass(frozen=True, slots=True)
+class MeshStart:
+    """The circumstances in which a mesh starts.
+
+    `ports` are the preferred peer ports (see `open_sockets`). `may_wait_for_peers` says whether the first download
+    may wait briefly for other nodes to appear; it is False in CI. `started_at` is when the process started, on trio's
+    clock.
+    """
+
+    ports: Sequence[int]
+    may_wait_for_peers: bool
+    started_at: float
+
+
+@dataclass(frozen=True, slots=True)
+class MeshContext:
+    """The services that a mesh needs from the rest of the node.
+
+    `capabilities` returns how well this node can download for others. `tree_state` is described in `LookupClient`.
+    `answer_sumdb` answers a peer's request about the checksum database, and `check_head` checks a peer's tree head.
+    `on_uploaded` is described in `FileSender`. All meshes of a node share `rate_limiter` and `names`.
+    """
+
+    peer_files: FilesForPeers
+    capabilities: Callable[[], Capabilities]
+    tree_state: Callable[[], tuple[int, int]]
+    answer_sumdb: Callable[[SumdbRequest], SumdbReply]
+    check_head: Callable[[bytes, str], Awaitable[object]]
+    on_uploaded: Callable[[str, FileKey, int, int], None]
+    rate_limiter: UploadRateLimiter
+    names: MachineNames
+    limits: MeshLimits
+
+
+@dataclass(frozen=True, slots=True)
+class MeshInputs:
+    """The values that all builders share: the arguments of `Mesh`, a source of randomness and the time."""
+
+    swarm: Swarm
+    key: Ed25519PrivateKey
+    store: Store
+    policy: SharingPolicy
+    settings: Config
+    start: MeshStart
+    context: MeshContext
+    entropy: Entropy
+    created_at: float  # when the mesh was created, on trio's clock
+
+
+@dataclass(frozen=True, slots=True)
+class LinkParts:
+    """The result of `build_links`."""
+
+    links: Links
+    sockets: Sockets  # `links` closes the TCP sockets, and the SWIM driver closes the UDP ones
+
+
+def build_links(
+    inputs: MeshInputs,
+    sockets: Sockets,
+    *,
+    addresses: Callable[[str], list[Endpoint]],
+    on_linked: Callable[[str], None],
+    on_unlinked: Callable[[str], None],
+) -> LinkParts:
+    """Build the connection pool. Raise OSError if the key cannot be written to a temporary file."""
+    links = Links(
+        inputs.swarm,
+        inputs.key,
+        listeners=sockets.tcp,
+        addresses=addresses,
+        directory=inputs.settings.data / "tmp",
+        limits=inputs.context.limits.links,
+        on_linked=on_linked,
+        on_unlinked=on_unlinked,
+    )
+    return LinkParts(links, sockets)
+
+
+@dataclass(frozen=True, slots=True)
+class MembershipParts:
+    """The result of `build_membership`."""
+
+    swim: SwimDriver
+    roles: RoleDriver
+    rendezvous: Rendezvous  # the current directors; the coordinator keeps it up to date
+    provider_records: ProviderRecords  # belongs to the directory, but `records` shares its address book
+    records: NodeRecords
+    bans: PeerBans
+    address_check: AddressCheck
+    introductions: Introductions
+    identification: Identification
+
+    def directors(self) -> frozenset[str]:
+        """Return the directors that this node currently knows."""
+        return self.rendezvous.directors
+
+
+def build_membership(
+    inputs: MeshInputs,
+    network: LinkParts,
+    *,
+    local_addresses: Callable[[], LocalAddresses],
+    connected: Callable[[], Iterable[str]],
+    may_see_name: Callable[[str, str], bool],
+    on_events: Callable[[list[Event]], None],
+    on_record: Callable[[SignedRecord], None],
+    on_role_change: Callable[[], None],
+) -> MembershipParts:
+    """Build the components that track who is in the swarm and how to reach them."""
+    links, limits = network.links, inputs.context.limits
+    machine = Membership(
+        inputs.key,
+        inputs.swarm.datagram_key,
+        inputs.entropy,
+        now=inputs.created_at,
+        incarnation=0,
+        distrust_accusations=inputs.policy.is_public,
+        seats=limits.seats,
+    )
+    swim = SwimDriver(machine, links, network.sockets.udp, on_events)
+    roles = Roles(links.node_id, links.port, machine, inputs.entropy, links.linked, on_record)
+    rendezvous = Rendezvous()
+    provider_records = ProviderRecords(inputs.entropy, limits.directory)
+    records = NodeRecords(roles, provider_records.book)
+    bans = PeerBans(links.node_id, links.linked)
+    address_check = AddressCheck(swim, local_addresses)
+    introductions = Introductions(
+        links, bans, directors=lambda: rendezvous.directors, record=lambda: records.record.raw, limits=limits.members
+    )
+    # These two are built on top of `links`, so they cannot be passed to its constructor.
+    links.may_dial, links.introduce = address_check.may_dial, introductions.ask
+    return MembershipParts(
+        swim=swim,
+        roles=RoleDriver(roles, links, on_role_change),
+        rendezvous=rendezvous,
+        provider_records=provider_records,
+        records=records,
+        bans=bans,
+        address_check=address_check,
+        introductions=introductions,
+        identification=Identification(
+            links, inputs.context.names, may_see_name, lambda: () if roles.view.is_crowded else connected()
+        ),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class TransferParts:
+    """The result of `build_transfer`."""
+
+    incoming_files: IncomingFiles
+    sender: FileSender
+    piece_lists: PieceLists
+    relay: ZipRelay
+    receive_rate: ReceiveRate
+    receiver: ZipReceiver
+    by_hash: HashClient
+
+
+def build_transfer(inputs: MeshInputs, links: Links, membership: MembershipParts) -> TransferParts:
+    """Build the components that upload, download and relay files, and register their request handlers."""
+    context, policy, limits = inputs.context, inputs.policy, inputs.context.limits
+    records, bans = membership.records, membership.bans
+
+    incoming_files = IncomingFiles()
+    sender = FileSender(
+        incoming_files, context.peer_files, policy, context.rate_limiter, context.on_uploaded, limits.upload
+    )
+    sender.serve(links)
+    piece_lists = PieceLists(incoming_files, context.peer_files, policy, inputs.key)
+    PieceServer(links, sender, piece_lists, records, bans.ban, limits.upload, limits.download).serve()
+    relay = ZipRelay(links, membership.introductions, policy, context.peer_files, sender, limits.upload)
+
+    receive_rate = ReceiveRate(
+        limits.slow_peer if policy.is_public else replace(limits.slow_peer, limited_timeout=math.inf)
+    )
+    piece_client = PieceClient(links, piece_lists.piece_sources, records, inputs.entropy, bans.ban, limits.download)
+    return TransferParts(
+        incoming_files=incoming_files,
+        sender=sender,
+        piece_lists=piece_lists,
+        relay=relay,
+        receive_rate=receive_rate,
+        receiver=ZipReceiver(links, piece_client, relay, receive_rate),
+        by_hash=HashClient(
+            links, membership.directors, piece_client.by_peer, policy, bans, receive_rate, limits.download
+        ),
+    )
+
+
+def build_coordinator(
+    inputs: MeshInputs, links: Links, membership: MembershipParts, receive_rate: ReceiveRate
+) -> Coordinator:
+    """Build the directory's state machines, and return the `Coordinator` that holds them."""
+    limits, entropy = inputs.context.limits.directory, inputs.entropy
+    rendezvous, provider_records, bans = membership.rendezvous, membership.provider_records, membership.bans
+    advertiser = Advertiser(secrets.token_bytes(SESSION_SIZE), b"", rendezvous, limits)
+    advertiser.on_home_recovered = bans.unban
+    home = LeaseHome(
+        links.node_id,
+        inputs.key,
+        rendezvous,
+        provider_records,
+        entropy,
+        partial(key_of_name, inputs.swarm),
+        receive_rate.is_uplink_slow,
+        bans.fetchers,
+        limits,
+    )
+    cold_start = ColdStart(
+        started=inputs.start.started_at,
+        listening_since=inputs.created_at,
+        expects_peers=inputs.start.may_wait_for_peers,
+        limits=limits,
+    )
+    claims = ClaimContext(
+        links.node_id, rendezvous, bans.homes, bans.providers, receive_rate, cold_start, links.round_trip
+    )
+    leaves = LeafIndex(advertiser, provider_records.book, entropy, limits)
+    return Coordinator(membership.roles.machine, links.table, claims, home, provider_records, advertiser, leaves)
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryParts:
+    """The result of `build_directory`."""
+
+    client: DirectoryClient
+    lookups: LookupClient
+    zip_claims: OpenClaims
+    store_advertiser: StoreAdvertiser
+    replication: Replication
+    version_lists: NeighborVersions
+    manifests: TeamManifests
+
+
+def build_directory(
+    inputs: MeshInputs,
+    links: Links,
+    membership: MembershipParts,
+    coordinator: Coordinator,
+    *,
+    is_local_or_internal: Callable[[str], bool],
+    on_notice: Callable[[object], None],
+    on_director_unresponsive: Callable[[str], None],
+) -> DirectoryParts:
+    """Build the drivers of the state machines in `coordinator`, and the other ways of finding files on peers."""
+    swarm, policy, context, limits = inputs.swarm, inputs.policy, inputs.context, inputs.context.limits
+    rendezvous, records, claims = membership.rendezvous, membership.records, coordinator.claims
+    server = DirectoryServer(
+        links.node_id,
+        links,
+        coordinator.home,
+        coordinator.providers,
+        partial(key_of_name, swarm),
+        policy,
+        coordinator.leaves,
+        limits.directory,
+    )
+    client = DirectoryClient(
+        links.node_id,
+        links,
+        server,
+        rendezvous,
+        coordinator.advertiser,
+        policy,
+        lambda home, stop: zip_claims.on_stop(home, stop),  # bound late, because the claims need the client
+        DirectorForwarding(links, rendezvous, on_director_unresponsive, limits.download),
+        on_notice=on_notice,
+    )
+    zip_claims: OpenClaims = OpenClaims(swarm, client, claims, context.capabilities, lambda: records.record.raw)
+    replication = Replication(swarm, links, records, rendezvous, is_local_or_internal, policy, limits.seeds)
+    store_advertiser = StoreAdvertiser(
+        inputs.store, policy, coordinator.advertiser, swarm, client.wake, replication.fetched, limits.seeds
+    )
+    return DirectoryParts(
+        client=client,
+        lookups=LookupClient(
+            swarm, links, client, claims, context.tree_state, store_advertiser.fetched_for_us, limits.download
+        ),
+        zip_claims=zip_claims,
+        store_advertiser=store_advertiser,
+        replication=replication,
+        version_lists=NeighborVersions(links, membership.directors, context.peer_files.versions, policy),
+        manifests=TeamManifests(links, membership.directors, policy, context.peer_files, membership.bans),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class DiscoveryParts:
+    """The result of `build_discovery`."""
+
+    discovery: Discovery
+    mdns: Mdns | None  # None if mDNS is disabled
+
+
+def build_discovery(
+    inputs: MeshInputs, node_id: str, *, dial: Dial, is_member: Callable[[str], bool], on_hint: Callable[[str], None]
+) -> DiscoveryParts:
+    """Build discovery with its sources of addresses. The `mdns` setting controls DNS SRV lookups too."""
+    settings, tag = inputs.settings, inputs.swarm.discovery_tag
+    sources = AddressSources(settings.peers, KnownPeers(settings.data, tag))
+    mdns = None
+    if settings.mdns:
+        # `on_goodbye` is bound late, because discovery needs the channel of hints from `mdns`.
+        mdns = Mdns(node_id, tag, inputs.context.limits.discovery, on_goodbye=lambda node: discovery.withdrawn(node))
+        sources = replace(sources, hints=mdns.hints, dns_lookup=lookup_srv_peers)
+    discovery: Discovery = Discovery(
+        node_id, dial, sources, is_member=is_member, entropy=inputs.entropy, on_hint=on_hint
+    )
+    return DiscoveryParts(discovery, mdns)
