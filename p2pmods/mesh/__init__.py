@@ -9,6 +9,6 @@ which uses the ones before it:
 - `transfer/` uploads, downloads and relays files.
 - `directory/` finds out which peer has a file or is downloading it.
 
-`sharing_policy.py` alone decides which files and module paths peers may see, and `upload_policy.py` decides when and
-how fast the node uploads.
+`builders.py` has one function that constructs each layer. `sharing_policy.py` alone decides which files and module
+paths peers may see, and `upload_policy.py` decides when and how fast the node uploads.
 """
