@@ -378,7 +378,7 @@ async def test_broken_listener_stops_the_server() -> None:
     listener.setblocking(False)
     with pytest.RaisesGroup(OSError, flatten_subgroups=True), trio.fail_after(10):
         async with trio.open_nursery() as nursery:
-            await nursery.start(partial(Server(hello).run, [listener]))
+            await nursery.start(partial(Server(hello, limits=ServerLimits()).run, [listener]))
             async with await trio.open_tcp_stream(*listener.getsockname()):
                 await trio.sleep_forever()
 
@@ -421,7 +421,7 @@ async def test_ipv6_loopback_serves() -> None:
     assert listener_url(listener) == f"http://[::1]:{listener.getsockname()[1]}"
     with trio.fail_after(10):
         async with trio.open_nursery() as nursery:
-            await nursery.start(partial(Server(hello).run, [listener]))
+            await nursery.start(partial(Server(hello, limits=ServerLimits()).run, [listener]))
             async with await trio.open_tcp_stream("::1", listener.getsockname()[1]) as stream:
                 assert (await Client(stream).get("/")).status == 200
             nursery.cancel_scope.cancel()

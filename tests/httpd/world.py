@@ -10,13 +10,13 @@ import trio
 
 from p2pmods.httpd.listening import listen
 from p2pmods.httpd.message import Request, Response, text
+from p2pmods.httpd.parser import ServerLimits
 from p2pmods.httpd.server import Server
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import AsyncIterator
 
-    from p2pmods.httpd.parser import ServerLimits
     from p2pmods.httpd.service import Handler
 
 HOST = b"Host: localhost\r\n"
@@ -126,7 +126,9 @@ async def serving(handler: Handler, limits: ServerLimits | None = None, **hooks:
     """Run a server with this handler. A test that takes longer than 20 s fails."""
     (listener,) = await listen("127.0.0.1", 0)
     errors: list[BaseException] = []
-    server = Server(handler, limits=limits, on_error=lambda _request, error: errors.append(error), **hooks)
+    server = Server(
+        handler, limits=limits or ServerLimits(), on_error=lambda _request, error: errors.append(error), **hooks
+    )
     world = World(server, listener, errors)
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:

@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
+from p2pmods.concurrency.waiters import client_waits
 from p2pmods.errors import NotFound, Refused
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.upstream.errors import Unreachable
 from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy import client_env as module
-from p2pmods.upstream.proxy.client_env import ClientEnvironment, client_env_for, client_environment, parse_environ
-from p2pmods.upstream.vcs.client import VersionControl
+from p2pmods.upstream.proxy.client_env import ClientEnvironment, client_env_for, parse_environ
+from p2pmods.upstream.vcs.client import VcsLimits, VersionControl
 from p2pmods.upstream.vcs.env import client_go_environment
 from p2pmods.upstream.vcs.errors import InternalHostGuard
 from simulations.virtual.git_repos import GitHost
@@ -55,6 +56,7 @@ async def vcs(tmp_path: Path) -> AsyncIterator[VersionControl]:
         go,
         tmp_path / "vcs",
         reachability=HostReachability(),
+        limits=VcsLimits(),
         hosts=InternalHostGuard(environ={}, resolve=nowhere),
         environ={},
         settings=lambda _: {},
@@ -69,7 +71,7 @@ async def environ_for(vcs: VersionControl, path: str) -> str:
 
 @posix
 async def test_only_private_modules_use_the_client_environment(vcs: VersionControl) -> None:
-    with client_environment(shell(TOKEN="t0ken", GOAUTH="netrc")):
+    with client_waits(client_env=shell(TOKEN="t0ken", GOAUTH="netrc")):
         assert "TOKEN=t0ken" in await environ_for(vcs, SECRET)
         assert "t0ken" not in await environ_for(vcs, "github.com/stranger/secret")
         with pytest.raises(Refused, match=r"internal (host|address)"):
@@ -80,7 +82,7 @@ async def test_only_private_modules_use_the_client_environment(vcs: VersionContr
 @posix
 async def test_hanging_client_does_not_block_other_downloads(vcs: VersionControl) -> None:
     async with trio.open_nursery() as nursery:
-        with client_environment(shell(SLEEP="600")):
+        with client_waits(client_env=shell(SLEEP="600")):
             for i in range(module.MAX_DOWNLOADS):
                 nursery.start_soon(environ_for, vcs, f"{SECRET}{i}")
         with trio.fail_after(60):
@@ -91,7 +93,7 @@ async def test_hanging_client_does_not_block_other_downloads(vcs: VersionControl
 
 @posix
 async def test_private_module_may_be_on_an_internal_host(vcs: VersionControl) -> None:
-    with client_environment(ClientEnvironment({"PATH": os.environ["PATH"]}, Patterns("10.0.0.1").matches)):
+    with client_waits(client_env=ClientEnvironment({"PATH": os.environ["PATH"]}, Patterns("10.0.0.1").matches)):
         assert await vcs.versions("10.0.0.1/ours")
 
 
@@ -125,7 +127,7 @@ def test_client_git_config_variables_are_preserved(tmp_path: Path, count: str, t
 def test_environment_is_released_with_its_session() -> None:
     client_env = shell(TOKEN="t0ken")
     assert "t0ken" not in repr(client_env)
-    with client_environment(client_env):
+    with client_waits(client_env=client_env):
         assert client_env_for(SECRET) is client_env
         assert client_env_for("github.com/other/x") is None
         assert client_env.goauth.cached() is not None
@@ -166,7 +168,7 @@ async def test_one_clients_unreachable_repository_does_not_affect_another(tmp_pa
     need_git()
     host = GitHost(tmp_path / "host")
     host.commit(SECRET, {"go.mod": f"module {SECRET}\n"}, "v1.0.0")
-    vcs = VersionControl(None, tmp_path / "vcs", reachability=HostReachability(), environ={})
+    vcs = VersionControl(None, tmp_path / "vcs", reachability=HostReachability(), limits=VcsLimits(), environ={})
     refused = shell(
         HOME=str(tmp_path), **{**host.extra_env, "GIT_CONFIG_KEY_0": "url.https://127.0.0.1:1/.insteadOf"}
     )
@@ -183,7 +185,7 @@ async def test_one_clients_unreachable_repository_does_not_affect_another(tmp_pa
 
 
 async def expect(vcs: VersionControl, its: ClientEnvironment, error: type[Exception] | None) -> None:
-    with client_environment(its):
+    with client_waits(client_env=its):
         if error is None:
             assert await vcs.versions(SECRET) == b"v1.0.0\n"
         else:

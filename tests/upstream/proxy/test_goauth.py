@@ -13,6 +13,7 @@ import trio
 import trustme
 from structlog.testing import capture_logs
 
+from p2pmods.concurrency.waiters import client_waits
 from p2pmods.errors import NotFound, Refused
 from p2pmods.gocmd.env import find_go
 from p2pmods.gomod.patterns import Patterns
@@ -21,7 +22,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.limits import ResourceKind
 from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.proxy.client_env import ClientEnvironment, client_environment
+from p2pmods.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.upstream.proxy.goauth import (
     AuthMethod,
     basic_auth,
@@ -137,7 +138,7 @@ async def test_private_modules_use_the_credentials_of_the_client_environment(
     upstreams = upstream(secure.url, node)
     for private in (WIDGET.path, "corp.example"):
         client_env = ClientEnvironment({**user.environ, "GOAUTH": goauth}, Patterns(private).matches)
-        with client_environment(client_env):
+        with client_waits(client_env=client_env):
             await upstreams.fetch_file(MOD, BytesSink(), delivered)
             await upstreams.fetch_list(WIDGET.path)
             await upstreams.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
