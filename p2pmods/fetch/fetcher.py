@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.concurrency.race import Attempt, NoOffer, race
 from p2pmods.concurrency.request_context import fail_fast
-from p2pmods.concurrency.singleflight import Singleflight
+from p2pmods.concurrency.singleflight import ModuleSingleflight
 from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.concurrency.waiters import has_waiting_client
 from p2pmods.errors import (
@@ -56,7 +56,6 @@ from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed
 from p2pmods.store.index.side_tables import UPSTREAM_STATES
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import PolicyRefusal
-from p2pmods.upstream.proxy.client_env import client_env_for
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -149,7 +148,9 @@ class Fetcher:
         self._prefetching: set[FileKey] = set()  # fetches in flight that began without a waiting client
         # The source and provider of each prefetched file that no client has requested yet.
         self._prefetch_sources: BoundedDict[FileKey, tuple[SourceKind, str]] = BoundedDict(MAX_PREFETCH_SOURCES)
-        self._singleflight: Singleflight[FetchResult] = Singleflight(sources.nursery, (FetchFailed, StoreError))
+        self._singleflight: ModuleSingleflight[FetchResult] = ModuleSingleflight(
+            sources.nursery, (FetchFailed, StoreError)
+        )
 
     async def get(self, key: FileKey, *, cached_only: bool = False, h1: str | None = None) -> FetchResult:
         """Return the file from the first source that has it.
@@ -203,8 +204,10 @@ class Fetcher:
             result = replace(result, source=prefetched_from[0], provider=prefetched_from[1])
         if h1 is None or result.h1 in (None, h1) or result.proven:
             return result
-        flight_key = "named", key, cached_only, h1, client_env_for(key.module.path)
-        return await self._singleflight.get(flight_key, partial(self._fetch_by_hash, result, h1, cached_only))
+        flight_key = "named", key, cached_only, h1
+        return await self._singleflight.get(
+            key.module.path, flight_key, partial(self._fetch_by_hash, result, h1, cached_only)
+        )
 
     async def _get(self, key: FileKey, *, cached_only: bool, h1: str | None) -> FetchResult:
         try:
@@ -225,9 +228,8 @@ class Fetcher:
         return await self._join_fetch(key, cached_only, h1)
 
     async def _join_fetch(self, key: FileKey, cached_only: bool, h1: str | None) -> FetchResult:
-        # The key includes the client's environment, so that no command gets another command's "access denied".
-        flight_key = key, cached_only, h1, client_env_for(key.module.path)
-        return await self._singleflight.get(flight_key, partial(self._fetch, key, cached_only, h1))
+        flight_key = key, cached_only, h1
+        return await self._singleflight.get(key.module.path, flight_key, partial(self._fetch, key, cached_only, h1))
 
     async def _fetch_by_hash(self, other: FetchResult, h1: str, cached_only: bool) -> FetchResult:
         """Return the file with the hash `h1` from any source, or else `other`, the local file with a different hash.

@@ -24,7 +24,7 @@ import structlog
 import trio
 
 from p2pmods.concurrency.request_context import fail_fast
-from p2pmods.concurrency.singleflight import Singleflight
+from p2pmods.concurrency.singleflight import ModuleSingleflight
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, SourceError, StoreError, Unavailable
 from p2pmods.fetch.cooldown import AllTooYoung, Cooldown
 from p2pmods.fetch.local_files import deliverable
@@ -40,7 +40,6 @@ from p2pmods.store.datadir import fs
 from p2pmods.store.types import SavedResponse
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import Unresponsive
-from p2pmods.upstream.proxy.client_env import client_env_for
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
@@ -109,7 +108,9 @@ class VersionLists:
         self._fetcher = fetcher
         self._failures = failures
         self._cooldown = cooldown
-        self._singleflight: Singleflight[VersionResponse] = Singleflight(sources.nursery, (FetchFailed, StoreError))
+        self._singleflight: ModuleSingleflight[VersionResponse] = ModuleSingleflight(
+            sources.nursery, (FetchFailed, StoreError)
+        )
 
     async def versions(self, path: str, *, cached_only: bool = False) -> VersionResponse:
         """Answer `@v/list`.
@@ -177,7 +178,7 @@ class VersionLists:
             tried: list[SourceError] = [Unavailable("cache", CACHED_ONLY_MISS)]
             return await self._from_cache(path, query_key, tried, peer_versions=None)
         return await self._singleflight.get(
-            (path, query_key, client_env_for(path)), partial(self._request_upstream, path, query_key, request)
+            path, (path, query_key), partial(self._request_upstream, path, query_key, request)
         )
 
     async def _request_upstream(
