@@ -58,9 +58,9 @@ async def test_fetcher_reports_whether_its_upstream_was_unreachable(
 ) -> None:
     reported, failed = [], Claimant.failed
 
-    def record_failure(self: Claimant, *, out_of_reach: bool = False) -> list[ClaimAction]:
-        reported.append(out_of_reach)
-        return failed(self, unreachable=out_of_reach)
+    def record_failure(self: Claimant, *, unreachable: bool = False) -> list[ClaimAction]:
+        reported.append(unreachable)
+        return failed(self, unreachable=unreachable)
 
     monkeypatch.setattr(Claimant, "failed", record_failure)
     ann = await room.start("ann")

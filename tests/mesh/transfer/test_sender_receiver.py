@@ -84,7 +84,7 @@ async def test_every_chunk_waits_for_the_upload_cap() -> None:
     body = bytes(CHUNK_SIZE + 10)
 
     class Cap:
-        async def take(self, count: int) -> None:
+        async def acquire(self, count: int) -> None:
             await trio.lowlevel.checkpoint()
             order.append(count)
 
