@@ -88,7 +88,7 @@ async def test_files_are_requested_individually_from_an_older_node(world: World)
     wanted = [FileKey(module, FileKind.MOD) for module in (WIDGET, missing)]
 
     class OlderNode:
-        def post_for_lines(self, path: str, body: object) -> Any:
+        def post_streaming(self, path: str, body: object) -> Any:
             raise NodeRefused(404, f"the control API has no POST {path}")
 
     async with world.node() as node:
