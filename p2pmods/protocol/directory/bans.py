@@ -20,9 +20,8 @@ if TYPE_CHECKING:
 BAN_DURATION: Final = 600.0  # seconds; for a peer that wasted time when there are others to ask
 SHORT_BAN_DURATION: Final = 60.0  # seconds; for a peer that may be the only one available
 FIRST_TIMEOUT_BAN_DURATION: Final = 20.0  # seconds; for a first timeout, since packets get lost and networks change
-NETWORK_CHANGE_GRACE: Final = (
-    10.0  # seconds after a local network change during which failures are not the peers' fault
-)
+# Seconds after a local network change during which failures are not the peers' fault.
+NETWORK_CHANGE_GRACE: Final = 10.0
 MAX_BANS: Final = 1024  # peers in one list; the oldest entry is evicted first
 
 

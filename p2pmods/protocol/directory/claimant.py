@@ -186,9 +186,8 @@ class OwnedLease:
 
 
 MAX_SOURCES: Final = 6  # fetchers and sets of providers that one claim tries
-MAX_COMPLAINT_REPEATS: Final = (
-    2  # A complaint is repeated because other waiting nodes may find the fetcher too slow a second later.
-)
+# A complaint is repeated because other waiting nodes may find the fetcher too slow a second later.
+MAX_COMPLAINT_REPEATS: Final = 2
 RETRY_BACKOFF_FACTOR: Final = 0.25  # minimum retry delay, as a fraction of the time since the first RetryAfter
 NETWORK_CHANGE_DELAY: Final = 3.0  # seconds that a node may take to notice a network change
 
@@ -531,9 +530,8 @@ class Claimant:
             self._context.home_bans.ban(self._query.home, now=now, timed_out=timed_out)
         actions: list[ClaimAction] = [*self._query.retry_with_next(now=now)]
         if not actions and self.state is ClaimState.RECEIVING and self._detector.has_begun and not self._query.urgent:
-            actions = [
-                *self._query.ask_first(self._drop_source(now), now=now)
-            ]  # data did arrive, so the homes can help
+            # Data did arrive, so the homes can help.
+            actions = [*self._query.ask_first(self._drop_source(now), now=now)]
         return actions or self._fall_back(now)
 
     def _ban_referrers(self, now: float) -> None:

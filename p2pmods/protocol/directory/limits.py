@@ -30,13 +30,11 @@ class DirectoryLimits:
     # Leaves that a director remembers for one key. A key with more is also advertised by many other directors.
     max_leaves_per_key: int = 4
     dead_provider_ttl: float = 60.0  # how long a dead provider's keys are kept, in case it comes back
-    max_leases: int = (
-        4096  # Keys that have a lease or recently had one. A claim for any further key gets FetchYourself.
-    )
+    # Keys that have a lease or recently had one. A claim for any further key gets FetchYourself.
+    max_leases: int = 4096
     max_pending_claims: int = 4096  # claims that await a response, each in its own task; more are refused
-    max_pending_complaints: int = (
-        1024  # complaints about one fetcher that wait together; more are answered immediately
-    )
+    # Complaints about one fetcher that wait together; more are answered immediately.
+    max_pending_complaints: int = 1024
     first_retry_delay: float = 1.0  # delay before an unanswered advert is resent; doubles with each failure
     max_retry_delay: float = 60.0  # also bounds how long a home that has recovered stays uninformed
     # The warm-up ends once no new member has been discovered for this long. Every cold build waits at least this

@@ -104,9 +104,8 @@ class SlowPeerDetector:
     def __init__(
         self, rate: ReceiveRate, *, previous: SlowPeerDetector | None = None, has_claim: bool = True, now: float
     ) -> None:
-        self.total_received: int = (
-            previous.total_received if previous else 0
-        )  # bytes of the zip received so far, from all sources
+        # Bytes of the zip received so far, from all sources.
+        self.total_received: int = previous.total_received if previous else 0
         self.has_begun = False
         self.is_complete = False
         self.was_limited = False  # a home said that the fetcher is limited, and that was credible

@@ -128,9 +128,8 @@ class Contacts:
         self._message_sender.send(ping, to)
 
 
-MAX_PENDING_CHECKS: Final = (
-    1024  # unanswered checks; when a whole office starts up, all addresses are checked at once
-)
+# Unanswered checks; when a whole office starts up, all addresses are checked at once.
+MAX_PENDING_CHECKS: Final = 1024
 
 
 def is_address_check(ping: Ping) -> bool:
@@ -147,9 +146,8 @@ class AddressChecks:
     def __init__(self, core: MembershipCore, message_sender: MessageSender) -> None:
         self._core = core
         self._message_sender = message_sender
-        self._pending: BoundedDict[bytes, tuple[Address, SignedRecord | None]] = BoundedDict(
-            MAX_PENDING_CHECKS
-        )  # by nonce
+        # By nonce.
+        self._pending: BoundedDict[bytes, tuple[Address, SignedRecord | None]] = BoundedDict(MAX_PENDING_CHECKS)
 
     def ask(self, address: Address, record: SignedRecord | None = None) -> None:
         """Send a check to `address`. If `record` is given, only the director that it describes will answer."""

@@ -12,9 +12,8 @@ class DownloadLimits:
     """Limits on downloads from peers. The rule for slow peers is separate: see `protocol/directory/slow_peer.py`."""
 
     request_timeout: float = 900.0  # for any request for a file, pieces or announcements: 500 MiB at 5 Mbit/s
-    max_size: int = (
-        MAX_ZIP  # bytes in a file of unknown length; the most that a malicious peer can make this node write
-    )
+    # Bytes in a file of unknown length; the most that a malicious peer can make this node write.
+    max_size: int = MAX_ZIP
     max_providers: int = 4  # providers that are tried, in turn, for a whole file
     max_neighbors: int = 14  # peers that are followed for one zip, each with an open request
     # How long neighbors get to announce the last pieces that a departed fetcher sent them. A takeover is delayed by
@@ -30,9 +29,8 @@ class DownloadLimits:
     inventory_timeout: float = 5.0
     # For metadata, which a home may have to download. A home that promises it and then stalls costs this much.
     metadata_timeout: float = 5.0
-    max_metadata_timeout: float = (
-        20.0  # upper bound on that timeout while other homes are slow too, as on a busy uplink
-    )
+    # Upper bound on that timeout while other homes are slow too, as on a busy uplink.
+    max_metadata_timeout: float = 20.0
     provider_metadata_timeout: float = 3.0  # for a provider to start responding when this node's upstream has failed
     all_homes_metadata_timeout: float = 8.0  # for all homes together, after the providers have been tried
 

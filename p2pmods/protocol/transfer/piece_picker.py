@@ -23,9 +23,8 @@ if TYPE_CHECKING:
 
 MAX_REQUESTS_PER_NEIGHBOR: Final = 3  # in flight to one neighbor
 MAX_PIECES_IN_FLIGHT: Final = 128  # for one zip: 8 MiB
-HEDGE_DELAY: Final = (
-    2.0  # seconds without a piece after which a request's missing pieces are also requested elsewhere
-)
+# Seconds without a piece after which a request's missing pieces are also requested elsewhere.
+HEDGE_DELAY: Final = 2.0
 ENDGAME_HEDGE_DELAY: Final = 0.25  # replaces HEDGE_DELAY once every missing piece has been requested
 BUSY_RETRY_DELAY: Final = 0.5  # seconds until a busy neighbor is asked again
 _COMMON_THRESHOLD: Final = 6  # a piece that this many neighbors have does not count as rare

@@ -212,9 +212,8 @@ def test_few_claimants_are_referred_to_a_fetcher_and_the_rest_retry_in_turn():
     ]
     delays = [answer.delay for answer in of(RetryAfter, found)]
     assert delays == sorted(set(delays))
-    assert kinds(answers(home, LEAVES[-1:], 2)) == [
-        RetryAfter
-    ]  # the first claimants are still streaming from the fetcher
+    # The first claimants are still streaming from the fetcher.
+    assert kinds(answers(home, LEAVES[-1:], 2)) == [RetryAfter]
     home.renew(LEAVES[0].id, Renew(KEY, found[0].terms, PIECE_THRESHOLD, False, LEAVES[0].record), now=2)
     assert kinds(answers(home, LEAVES[-1:], 3)) == [Wait]  # the waiters now exchange pieces
 
