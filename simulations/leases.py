@@ -12,7 +12,7 @@ from statistics import mean
 from typing import TYPE_CHECKING, Final
 
 from simulations.virtual.conditions import LAN, Conditions
-from simulations.virtual.directory_cluster import VirtualRoom
+from simulations.virtual.directory_cluster import DirectoryCluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 SIZES: Final = (8, 12, 64, 200)
 SEEDS: Final = 20
-WITHIN: Final = 120.0  # Seconds.
+RUN_DURATION: Final = 120.0  # Seconds.
 _KILL_AT: Final = 2.0
 
 
@@ -29,97 +29,97 @@ class Outliers(Conditions):
     """Conditions in which one link message in twenty arrives up to 2 s late, delaying those behind it too."""
 
     share: float = 0.05
-    most_late: float = 2.0
+    max_late: float = 2.0
 
     def link_delay(self, rng: Random) -> float | None:
-        late = rng.uniform(0.1, self.most_late) if rng.random() < self.share else 0.0
-        return late + rng.uniform(self.least_delay, self.most_delay)
+        late = rng.uniform(0.1, self.max_late) if rng.random() < self.share else 0.0
+        return late + rng.uniform(self.min_delay, self.max_delay)
 
 
 @dataclass(frozen=True, slots=True)
 class LeaseOutcome:
     """The outcome of one run."""
 
-    begun: int
+    started: int
     sent: float
     kills: int
-    most_have_it: float
-    all_have_it: float
+    p99_time: float
+    max_time: float
 
 
-def undisturbed(room: VirtualRoom) -> int:
+def undisturbed(cluster: DirectoryCluster) -> int:
     """Do nothing. Like the other faults, return the number of killed nodes."""
     return 0
 
 
-def kill_fetcher(room: VirtualRoom) -> int:
+def kill_fetcher(cluster: DirectoryCluster) -> int:
     """Kill the fetcher halfway through its download."""
-    fetchers = room.fetchers()
+    fetchers = cluster.fetchers()
     for name in fetchers[:1]:
-        room.kill(name)
+        cluster.kill(name)
     return len(fetchers[:1])
 
 
-def kill_silently(room: VirtualRoom) -> int:
+def kill_silently(cluster: DirectoryCluster) -> int:
     """Kill the fetcher without breaking its links, as if the machine had lost power."""
-    room.link_breaks_after = 60.0
-    return kill_fetcher(room)
+    cluster.link_breaks_after = 60.0
+    return kill_fetcher(cluster)
 
 
-def kill_home(room: VirtualRoom) -> int:
+def kill_home(cluster: DirectoryCluster) -> int:
     """Kill the zip's first home."""
-    room.kill(room.homes()[0])
+    cluster.kill(cluster.homes()[0])
     return 1
 
 
-def avoid_the_first_home(room: VirtualRoom) -> None:
+def avoid_the_first_home(cluster: DirectoryCluster) -> None:
     """Make every third node ban the zip's first home."""
-    for name in room.up()[::3]:
-        room[name].strikes.ban(room.homes()[0], now=0)
+    for name in cluster.up()[::3]:
+        cluster[name].bans.ban(cluster.homes()[0], now=0)
 
 
-def hide_the_first_home(room: VirtualRoom) -> None:
+def hide_the_first_home(cluster: DirectoryCluster) -> None:
     """Make every third node unaware of the zip's first home."""
-    room.views = dict.fromkeys(room.up()[::3], room.directors - {room.homes()[0]})
-    room.tell_all()
+    cluster.views = dict.fromkeys(cluster.up()[::3], cluster.directors - {cluster.homes()[0]})
+    cluster.publish_views()
 
 
 @dataclass(frozen=True, slots=True)
-class Scenario:
+class LeaseScenario:
     """One scenario. `before` is called first, all claims start within `spread` seconds, and `fault` follows at
     2 s.
     """
 
     name: str
-    trouble: Callable[[VirtualRoom], int] = undisturbed
-    before: Callable[[VirtualRoom], object] = undisturbed
+    fault: Callable[[DirectoryCluster], int] = undisturbed
+    before: Callable[[DirectoryCluster], object] = undisturbed
     conditions: Conditions = LAN
     spread: float = 1.0
 
 
 SCENARIOS: Final = (
-    Scenario("undisturbed"),
-    Scenario("5% of messages up to 2 s late", conditions=Outliers()),
-    Scenario("fetcher killed", kill_fetcher),
-    Scenario("fetcher loses power", kill_silently),
-    Scenario("home killed", kill_home),
-    Scenario("home killed just before", before=kill_home),
-    Scenario("some avoid the first home, all claim at once", before=avoid_the_first_home, spread=0.01),
-    Scenario("some do not know the first home", before=hide_the_first_home),
+    LeaseScenario("undisturbed"),
+    LeaseScenario("5% of messages up to 2 s late", conditions=Outliers()),
+    LeaseScenario("fetcher killed", kill_fetcher),
+    LeaseScenario("fetcher loses power", kill_silently),
+    LeaseScenario("home killed", kill_home),
+    LeaseScenario("home killed just before", before=kill_home),
+    LeaseScenario("some avoid the first home, all claim at once", before=avoid_the_first_home, spread=0.01),
+    LeaseScenario("some do not know the first home", before=hide_the_first_home),
 )
 
 
-def play(size: int, seed: int, scenario: Scenario) -> LeaseOutcome:
+def play(size: int, seed: int, scenario: LeaseScenario) -> LeaseOutcome:
     """Run one cluster until all surviving nodes have the zip."""
-    cluster = VirtualRoom(size, seed=seed, conditions=scenario.conditions)
+    cluster = DirectoryCluster(size, seed=seed, conditions=scenario.conditions)
     scenario.before(cluster)
     for name in cluster.up():
         at = cluster.network.rng.uniform(0, scenario.spread)
         cluster.network.at(at, lambda name=name: cluster.want([name]))  # type: ignore[misc]
     cluster.network.run(_KILL_AT)
-    kills = scenario.trouble(cluster)
-    cluster.network.run(WITHIN - _KILL_AT)
-    ended = sorted(download.ended - download.began for download in cluster.downloads().values())
+    kills = scenario.fault(cluster)
+    cluster.network.run(RUN_DURATION - _KILL_AT)
+    ended = sorted(download.ended_at - download.started_at for download in cluster.downloads().values())
     return LeaseOutcome(cluster.copies(), cluster.sent(), kills, ended[len(ended) * 99 // 100 - 1], ended[-1])
 
 
@@ -131,9 +131,9 @@ def rows(seeds: int) -> Iterator[str]:
     for scenario in SCENARIOS:
         for size in SIZES:
             outcomes = [play(size, seed, scenario) for seed in range(seeds)]
-            started, sent = mean(o.begun for o in outcomes), [o.sent for o in outcomes]
-            allowed = "1.02" if scenario.trouble is undisturbed else f"{1 + max(o.kills for o in outcomes)}"
-            times = f"{mean(o.most_have_it for o in outcomes):.1f} | {max(o.all_have_it for o in outcomes):.1f}"
+            started, sent = mean(o.started for o in outcomes), [o.sent for o in outcomes]
+            allowed = "1.02" if scenario.fault is undisturbed else f"{1 + max(o.kills for o in outcomes)}"
+            times = f"{mean(o.p99_time for o in outcomes):.1f} | {max(o.max_time for o in outcomes):.1f}"
             row = (
                 f"{size} | {scenario.name} | {started:.2f} | {mean(sent):.3f} | {max(sent):.2f} | {allowed} | {times}"
             )

@@ -12,24 +12,24 @@ from statistics import mean
 from typing import TYPE_CHECKING, Final
 
 from simulations.virtual.bandwidth import KBIT, MBIT
-from simulations.virtual.directory_cluster import VirtualRoom
-from simulations.virtual.directory_node import Lie
+from simulations.virtual.directory_cluster import DirectoryCluster
+from simulations.virtual.directory_node import Misbehavior
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
-    from simulations.virtual.directory_node import RoomMember
+    from simulations.virtual.directory_node import ClusterMember
 
 SEEDS: Final = 8
-WITHIN: Final = 4000.0  # Seconds.
+RUN_TIMEOUT: Final = 4000.0  # Seconds.
 SMALL: Final = 500_000  # Bytes of a zip that is transferred whole.
 BIG: Final = 2 << 20  # Bytes of a zip that is transferred in pieces.
 FAST: Final = 100 * MBIT
 
 
 @dataclass(frozen=True, slots=True)
-class Story:
+class SlowPeerScenario:
     """A scenario in which `nodes` request `zips` of `size` bytes within one second. Rates are in bytes per second.
 
     One node requests the first zip before the others, and has all of it by then if `is_held`. `impair_first` is
@@ -41,122 +41,132 @@ class Story:
     size: int = BIG
     uplink: float = FAST
     lan: float = 10 * FAST
-    takes: float = 2.0  # Seconds that the upstream needs for a zip.
+    upstream_duration: float = 2.0  # Seconds that the upstream needs for a zip.
     only_whole: bool = False
     is_held: bool = False
-    patience: SlowPeerLimits | None = None
-    odd: Callable[[RoomMember], None] | None = None
-    pause: Callable[[VirtualRoom], None] | None = None
+    slow_peer_limits: SlowPeerLimits | None = None
+    impair_first: Callable[[ClusterMember], None] | None = None
+    fault: Callable[[DirectoryCluster], None] | None = None
 
 
-def gives(rate: float, lie: Lie | None = None) -> Callable[[RoomMember], None]:
-    def apply(member: RoomMember) -> None:
-        member.upload.rate, member.lie = rate, lie
-
-    return apply
-
-
-def fetches(rate: float, lie: Lie | None = None) -> Callable[[RoomMember], None]:
-    def apply(member: RoomMember) -> None:
-        member.download.rate, member.lie = rate, lie
+def uploads_at(rate: float, misbehavior: Misbehavior | None = None) -> Callable[[ClusterMember], None]:
+    def apply(member: ClusterMember) -> None:
+        member.upload.rate, member.misbehavior = rate, misbehavior
 
     return apply
 
 
-def refuses(seconds: float) -> Callable[[VirtualRoom], None]:
+def downloads_at(rate: float, misbehavior: Misbehavior | None = None) -> Callable[[ClusterMember], None]:
+    def apply(member: ClusterMember) -> None:
+        member.download.rate, member.misbehavior = rate, misbehavior
+
+    return apply
+
+
+def refuses(seconds: float) -> Callable[[DirectoryCluster], None]:
     return lambda cluster: setattr(cluster, "refuses_until", cluster.network.now + seconds)
 
 
-def is_silent(seconds: float) -> Callable[[VirtualRoom], None]:
+def is_silent(seconds: float) -> Callable[[DirectoryCluster], None]:
     return lambda cluster: setattr(cluster, "silent_until", cluster.network.now + seconds)
 
 
-def loses_power(room: VirtualRoom) -> None:
-    room.link_breaks_after = WITHIN
-    room.kill(room.fetchers(module_of(0))[0])
+def loses_power(cluster: DirectoryCluster) -> None:
+    cluster.link_breaks_after = RUN_TIMEOUT
+    cluster.kill(cluster.fetchers(module_name(0))[0])
 
 
-STORIES: Final = {
-    "256 kbit/s, a small zip": Story(uplink=256 * KBIT, size=SMALL),
-    "256 kbit/s, a big zip": Story(uplink=256 * KBIT),
-    "256 kbit/s, a big zip, two nodes": Story(uplink=256 * KBIT, nodes=2),
-    "256 kbit/s, 3 small zips": Story(uplink=256 * KBIT, zips=3, size=SMALL),
-    "256 kbit/s, 12 tiny zips": Story(uplink=256 * KBIT, zips=12, size=SMALL // 5),
-    "256 kbit/s, 3 big zips": Story(uplink=256 * KBIT, zips=3),
-    "1 Mbit/s, a big zip": Story(uplink=MBIT),
-    "1 Mbit/s, 12 small zips": Story(uplink=MBIT, zips=12, size=SMALL),
-    "1 Mbit/s, 6 big zips": Story(uplink=MBIT, zips=6),
-    "5 Mbit/s, 24 small zips": Story(uplink=5 * MBIT, zips=24, size=SMALL),
-    "5 Mbit/s, 10 big zips": Story(uplink=5 * MBIT, zips=10),
-    "Wi-Fi of 5 Mbit/s, 4 big zips": Story(lan=5 * MBIT, zips=4),
-    "Wi-Fi of 5 Mbit/s, 8 small zips": Story(lan=5 * MBIT, zips=8, size=SMALL),
-    "Wi-Fi of 2 Mbit/s, a small zip": Story(lan=2 * MBIT, size=SMALL),
-    "Wi-Fi of 2 Mbit/s, a big zip": Story(lan=2 * MBIT),
-    "fetcher capped at 1 Mbit/s": Story(odd=gives(MBIT)),
-    "fetcher capped at 1 Mbit/s, a small zip": Story(odd=gives(MBIT), size=SMALL),
-    "provider capped at 1 Mbit/s": Story(odd=gives(MBIT), is_held=True),
-    "mirror with a password, 256 kbit/s": Story(only_whole=True, uplink=256 * KBIT),
-    "mirror with a password, 1 Mbit/s, 4 zips": Story(only_whole=True, uplink=MBIT, zips=4),
-    "429 for 40 s": Story(pause=refuses(40)),
-    "429 for 200 s, 2 zips": Story(pause=refuses(200), zips=2),
-    "upstream silent for 6 s": Story(pause=is_silent(6)),
-    "upstream silent for 30 s": Story(pause=is_silent(30)),
-    "fetcher's uplink has 256 kbit/s": Story(odd=fetches(256 * KBIT)),
-    "fetcher's uplink has 8 kbit/s": Story(odd=fetches(8 * KBIT)),
-    "fetcher's uplink is dead": Story(odd=fetches(0)),
-    "fetcher loses power": Story(pause=loses_power),
-    "fetcher loses power, 10 zips at 5 Mbit/s": Story(pause=loses_power, zips=10, uplink=5 * MBIT),
-    "fetcher uploads nothing": Story(odd=gives(0), takes=20),
-    "fetcher trickles": Story(odd=gives(56 * KBIT), size=SMALL, takes=20),
-    "fetcher trickles pieces": Story(odd=gives(256 * KBIT), takes=20),
-    "fetcher trickles, 10 zips at 5 Mbit/s": Story(odd=fetches(8 * KBIT), zips=10, uplink=5 * MBIT),
-    "fetcher fakes progress and uploads nothing": Story(odd=fetches(0, Lie.PROMISES)),
-    "fetcher fakes progress and trickles": Story(odd=fetches(100, Lie.PROMISES)),
-    "provider uploads nothing": Story(odd=gives(0), is_held=True),
-    "provider trickles": Story(odd=gives(56 * KBIT), size=SMALL, is_held=True),
-    "provider trickles pieces": Story(odd=gives(256 * KBIT), is_held=True),
+SCENARIOS: Final = {
+    "256 kbit/s, a small zip": SlowPeerScenario(uplink=256 * KBIT, size=SMALL),
+    "256 kbit/s, a big zip": SlowPeerScenario(uplink=256 * KBIT),
+    "256 kbit/s, a big zip, two nodes": SlowPeerScenario(uplink=256 * KBIT, nodes=2),
+    "256 kbit/s, 3 small zips": SlowPeerScenario(uplink=256 * KBIT, zips=3, size=SMALL),
+    "256 kbit/s, 12 tiny zips": SlowPeerScenario(uplink=256 * KBIT, zips=12, size=SMALL // 5),
+    "256 kbit/s, 3 big zips": SlowPeerScenario(uplink=256 * KBIT, zips=3),
+    "1 Mbit/s, a big zip": SlowPeerScenario(uplink=MBIT),
+    "1 Mbit/s, 12 small zips": SlowPeerScenario(uplink=MBIT, zips=12, size=SMALL),
+    "1 Mbit/s, 6 big zips": SlowPeerScenario(uplink=MBIT, zips=6),
+    "5 Mbit/s, 24 small zips": SlowPeerScenario(uplink=5 * MBIT, zips=24, size=SMALL),
+    "5 Mbit/s, 10 big zips": SlowPeerScenario(uplink=5 * MBIT, zips=10),
+    "Wi-Fi of 5 Mbit/s, 4 big zips": SlowPeerScenario(lan=5 * MBIT, zips=4),
+    "Wi-Fi of 5 Mbit/s, 8 small zips": SlowPeerScenario(lan=5 * MBIT, zips=8, size=SMALL),
+    "Wi-Fi of 2 Mbit/s, a small zip": SlowPeerScenario(lan=2 * MBIT, size=SMALL),
+    "Wi-Fi of 2 Mbit/s, a big zip": SlowPeerScenario(lan=2 * MBIT),
+    "fetcher capped at 1 Mbit/s": SlowPeerScenario(impair_first=uploads_at(MBIT)),
+    "fetcher capped at 1 Mbit/s, a small zip": SlowPeerScenario(impair_first=uploads_at(MBIT), size=SMALL),
+    "provider capped at 1 Mbit/s": SlowPeerScenario(impair_first=uploads_at(MBIT), is_held=True),
+    "mirror with a password, 256 kbit/s": SlowPeerScenario(only_whole=True, uplink=256 * KBIT),
+    "mirror with a password, 1 Mbit/s, 4 zips": SlowPeerScenario(only_whole=True, uplink=MBIT, zips=4),
+    "429 for 40 s": SlowPeerScenario(fault=refuses(40)),
+    "429 for 200 s, 2 zips": SlowPeerScenario(fault=refuses(200), zips=2),
+    "upstream silent for 6 s": SlowPeerScenario(fault=is_silent(6)),
+    "upstream silent for 30 s": SlowPeerScenario(fault=is_silent(30)),
+    "fetcher's uplink has 256 kbit/s": SlowPeerScenario(impair_first=downloads_at(256 * KBIT)),
+    "fetcher's uplink has 8 kbit/s": SlowPeerScenario(impair_first=downloads_at(8 * KBIT)),
+    "fetcher's uplink is dead": SlowPeerScenario(impair_first=downloads_at(0)),
+    "fetcher loses power": SlowPeerScenario(fault=loses_power),
+    "fetcher loses power, 10 zips at 5 Mbit/s": SlowPeerScenario(fault=loses_power, zips=10, uplink=5 * MBIT),
+    "fetcher uploads nothing": SlowPeerScenario(impair_first=uploads_at(0), upstream_duration=20),
+    "fetcher trickles": SlowPeerScenario(impair_first=uploads_at(56 * KBIT), size=SMALL, upstream_duration=20),
+    "fetcher trickles pieces": SlowPeerScenario(impair_first=uploads_at(256 * KBIT), upstream_duration=20),
+    "fetcher trickles, 10 zips at 5 Mbit/s": SlowPeerScenario(
+        impair_first=downloads_at(8 * KBIT), zips=10, uplink=5 * MBIT
+    ),
+    "fetcher fakes progress and uploads nothing": SlowPeerScenario(
+        impair_first=downloads_at(0, Misbehavior.FAKES_PROGRESS)
+    ),
+    "fetcher fakes progress and trickles": SlowPeerScenario(
+        impair_first=downloads_at(100, Misbehavior.FAKES_PROGRESS)
+    ),
+    "provider uploads nothing": SlowPeerScenario(impair_first=uploads_at(0), is_held=True),
+    "provider trickles": SlowPeerScenario(impair_first=uploads_at(56 * KBIT), size=SMALL, is_held=True),
+    "provider trickles pieces": SlowPeerScenario(impair_first=uploads_at(256 * KBIT), is_held=True),
 }
 
 
-def module_of(number: int) -> str:
+def module_name(number: int) -> str:
     return f"example.com/m{number}@v1.0.0"
 
 
-def play(story: Story, seed: int) -> tuple[float, float]:
+def play(scenario: SlowPeerScenario, seed: int) -> tuple[float, float]:
     """Run one scenario. Return the upstream copies per zip, and the seconds until all nodes have all zips."""
-    cluster = VirtualRoom(story.nodes, seed=seed, patience=story.patience)
-    cluster.size, cluster.upstream_takes, cluster.only_whole = story.size, story.takes, story.only_whole
-    cluster.uplink.rate, cluster.lan.rate = story.uplink, story.lan
-    network, first = cluster.network, cluster.members[seed % story.nodes]
-    if story.odd is not None:
-        story.odd(first)
-    cluster.want([first.id], module_of(0))
-    network.run(story.takes + 1 if story.is_held else 0.05)
+    cluster = DirectoryCluster(scenario.nodes, seed=seed, slow_peer_limits=scenario.slow_peer_limits)
+    cluster.size, cluster.upstream_duration, cluster.only_whole = (
+        scenario.size,
+        scenario.upstream_duration,
+        scenario.only_whole,
+    )
+    cluster.uplink.rate, cluster.lan.rate = scenario.uplink, scenario.lan
+    network, first = cluster.network, cluster.members[seed % scenario.nodes]
+    if scenario.impair_first is not None:
+        scenario.impair_first(first)
+    cluster.want([first.id], module_name(0))
+    network.run(scenario.upstream_duration + 1 if scenario.is_held else 0.05)
     started_at = network.now
     for name in cluster.up():
-        for number in range(name == first.id, 1 if name == first.id and story.odd else story.zips):
+        for number in range(name == first.id, 1 if name == first.id and scenario.impair_first else scenario.zips):
             network.at(
                 started_at + network.rng.random(),
-                lambda who=name, n=number: cluster.want([who], module_of(n)),  # type: ignore[misc]
+                lambda who=name, n=number: cluster.want([who], module_name(n)),  # type: ignore[misc]
             )
     network.run(1)
-    if story.pause is not None:
-        story.pause(cluster)
-    waited_for = [name for name in cluster.up() if story.odd is None or name != first.id]
+    if scenario.fault is not None:
+        scenario.fault(cluster)
+    waited_for = [name for name in cluster.up() if scenario.impair_first is None or name != first.id]
     downloads = [download for name in waited_for for download in cluster[name].downloads.values()]
-    while network.now < WITHIN and any(download.ended > network.now for download in downloads):
+    while network.now < RUN_TIMEOUT and any(download.ended_at > network.now for download in downloads):
         network.run(1)
     for name in cluster.up():
         for download in cluster[name].downloads.values():
             cluster[name].end_upstream(download, network.now)
-    return cluster.sent() / story.zips, max(download.ended for download in downloads) - started_at
+    return cluster.sent() / scenario.zips, max(download.ended_at for download in downloads) - started_at
 
 
 def rows(seeds: int, part: str) -> Iterator[str]:
     """Yield the rows of the Markdown table."""
     yield "| scenario | upstream copies, mean | upstream copies, max | time, mean (s) | time, max (s) |"
     yield "| --- | --- | --- | --- | --- |"
-    for name, scenario in [item for item in STORIES.items() if part in item[0]]:
+    for name, scenario in [item for item in SCENARIOS.items() if part in item[0]]:
         copies, seconds = zip(*(play(scenario, seed) for seed in range(seeds)), strict=True)
         yield f"| {name} | {mean(copies):.2f} | {max(copies):.2f} | {mean(seconds):.1f} | {max(seconds):.1f} |"
 

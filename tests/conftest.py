@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
 
 TESTS: Final = Path(__file__).parent
-PLAYED: Final = (
+SIMULATED: Final = (
     "test_histories.py",
     "test_hostile.py",
     "test_leases.py",
@@ -54,13 +54,13 @@ async def world(
 
 
 @pytest.fixture
-def only_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+def no_prefetch(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable prefetching, so that nodes download only what a client requests."""
     monkeypatch.setattr(Prefetcher, "_resume", lambda _self, _plan: None)
 
 
 @pytest.fixture(autouse=True)
-def _logs_of_this_test_alone(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _isolate_logging(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Disable logger caching. A cached logger would keep an earlier test's configuration and bypass
     `capture_logs`.
     """
@@ -73,13 +73,13 @@ def _logs_of_this_test_alone(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def _as_on_a_laptop(monkeypatch: pytest.MonkeyPatch) -> None:
+def _unset_ci(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unset `CI`, which would stop the nodes in a test from discovering each other."""
     monkeypatch.delenv("CI", raising=False)
 
 
 @pytest.fixture(autouse=True)
-def _hints_of_no_node() -> None:
+def _reset_hints() -> None:
     """Reset the node that hints refer to. A command that an earlier test ran in this process may have selected
     one.
     """
@@ -87,7 +87,7 @@ def _hints_of_no_node() -> None:
 
 
 @pytest.fixture(autouse=True)
-def _faults_survived(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
+def _fail_on_internal_errors(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
     """Fail the test if a node logs an internal error, unless the test uses the `internal_errors` fixture.
 
     Nodes survive internal errors, so a test would not notice one otherwise.
@@ -108,9 +108,9 @@ def _faults_survived(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyP
 
 
 @pytest.fixture
-def faults(_faults_survived: list[str]) -> list[str]:
+def internal_errors(_fail_on_internal_errors: list[str]) -> list[str]:
     """The internal errors that p2pmods has logged in this process. Using this fixture allows them."""
-    return _faults_survived
+    return _fail_on_internal_errors
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
@@ -121,13 +121,13 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         parts = item.path.relative_to(TESTS).parts
-        if parts[0] in QUICK and parts[-1] not in PLAYED and not item.get_closest_marker("go"):
+        if parts[0] in QUICK and parts[-1] not in SIMULATED and not item.get_closest_marker("go"):
             item.add_marker(pytest.mark.quick)
         for mark in item.iter_markers("posix" if os.name == "nt" else "windows"):
             item.add_marker(pytest.mark.skip(reason=f"{mark.name} only: {mark.args[0]}"))
 
 
-def _have_go_on_path() -> None:
+def _ensure_go_on_path() -> None:
     """Add the `go` command from the test extra to PATH, unless PATH already has one."""
     go = find_go(os.environ)
     if go is not None and shutil.which("go") is None:
@@ -138,6 +138,6 @@ def _have_go_on_path() -> None:
 hypothesis.settings.register_profile("explore", derandomize=False, deadline=None)
 hypothesis.settings.register_profile("default", derandomize=True, deadline=None, database=None)
 hypothesis.settings.load_profile("default")
-_have_go_on_path()
+_ensure_go_on_path()
 # A shell starts background jobs with SIGINT ignored. The programs that tests interrupt would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)

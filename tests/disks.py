@@ -37,19 +37,19 @@ def as_ordinary_user(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     shutil.rmtree(directory)
 
 
-def seal(data: Path) -> None:
+def make_read_only(data: Path) -> None:
     """Make everything under `data` read-only, like a read-only disk."""
     for path in (data, *data.rglob("*")):
         path.chmod(0o500 if path.is_dir() else 0o400)
 
 
-def unseal(data: Path) -> None:
+def make_writable(data: Path) -> None:
     data.chmod(0o700)
     for path in data.rglob("*"):
         path.chmod(0o700 if path.is_dir() else 0o600)
 
 
-def place_of(step: str) -> tuple[object, str]:
+def patch_target(step: str) -> tuple[object, str]:
     """Return the object and attribute to patch so that `os.<step>` fails for the store.
 
     On Windows, the store opens and writes files without the `os` module.

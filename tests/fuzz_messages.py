@@ -27,14 +27,14 @@ from tests.world import WIDGET
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-TRIES: Final = 20
+MAX_ATTEMPTS: Final = 20
 NUMBERS: Final = (0, 1, 2, 7, 8, 64, 255, 256, 2**31, 2**32, 2**48, 2**63 - 1, 2**63, 2**64 - 1)
 _VERSIONED: Final = re.compile(r"[^@]+@v[^@]+")
 NAMES: Final = sorted(MESSAGES)
 
 
 @dataclass
-class OddMessages:
+class MessageFuzzer:
     """Generates mutated messages.
 
     `nodes` are node IDs, and `records` are signed node records, starting with the sender's. `endpoints` are the only
@@ -50,39 +50,39 @@ class OddMessages:
 
     def __post_init__(self) -> None:
         self._random = random.Random(self.seed)
-        self._plain = {item.name: msgpack.unpackb(item.data) for item in EXAMPLES if item.what == "hex"}
+        self._examples = {item.name: msgpack.unpackb(item.data) for item in EXAMPLES if item.language == "hex"}
 
     def next(self, name: str | None = None) -> Any:
         """Return a message of the type `name`, or of a random type."""
         name = name or self._random.choice(NAMES)
-        for _ in range(TRIES):
+        for _ in range(MAX_ATTEMPTS):
             mutation_rate = self._random.choice((0.02, 0.1, 0.3))
             try:
-                mutated = decode(self._made(name, mutation_rate))
+                mutated = decode(self._encode_mutated(name, mutation_rate))
                 if not isinstance(mutated, DialBack):
                     encode(mutated)
                     return mutated
             except (MalformedData, ValueError, OverflowError):
                 continue  # The codec would reject this message.
             return DialBack(self._random.choice(self.endpoints).port)
-        return decode(self._made(name, 0))
+        return decode(self._encode_mutated(name, 0))
 
-    def _made(self, name: str, changes: float) -> bytes:
-        number, *values = self._plain[name]
+    def _encode_mutated(self, name: str, mutation_rate: float) -> bytes:
+        number, *values = self._examples[name]
         fields = [field.name for field in attrs.fields(MESSAGES[name])]
-        return bytes(msgpack.packb([number, *map(partial(self._field, changes), fields, values)]))
+        return bytes(msgpack.packb([number, *map(partial(self._field, mutation_rate), fields, values)]))
 
-    def _field(self, changes: float, name: str, value: Any) -> Any:
-        return self._odd(self.records[0] if name == "record" and value is not None else value, changes)
+    def _field(self, mutation_rate: float, name: str, value: Any) -> Any:
+        return self._mutate(self.records[0] if name == "record" and value is not None else value, mutation_rate)
 
-    def _odd(self, value: Any, changes: float) -> Any:
+    def _mutate(self, value: Any, mutation_rate: float) -> Any:
         """Return an example value with some parts changed at random, and with every address replaced."""
-        choose, is_changed = self._random.choice, self._random.random() < changes
+        choose, is_changed = self._random.choice, self._random.random() < mutation_rate
         if isinstance(value, list):
             if len(value) == 2 and isinstance(value[0], str) and isinstance(value[1], int):
                 endpoint = choose(self.endpoints)
                 return [endpoint.host, endpoint.port]
-            mutated = [self._odd(item, changes) for item in value]
+            mutated = [self._mutate(item, mutation_rate) for item in value]
             return (
                 choose(([], mutated * 2, mutated[:1], mutated[::-1], mutated + mutated[:1]))
                 if is_changed

@@ -76,7 +76,7 @@ HEADERS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class OddRequest:
+class FuzzedRequest:
     """An HTTP request. `target` is sent without further encoding."""
 
     method: str
@@ -86,7 +86,7 @@ class OddRequest:
 
 
 @dataclass
-class OddRequests:
+class RequestFuzzer:
     """Generates requests. `secret` is the token from node.json, `tokens` are path tokens, and the node may read
     `directory`.
     """
@@ -100,46 +100,54 @@ class OddRequests:
     def __post_init__(self) -> None:
         self._random = random.Random(self.seed)
 
-    def next(self) -> OddRequest:
-        kinds = {self._module: 55, self._sumdb: 12, self._control: 25, self._own: 4, self._upload: 4}
+    def next(self) -> FuzzedRequest:
+        kinds = {
+            self._module: 55,
+            self._sumdb: 12,
+            self._control: 25,
+            self._dashboard_or_monitoring: 4,
+            self._upload: 4,
+        }
         return self._random.choices(list(kinds), list(kinds.values()))[0]()
 
     # Parts of requests
 
-    def _one(self, *choices: Any) -> Any:
+    def _choose(self, *choices: Any) -> Any:
         return self._random.choice(choices)
 
-    def _is(self, percent: int) -> bool:
+    def _chance(self, percent: int) -> bool:
         return self._random.randrange(100) < percent
 
     def _path(self) -> str:
-        if self._is(75):
-            return str(self._one(*PATHS))
-        return "/".join(self._one(*ELEMENTS) for _ in range(self._random.randint(1, 5)))
+        if self._chance(75):
+            return str(self._choose(*PATHS))
+        return "/".join(self._choose(*ELEMENTS) for _ in range(self._random.randint(1, 5)))
 
     def _version(self) -> str:
-        return str(self._one(*VERSIONS)) if self._is(90) else str(self._one(*ELEMENTS))
+        return str(self._choose(*VERSIONS)) if self._chance(90) else str(self._choose(*ELEMENTS))
 
     def _token(self) -> str:
         """Return a path prefix with an optional token and an optional `cached-only` segment."""
-        return self._one("", "", *(f"{token}/" for token in self.tokens)) + self._one("", "", "", "cached-only/")
+        return self._choose("", "", *(f"{token}/" for token in self.tokens)) + self._choose(
+            "", "", "", "cached-only/"
+        )
 
     def _target(self, path: str) -> bytes:
         """Percent-encode the path as `go` does, but sometimes encode more characters, or encode it twice."""
-        found = quote(path.encode("utf-8", "replace"), safe=self._one(*["/@!+~-._"] * 18, "/", ""))
-        return b"/" + (quote(found) if self._is(2) else found).encode()
+        found = quote(path.encode("utf-8", "replace"), safe=self._choose(*["/@!+~-._"] * 18, "/", ""))
+        return b"/" + (quote(found) if self._chance(2) else found).encode()
 
     def _headers(self) -> dict[str, str]:
-        return {name: self._one(*values) for name, values in HEADERS.items() if self._is(5)}
+        return {name: self._choose(*values) for name, values in HEADERS.items() if self._chance(5)}
 
     def _value(self, key: str) -> Any:
         """Return an unusual value of the right shape for `key`, or occasionally a value of the wrong type."""
-        module, text = f"{self._path()}@{self._version()}", self._one(*TEXTS)
+        module, text = f"{self._path()}@{self._version()}", self._choose(*TEXTS)
         files = [
             [WIDGET.path, WIDGET.version, "zip"],
-            [self._path(), self._version(), self._one("zip", "mod", "info", text)],
+            [self._path(), self._version(), self._choose("zip", "mod", "info", text)],
         ]
-        go_sum = f"{WIDGET.path} {WIDGET.version}{self._one('', '/go.mod')} h1:{'A' * 43}=\n"
+        go_sum = f"{WIDGET.path} {WIDGET.version}{self._choose('', '/go.mod')} h1:{'A' * 43}=\n"
         known = {
             "modules": [[module, str(WIDGET)], [str(WIDGET)], [str(WIDGET), "gonum.org/v1/gonum@v1.0.0"]],
             "build": [[module], [str(WIDGET)], []],
@@ -158,64 +166,64 @@ class OddRequests:
             "closed": [*[""] * 5, "never.example", "[", "x" * 5000],
             "environ": [*[None, {}, {"A": "b"}] * 3, {"": "x"}, {"A": "\ud800"}, {"A": "\0"}, {"A": 1}],
         }.get(key, [text])
-        is_chosen = key in ("private", "closed", "environ") or self._is(85)
-        return self._one(*known) if is_chosen else self._one(*OTHERS, text)
+        is_chosen = key in ("private", "closed", "environ") or self._chance(85)
+        return self._choose(*known) if is_chosen else self._choose(*OTHERS, text)
 
     # Whole requests
 
-    def _module(self) -> OddRequest:
-        ending = self._one(*["info", "mod", "zip"] * 4, "ziphash", "", "info.mod")
-        name = self._one(f"{self._version()}.{ending}", f"{self._version()}.{ending}", "list", self._version())
-        path = self._one(*[f"{self._path()}/@v/{name}"] * 8, f"{self._path()}/@latest")
-        if self._is(10):
-            path = FileKey(WIDGET, self._one(*FileKind)).url_path
-        method = self._one(*["GET"] * 30, "HEAD", "HEAD", "POST", "DELETE", "OPTIONS", "PUT", "X")
-        return OddRequest(method, self._target(self._token() + path), self._headers())
+    def _module(self) -> FuzzedRequest:
+        ending = self._choose(*["info", "mod", "zip"] * 4, "ziphash", "", "info.mod")
+        name = self._choose(f"{self._version()}.{ending}", f"{self._version()}.{ending}", "list", self._version())
+        path = self._choose(*[f"{self._path()}/@v/{name}"] * 8, f"{self._path()}/@latest")
+        if self._chance(10):
+            path = FileKey(WIDGET, self._choose(*FileKind)).url_path
+        method = self._choose(*["GET"] * 30, "HEAD", "HEAD", "POST", "DELETE", "OPTIONS", "PUT", "X")
+        return FuzzedRequest(method, self._target(self._token() + path), self._headers())
 
-    def _sumdb(self) -> OddRequest:
-        tile = f"tile/{self._one(8, 8, 8, 8, 1, 30, 31, 'x', '')}/{self._one(*TILES)}"
-        lookup = f"lookup/{self._one(str(WIDGET), f'{self._path()}@{self._version()}')}"
-        endpoint = self._one(tile, tile, lookup, lookup, "supported", "latest", "latest/x", "", self._path())
-        name = self._one(*["sum.example.org"] * 8, "sum.golang.org", "", "x" * 300)
-        return OddRequest("GET", self._target(f"{self._token()}sumdb/{name}/{endpoint}"), self._headers())
+    def _sumdb(self) -> FuzzedRequest:
+        tile = f"tile/{self._choose(8, 8, 8, 8, 1, 30, 31, 'x', '')}/{self._choose(*TILES)}"
+        lookup = f"lookup/{self._choose(str(WIDGET), f'{self._path()}@{self._version()}')}"
+        endpoint = self._choose(tile, tile, lookup, lookup, "supported", "latest", "latest/x", "", self._path())
+        name = self._choose(*["sum.example.org"] * 8, "sum.golang.org", "", "x" * 300)
+        return FuzzedRequest("GET", self._target(f"{self._token()}sumdb/{name}/{endpoint}"), self._headers())
 
-    def _control(self) -> OddRequest:
-        method = self._one("GET", "POST", "POST", "POST", "DELETE")
-        name = self._one(*CONTROL[method])
-        if method == "DELETE" or self._is(20):
-            name += f"/{self._one('', *TEXTS, *self.tokens[:1])}"
+    def _control(self) -> FuzzedRequest:
+        method = self._choose("GET", "POST", "POST", "POST", "DELETE")
+        name = self._choose(*CONTROL[method])
+        if method == "DELETE" or self._chance(20):
+            name += f"/{self._choose('', *TEXTS, *self.tokens[:1])}"
         fields = {
             "module": self._path(),
             "version": self._version(),
-            "text": self._one(*TEXTS),
-            "id": self._one(*TEXTS),
+            "text": self._choose(*TEXTS),
+            "id": self._choose(*TEXTS),
         }
         query = "&".join(
-            f"{key}={quote(text.encode('utf-8', 'replace'))}" for key, text in fields.items() if self._is(70)
+            f"{key}={quote(text.encode('utf-8', 'replace'))}" for key, text in fields.items() if self._chance(70)
         )
-        content = json.dumps({key: self._value(key) for key in KEYS if self._is(80)}).encode()
-        if self._is(3):
-            content = self._one(b"", b"[]", b"{", b"\xff", b"[" * 5000, b'{"a":1,"a":2}')
-        authorization = {} if self._is(3) else {"Authorization": f"Bearer {self.secret}"}
+        content = json.dumps({key: self._value(key) for key in KEYS if self._chance(80)}).encode()
+        if self._chance(3):
+            content = self._choose(b"", b"[]", b"{", b"\xff", b"[" * 5000, b'{"a":1,"a":2}')
+        authorization = {} if self._chance(3) else {"Authorization": f"Bearer {self.secret}"}
         target = b"/-/api/v1/" + quote(name.encode("utf-8", "replace")).encode() + b"?" + query.encode()
-        return OddRequest(method, target, authorization, content if method == "POST" else b"")
+        return FuzzedRequest(method, target, authorization, content if method == "POST" else b"")
 
-    def _own(self) -> OddRequest:
+    def _dashboard_or_monitoring(self) -> FuzzedRequest:
         """Return a request for the dashboard, the health check or the metrics."""
-        path = self._one("-", "-/", "-/healthz", "-/metrics", "", "favicon.ico", "page.js", self._path())
-        return OddRequest(self._one("GET", "GET", "HEAD", "POST"), self._target(path), self._headers())
+        path = self._choose("-", "-/", "-/healthz", "-/metrics", "", "favicon.ico", "page.js", self._path())
+        return FuzzedRequest(self._choose("GET", "GET", "HEAD", "POST"), self._target(path), self._headers())
 
-    def _upload(self) -> OddRequest:
-        login = f"{self._one('ann', 'é', '')}:{self._one(self.secret, self.secret, 'x')}"
-        at = self._one("2024-01-01T00:00:00Z", "0001-01-01T00:00:00+23:59", "9999-12-31T23:59:59-23:59", "x", "")
-        query = self._one("", "?public=yes", f"?time={quote(at)}", f"?public=yes&time={quote(at)}")
-        target = f"/api/packages/{self._one('team', '%C3%A9', 'x' * 300)}/go/upload{query}".encode()
-        content = self._one(b"", b"PK", b"PK\x05\x06" + bytes(18), self._random.randbytes(500))
+    def _upload(self) -> FuzzedRequest:
+        login = f"{self._choose('ann', 'é', '')}:{self._choose(self.secret, self.secret, 'x')}"
+        at = self._choose("2024-01-01T00:00:00Z", "0001-01-01T00:00:00+23:59", "9999-12-31T23:59:59-23:59", "x", "")
+        query = self._choose("", "?public=yes", f"?time={quote(at)}", f"?public=yes&time={quote(at)}")
+        target = f"/api/packages/{self._choose('team', '%C3%A9', 'x' * 300)}/go/upload{query}".encode()
+        content = self._choose(b"", b"PK", b"PK\x05\x06" + bytes(18), self._random.randbytes(500))
         headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}"}
-        return OddRequest("PUT", target, headers, content)
+        return FuzzedRequest("PUT", target, headers, content)
 
 
-def odd_answers(seed: int) -> Fault:
+def fuzzed_responses(seed: int) -> Fault:
     """Return an upstream fault that answers half of the requests correctly, and the rest with an error or a strange
     body.
     """

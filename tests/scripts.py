@@ -29,6 +29,6 @@ def script(path: Path, code: str) -> Path:
     return path
 
 
-def need_git() -> None:
+def require_git() -> None:
     if shutil.which("git") is None:
         pytest.skip("no git command")

@@ -52,7 +52,7 @@ LAYERS = (
     ("errors", "hints", "reports", "system", "util"),
 )
 SANS_IO = ("trust", "protocol", "sumdb", "gomod", "util")
-WORLD = frozenset(
+IO_MODULES = frozenset(
     {"trio", "httpx", "socket", "os", "time", "random", "pathlib", "secrets", "subprocess", "threading"}
 )
 MAX_LINES = 800
@@ -76,7 +76,7 @@ def module_name(path: Path) -> str:
 NAMES = frozenset(map(module_name, (*MODULES, *SIMULATIONS)))
 
 
-def top_of(path: Path) -> str:
+def top_level_package(path: Path) -> str:
     return path.relative_to(ROOT).parts[0].removesuffix(".py")
 
 
@@ -111,14 +111,14 @@ def test_imports_point_downward_only(path: Path) -> None:
             assert HEIGHT[other] <= HEIGHT[layer], f"{layer} imports {name}, which lies above it"
 
 
-@pytest.mark.parametrize("path", [p for p in MODULES if top_of(p) not in ("cli", "testing")], ids=ids)
+@pytest.mark.parametrize("path", [p for p in MODULES if top_level_package(p) not in ("cli", "testing")], ids=ids)
 def test_the_node_does_not_import_the_test_fakes(path: Path) -> None:
     assert not any(name.startswith("p2pmods.testing") for name in imports_of(path))
 
 
-@pytest.mark.parametrize("path", [p for p in MODULES if top_of(p) in SANS_IO], ids=ids)
+@pytest.mark.parametrize("path", [p for p in MODULES if top_level_package(p) in SANS_IO], ids=ids)
 def test_sans_io_packages_import_no_io_modules(path: Path) -> None:
-    assert not {name.split(".")[0] for name in imports_of(path)} & WORLD
+    assert not {name.split(".")[0] for name in imports_of(path)} & IO_MODULES
 
 
 @pytest.mark.parametrize("path", MODULES, ids=ids)

@@ -39,7 +39,7 @@ HOSTS = tuple(
         ("rubygems", "org"),
     )
 )
-ELSEWHERE = "../" + "shared"
+OUTSIDE_DIRECTORY = "../" + "shared"
 
 
 def name_of(path: Path) -> str:
@@ -118,7 +118,10 @@ def test_the_site_navigation_lists_exactly_the_existing_pages() -> None:
 
 def test_no_file_names_a_registry_host_or_a_directory_outside_the_project() -> None:
     found = [
-        f"{name_of(path)}: {word}" for path, text in text_files() for word in (*HOSTS, ELSEWHERE) if word in text
+        f"{name_of(path)}: {word}"
+        for path, text in text_files()
+        for word in (*HOSTS, OUTSIDE_DIRECTORY)
+        if word in text
     ]
     assert found == []
 

@@ -16,23 +16,23 @@ import pytest
 import trio
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from tests.fuzz_requests import OddRequests, odd_answers
+from tests.fuzz_requests import RequestFuzzer, fuzzed_responses
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
-    from tests.fuzz_requests import OddRequest
+    from tests.fuzz_requests import FuzzedRequest
     from tests.world import Client, World
 
 COUNT: Final = int(os.environ.get("FUZZ_REQUESTS", "900"))
 SEED: Final = int(os.environ.get("FUZZ_SEED", "1"))
-AT_ONCE: Final = 16
-PATIENCE: Final = 60.0  # seconds
+CONCURRENCY: Final = 16
+RESPONSE_TIMEOUT: Final = 60.0  # seconds
 
 
-async def send(node: Client, odd: OddRequest) -> httpx.Response:
-    request = node.http.build_request(odd.method, "/", headers=odd.headers, content=odd.content)
-    request.extensions["target"] = odd.target
-    with trio.fail_after(PATIENCE):
+async def send(node: Client, fuzzed: FuzzedRequest) -> httpx.Response:
+    request = node.http.build_request(fuzzed.method, "/", headers=fuzzed.headers, content=fuzzed.content)
+    request.extensions["target"] = fuzzed.target
+    with trio.fail_after(RESPONSE_TIMEOUT):
         return await node.http.send(request)
 
 
@@ -40,7 +40,7 @@ async def send(node: Client, odd: OddRequest) -> httpx.Response:
 async def test_no_request_crashes_a_node(world: World, kind: str) -> None:
     world.publish()
     if kind == "fuzzed upstream":
-        world.upstream.fault("", odd_answers(SEED))
+        world.upstream.fault("", fuzzed_responses(SEED))
     late = ModuleVersion("example.org/late", "v1.0.0")  # No fuzzed request mentions this module.
     module_cache = world.directory / "mod"
     module_cache.mkdir()
@@ -48,9 +48,9 @@ async def test_no_request_crashes_a_node(world: World, kind: str) -> None:
         opened = [
             await node.control("POST", "sessions", {"go_sum": "", "offline": offline}) for offline in (False, True)
         ]
-        source = OddRequests(SEED, node.secret, [session["token"] for session in opened], world.directory)
+        source = RequestFuzzer(SEED, node.secret, [session["token"] for session in opened], world.directory)
         remaining = iter(range(COUNT // 3))
-        bad: list[tuple[OddRequest, str]] = []
+        bad: list[tuple[FuzzedRequest, str]] = []
 
         async def send_some() -> None:
             for _ in remaining:
@@ -60,7 +60,7 @@ async def test_no_request_crashes_a_node(world: World, kind: str) -> None:
                     bad.append((fuzzed, response.text))
 
         async with trio.open_nursery() as nursery:
-            for _ in range(AT_ONCE):
+            for _ in range(CONCURRENCY):
                 nursery.start_soon(send_some)
         assert bad == []
         world.upstream.clear_faults()
@@ -79,8 +79,8 @@ async def test_no_request_crashes_the_share_listener(world: World) -> None:
         await node.wait_proven()
         shared = await node.control("POST", "share", {"open": True, "address": "127.0.0.1"})
         url = httpx.URL(shared["urls"][0])
-        source = OddRequests(SEED, "x", [url.path.removeprefix("/")], world.directory)
-        async with httpx.AsyncClient(base_url=url, trust_env=False, verify=False, timeout=PATIENCE) as http:
+        source = RequestFuzzer(SEED, "x", [url.path.removeprefix("/")], world.directory)
+        async with httpx.AsyncClient(base_url=url, trust_env=False, verify=False, timeout=RESPONSE_TIMEOUT) as http:
             lan_client = replace(node, http=http)
             for _ in range(COUNT // 3):
                 assert (await send(lan_client, source.next())).status_code != 500

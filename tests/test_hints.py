@@ -17,7 +17,7 @@ ROOT = Path(p2pmods.__file__).parent
 COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
 
 # Files that mention commands without `hint()`, because the commands are for another node or are not instructions.
-ELSEWHERE = {
+EXEMPT_FILES = {
     "cli/app.py": "the help of p2pmods itself",
     "cli/help_format.py": "help text",
     "cli/subcommands.py": "help text",
@@ -53,7 +53,7 @@ def test_every_suggested_command_is_built_with_hint() -> None:
     plain = [
         f"{path.relative_to(ROOT)}: {text}"
         for path in sorted(ROOT.rglob("*.py"))
-        if path.relative_to(ROOT).as_posix() not in ELSEWHERE
+        if path.relative_to(ROOT).as_posix() not in EXEMPT_FILES
         for text in texts(path)
         if COMMAND.search(text) and not any(part in text for part in PROSE)
     ]

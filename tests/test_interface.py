@@ -26,7 +26,7 @@ from p2pmods.testing import upstream_faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.trust.evidence import SourceKind
 from tests.cli.conftest import home  # noqa: F401 (a fixture)
-from tests.cli.world import COLOUR, GREET, NEWER, World, read_until
+from tests.cli.world import COLOR, GREET, NEWER, World, read_until
 
 LISTED = Path(__file__).with_name("interface.txt")
 ENUMS = {
@@ -151,8 +151,8 @@ async def record_alarms(recorder):
     world.upstream.add(NEWER, make_module_zip(NEWER, {"go.mod": b"module example.com/greet\n"}))
     await run("get", str(NEWER), "--json", case="checksum mismatch")
     world.upstream.fault("v2.3.1.zip", upstream_faults.status(403, MALWARE))
-    await run("get", str(COLOUR), "--json", case="withdrawn")
-    for module in (NEWER, COLOUR):
+    await run("get", str(COLOR), "--json", case="withdrawn")
+    for module in (NEWER, COLOR):
         await run("why", str(module), "--json")
     await run("status", "--json")
     for alarm in json.loads((await run("alarms", "--json")).out)["alarms"]:

@@ -36,7 +36,7 @@ class Stream(io.StringIO):
 
 
 @pytest.fixture(autouse=True)
-def _configuration_afterwards() -> Iterator[None]:
+def _restore_logging() -> Iterator[None]:
     before = structlog.get_config()
     yield
     structlog.configure(**before)
@@ -89,7 +89,7 @@ def test_a_dumb_terminal_gets_no_escape_sequences(monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.parametrize("is_terminal", [True, False])
 def test_an_internal_error_is_one_line_on_a_terminal_and_has_a_traceback_elsewhere(
-    monkeypatch: pytest.MonkeyPatch, faults: list[str], *, is_terminal: bool
+    monkeypatch: pytest.MonkeyPatch, internal_errors: list[str], *, is_terminal: bool
 ) -> None:
     stream = Stream(is_terminal=is_terminal)
     monkeypatch.setattr("sys.stderr", stream)
@@ -100,10 +100,10 @@ def test_an_internal_error_is_one_line_on_a_terminal_and_has_a_traceback_elsewhe
     assert text.count("\n") == 1
     assert "gomod/info.py:" in text
     assert ("Traceback" in text) is not is_terminal
-    assert faults
+    assert internal_errors
 
 
-class Gone(Stream):
+class BrokenStream(Stream):
     """A stream on a full disk, or a terminal or pipe that has been closed."""
 
     def write(self, _text: str) -> int:
@@ -115,7 +115,7 @@ class Gone(Stream):
 
 @pytest.mark.parametrize("is_terminal", [True, False])
 def test_logging_to_a_broken_stream_does_not_raise(monkeypatch: pytest.MonkeyPatch, *, is_terminal: bool) -> None:
-    monkeypatch.setattr("sys.stderr", Gone(is_terminal=is_terminal))
+    monkeypatch.setattr("sys.stderr", BrokenStream(is_terminal=is_terminal))
     configure_logs()
     structlog.get_logger().warning("a file was passed on but not kept")
 
@@ -125,7 +125,7 @@ async def test_a_broken_terminal_does_not_stop_the_live_status_line(
 ) -> None:
     node = SimpleNamespace(commands=SimpleNamespace(status=lambda: None, count_held=trio.lowlevel.checkpoint))
     monkeypatch.setattr("p2pmods.cli.report.live_status.status_line", lambda _status, _width: "1 module held")
-    monkeypatch.setattr("sys.stderr", Gone(is_terminal=True))
+    monkeypatch.setattr("sys.stderr", BrokenStream(is_terminal=True))
     with trio.move_on_after(3) as scope:
         await show_live_status(cast("Node", node))
     assert scope.cancelled_caught

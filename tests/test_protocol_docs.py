@@ -23,7 +23,7 @@ ROW = re.compile(r"^\| (\d+) \| (\w+)", re.MULTILINE)
 
 
 class Example(NamedTuple):
-    what: str
+    language: str
     name: str
     data: bytes
 
@@ -47,7 +47,7 @@ EXAMPLES = examples()
 MESSAGES = messages()
 
 
-@pytest.mark.parametrize("example", [e for e in EXAMPLES if e.what == "hex"], ids=lambda e: e.name)
+@pytest.mark.parametrize("example", [e for e in EXAMPLES if e.language == "hex"], ids=lambda e: e.name)
 def test_documented_message_round_trips(example: Example) -> None:
     message = decode(example.data)
     assert type(message) is MESSAGES[example.name]
@@ -56,7 +56,7 @@ def test_documented_message_round_trips(example: Example) -> None:
 
 @pytest.mark.parametrize("name", sorted(MESSAGES))
 def test_every_message_has_an_example(name: str) -> None:
-    assert name in {example.name for example in EXAMPLES if example.what == "hex"}
+    assert name in {example.name for example in EXAMPLES if example.language == "hex"}
 
 
 def test_every_message_has_a_row_with_its_number() -> None:
@@ -65,7 +65,7 @@ def test_every_message_has_a_row_with_its_number() -> None:
     assert sorted(rows) == sorted(defined)
 
 
-@pytest.mark.parametrize("example", [e for e in EXAMPLES if e.what == "frame"], ids=lambda e: e.name)
+@pytest.mark.parametrize("example", [e for e in EXAMPLES if e.language == "frame"], ids=lambda e: e.name)
 def test_documented_frame_round_trips(example: Example) -> None:
     (frame,) = FrameDecoder().receive(PREFACE + example.data)
     assert frame.kind is FrameKind[example.name]
@@ -74,32 +74,37 @@ def test_documented_frame_round_trips(example: Example) -> None:
 
 @pytest.mark.parametrize("kind", FrameKind)
 def test_every_kind_of_frame_has_an_example(kind: FrameKind) -> None:
-    assert kind.name in {example.name for example in EXAMPLES if example.what == "frame"}
+    assert kind.name in {example.name for example in EXAMPLES if example.language == "frame"}
 
 
-def parts_of(cls: type) -> set[type]:
+def nested_parts(cls: type) -> set[type]:
     """Return `cls` and all the structures that are nested in its fields."""
-    kinds = [kind for field in attrs.fields(attrs.resolve_types(cls)) for kind in kinds_of(field)]
-    return {cls}.union(*(parts_of(kind) for kind in kinds if attrs.has(kind)))
+    kinds = [kind for field in attrs.fields(attrs.resolve_types(cls)) for kind in field_types(field)]
+    return {cls}.union(*(nested_parts(kind) for kind in kinds if attrs.has(kind)))
 
 
-def kinds_of(kind: Any) -> list[type]:
+def field_types(kind: Any) -> list[type]:
     """Return the types in an annotation, such as `X` and `tuple` for `tuple[X, ...] | None`."""
     if isinstance(kind, attrs.Attribute):
-        return kinds_of(kind.type)
-    inner = [found for argument in get_args(kind) for found in kinds_of(argument)]
+        return field_types(kind.type)
+    inner = [found for argument in get_args(kind) for found in field_types(argument)]
     return [*inner, tuple] if get_origin(kind) is tuple else inner or [kind]
 
 
-BEYOND = {int: [-1, 1 << 64], str: ["x" * MAX_MESSAGE], bytes: [bytes(MAX_MESSAGE)], tuple: [(None,) * MAX_ELEMENTS]}
+OUT_OF_BOUNDS = {
+    int: [-1, 1 << 64],
+    str: ["x" * MAX_MESSAGE],
+    bytes: [bytes(MAX_MESSAGE)],
+    tuple: [(None,) * MAX_ELEMENTS],
+}
 
 
 @pytest.mark.parametrize(
-    "cls", sorted(parts_of(NodeRecord).union(*map(parts_of, MESSAGES.values())), key=lambda cls: cls.__name__)
+    "cls", sorted(nested_parts(NodeRecord).union(*map(nested_parts, MESSAGES.values())), key=lambda cls: cls.__name__)
 )
 def test_every_message_field_has_a_bound(cls: type) -> None:
     for field in attrs.fields(cls):
-        for value in (value for kind in kinds_of(field) for value in BEYOND.get(kind, [])):
+        for value in (value for kind in field_types(field) for value in OUT_OF_BOUNDS.get(kind, [])):
             with pytest.raises((ValueError, MalformedData)):
                 field.validator(None, field, value)
 

@@ -18,7 +18,7 @@ on_linux = pytest.mark.skipif(
 
 
 @contextmanager
-def swallowing() -> Iterator[socket.socket]:
+def unresponsive_listener() -> Iterator[socket.socket]:
     """Yield a listening socket whose backlog is full, so the kernel drops new SYNs. Accept connections to make it
     respond.
     """

@@ -184,12 +184,12 @@ class World:
 
 
 @dataclass
-class Room:
+class Cluster:
     """A group of nodes that can start and stop in any order, each in its own task."""
 
     world: World
     nursery: trio.Nursery
-    _ends: dict[str, tuple[trio.CancelScope, trio.Event]] = field(default_factory=dict)
+    _running: dict[str, tuple[trio.CancelScope, trio.Event]] = field(default_factory=dict)
 
     async def start(self, name: str, /, *others: Client, **settings: Any) -> Client:
         """Start a node with `others` as its initial peers."""
@@ -200,22 +200,22 @@ class Room:
         stopped = trio.Event()
         with trio.CancelScope() as scope:
             async with self.world.node(name, **settings) as client:
-                self._ends[client.node.node_id] = scope, stopped
+                self._running[client.node.node_id] = scope, stopped
                 task_status.started(client)
                 await trio.sleep_forever()
         stopped.set()
 
     async def stop(self, client: Client) -> None:
         """Stop a node as SIGTERM would, and wait until it has exited."""
-        scope, stopped = self._ends[client.node.node_id]
+        scope, stopped = self._running[client.node.node_id]
         scope.cancel()
         await stopped.wait()
 
 
 @asynccontextmanager
-async def open_room(world: World) -> AsyncIterator[Room]:
+async def open_cluster(world: World) -> AsyncIterator[Cluster]:
     async with trio.open_nursery() as nursery:
-        yield Room(world, nursery)
+        yield Cluster(world, nursery)
         nursery.cancel_scope.cancel()
 
 

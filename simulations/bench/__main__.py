@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.errors import P2pmodsError
 from simulations.bench.children import BenchFailed
 from simulations.bench.downloads import cold_rows, cold_run, warm_rows
-from simulations.bench.graphs import KNOWN, built_in_upstream, fetch_graph
+from simulations.bench.graphs import KNOWN_GRAPHS, built_in_upstream, fetch_graph
 from simulations.bench.hashing import hash_rows
-from simulations.bench.large_cache import holding_rows
+from simulations.bench.large_cache import large_cache_rows
 from simulations.bench.link_throughput import link_rows
 from simulations.bench.mesh_overhead import cold_mesh_row, small_mesh_rows, warm_mesh_row
 from simulations.bench.plan import FULL, QUICK
@@ -25,20 +25,20 @@ from simulations.bench.remote_downloads import far_rows, format_far
 from simulations.bench.serving import huge_rows, small_rows, zip_rows
 from simulations.bench.startup import start_rows
 from simulations.bench.table import Row, format_table
-from simulations.bench.workspace import Workshop, open_workshop, users_proxy
-from simulations.lab.netns import why_not
+from simulations.bench.workspace import Workspace, open_workspace, users_proxy
+from simulations.lab.netns import unavailable_reason
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from simulations.bench.graphs import BuiltIn, Graph
+    from simulations.bench.graphs import BuiltInUpstream, Graph
     from simulations.bench.remote_downloads import FarRow
     from simulations.bench.workspace import Proxy
 
 PARTS: Final = ("cold", "warm", "small", "hash", "start", "mesh", "link", "peer", "zip", "huge", "held", "far")
 GRAPH_PARTS: Final = frozenset(PARTS[:6])
 BUILT_IN_PARTS: Final = frozenset(PARTS[7:10])
-DEFAULT: Final = PARTS[:-2]  # `held` takes minutes to set up, and `far` takes longer still.
+DEFAULT_PARTS: Final = PARTS[:-2]  # `held` takes minutes to set up, and `far` takes longer still.
 
 
 def main(arguments: list[str]) -> int:
@@ -48,8 +48,8 @@ def main(arguments: list[str]) -> int:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     started = time.monotonic()
     try:
-        with open_workshop(QUICK if options.quick else FULL) as workspace:
-            info = _facts()
+        with open_workspace(QUICK if options.quick else FULL) as workspace:
+            info = _machine_info()
             rows = _measure(workspace, options)
             far = _measure_far(workspace, options) if "far" in options.only else []
     except (BenchFailed, P2pmodsError) as error:
@@ -74,7 +74,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m simulations.bench", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="run a short version that needs no network, for CI")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write every round's results to FILE")
-    known = ", ".join(KNOWN)
+    known = ", ".join(KNOWN_GRAPHS)
     parser.add_argument(
         "--graph",
         metavar="NAME",
@@ -95,7 +95,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--only",
         type=_parts,
-        default=DEFAULT,
+        default=DEFAULT_PARTS,
         metavar="PART,…",
         help=f"run only these parts: {', '.join(PARTS)} (default: all except held and far)",
     )
@@ -110,64 +110,64 @@ def _parts(text: str) -> tuple[str, ...]:
     return wanted
 
 
-def _measure(workshop: Workshop, options: argparse.Namespace) -> list[Row]:
+def _measure(workspace: Workspace, options: argparse.Namespace) -> list[Row]:
     only: frozenset[str] = frozenset(options.only)
     if not only - {"far"}:
         return []
     if options.quick:
-        with built_in_upstream(workshop) as built_in:
-            rows = _graph_rows(workshop, built_in.graph, built_in.proxy, only) + _lone_rows(workshop, only)
-            return rows + _built_in_rows(workshop, built_in, only)
+        with built_in_upstream(workspace) as built_in:
+            rows = _graph_rows(workspace, built_in.graph, built_in.proxy, only) + _standalone_rows(workspace, only)
+            return rows + _built_in_rows(workspace, built_in, only)
     rows = []
     if only & GRAPH_PARTS:
-        proxy = users_proxy(workshop.go, os.environ, options.upstream)
-        rows = _graph_rows(workshop, fetch_graph(workshop, options.graph or "prometheus", proxy), proxy, only)
-    rows += _lone_rows(workshop, only)
+        proxy = users_proxy(workspace.go, os.environ, options.upstream)
+        rows = _graph_rows(workspace, fetch_graph(workspace, options.graph or "prometheus", proxy), proxy, only)
+    rows += _standalone_rows(workspace, only)
     if only & BUILT_IN_PARTS:
-        with built_in_upstream(workshop) as built_in:  # Started only now, because it uses a lot of memory.
-            rows += _built_in_rows(workshop, built_in, only)
+        with built_in_upstream(workspace) as built_in:  # Started only now, because it uses a lot of memory.
+            rows += _built_in_rows(workspace, built_in, only)
     return rows
 
 
-def _measure_far(workshop: Workshop, options: argparse.Namespace) -> list[FarRow]:
-    if reason := why_not():
+def _measure_far(workspace: Workspace, options: argparse.Namespace) -> list[FarRow]:
+    if reason := unavailable_reason():
         raise BenchFailed(reason)
-    _say("measuring far")
+    _progress("measuring far")
     if options.quick:
-        with built_in_upstream(workshop) as built_in:
-            return far_rows(workshop, [built_in.graph], built_in.proxy, options.peer_proxy)
-    proxy = users_proxy(workshop.go, os.environ, options.upstream)
-    graphs = [fetch_graph(workshop, name, proxy) for name in ([options.graph] if options.graph else KNOWN)]
-    return far_rows(workshop, graphs, proxy, options.peer_proxy)
+        with built_in_upstream(workspace) as built_in:
+            return far_rows(workspace, [built_in.graph], built_in.proxy, options.peer_proxy)
+    proxy = users_proxy(workspace.go, os.environ, options.upstream)
+    graphs = [fetch_graph(workspace, name, proxy) for name in ([options.graph] if options.graph else KNOWN_GRAPHS)]
+    return far_rows(workspace, graphs, proxy, options.peer_proxy)
 
 
-def _graph_rows(workshop: Workshop, graph: Graph, proxy: Proxy, only: frozenset[str]) -> list[Row]:
+def _graph_rows(workspace: Workspace, graph: Graph, proxy: Proxy, only: frozenset[str]) -> list[Row]:
     """Measure the parts that use a store filled by downloading the graph."""
     parts = {
-        "cold": lambda: cold_rows(workshop, graph, proxy),
-        "warm": lambda: warm_rows(workshop, graph, proxy),
-        "small": lambda: small_rows(workshop, proxy),
-        "hash": lambda: hash_rows(workshop),
-        "start": lambda: start_rows(workshop, proxy),
-        "mesh": lambda: [cold_mesh_row(workshop, graph, proxy), warm_mesh_row(workshop, graph, proxy)],
+        "cold": lambda: cold_rows(workspace, graph, proxy),
+        "warm": lambda: warm_rows(workspace, graph, proxy),
+        "small": lambda: small_rows(workspace, proxy),
+        "hash": lambda: hash_rows(workspace),
+        "start": lambda: start_rows(workspace, proxy),
+        "mesh": lambda: [cold_mesh_row(workspace, graph, proxy), warm_mesh_row(workspace, graph, proxy)],
     }
     if "cold" not in only and only & GRAPH_PARTS:
-        _say("filling the cache")
-        cold_run(workshop, graph, proxy)
+        _progress("filling the cache")
+        cold_run(workspace, graph, proxy)
     return _rows(parts, only)
 
 
-def _lone_rows(workshop: Workshop, only: frozenset[str]) -> list[Row]:
+def _standalone_rows(workspace: Workspace, only: frozenset[str]) -> list[Row]:
     """Measure the parts that need no upstream."""
-    return _rows({"link": lambda: link_rows(workshop), "held": lambda: holding_rows(workshop)}, only)
+    return _rows({"link": lambda: link_rows(workspace), "held": lambda: large_cache_rows(workspace)}, only)
 
 
-def _built_in_rows(workshop: Workshop, built_in: BuiltIn, only: frozenset[str]) -> list[Row]:
+def _built_in_rows(workspace: Workspace, built_in: BuiltInUpstream, only: frozenset[str]) -> list[Row]:
     """Measure the parts that use the built-in upstream's small modules and large zips."""
     parts = {
-        "peer": lambda: small_mesh_rows(workshop, built_in),
-        "zip": lambda: zip_rows(workshop, built_in.proxy),
-        "huge": lambda: huge_rows(workshop, built_in.proxy),
+        "peer": lambda: small_mesh_rows(workspace, built_in),
+        "zip": lambda: zip_rows(workspace, built_in.proxy),
+        "huge": lambda: huge_rows(workspace, built_in.proxy),
     }
     return _rows(parts, only)
 
@@ -178,19 +178,19 @@ def _rows(parts: dict[str, Callable[[], list[Row]]], only: frozenset[str]) -> li
 
 def _run(name: str, part: Callable[[], list[Row]]) -> list[Row]:
     """Return the rows of one part. If it fails, return a row with the reason, so that the other parts still run."""
-    _say(f"measuring {name}")
+    _progress(f"measuring {name}")
     try:
         return part()
     except (BenchFailed, P2pmodsError, OSError) as error:
-        _say(f"{name} failed: {error}")
+        _progress(f"{name} failed: {error}")
         return [Row(name, failed=f"{type(error).__name__}: {error}")]
 
 
-def _say(text: str) -> None:
+def _progress(text: str) -> None:
     print(f"bench: {text} …", file=sys.stderr, flush=True)
 
 
-def _facts() -> dict[str, Any]:
+def _machine_info() -> dict[str, Any]:
     """Return a description of the machine, on which the results depend."""
     return {
         "system": f"{platform.system()} {platform.machine()}",

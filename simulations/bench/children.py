@@ -12,13 +12,13 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, Self
 
 from p2pmods.errors import printable
-from simulations.bench.process_usage import Usage, read_usage
+from simulations.bench.process_usage import ProcessUsage, read_usage
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
-STOP_TIME: Final = 10.0  # Seconds between asking a child to stop and killing its process group.
+STOP_TIMEOUT: Final = 10.0  # Seconds between asking a child to stop and killing its process group.
 
 
 class BenchFailed(Exception):
@@ -43,7 +43,7 @@ class Child:
     ) -> None:
         self.arguments = list(arguments)
         self.deadline = deadline
-        self._complaints = tempfile.TemporaryFile()  # noqa: SIM115 - closed with the child
+        self._stderr = tempfile.TemporaryFile()  # noqa: SIM115 - closed with the child
         with pinned(cores):
             self.started = time.monotonic()
             self._process = subprocess.Popen(
@@ -52,7 +52,7 @@ class Child:
                 env=dict(environ),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
-                stderr=self._complaints,
+                stderr=self._stderr,
                 start_new_session=True,
                 text=True,
                 encoding="utf-8",
@@ -71,7 +71,7 @@ class Child:
     def pid(self) -> int:
         return self._process.pid
 
-    def usage(self) -> Usage | None:
+    def usage(self) -> ProcessUsage | None:
         return read_usage(self.pid)
 
     def write_line(self, text: str) -> None:
@@ -81,7 +81,7 @@ class Child:
             self._process.stdin.write(f"{text}\n")
             self._process.stdin.flush()
         except BrokenPipeError as error:
-            raise BenchFailed(self._reason()) from error
+            raise BenchFailed(self._failure_reason()) from error
 
     def read_line(self, prefix: str = "") -> str:
         """Return the next output line that starts with `prefix`, without the prefix.
@@ -92,7 +92,7 @@ class Child:
         for line in self._process.stdout:
             if line.startswith(prefix):
                 return line.removeprefix(prefix).rstrip("\n")
-        raise BenchFailed(self._reason())
+        raise BenchFailed(self._failure_reason())
 
     def finish(self) -> str:
         """Wait for the child to exit and return its output. Raises BenchFailed if it fails or times out."""
@@ -101,7 +101,7 @@ class Child:
         self._process.stdin.close()
         output = self._process.stdout.read()
         if self._process.wait() != 0:
-            raise BenchFailed(self._reason())
+            raise BenchFailed(self._failure_reason())
         return output
 
     def kill(self) -> None:
@@ -114,11 +114,11 @@ class Child:
         if self._process.poll() is None:
             self._process.terminate()
             with suppress(subprocess.TimeoutExpired):
-                self._process.wait(STOP_TIME)
+                self._process.wait(STOP_TIMEOUT)
         self._kill()
         self._timer.cancel()
         self._process.wait()
-        for stream in (self._process.stdin, self._process.stdout, self._complaints):
+        for stream in (self._process.stdin, self._process.stdout, self._stderr):
             if stream is not None:
                 with suppress(BrokenPipeError):  # Closing flushes any input that is still buffered.
                     stream.close()
@@ -132,13 +132,13 @@ class Child:
         except (ProcessLookupError, PermissionError):  # macOS raises PermissionError for a group of zombies.
             pass
 
-    def _reason(self) -> str:
+    def _failure_reason(self) -> str:
         self._process.wait()
         name = " ".join(self.arguments)[:120]
         if time.monotonic() - self.started >= self.deadline:
             return f"{name}: timed out after {self.deadline:.0f} s"
-        self._complaints.seek(0)
-        lines = self._complaints.read().decode("utf-8", "replace").strip().splitlines()
+        self._stderr.seek(0)
+        lines = self._stderr.read().decode("utf-8", "replace").strip().splitlines()
         return f"{name}: {printable(lines[-1]) if lines else f'exit status {self._process.returncode}'}"
 
 

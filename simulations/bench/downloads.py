@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 
 from simulations.bench.graphs import Graph, download
 from simulations.bench.nodes import BenchNode, running_node
-from simulations.bench.table import Reach, Row, amount
-from simulations.bench.workspace import Proxy, Workshop
+from simulations.bench.table import Row, Target, format_amount
+from simulations.bench.workspace import Proxy, Workspace
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from simulations.bench.process_usage import Usage
+    from simulations.bench.process_usage import ProcessUsage
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,30 +23,30 @@ class ColdRun:
 
     seconds: float
     proven_after: float  # Seconds from the end of the download until all files were verified.
-    ready: Usage | None  # The node's usage before the download.
-    answered: Usage | None  # Its usage after the download.
-    proven: Usage | None  # Its usage once all files were verified.
+    ready: ProcessUsage | None  # The node's usage before the download.
+    answered: ProcessUsage | None  # Its usage after the download.
+    proven: ProcessUsage | None  # Its usage once all files were verified.
 
 
-def store_for(workshop: Workshop) -> Path:
+def full_store(workspace: Workspace) -> Path:
     """Return the data directory that the last cold run leaves behind."""
-    return workshop.disk / "full"
+    return workspace.disk / "full"
 
 
-def cold_rows(workshop: Workshop, graph: Graph, proxy: Proxy) -> list[Row]:
+def cold_rows(workspace: Workspace, graph: Graph, proxy: Proxy) -> list[Row]:
     """Measure cold downloads through a node and directly, alternating which goes first in each round."""
     nodes: list[ColdRun] = []
     direct: list[float] = []
-    for number in range(workshop.plan.cold_rounds):
+    for number in range(workspace.plan.cold_rounds):
         if number % 2 == 0:
-            direct.append(download(workshop, graph, proxy))
-        nodes.append(cold_run(workshop, graph, proxy))
+            direct.append(download(workspace, graph, proxy))
+        nodes.append(cold_run(workspace, graph, proxy))
         if number % 2 == 1:
-            direct.append(download(workshop, graph, proxy))
+            direct.append(download(workspace, graph, proxy))
     seconds = tuple(run.seconds for run in nodes)
     return [
-        Row("cold download / direct", "s", seconds, tuple(direct), Reach("≤", 1.15), (graph.name, *_cpu(nodes))),
-        _proofs(workshop, nodes),
+        Row("cold download / direct", "s", seconds, tuple(direct), Target("≤", 1.15), (graph.name, *_cpu(nodes))),
+        _proofs(workspace, nodes),
         *_peak(nodes),
     ]
 
@@ -59,66 +59,68 @@ def _cpu(runs: list[ColdRun]) -> tuple[str, ...]:
     return (f"node CPU {answering:.1f} s, plus {proving:.1f} s for deferred verification",)
 
 
-def _proofs(workshop: Workshop, runs: list[ColdRun]) -> Row:
+def _proofs(workspace: Workspace, runs: list[ColdRun]) -> Row:
     late = (
         ""
         if all(run.proven_after < float("inf") for run in runs)
         else "some files were still unverified at the deadline"
     )
-    notes = (late or "from the end of the cold download", f"deadline {workshop.plan.proof_deadline:.0f} s")
+    notes = (late or "from the end of the cold download", f"deadline {workspace.plan.proof_deadline:.0f} s")
     return Row(
-        "time until all files are verified", "s", tuple(run.proven_after for run in runs), (), Reach("≤", 60), notes
+        "time until all files are verified", "s", tuple(run.proven_after for run in runs), (), Target("≤", 60), notes
     )
 
 
 def _peak(runs: list[ColdRun]) -> list[Row]:
     peaks = tuple(float(run.proven.peak) for run in runs if run.proven is not None)
-    target = Reach("≤", 130e6)
+    target = Target("≤", 130e6)
     if not peaks:
-        return [Row("memory, cold download", reach=target, failed="needs Linux's /proc")]
+        return [Row("memory, cold download", target=target, failed="needs Linux's /proc")]
     return [Row("memory, cold download", "MB", peaks, (), target, ("peak RSS, including verification",))]
 
 
-def cold_run(workshop: Workshop, graph: Graph, proxy: Proxy) -> ColdRun:
+def cold_run(workspace: Workspace, graph: Graph, proxy: Proxy) -> ColdRun:
     """Run one cold download in a fresh data directory, which is kept for the warm benchmarks."""
-    data = store_for(workshop)
+    data = full_store(workspace)
     if data.exists():
         shutil.rmtree(data)
-    with running_node(workshop, data, proxy) as node:
+    with running_node(workspace, data, proxy) as node:
         ready = node.usage()
-        seconds = download(workshop, graph, Proxy(node.url, proxy.gosumdb))
+        seconds = download(workspace, graph, Proxy(node.url, proxy.gosumdb))
         answered = node.usage()
-        proven_after = node.wait_proven(workshop.plan.proof_deadline)
+        proven_after = node.wait_proven(workspace.plan.proof_deadline)
         return ColdRun(seconds, proven_after, ready, answered, node.usage())
 
 
-def warm_rows(workshop: Workshop, graph: Graph, proxy: Proxy) -> list[Row]:
+def warm_rows(workspace: Workspace, graph: Graph, proxy: Proxy) -> list[Row]:
     """Measure a new node on the full store: its idle memory, then its downloads against `file://`."""
-    with running_node(workshop, store_for(workshop), proxy) as node:
-        node.wait_proven(workshop.plan.proof_deadline)
-        return [_idle(node), _warm(workshop, graph, proxy, node)]
+    with running_node(workspace, full_store(workspace), proxy) as node:
+        node.wait_proven(workspace.plan.proof_deadline)
+        return [_idle(node), _warm(workspace, graph, proxy, node)]
 
 
-def _warm(workshop: Workshop, graph: Graph, proxy: Proxy, node: BenchNode) -> Row:
+def _warm(workspace: Workspace, graph: Graph, proxy: Proxy, node: BenchNode) -> Row:
     through_node = Proxy(node.url, proxy.gosumdb)
     through_files = Proxy(node.modules.as_uri(), proxy.gosumdb)
     nodes: list[float] = []
     files: list[float] = []
-    download(workshop, graph, through_files)  # Not counted: this fills the page cache.
+    download(workspace, graph, through_files)  # Not counted: this fills the page cache.
     before = node.usage()
-    for _ in range(workshop.plan.warm_rounds):
-        nodes.append(download(workshop, graph, through_node))
-        files.append(download(workshop, graph, through_files))
+    for _ in range(workspace.plan.warm_rounds):
+        nodes.append(download(workspace, graph, through_node))
+        files.append(download(workspace, graph, through_files))
     after = node.usage()
-    cpu = f"node CPU {amount((after.cpu - before.cpu) / len(nodes), 's')} per round" if before and after else ""
+    cpu = (
+        f"node CPU {format_amount((after.cpu - before.cpu) / len(nodes), 's')} per round" if before and after else ""
+    )
     notes = (cpu,) if cpu else ()
-    return Row("warm download / file://", "s", tuple(nodes), tuple(files), Reach("≤", 1.07), notes)
+    return Row("warm download / file://", "s", tuple(nodes), tuple(files), Target("≤", 1.07), notes)
 
 
 def _idle(node: BenchNode) -> Row:
-    usage, target = node.usage(), Reach("≤", 90e6)
+    usage, target = node.usage(), Target("≤", 90e6)
     if usage is None:
-        return Row("memory, idle", reach=target, failed="needs Linux's /proc")
+        return Row("memory, idle", target=target, failed="needs Linux's /proc")
     held = node.status()["held"]
-    notes = (f"RSS with {held['modules']} module versions cached, peak {amount(usage.peak, 'MB')}",)
+    notes = (f"RSS with {held['modules']} module versions cached, peak {format_amount(usage.peak, 'MB')}",)
     return Row("memory, idle", "MB", (float(usage.resident),), (), target, notes)

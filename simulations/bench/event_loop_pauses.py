@@ -25,19 +25,19 @@ if TYPE_CHECKING:
 _SECONDS: Final = struct.Struct("d")
 
 
-class Pauses(trio.abc.Instrument):
+class PauseRecorder(trio.abc.Instrument):
     """Records the longest step of any task. `waited` returns the seconds that this thread has been descheduled."""
 
     def __init__(self, file: Path, waited: Callable[[], float]) -> None:
         self._shared = _shared(file)
         self._waited = waited
-        self._began = 0.0
+        self._started_at = 0.0
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
-        self._began = time.monotonic() - self._waited()
+        self._started_at = time.monotonic() - self._waited()
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
-        duration = time.monotonic() - self._waited() - self._began
+        duration = time.monotonic() - self._waited() - self._started_at
         if duration > _SECONDS.unpack_from(self._shared)[0]:
             _SECONDS.pack_into(self._shared, 0, duration)
 
@@ -65,7 +65,7 @@ def _waiting_time() -> Callable[[], float]:
 
 
 if __name__ == "__main__":
-    trio.run = partial(trio.run, instruments=[Pauses(Path(sys.argv.pop(1)), _waiting_time())])  # type: ignore[assignment]
+    trio.run = partial(trio.run, instruments=[PauseRecorder(Path(sys.argv.pop(1)), _waiting_time())])  # type: ignore[assignment]
     from p2pmods.__main__ import main
 
     main()

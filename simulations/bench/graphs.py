@@ -12,16 +12,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed, Child
-from simulations.bench.workspace import ROOT, Proxy, Workshop, python
+from simulations.bench.workspace import ROOT, Proxy, Workspace, python
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-KNOWN: Final = {
+KNOWN_GRAPHS: Final = {
     "prometheus": "github.com/prometheus/prometheus@v0.307.0",
     "caddy": "github.com/caddyserver/caddy/v2@v2.10.2",
 }
-UPSTREAM_LIFE: Final = 3600.0  # Seconds that the built-in upstream may run.
+UPSTREAM_TIMEOUT: Final = 3600.0  # Seconds that the built-in upstream may run.
 DELAY_MS: Final = 20  # The built-in upstream's response delay.
 
 
@@ -33,15 +33,15 @@ class Graph:
     directory: Path
 
 
-def fetch_graph(workshop: Workshop, name: str, proxy: Proxy) -> Graph:
+def fetch_graph(workspace: Workspace, name: str, proxy: Proxy) -> Graph:
     """Download the go.mod and go.sum of `name`, which is a key of KNOWN_GRAPHS or a module@version."""
-    module = KNOWN.get(name, name)
-    directory = Path(tempfile.mkdtemp(prefix="graph-", dir=workshop.disk))
-    with workshop.module_cache() as cache:
-        arguments = [str(workshop.go), "mod", "download", "-json", module]
-        environ = workshop.environ(proxy, GOMODCACHE=str(cache))
-        deadline = workshop.plan.download_deadline
-        with Child(arguments, directory=workshop.memory, environ=environ, deadline=deadline) as child:
+    module = KNOWN_GRAPHS.get(name, name)
+    directory = Path(tempfile.mkdtemp(prefix="graph-", dir=workspace.disk))
+    with workspace.module_cache() as cache:
+        arguments = [str(workspace.go), "mod", "download", "-json", module]
+        environ = workspace.environ(proxy, GOMODCACHE=str(cache))
+        deadline = workspace.plan.download_deadline
+        with Child(arguments, directory=workspace.memory, environ=environ, deadline=deadline) as child:
             source = Path(json.loads(child.finish())["Dir"])
         for file in ("go.mod", "go.sum"):
             if not (source / file).is_file():
@@ -50,25 +50,25 @@ def fetch_graph(workshop: Workshop, name: str, proxy: Proxy) -> Graph:
     return Graph(module, directory)
 
 
-def download(workshop: Workshop, graph: Graph, proxy: Proxy, through: Sequence[str] = ()) -> float:
+def download(workspace: Workspace, graph: Graph, proxy: Proxy, wrapper: Sequence[str] = ()) -> float:
     """Return the seconds that `go mod download` takes for the graph, with an empty in-memory module cache.
 
     `wrapper` is a command that runs the `go` command. Its time is included.
     """
-    with workshop.module_cache() as cache, tempfile.TemporaryDirectory(dir=workshop.memory) as work:
+    with workspace.module_cache() as cache, tempfile.TemporaryDirectory(dir=workspace.memory) as work:
         for file in ("go.mod", "go.sum"):
             shutil.copyfile(graph.directory / file, Path(work) / file)
-        environ = workshop.environ(proxy, GOMODCACHE=str(cache))
-        arguments = [*through, str(workshop.go), "mod", "download"]
+        environ = workspace.environ(proxy, GOMODCACHE=str(cache))
+        arguments = [*wrapper, str(workspace.go), "mod", "download"]
         start = time.monotonic()
-        deadline = workshop.plan.download_deadline
+        deadline = workspace.plan.download_deadline
         with Child(arguments, directory=Path(work), environ=environ, deadline=deadline) as child:
             child.finish()
             return time.monotonic() - start
 
 
 @dataclass(frozen=True, slots=True)
-class BuiltIn:
+class BuiltInUpstream:
     """The upstream of `simulations.bench.upstream`: its proxy and its graph of small modules."""
 
     proxy: Proxy
@@ -76,13 +76,13 @@ class BuiltIn:
 
 
 @contextmanager
-def built_in_upstream(workshop: Workshop) -> Iterator[BuiltIn]:
+def built_in_upstream(workspace: Workspace) -> Iterator[BuiltInUpstream]:
     """Run the built-in upstream for the duration of the block."""
-    directory = workshop.disk / "built-in"
+    directory = workspace.disk / "built-in"
     directory.mkdir()
-    sizes = (str(workshop.plan.large_mb), str(workshop.plan.huge_mb))
+    sizes = (str(workspace.plan.large_mb), str(workspace.plan.huge_mb))
     arguments = python("-m", "simulations.bench.upstream", str(directory), str(DELAY_MS), *sizes)
-    with Child(arguments, directory=ROOT, environ=workshop.environ(), deadline=UPSTREAM_LIFE) as child:
+    with Child(arguments, directory=ROOT, environ=workspace.environ(), deadline=UPSTREAM_TIMEOUT) as child:
         info = json.loads(child.read_line())
         graph = Graph(f"a built-in upstream {DELAY_MS} ms away", directory)
-        yield BuiltIn(Proxy(info["url"], info["sumdb"]), graph)
+        yield BuiltInUpstream(Proxy(info["url"], info["sumdb"]), graph)

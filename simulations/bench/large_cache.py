@@ -24,63 +24,69 @@ from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.event_loop_pauses import longest_pause
 from simulations.bench.nodes import running_node
-from simulations.bench.table import Reach, Row
+from simulations.bench.table import Row, Target
 from simulations.bench.workspace import ROOT, Proxy, python
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from simulations.bench.nodes import BenchNode
-    from simulations.bench.workspace import Workshop
+    from simulations.bench.workspace import Workspace
 
 LOG: Final = ForkableLog("sum.example.org", "bench")
 # Every file is verified, so the node never needs an upstream.
-NOBODY: Final = Proxy("off", f"{LOG.verifier_key} http://127.0.0.1:9")
+NO_UPSTREAM: Final = Proxy("off", f"{LOG.verifier_key} http://127.0.0.1:9")
 AGE: Final = 2 * 86400.0  # Age of all files in seconds. They are neither new nor due to be read again soon.
-OF_ONE: Final = 3_000  # The most versions of the one large module. Every other module has one.
-AT_ONCE: Final = 10_000  # Files per `check` request, as the command sends them.
-DEADLINE: Final = 3600.0  # Seconds.
-QUIET: Final = 0.05  # A node that uses less than this fraction of a processor is idle.
-PAUSE: Final = 0.05  # Seconds. The target for the longest event loop stall.
+MAX_VERSIONS_OF_LARGE_MODULE: Final = 3_000  # The most versions of the one large module. Every other module has one.
+CHECK_BATCH_SIZE: Final = 10_000  # Files per `check` request, as the command sends them.
+TIMEOUT: Final = 3600.0  # Seconds.
+IDLE_CPU: Final = 0.05  # A node that uses less than this fraction of a processor is idle.
+MAX_STALL: Final = 0.05  # Seconds. The target for the longest event loop stall.
 
 
-def holding_rows(workshop: Workshop) -> list[Row]:
-    return [row for count in workshop.plan.held for row in _rows(workshop, count)]
+def large_cache_rows(workspace: Workspace) -> list[Row]:
+    return [row for count in workspace.plan.cache_sizes for row in _rows(workspace, count)]
 
 
-def _rows(workshop: Workshop, count: int) -> list[Row]:
-    with tempfile.TemporaryDirectory(prefix="held-", dir=workshop.memory) as directory, ExitStack() as nodes:
+def _rows(workspace: Workspace, count: int) -> list[Row]:
+    with tempfile.TemporaryDirectory(prefix="held-", dir=workspace.memory) as directory, ExitStack() as nodes:
         data, pauses, go_sum = (Path(directory) / name for name in ("data", "pauses", "go.sum"))
         files = make_store(data, count, go_sum)
         program = ("-m", "simulations.bench.event_loop_pauses", str(pauses))
         others = nodes.enter_context(ExitStack())
-        node = nodes.enter_context(running_node(workshop, data, NOBODY, peers=(), program=program))
+        node = nodes.enter_context(running_node(workspace, data, NO_UPSTREAM, peers=(), program=program))
         api = read_node_file(data)
         assert api is not None
 
         def measured(what: str, work: Callable[[], str | None]) -> Row:
             """Run `work`, wait until the node is idle, and report its longest stall and its CPU time."""
             longest_pause(pauses)
-            before = _spent(node)
+            before = _cpu_seconds(node)
             extra_note = work()
-            _wait_quiet(node)
-            note = f"{_spent(node) - before:.2f} s of node CPU{extra_note or ''}"
-            return Row(f"{count:,} cached: {what}", "ms", (longest_pause(pauses),), (), Reach("≤", PAUSE), (note,))
+            _wait_idle(node)
+            note = f"{_cpu_seconds(node) - before:.2f} s of node CPU{extra_note or ''}"
+            return Row(
+                f"{count:,} cached: {what}", "ms", (longest_pause(pauses),), (), Target("≤", MAX_STALL), (note,)
+            )
 
-        def check(some: list[list[str]]) -> None:
-            for start in range(0, len(some), AT_ONCE):
-                api.post("check", {"keys": some[start : start + AT_ONCE], "toolchain": None}, timeout=DEADLINE)
+        def check(keys: list[list[str]]) -> None:
+            for start in range(0, len(keys), CHECK_BATCH_SIZE):
+                api.post(
+                    "check", {"keys": keys[start : start + CHECK_BATCH_SIZE], "toolchain": None}, timeout=TIMEOUT
+                )
 
         def verify() -> None:
-            api.post("verify", {"all": True}, timeout=DEADLINE)
+            api.post("verify", {"all": True}, timeout=TIMEOUT)
 
         def join() -> None:
-            others.enter_context(running_node(workshop, data.with_name("peer"), NOBODY, peers=(node.peer_address(),)))
+            others.enter_context(
+                running_node(workspace, data.with_name("peer"), NO_UPSTREAM, peers=(node.peer_address(),))
+            )
 
         def get() -> str:
             before = os.times()
             arguments = python("-m", "p2pmods", "get", str(go_sum), "--data", str(data))
-            with Child(arguments, directory=ROOT, environ=workshop.environ(), deadline=DEADLINE) as child:
+            with Child(arguments, directory=ROOT, environ=workspace.environ(), deadline=TIMEOUT) as child:
                 child.finish()
             after = os.times()
             spent = after.children_user + after.children_system - before.children_user - before.children_system
@@ -101,7 +107,7 @@ def _rows(workshop: Workshop, count: int) -> list[Row]:
         return [Row(f"{count:,} cached: startup time", "ms", (node.ready_after,)), *rows]
 
 
-def _spent(node: BenchNode) -> float:
+def _cpu_seconds(node: BenchNode) -> float:
     """Return the node's CPU time in seconds."""
     usage = node.usage()
     if usage is None:
@@ -109,10 +115,10 @@ def _spent(node: BenchNode) -> float:
     return usage.cpu
 
 
-def _wait_quiet(node: BenchNode) -> None:
+def _wait_idle(node: BenchNode) -> None:
     """Wait until the node has finished its work."""
     before = -1.0
-    while (now := _spent(node)) - before > QUIET:
+    while (now := _cpu_seconds(node)) - before > IDLE_CPU:
         before = now
         time.sleep(1)
 
@@ -128,7 +134,7 @@ def make_store(data: Path, count: int, go_sum: Path) -> list[list[str]]:
         for start in range(0, count, 1000):
             batch = []
             for number in range(start, min(start + 1000, count)):
-                is_large_module = number < min(OF_ONE, count // 3)
+                is_large_module = number < min(MAX_VERSIONS_OF_LARGE_MODULE, count // 3)
                 path, version = ("one", f"v1.{number}.0") if is_large_module else (f"p{number}", "v1.0.0")
                 module = ModuleVersion(f"example.com/{path}", version)
                 batch += [_put(layout, FileKey(module, kind), number) for kind in FileKind]

@@ -39,9 +39,9 @@ SWARM: Final = Swarm("bench", bytes(32))
 SERVER: Final = Ed25519PrivateKey.from_private_bytes(b"s" * 32)
 CLIENT: Final = Ed25519PrivateKey.from_private_bytes(b"c" * 32)
 PIECE: Final = bytes(64 << 10)
-READ: Final = 256 << 10
-SMALL: Final = 64  # Bytes of a small message.
-AT_ONCE: Final = 32
+READ_SIZE: Final = 256 << 10
+SMALL_MESSAGE_SIZE: Final = 64  # Bytes of a small message.
+CONCURRENCY: Final = 32
 
 
 @message(250)
@@ -85,8 +85,8 @@ async def load_node(directory: Path, port: int, size: int, trips: int) -> dict[s
         await nursery.start(links.run)
         await _pull_from(links, peer, size // 10)  # A warm-up, which is not counted.
         result = {"bytes_per_s": size / await _pull_from(links, peer, size)}
-        result["requests_per_s"] = trips / await _ask(links, peer, trips, 1)
-        result["at_once_per_s"] = trips / await _ask(links, peer, trips // AT_ONCE, AT_ONCE)
+        result["requests_per_s"] = trips / await _time_requests(links, peer, trips, 1)
+        result["at_once_per_s"] = trips / await _time_requests(links, peer, trips // CONCURRENCY, CONCURRENCY)
         nursery.cancel_scope.cancel()
     return result
 
@@ -99,14 +99,14 @@ async def _pull_from(links: Links, peer: str, size: int) -> float:
     return time.perf_counter() - start
 
 
-async def _ask(links: Links, peer: str, trips: int, at_once: int) -> float:
+async def _time_requests(links: Links, peer: str, trips: int, concurrency: int) -> float:
     async def send_sequentially() -> None:
         for _ in range(trips):
-            await links.request(peer, SmallRequest(bytes(SMALL)), deadline=trio.current_time() + 10)
+            await links.request(peer, SmallRequest(bytes(SMALL_MESSAGE_SIZE)), deadline=trio.current_time() + 10)
 
     start = time.perf_counter()
     async with trio.open_nursery() as nursery:
-        for _ in range(at_once):
+        for _ in range(concurrency):
             nursery.start_soon(send_sequentially)
     return time.perf_counter() - start
 
@@ -124,8 +124,8 @@ def serve_plain(directory: Path) -> None:
 
 def _serve_plainly(stream: ssl.SSLSocket) -> None:
     """Serve one connection: an 8-byte count requests that many pieces, and a small message is echoed."""
-    while request := stream.recv(SMALL):
-        if len(request) == SMALL:
+    while request := stream.recv(SMALL_MESSAGE_SIZE):
+        if len(request) == SMALL_MESSAGE_SIZE:
             stream.sendall(request)
         for _ in range(int.from_bytes(request[:8], "big")):
             stream.sendall(PIECE)
@@ -139,8 +139,8 @@ def load_plain(directory: Path, port: int, size: int, trips: int) -> dict[str, f
         result = {"bytes_per_s": size / _pull_plainly(stream, size)}
         start = time.perf_counter()
         for _ in range(trips):
-            stream.sendall(bytes(SMALL))
-            stream.recv(SMALL)
+            stream.sendall(bytes(SMALL_MESSAGE_SIZE))
+            stream.recv(SMALL_MESSAGE_SIZE)
         result["requests_per_s"] = trips / (time.perf_counter() - start)
     return result
 
@@ -150,15 +150,15 @@ def _pull_plainly(stream: ssl.SSLSocket, size: int) -> float:
     pieces = size // len(PIECE)
     stream.sendall(pieces.to_bytes(8, "big"))
     remaining = pieces * len(PIECE)
-    buffer = bytearray(READ)
+    buffer = bytearray(READ_SIZE)
     while remaining:
         remaining -= stream.recv_into(buffer)
     return time.perf_counter() - start
 
 
-def main(what: str, kind: str, directory: Path, numbers: list[int]) -> None:
+def main(mode: str, kind: str, directory: Path, numbers: list[int]) -> None:
     configure_logs()  # Logs go to stderr.
-    if what == "serve":
+    if mode == "serve":
         trio.run(serve_node, directory) if kind == "node" else serve_plain(directory)
         return
     port, megabytes, trips = numbers

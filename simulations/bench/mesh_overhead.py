@@ -13,10 +13,10 @@ from urllib.parse import urlsplit
 
 from p2pmods.gomod.module import FileKey, FileKind
 from simulations.bench.children import BenchFailed
-from simulations.bench.downloads import store_for
+from simulations.bench.downloads import full_store
 from simulations.bench.graphs import download
 from simulations.bench.nodes import BenchNode, running_node
-from simulations.bench.table import Reach, Row, amount
+from simulations.bench.table import Row, Target, format_amount
 from simulations.bench.upstream import small_modules
 from simulations.bench.workspace import Proxy
 
@@ -25,96 +25,96 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.gomod.module import ModuleVersion
-    from simulations.bench.graphs import BuiltIn, Graph
-    from simulations.bench.workspace import Workshop
+    from simulations.bench.graphs import BuiltInUpstream, Graph
+    from simulations.bench.workspace import Workspace
 
-MEET: Final = 15.0  # Seconds for two nodes on one machine to connect.
-REQUEST_DEADLINE: Final = 60.0  # Seconds.
+CONNECT_TIMEOUT: Final = 15.0  # Seconds for two nodes on one machine to connect.
+REQUEST_TIMEOUT: Final = 60.0  # Seconds.
 KINDS: Final = (FileKind.INFO, FileKind.MOD, FileKind.ZIP)  # In the order in which the `go` command requests them.
 
 
-def cold_mesh_row(workshop: Workshop, graph: Graph, proxy: Proxy) -> Row:
+def cold_mesh_row(workspace: Workspace, graph: Graph, proxy: Proxy) -> Row:
     """Measure a real graph with all caches empty. The peer only responds to queries."""
     alone: list[float] = []
     meshed: list[float] = []
-    for number in range(workshop.plan.cold_rounds):
+    for number in range(workspace.plan.cold_rounds):
         for in_mesh in (False, True) if number % 2 == 0 else (True, False):
-            with _pair(workshop, proxy, in_mesh=in_mesh) as pair:
-                (meshed if in_mesh else alone).append(download(workshop, graph, Proxy(pair.url, proxy.gosumdb)))
+            with _pair(workspace, proxy, in_mesh=in_mesh) as pair:
+                (meshed if in_mesh else alone).append(download(workspace, graph, Proxy(pair.url, proxy.gosumdb)))
     notes = (graph.name, "one peer with an empty cache, on the same CPUs")
-    return Row("cold download with a peer / alone", "s", tuple(meshed), tuple(alone), Reach("≤", 1.2), notes)
+    return Row("cold download with a peer / alone", "s", tuple(meshed), tuple(alone), Target("≤", 1.2), notes)
 
 
-def warm_mesh_row(workshop: Workshop, graph: Graph, proxy: Proxy) -> Row:
+def warm_mesh_row(workspace: Workspace, graph: Graph, proxy: Proxy) -> Row:
     """Measure a real graph that is fully cached."""
     alone: list[float] = []
     meshed: list[float] = []
-    for number in range(workshop.plan.warm_rounds):
+    for number in range(workspace.plan.warm_rounds):
         for in_mesh in (False, True) if number % 2 == 0 else (True, False):
-            with _pair(workshop, proxy, in_mesh=in_mesh, data=store_for(workshop)) as pair:
-                pair.wait_proven(workshop.plan.proof_deadline)
+            with _pair(workspace, proxy, in_mesh=in_mesh, data=full_store(workspace)) as pair:
+                pair.wait_proven(workspace.plan.proof_deadline)
                 through_node = Proxy(pair.url, proxy.gosumdb)
-                download(workshop, graph, through_node)  # Not counted: this fills the page cache.
-                (meshed if in_mesh else alone).append(download(workshop, graph, through_node))
-    return Row("warm download with a peer / alone", "s", tuple(meshed), tuple(alone), Reach("≤", 1.03))
+                download(workspace, graph, through_node)  # Not counted: this fills the page cache.
+                (meshed if in_mesh else alone).append(download(workspace, graph, through_node))
+    return Row("warm download with a peer / alone", "s", tuple(meshed), tuple(alone), Target("≤", 1.03))
 
 
-def small_mesh_rows(workshop: Workshop, built_in: BuiltIn) -> list[Row]:
+def small_mesh_rows(workspace: Workspace, built_in: BuiltInUpstream) -> list[Row]:
     """Measure small modules sequentially, file by file: first as a miss everywhere, then cached on the peer."""
     costs: list[float] = []
     hits: list[float] = []
     base: list[float] = []
-    for _ in range(workshop.plan.load_rounds):
-        with _pair(workshop, built_in.proxy, in_mesh=False) as node:
-            alone = _files(node)
-        with _pair(workshop, built_in.proxy, in_mesh=True) as node:
-            missed = _files(node)
+    for _ in range(workspace.plan.load_rounds):
+        with _pair(workspace, built_in.proxy, in_mesh=False) as node:
+            alone = _file_times(node)
+        with _pair(workspace, built_in.proxy, in_mesh=True) as node:
+            missed = _file_times(node)
         base.append(median(alone))
         costs.append(median(missed) - median(alone))
-        with _neighbour_with_all(workshop, built_in.proxy) as node:
-            hits.append(median(_modules(node)))
+        with _node_with_full_peer(workspace, built_in.proxy) as node:
+            hits.append(median(_module_times(node)))
     hit_note = "p50 of .info, .mod and zip together"
-    miss_note = f"p50 per file; {amount(median(base), 'ms')} without a peer"
+    miss_note = f"p50 per file; {format_amount(median(base), 'ms')} without a peer"
     return [
-        Row("peer overhead per cache miss", "ms", tuple(costs), (), Reach("≤", 0.010), (miss_note,)),
+        Row("peer overhead per cache miss", "ms", tuple(costs), (), Target("≤", 0.010), (miss_note,)),
         Row(
             "small module from a peer",
             "ms",
             tuple(hits),
             (),
-            Reach("≤", 0.025),
+            Target("≤", 0.025),
             (hit_note,),
         ),
     ]
 
 
 @contextmanager
-def _pair(workshop: Workshop, proxy: Proxy, *, in_mesh: bool, data: Path | None = None) -> Iterator[BenchNode]:
+def _pair(workspace: Workspace, proxy: Proxy, *, in_mesh: bool, data: Path | None = None) -> Iterator[BenchNode]:
     """Run a node on `data` or an empty directory, either connected to a peer with an empty cache or with no mesh."""
     with ExitStack() as stack:
-        fresh = workshop.disk / "meshed"
+        fresh = workspace.disk / "meshed"
         if not in_mesh:
-            node = stack.enter_context(running_node(workshop, data or _emptied(fresh), proxy))
+            node = stack.enter_context(running_node(workspace, data or _emptied(fresh), proxy))
         else:
             other = stack.enter_context(
-                running_node(workshop, _emptied(workshop.disk / "neighbour"), proxy, peers=())
+                running_node(workspace, _emptied(workspace.disk / "neighbour"), proxy, peers=())
             )
             node = stack.enter_context(
-                running_node(workshop, data or _emptied(fresh), proxy, peers=(other.peer_address(),))
+                running_node(workspace, data or _emptied(fresh), proxy, peers=(other.peer_address(),))
             )
-            _wait_met(node)
+            _wait_connected(node)
         yield node
 
 
 @contextmanager
-def _neighbour_with_all(workshop: Workshop, proxy: Proxy) -> Iterator[BenchNode]:
+def _node_with_full_peer(workspace: Workspace, proxy: Proxy) -> Iterator[BenchNode]:
     """Run an empty node whose peer has all the small modules cached and verified."""
-    with running_node(workshop, _emptied(workshop.disk / "neighbour"), proxy, peers=()) as holder:
-        _files(holder)
-        holder.wait_proven(workshop.plan.proof_deadline)
-        data = _emptied(workshop.disk / "meshed")
-        with running_node(workshop, data, proxy, peers=(holder.peer_address(),)) as node:
-            _wait_met(node)
+    with running_node(workspace, _emptied(workspace.disk / "neighbour"), proxy, peers=()) as holder:
+        _file_times(holder)
+        holder.wait_proven(workspace.plan.proof_deadline)
+        data = _emptied(workspace.disk / "meshed")
+        with running_node(workspace, data, proxy, peers=(holder.peer_address(),)) as node:
+            _wait_connected(node)
             yield node
 
 
@@ -124,10 +124,10 @@ def _emptied(directory: Path) -> Path:
     return directory
 
 
-def _wait_met(node: BenchNode) -> None:
+def _wait_connected(node: BenchNode) -> None:
     start = time.monotonic()
     while not any(peer["linked"] and peer["state"] == "alive" for peer in node.peers()):
-        if time.monotonic() - start > MEET:
+        if time.monotonic() - start > CONNECT_TIMEOUT:
             raise BenchFailed("the two local nodes did not find each other")
         time.sleep(0.1)
     time.sleep(2.0)  # Wait out the delays that apply only to a new node.
@@ -142,14 +142,14 @@ class _Client:
     def seconds(self, modules: list[ModuleVersion]) -> Iterator[list[float]]:
         """Yield, for each module, the seconds that each of its files took."""
         address = urlsplit(self.node.url)
-        connection = HTTPConnection(address.hostname or "", address.port, timeout=REQUEST_DEADLINE)
+        connection = HTTPConnection(address.hostname or "", address.port, timeout=REQUEST_TIMEOUT)
         try:
             for module in modules:
-                yield [self._one(connection, address.path, FileKey(module, kind)) for kind in KINDS]
+                yield [self._time_request(connection, address.path, FileKey(module, kind)) for kind in KINDS]
         finally:
             connection.close()
 
-    def _one(self, connection: HTTPConnection, path: str, key: FileKey) -> float:
+    def _time_request(self, connection: HTTPConnection, path: str, key: FileKey) -> float:
         start = time.monotonic()
         connection.request("GET", f"{path.rstrip('/')}/{key.url_path}")
         response = connection.getresponse()
@@ -159,9 +159,9 @@ class _Client:
         return time.monotonic() - start
 
 
-def _files(node: BenchNode) -> list[float]:
+def _file_times(node: BenchNode) -> list[float]:
     return [seconds for module in _Client(node).seconds(small_modules()) for seconds in module]
 
 
-def _modules(node: BenchNode) -> list[float]:
+def _module_times(node: BenchNode) -> list[float]:
     return [sum(module) for module in _Client(node).seconds(small_modules())]

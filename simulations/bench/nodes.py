@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.config.secret_files import NODE_FILE
 from simulations.bench.children import BenchFailed, Child
-from simulations.bench.workspace import ROOT, Proxy, Workshop, python
+from simulations.bench.workspace import ROOT, Proxy, Workspace, python
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
     from p2pmods.cli.client.control_api import RunningNode
-    from simulations.bench.process_usage import Usage
+    from simulations.bench.process_usage import ProcessUsage
 
-NODE_LIFE: Final = 3600.0  # Seconds.
+NODE_TIMEOUT: Final = 3600.0  # Seconds.
 SECRET: Final = "be" * 32  # The secret of the nodes' swarm, if they are in one.
-JOIN: Final = 10.0  # Seconds from `ready` until the node has joined its swarm.
-POLL: Final = 0.1  # Seconds between status checks.
+JOIN_TIMEOUT: Final = 10.0  # Seconds from `ready` until the node has joined its swarm.
+POLL_INTERVAL: Final = 0.1  # Seconds between status checks.
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class BenchNode:
         """The node's store, in the layout that `GOPROXY=file://` and any file server can serve."""
         return self.data / "modules"
 
-    def usage(self) -> Usage | None:
+    def usage(self) -> ProcessUsage | None:
         return self.child.usage()
 
     def status(self) -> dict[str, Any]:
@@ -56,9 +56,9 @@ class BenchNode:
         """Wait until the node has joined its swarm, and return its peer address."""
         start = time.monotonic()
         while (peer := json.loads((self.data / NODE_FILE).read_bytes())["peer"]) is None:
-            if time.monotonic() - start > JOIN:
+            if time.monotonic() - start > JOIN_TIMEOUT:
                 raise BenchFailed("the node is not in a swarm")
-            time.sleep(POLL)
+            time.sleep(POLL_INTERVAL)
         return str(peer)
 
     def _running(self) -> RunningNode:
@@ -77,12 +77,12 @@ class BenchNode:
                 return waited
             if waited >= seconds:
                 return float("inf")
-            time.sleep(POLL)
+            time.sleep(POLL_INTERVAL)
 
 
 @contextmanager
 def running_node(
-    workshop: Workshop,
+    workspace: Workspace,
     data: Path,
     proxy: Proxy,
     *,
@@ -100,7 +100,7 @@ def running_node(
         settings += ["--peer", peer]
     settings += ["--upstream", proxy.goproxy, "--sumdb", proxy.gosumdb, "--private", ""]
     arguments = python(*program, "up", *settings)
-    environ = workshop.environ(CI="", P2PMODS_SWARM=f"bench:{SECRET}")
-    with Child(arguments, directory=ROOT, environ=environ, deadline=NODE_LIFE, cores=cores) as child:
+    environ = workspace.environ(CI="", P2PMODS_SWARM=f"bench:{SECRET}")
+    with Child(arguments, directory=ROOT, environ=environ, deadline=NODE_TIMEOUT, cores=cores) as child:
         url = child.read_line("ready ")
         yield BenchNode(data, url, child, time.monotonic() - child.started)

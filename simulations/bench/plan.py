@@ -32,7 +32,7 @@ class BenchPlan:
     link_trips: int = 5000  # Small requests over one link.
     download_deadline: float = 600.0
     proof_deadline: float = 180.0  # For all files to be verified.
-    held: tuple[int, ...] = (1_000, 10_000, 100_000)  # Cache sizes, in module versions.
+    cache_sizes: tuple[int, ...] = (1_000, 10_000, 100_000)  # Cache sizes, in module versions.
     far: tuple[Distance, ...] = (
         Distance(0, 500, rounds=5),
         Distance(20, 500, rounds=5),
@@ -58,6 +58,6 @@ QUICK: Final = BenchPlan(
     link_trips=500,
     download_deadline=60.0,
     proof_deadline=30.0,
-    held=(1_000,),
+    cache_sizes=(1_000,),
     far=(Distance(20, 500, rounds=1),),
 )

@@ -8,7 +8,7 @@ from pathlib import Path
 
 
 @dataclass(frozen=True, slots=True)
-class Usage:
+class ProcessUsage:
     """CPU seconds of all threads since the process started, and its current and peak resident memory in bytes."""
 
     cpu: float
@@ -16,7 +16,7 @@ class Usage:
     peak: int
 
 
-def read_usage(pid: int) -> Usage | None:
+def read_usage(pid: int) -> ProcessUsage | None:
     """Return the usage of a process, or None if there is no /proc or the process is gone."""
     directory = Path("/proc") / str(pid)
     try:
@@ -27,7 +27,7 @@ def read_usage(pid: int) -> Usage | None:
     return parse_usage(stat, status, os.sysconf("SC_CLK_TCK"))
 
 
-def parse_usage(stat: str, status: str, ticks_per_second: int) -> Usage | None:
+def parse_usage(stat: str, status: str, ticks_per_second: int) -> ProcessUsage | None:
     """Parse the text of /proc/PID/stat and /proc/PID/status. Return None for a zombie, which has no memory."""
     after_name = stat.rpartition(")")[2].split()  # The name may contain spaces and parentheses.
     user, system = int(after_name[11]), int(after_name[12])  # utime and stime, fields 14 and 15 in proc(5).
@@ -35,4 +35,4 @@ def parse_usage(stat: str, status: str, ticks_per_second: int) -> Usage | None:
     if "VmRSS" not in sizes or "VmHWM" not in sizes:
         return None
     resident, peak = (int(sizes[name].split()[0]) * 1024 for name in ("VmRSS", "VmHWM"))
-    return Usage((user + system) / ticks_per_second, resident, peak)
+    return ProcessUsage((user + system) / ticks_per_second, resident, peak)

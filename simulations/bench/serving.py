@@ -15,18 +15,18 @@ from urllib.parse import quote, urlsplit
 
 from p2pmods.gomod.module import FileKey, FileKind
 from simulations.bench.children import BenchFailed, Child
-from simulations.bench.downloads import store_for
+from simulations.bench.downloads import full_store
 from simulations.bench.nodes import BenchNode, running_node
-from simulations.bench.table import Reach, Row, amount
-from simulations.bench.upstream import COUNT, HUGE, LARGE
-from simulations.bench.workspace import ROOT, Proxy, Workshop
+from simulations.bench.table import Row, Target, format_amount
+from simulations.bench.upstream import COUNT_PATH, HUGE, LARGE
+from simulations.bench.workspace import ROOT, Proxy, Workspace
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
     from p2pmods.gomod.module import ModuleVersion
-    from simulations.bench.process_usage import Usage
+    from simulations.bench.process_usage import ProcessUsage
 
 _Results = list[dict[str, float]]
 
@@ -34,8 +34,8 @@ CLIENTS: Final = 64
 MAX_URLS: Final = 200  # URLs on one command line.
 SMALL_CONNECTIONS: Final = 8
 ZIP_CONNECTIONS: Final = 2
-REQUEST_DEADLINE: Final = 120.0  # Seconds between two bytes.
-SERVER_LIFE: Final = 600.0
+REQUEST_TIMEOUT: Final = 120.0  # Seconds between two bytes.
+SERVER_TIMEOUT: Final = 600.0
 _CHUNK: Final = 1 << 20
 
 
@@ -47,40 +47,40 @@ class BenchServer:
     child: Child
 
 
-def small_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
+def small_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
     """Measure the request rate for the graph's `.mod` and `.info` files."""
     with (
-        running_node(workshop, store_for(workshop), proxy, cores=workshop.server_cores) as node,
-        file_server(workshop, node.modules) as server,
+        running_node(workspace, full_store(workspace), proxy, cores=workspace.server_cores) as node,
+        file_server(workspace, node.modules) as server,
     ):
-        node.wait_proven(workshop.plan.proof_deadline)
+        node.wait_proven(workspace.plan.proof_deadline)
         targets = small_targets(node.modules)
-        node_results, baseline_results, cpu = _race(
-            workshop, BenchServer(node.url, node.child), server, targets, ("-connections", str(SMALL_CONNECTIONS))
+        node_results, baseline_results, cpu = _compare_under_load(
+            workspace, BenchServer(node.url, node.child), server, targets, ("-connections", str(SMALL_CONNECTIONS))
         )
     rates = [[result["requests_per_s"] for result in results] for results in (node_results, baseline_results)]
-    return [Row("metadata, requests/s", "/s", tuple(rates[0]), tuple(rates[1]), Reach("≥", 0.62), cpu)]
+    return [Row("metadata, requests/s", "/s", tuple(rates[0]), tuple(rates[1]), Target("≥", 0.62), cpu)]
 
 
-def zip_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
+def zip_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
     """Let 64 clients request one large uncached zip, then measure the throughput for that zip."""
     target = _target(LARGE)
     with (
-        running_node(workshop, workshop.disk / "zips", proxy, cores=workshop.server_cores) as node,
-        file_server(workshop, node.modules) as server,
+        running_node(workspace, workspace.disk / "zips", proxy, cores=workspace.server_cores) as node,
+        file_server(workspace, node.modules) as server,
     ):
-        rows = [_crowd(node, proxy, target)]
-        node.wait_proven(workshop.plan.proof_deadline)
+        rows = [_concurrent_miss_row(node, proxy, target)]
+        node.wait_proven(workspace.plan.proof_deadline)
         arguments = ("-discard", "-connections", str(ZIP_CONNECTIONS))
-        node_results, baseline_results, cpu = _race(
-            workshop, BenchServer(node.url, node.child), server, [target], arguments
+        node_results, baseline_results, cpu = _compare_under_load(
+            workspace, BenchServer(node.url, node.child), server, [target], arguments
         )
     rates = [[result["bytes_per_s"] for result in results] for results in (node_results, baseline_results)]
-    name = f"{workshop.plan.large_mb} MB zip, bytes/s"
-    return [*rows, Row(name, "B/s", tuple(rates[0]), tuple(rates[1]), Reach("≥", 1.3), cpu)]
+    name = f"{workspace.plan.large_mb} MB zip, bytes/s"
+    return [*rows, Row(name, "B/s", tuple(rates[0]), tuple(rates[1]), Target("≥", 1.3), cpu)]
 
 
-def _crowd(node: BenchNode, proxy: Proxy, target: str) -> Row:
+def _concurrent_miss_row(node: BenchNode, proxy: Proxy, target: str) -> Row:
     """Count the upstream requests when all 64 clients ask before the upstream has responded."""
     start = time.monotonic()
     with ThreadPoolExecutor(CLIENTS) as pool:
@@ -88,34 +88,34 @@ def _crowd(node: BenchNode, proxy: Proxy, target: str) -> Row:
     duration = time.monotonic() - start
     if len(sizes) != 1:
         raise BenchFailed(f"clients got {len(sizes)} different lengths of one zip")
-    requests = float(read_text(f"{proxy.goproxy}{COUNT}{target}"))
+    requests = float(read_text(f"{proxy.goproxy}{COUNT_PATH}{target}"))
     notes = (f"upstream requests; all served after {duration:.1f} s",)
-    return Row(f"{CLIENTS} clients, one uncached zip", "", (requests,), (), Reach("=", 1), notes)
+    return Row(f"{CLIENTS} clients, one uncached zip", "", (requests,), (), Target("=", 1), notes)
 
 
-def huge_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
+def huge_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
     """Measure peak memory while a very large zip is downloaded, checked and served."""
-    name, target = f"memory, {workshop.plan.huge_mb} MB zip", Reach("≤", 130e6)
-    with running_node(workshop, workshop.disk / "huge", proxy) as node:
+    name, target = f"memory, {workspace.plan.huge_mb} MB zip", Target("≤", 130e6)
+    with running_node(workspace, workspace.disk / "huge", proxy) as node:
         start = time.monotonic()
         size = read_all(node.url + _target(HUGE))
         duration = time.monotonic() - start
         if read_all(node.url + _target(HUGE)) != size:
             raise BenchFailed("the huge zip had a different length the second time")
-        node.wait_proven(workshop.plan.proof_deadline)
+        node.wait_proven(workspace.plan.proof_deadline)
         usage = node.usage()
     if usage is None:
-        return [Row(name, reach=target, failed="needs Linux's /proc")]
+        return [Row(name, target=target, failed="needs Linux's /proc")]
     notes = (f"peak RSS; downloaded, checked and served in {duration:.1f} s, node CPU {usage.cpu:.1f} s",)
     return [Row(name, "MB", (float(usage.peak),), (), target, notes)]
 
 
 @contextmanager
-def file_server(workshop: Workshop, directory: Path) -> Iterator[BenchServer]:
+def file_server(workspace: Workspace, directory: Path) -> Iterator[BenchServer]:
     """Run Go's net/http file server on `directory`."""
-    arguments = [workshop.tool("gofileserver"), "-dir", str(directory)]
-    environ, cores = workshop.environ(), workshop.server_cores
-    with Child(arguments, directory=ROOT, environ=environ, deadline=SERVER_LIFE, cores=cores) as child:
+    arguments = [workspace.tool("gofileserver"), "-dir", str(directory)]
+    environ, cores = workspace.environ(), workspace.server_cores
+    with Child(arguments, directory=ROOT, environ=environ, deadline=SERVER_TIMEOUT, cores=cores) as child:
         yield BenchServer(child.read_line("ready "), child)
 
 
@@ -132,38 +132,38 @@ def _target(module: ModuleVersion) -> str:
     return quote(f"/{FileKey(module, FileKind.ZIP).url_path}", safe="/@")
 
 
-def _race(
-    workshop: Workshop, node: BenchServer, other: BenchServer, targets: Sequence[str], arguments: Sequence[str]
+def _compare_under_load(
+    workspace: Workspace, node: BenchServer, other: BenchServer, targets: Sequence[str], arguments: Sequence[str]
 ) -> tuple[_Results, _Results, tuple[str, ...]]:
     """Run goload against both servers. Return each one's results per round, and notes on their CPU use."""
     for server in (node, other):
-        _load(workshop, server, targets, ("-duration", "200ms", *arguments))  # Not counted: this fills the caches.
-    arguments = ("-duration", f"{workshop.plan.load_seconds}s", *arguments)
+        _load(workspace, server, targets, ("-duration", "200ms", *arguments))  # Not counted: this fills the caches.
+    arguments = ("-duration", f"{workspace.plan.load_seconds}s", *arguments)
     node_results: _Results = []
     baseline_results: _Results = []
     before = node.child.usage(), other.child.usage()
-    for _ in range(workshop.plan.load_rounds):
-        node_results.append(_load(workshop, node, targets, arguments))
-        baseline_results.append(_load(workshop, other, targets, arguments))
+    for _ in range(workspace.plan.load_rounds):
+        node_results.append(_load(workspace, node, targets, arguments))
+        baseline_results.append(_load(workspace, other, targets, arguments))
     costs = (_cpu(node, before[0], node_results), _cpu(other, before[1], baseline_results))
-    one_core = "one CPU each for server and client" if workshop.load_cores else "CPUs shared"
+    one_core = "one CPU each for server and client" if workspace.load_cores else "CPUs shared"
     return node_results, baseline_results, (f"CPU per request: node {costs[0]}, baseline {costs[1]}", one_core)
 
 
-def _cpu(server: BenchServer, before: Usage | None, results: _Results) -> str:
+def _cpu(server: BenchServer, before: ProcessUsage | None, results: _Results) -> str:
     """Return the server's CPU time per request, formatted."""
     after = server.child.usage()
     if before is None or after is None:
         return "unknown"
-    return amount((after.cpu - before.cpu) / sum(result["requests"] for result in results), "µs")
+    return format_amount((after.cpu - before.cpu) / sum(result["requests"] for result in results), "µs")
 
 
 def _load(
-    workshop: Workshop, server: BenchServer, targets: Sequence[str], arguments: Sequence[str]
+    workspace: Workspace, server: BenchServer, targets: Sequence[str], arguments: Sequence[str]
 ) -> dict[str, float]:
-    command = [workshop.tool("goload"), *arguments, *(server.url + target for target in targets)]
-    deadline = workshop.plan.load_seconds + 60
-    environ, cores = workshop.environ(), workshop.load_cores
+    command = [workspace.tool("goload"), *arguments, *(server.url + target for target in targets)]
+    deadline = workspace.plan.load_seconds + 60
+    environ, cores = workspace.environ(), workspace.load_cores
     with Child(command, directory=ROOT, environ=environ, deadline=deadline, cores=cores) as child:
         result: dict[str, float] = json.loads(child.finish())
     return result
@@ -181,7 +181,7 @@ def read_all(url: str) -> int:
 
 def _chunks(url: str) -> Iterator[bytes]:
     parts = urlsplit(url)
-    connection = HTTPConnection(parts.hostname or "", parts.port, timeout=REQUEST_DEADLINE)
+    connection = HTTPConnection(parts.hostname or "", parts.port, timeout=REQUEST_TIMEOUT)
     try:
         connection.request("GET", parts.path)
         response = connection.getresponse()

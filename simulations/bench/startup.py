@@ -6,34 +6,34 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import Child
-from simulations.bench.downloads import store_for
+from simulations.bench.downloads import full_store
 from simulations.bench.nodes import running_node
-from simulations.bench.table import Reach, Row
-from simulations.bench.workspace import ROOT, Workshop, python
+from simulations.bench.table import Row, Target
+from simulations.bench.workspace import ROOT, Workspace, python
 
 if TYPE_CHECKING:
     from simulations.bench.workspace import Proxy
 
-HELP_DEADLINE: Final = 30.0
+HELP_TIMEOUT: Final = 30.0
 
 
-def start_rows(workshop: Workshop, proxy: Proxy) -> list[Row]:
+def start_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
     """Measure on the store that the cold download filled. The first start warms caches, and is not counted."""
     ready: list[float] = []
     help_times: list[float] = []
-    for _ in range(workshop.plan.start_rounds + 1):
-        with running_node(workshop, store_for(workshop), proxy) as node:
+    for _ in range(workspace.plan.start_rounds + 1):
+        with running_node(workspace, full_store(workspace), proxy) as node:
             ready.append(node.ready_after)
-        help_times.append(_help_seconds(workshop))
+        help_times.append(_help_seconds(workspace))
     return [
-        Row("startup time", "ms", tuple(ready[1:]), (), Reach("≤", 1.0)),
-        Row("p2pmods --help", "ms", tuple(help_times[1:]), (), Reach("≤", 0.25)),
+        Row("startup time", "ms", tuple(ready[1:]), (), Target("≤", 1.0)),
+        Row("p2pmods --help", "ms", tuple(help_times[1:]), (), Target("≤", 0.25)),
     ]
 
 
-def _help_seconds(workshop: Workshop) -> float:
+def _help_seconds(workspace: Workspace) -> float:
     arguments = python("-m", "p2pmods", "--help")
     start = time.monotonic()
-    with Child(arguments, directory=ROOT, environ=workshop.environ(), deadline=HELP_DEADLINE) as child:
+    with Child(arguments, directory=ROOT, environ=workspace.environ(), deadline=HELP_TIMEOUT) as child:
         child.finish()
         return time.monotonic() - start

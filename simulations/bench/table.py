@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-HEADS: Final = ("benchmark", "node", "baseline", "ratio", "target", "result", "notes")
+HEADINGS: Final = ("benchmark", "node", "baseline", "ratio", "target", "result", "notes")
 
 _SCALES: Final = {  # Maps a unit to its divisor, decimal digits and suffix.
     "s": (1.0, 2, " s"),
@@ -24,18 +24,18 @@ _SCALES: Final = {  # Maps a unit to its divisor, decimal digits and suffix.
 
 
 @dataclass(frozen=True, slots=True)
-class Reach:
+class Target:
     """A target for a row's ratio if it has one, and otherwise for the node's median. `operator` is ≤, ≥ or =."""
 
-    how: str
+    operator: str
     value: float
 
     def __post_init__(self) -> None:
-        if self.how not in ("≤", "≥", "="):
-            raise ValueError(f"{self.how!r} is none of ≤, ≥, =")
+        if self.operator not in ("≤", "≥", "="):
+            raise ValueError(f"{self.operator!r} is none of ≤, ≥, =")
 
     def is_met(self, value: float) -> bool:
-        return {"≤": value <= self.value, "≥": value >= self.value, "=": value == self.value}[self.how]
+        return {"≤": value <= self.value, "≥": value >= self.value, "=": value == self.value}[self.operator]
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,54 +46,54 @@ class Row:
     row could not be measured.
     """
 
-    what: str
+    name: str
     unit: str = ""
     node: tuple[float, ...] = ()
-    against: tuple[float, ...] = ()
-    reach: Reach | None = None
+    baseline: tuple[float, ...] = ()
+    target: Target | None = None
     notes: tuple[str, ...] = ()
     failed: str = ""
 
     def __post_init__(self) -> None:
         if not self.failed and not self.node:
-            raise ValueError(f"{self.what}: nothing was measured")
-        if self.against and len(self.against) != len(self.node):
-            raise ValueError(f"{self.what}: not as many rounds of the one as of the other")
+            raise ValueError(f"{self.name}: nothing was measured")
+        if self.baseline and len(self.baseline) != len(self.node):
+            raise ValueError(f"{self.name}: not as many rounds of the one as of the other")
 
     @property
     def ratio(self) -> float | None:
         """The node's median over the baseline's, or None without a baseline."""
-        return median(self.node) / median(self.against) if self.against else None
+        return median(self.node) / median(self.baseline) if self.baseline else None
 
     @property
     def spread(self) -> tuple[float, float] | None:
         """The smallest and the largest ratio of any round, which shows the noise."""
-        ratios = [node / other for node, other in zip(self.node, self.against, strict=False)]
+        ratios = [node / other for node, other in zip(self.node, self.baseline, strict=False)]
         return (min(ratios), max(ratios)) if len(ratios) > 1 else None
 
     @property
-    def is_reached(self) -> bool | None:
+    def is_target_met(self) -> bool | None:
         """Whether the target is met, or None if there is no target or nothing was measured."""
-        if self.reach is None or self.failed:
+        if self.target is None or self.failed:
             return None
-        return self.reach.is_met(median(self.node) if self.ratio is None else self.ratio)
+        return self.target.is_met(median(self.node) if self.ratio is None else self.ratio)
 
     def as_json(self) -> dict[str, object]:
         """Return the row with the values of all rounds. An infinite value becomes null."""
         return {
-            "what": self.what,
+            "what": self.name,
             "unit": self.unit,
             "node": [value if math.isfinite(value) else None for value in self.node],
-            "against": list(self.against),
+            "against": list(self.baseline),
             "ratio": self.ratio,
-            "reach": f"{self.reach.how} {self.reach.value:g}" if self.reach else None,
-            "reached": self.is_reached,
+            "reach": f"{self.target.operator} {self.target.value:g}" if self.target else None,
+            "reached": self.is_target_met,
             "notes": list(self.notes),
             "failed": self.failed or None,
         }
 
 
-def amount(value: float, unit: str) -> str:
+def format_amount(value: float, unit: str) -> str:
     """Format `value` for display: `format_amount(0.25, "ms")` is `250 ms`."""
     divisor, digits, suffix = _SCALES[unit]
     return f"{value / divisor:,.{digits}f}{suffix}" if math.isfinite(value) else "never"
@@ -101,7 +101,7 @@ def amount(value: float, unit: str) -> str:
 
 def format_table(rows: Sequence[Row]) -> str:
     """Return the rows as aligned text, with a rule below the headings."""
-    return align([HEADS, *(_cells(row) for row in rows)])
+    return align([HEADINGS, *(_cells(row) for row in rows)])
 
 
 def align(cells: Sequence[Sequence[str]]) -> str:
@@ -113,15 +113,15 @@ def align(cells: Sequence[Sequence[str]]) -> str:
 
 def _cells(row: Row) -> tuple[str, ...]:
     if row.failed:
-        return (row.what, "-", "-", "-", "-", "not measured", row.failed)
-    verdict = {True: "pass", False: "MISSED", None: ""}[row.is_reached]
-    target = f"{row.reach.how} {_reach_text(row, row.reach)}" if row.reach else ""
-    baseline = amount(median(row.against), row.unit) if row.against else ""
+        return (row.name, "-", "-", "-", "-", "not measured", row.failed)
+    verdict = {True: "pass", False: "MISSED", None: ""}[row.is_target_met]
+    target = f"{row.target.operator} {_target_text(row, row.target)}" if row.target else ""
+    baseline = format_amount(median(row.baseline), row.unit) if row.baseline else ""
     ratio = "" if row.ratio is None else f"{row.ratio:.3f}"
     spread = [f"rounds {row.spread[0]:.2f}-{row.spread[1]:.2f}"] if row.spread else []
     return (
-        row.what,
-        amount(median(row.node), row.unit),
+        row.name,
+        format_amount(median(row.node), row.unit),
         baseline,
         ratio,
         target,
@@ -130,5 +130,5 @@ def _cells(row: Row) -> tuple[str, ...]:
     )
 
 
-def _reach_text(row: Row, reach: Reach) -> str:
-    return f"{reach.value:g}" if row.against else amount(reach.value, row.unit)
+def _target_text(row: Row, target: Target) -> str:
+    return f"{target.value:g}" if row.baseline else format_amount(target.value, row.unit)

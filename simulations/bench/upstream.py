@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 LARGE: Final = ModuleVersion("example.org/bench/large", "v1.0.0")
 HUGE: Final = ModuleVersion("example.org/bench/huge", "v1.0.0")
 MODULES: Final = 40
-COUNT: Final = "/-/count"
+COUNT_PATH: Final = "/-/count"
 _BLOCK: Final = 8_000_000  # Bytes of one file in a large zip.
 
 
@@ -38,13 +38,13 @@ class CountingUpstream(FakeUpstream):
     """A FakeUpstream that also reports over HTTP how often a path was requested."""
 
     def respond(self, request: FakeRequest) -> FakeResponse:
-        if not request.path.startswith(COUNT):
+        if not request.path.startswith(COUNT_PATH):
             return super().respond(request)
-        wanted = request.path.removeprefix(COUNT)
+        wanted = request.path.removeprefix(COUNT_PATH)
         return FakeResponse(200, str(self.requests.count(wanted)).encode())
 
 
-class World:
+class Publisher:
     """The upstream, its checksum database, and the go.sum lines of what is published there."""
 
     def __init__(self) -> None:
@@ -96,7 +96,7 @@ def _small_zip(module: ModuleVersion, seed: int) -> bytes:
     return make_module_zip(module, {"go.mod": go_mod(module.path), **files})
 
 
-def far_away(seconds: float) -> Fault:
+def delayed(seconds: float) -> Fault:
     """Return a fault that responds normally after a delay."""
 
     async def fault(exchange: Exchange) -> None:
@@ -107,11 +107,11 @@ def far_away(seconds: float) -> Fault:
 
 
 async def main(directory: Path, delay_ms: int, *, large_mb: int, huge_mb: int) -> None:
-    publisher = World()
+    publisher = Publisher()
     publisher.publish_graph(directory)
     publisher.publish_large(LARGE, large_mb)
     publisher.publish_large(HUGE, huge_mb)
-    publisher.upstream.fault("", far_away(delay_ms / 1000))
+    publisher.upstream.fault("", delayed(delay_ms / 1000))
     async with publisher.upstream.running() as upstream:
         print(json.dumps({"url": upstream.url, "sumdb": publisher.log.verifier_key}), flush=True)
         await trio.to_thread.run_sync(sys.stdin.read, abandon_on_cancel=True)

@@ -27,19 +27,19 @@ from simulations.lab import (
     suspend_resume,
     team_privacy,
 )
-from simulations.lab.caddy_subsets import cut_out
-from simulations.lab.fault_runner import Disturber, format_verdicts
+from simulations.lab.caddy_subsets import make_subsets
+from simulations.lab.fault_runner import FaultRunner, format_verdicts
 from simulations.lab.faults import FAULTS
-from simulations.lab.flash_crowd import Room, Storm
-from simulations.lab.machines import Machine, environ_of_machines, running_upstream
+from simulations.lab.flash_crowd import FlashCrowd, StormResult
+from simulations.lab.machines import Machine, base_environ, running_upstream
 from simulations.lab.mirrors import MIRRORS, mirror_named
-from simulations.lab.netns import open_lab, why_not
-from simulations.lab.offline_peer import build_from_a_neighbour
+from simulations.lab.netns import open_lab, unavailable_reason
+from simulations.lab.offline_peer import build_from_offline_peer
 from simulations.lab.origin_failures import build_after_each
-from simulations.lab.privacy_canary import look_for_canaries
+from simulations.lab.privacy_canary import search_for_canaries
 from simulations.lab.projects import get_project
-from simulations.lab.synthetic_projects import MADE_UP
-from simulations.lab.team_privacy import look_outside_the_team
+from simulations.lab.synthetic_projects import SYNTHETIC_PROJECTS
+from simulations.lab.team_privacy import search_outside_team
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -49,8 +49,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-WAYS: Final = ("alone", "beside", "direct", "shared", "mesh")
-MESHED: Final = ("beside", "mesh")
+CASES: Final = ("alone", "beside", "direct", "shared", "mesh")
+MESH_CASES: Final = ("beside", "mesh")
 SWARMS: Final = ("own", "public")
 PACKAGE: Final = "github.com/caddyserver/caddy/v2/cmd/caddy"  # The package that the offline peer builds.
 
@@ -59,7 +59,7 @@ def main(arguments: list[str]) -> int:
     """Run a scenario. Return 0 if it was measured, 1 if a measurement failed, and 2 if no lab can run here."""
     options = _parser().parse_args(arguments)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    reason = why_not()
+    reason = unavailable_reason()
     if reason is not None:
         print(f"lab: {reason}", file=sys.stderr)
         return 2
@@ -71,31 +71,31 @@ def main(arguments: list[str]) -> int:
         return 1
 
 
-def _room(options: argparse.Namespace, base: Path) -> int:
+def _flash_crowd(options: argparse.Namespace, base: Path) -> int:
     """Run every case with every kind of upstream, and the mesh cases in every kind of swarm."""
-    cases = _chosen(options.only, {case: case for case in WAYS})
+    cases = _chosen(options.only, {case: case for case in CASES})
     mirrors = _chosen(options.mirror, {name: name for name in MIRRORS})
     swarms = _chosen(options.swarm, {name: name for name in SWARMS})
     storms = []
     with _open(options, base) as (lab, project, environ):
         for mirror in [mirror_named(name, base / "mirrors") for name in mirrors]:
             for case in cases:
-                for swarm in swarms if case in MESHED else ["none"]:
+                for swarm in swarms if case in MESH_CASES else ["none"]:
                     name = f"{case}-{mirror.name}-{swarm}"
                     print(f"lab: {name} …", file=sys.stderr, flush=True)
                     machines = _machines(lab, base / name, {**environ, **mirror.environ}, options.older)
-                    crowd = Room(lab, machines, project, environ, mirror, swarm, options.slower)
+                    crowd = FlashCrowd(lab, machines, project, environ, mirror, swarm, options.slower)
                     storms.append(getattr(crowd, case)())
     print(_table(storms))
     _write(options, [asdict(storm) for storm in storms])
     return 1 if any(storm.failures for storm in storms) else 0
 
 
-def _neighbour(options: argparse.Namespace, base: Path) -> int:
+def _offline_peer(options: argparse.Namespace, base: Path) -> int:
     options.project, options.machines = "caddy", 4
     with _open(options, base) as (lab, project, environ):
         machines = _machines(lab, base / "neighbour", environ)
-        found = build_from_a_neighbour(lab, machines, project, environ, PACKAGE)
+        found = build_from_offline_peer(lab, machines, project, environ, PACKAGE)
     print(f"go filled its module cache in {found.filled:.0f} s; the node had verified it {found.proven:.0f} s later")
     print(f"offline, the empty machine found its peer {found.met:.1f} s after its node started")
     print(found.failure or f"built {PACKAGE} in {found.built:.0f} s, without a go.sum and with GOSUMDB on")
@@ -112,9 +112,9 @@ def _faults(options: argparse.Namespace, base: Path) -> int:
     """Run each fault in a separate lab."""
     options.project = "caddy"
     chosen = _chosen(options.only, {fault.name: fault for fault in FAULTS})
-    project, environ = _project(options, base), environ_of_machines(_go())
-    runner = Disturber(
-        cut_out(project, base / "material"),
+    project, environ = _project(options, base), base_environ(_go())
+    runner = FaultRunner(
+        make_subsets(project, base / "material"),
         environ,
         base,
         options.machines,
@@ -127,9 +127,9 @@ def _faults(options: argparse.Namespace, base: Path) -> int:
     return 0 if all(verdict.outcome is not None for verdict in verdicts) else 1
 
 
-def _breakages(options: argparse.Namespace, base: Path) -> int:
+def _origin_failures(options: argparse.Namespace, base: Path) -> int:
     with open_lab(2, uplink_mbit=options.uplink) as lab:
-        rows = build_after_each(lab, base, _go(), environ_of_machines(_go()))
+        rows = build_after_each(lab, base, _go(), base_environ(_go()))
     print(_aligned(origin_failures.table(rows)))
     for row in rows:
         print(f"  {row.breakage}, without p2pmods: {row.directly[-160:]}")
@@ -141,12 +141,12 @@ def _breakages(options: argparse.Namespace, base: Path) -> int:
 
 def _canary(options: argparse.Namespace, base: Path) -> int:
     chosen = _chosen(
-        options.only, {"alone": (privacy_canary, look_for_canaries), "team": (team_privacy, look_outside_the_team)}
+        options.only, {"alone": (privacy_canary, search_for_canaries), "team": (team_privacy, search_outside_team)}
     )
     found, written = [], []
     for scenario, search in chosen:
         with open_lab(scenario.MACHINES, uplink_mbit=options.uplink) as lab:
-            rows = search(lab, base / scenario.__name__.rpartition(".")[2], _go(), environ_of_machines(_go()))
+            rows = search(lab, base / scenario.__name__.rpartition(".")[2], _go(), base_environ(_go()))
         print(_aligned(privacy_canary.table(rows)))
         written += [asdict(row) for row in rows]
         found.append(scenario.problem(rows))
@@ -155,37 +155,37 @@ def _canary(options: argparse.Namespace, base: Path) -> int:
     return 1 if any(found) else 0
 
 
-def _sleeper(options: argparse.Namespace, base: Path) -> int:
+def _suspend_resume(options: argparse.Namespace, base: Path) -> int:
     with open_lab(2, uplink_mbit=options.uplink) as lab:
-        rows = suspend_resume.serve_after_each(lab, base, _go(), environ_of_machines(_go()))
+        rows = suspend_resume.measure_recoveries(lab, base, _go(), base_environ(_go()))
     print(_aligned(suspend_resume.table(rows)))
     _write(options, [asdict(row) for row in rows])
-    return 1 if any(row.seconds > suspend_resume.ENOUGH for row in rows) else 0
+    return 1 if any(row.seconds > suspend_resume.RECOVERY_TARGET for row in rows) else 0
 
 
-def _quiet(options: argparse.Namespace, base: Path) -> int:
+def _idle(options: argparse.Namespace, base: Path) -> int:
     options.project = "bigzip"
     with _open(options, base) as (lab, project, environ):
-        found = idle.rest(_machines(lab, base / "quiet", environ), project, base, environ)
+        found = idle.measure_idle(_machines(lab, base / "quiet", environ), project, base, environ)
     print(_aligned(idle.table(found)))
     _write(options, asdict(found))
     return 0
 
 
-def _compiled(options: argparse.Namespace, base: Path) -> int:
+def _build_cache(options: argparse.Namespace, base: Path) -> int:
     options.machines, options.uplink = 2, math.inf
     with (
         _open(options, base) as (lab, project, environ),
         running_upstream(lab, project.modules, environ),
-        build_cache.apart(lab, options.round_trip),
+        build_cache.with_latency(lab, options.round_trip),
     ):
-        rows = build_cache.build_each_way(_machines(lab, base / "compiled", environ), project, options.package)
+        rows = build_cache.time_builds(_machines(lab, base / "compiled", environ), project, options.package)
     print(_aligned(build_cache.table(rows)))
     _write(options, [asdict(row) for row in rows])
     return 0
 
 
-def _arrival(options: argparse.Namespace, base: Path) -> int:
+def _simultaneous_start(options: argparse.Namespace, base: Path) -> int:
     options.project, options.uplink = "bigzip", math.inf
     with _open(options, base) as (lab, project, environ):
         alone, together = (_machines(lab, base / name, environ, options.older) for name in ("alone", "together"))
@@ -196,15 +196,15 @@ def _arrival(options: argparse.Namespace, base: Path) -> int:
 
 
 _SCENARIOS: Final = {
-    "arrival": _arrival,
-    "compiled": _compiled,
-    "room": _room,
-    "neighbour": _neighbour,
+    "arrival": _simultaneous_start,
+    "compiled": _build_cache,
+    "room": _flash_crowd,
+    "neighbour": _offline_peer,
     "faults": _faults,
-    "breakages": _breakages,
+    "breakages": _origin_failures,
     "canary": _canary,
-    "sleeper": _sleeper,
-    "quiet": _quiet,
+    "sleeper": _suspend_resume,
+    "quiet": _idle,
 }
 
 
@@ -220,12 +220,12 @@ def _chosen(only: str | None, known: Mapping[str, T]) -> list[T]:
 def _open(options: argparse.Namespace, base: Path) -> Iterator[tuple[Lab, Project, dict[str, str]]]:
     project = _project(options, base)
     with open_lab(options.machines, uplink_mbit=options.uplink, lan_mbit=options.lan) as lab:
-        yield lab, project, environ_of_machines(_go())
+        yield lab, project, base_environ(_go())
 
 
 def _project(options: argparse.Namespace, base: Path) -> Project:
-    if options.project in MADE_UP:
-        return MADE_UP[options.project](base / "project")
+    if options.project in SYNTHETIC_PROJECTS:
+        return SYNTHETIC_PROJECTS[options.project](base / "project")
     return get_project(options.project, options.cache, os.environ, options.upstream)
 
 
@@ -311,7 +311,7 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _table(storms: Sequence[Storm]) -> str:
+def _table(storms: Sequence[StormResult]) -> str:
     alone = {storm.mirror: storm.seconds for storm in storms if storm.way == "one node alone"}
     direct = {storm.mirror: storm.requests for storm in storms if storm.way == "everyone direct"}
     headings = "case", "upstream", "swarm", "time", "/ alone", "/ bound", "upstream requests", "/ direct"

@@ -21,9 +21,9 @@ from p2pmods.config.build_cache import enable
 from simulations.bench.children import BenchFailed
 from simulations.bench.plan import FULL
 from simulations.bench.remote_upstream import running_tool
-from simulations.bench.workspace import build_tool, open_workshop
-from simulations.lab.flash_crowd import LOCAL_URL, SETTLE, common
-from simulations.lab.machines import LIFE, SECRET, UPSTREAM_URL, control, wait_until
+from simulations.bench.workspace import build_tool, open_workspace
+from simulations.lab.flash_crowd import LOCAL_URL, SETTLE_DELAY, common_flags
+from simulations.lab.machines import PROCESS_TIMEOUT, SECRET, UPSTREAM_URL, control, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -34,11 +34,11 @@ if TYPE_CHECKING:
 
 ROUNDS: Final = 3  # Repetitions of the build that follows a teammate's.
 WARM_ROUNDS: Final = 5
-FAILS_AFTER: Final = 2.0  # Seconds into the build at which a fault is injected.
+FAULT_DELAY: Final = 2.0  # Seconds into the build at which a fault is injected.
 
 
 @dataclass(frozen=True, slots=True)
-class Timed:
+class BuildTiming:
     """The timings of one case.
 
     `against` has the times of the same build without p2pmods. `compiled` counts the packages that `go` compiled in
@@ -71,10 +71,10 @@ class Builder:
 
     def build(self, goproxy: str, *, is_cold: bool = True, fault: Callable[[], None] = lambda: None) -> float:
         """Build the package and return the elapsed seconds. A node sees only the builds whose `goproxy` it is."""
-        time.sleep(SETTLE)
+        time.sleep(SETTLE_DELAY)
         if is_cold:
             self._go("off", "clean", "-cache")
-        threading.Timer(FAILS_AFTER, fault).start()
+        threading.Timer(FAULT_DELAY, fault).start()
         started_at = time.monotonic()
         done = self._go(goproxy, "build", "-v", "-trimpath", "-o", os.devnull, self._package)
         self.compiled = len(done.stderr.split())
@@ -90,7 +90,7 @@ class Builder:
             env=machine.settings() | overrides,
             capture_output=True,
             text=True,
-            timeout=LIFE,
+            timeout=PROCESS_TIMEOUT,
             check=False,
         )
         if done.returncode:
@@ -99,21 +99,21 @@ class Builder:
 
 
 @contextmanager
-def apart(lab: Lab, round_trip: float) -> Iterator[None]:
+def with_latency(lab: Lab, round_trip: float) -> Iterator[None]:
     """Delay the traffic between the first two machines, so that a round trip takes `round_trip` milliseconds."""
-    with open_workshop(FULL) as workshop:
+    with open_workspace(FULL) as workshop:
         build_tool(workshop, "gonetem")
         wire = "-delay", f"{round_trip / 2}ms", "-mbit", str(lab.lan_mbit), "near", "far"
         with running_tool(workshop, lab.router, "gonetem", *wire):
-            lab.lead_through(("near", "far"))
+            lab.route_through(("near", "far"))
             yield
 
 
-def build_each_way(machines: Sequence[Machine], project: Project, package: str) -> list[Timed]:
+def time_builds(machines: Sequence[Machine], project: Project, package: str) -> list[BuildTiming]:
     """Time the build in every case. Both machines start with the modules and an empty GOCACHE."""
     provider, receiver = (Builder(machine, project, package) for machine in machines)
     alone, rows = [receiver.build("off")], []
-    settings = [*common(project), "--swarm", f"lab:{SECRET}", "--module-cache", "off"]
+    settings = [*common_flags(project), "--swarm", f"lab:{SECRET}", "--module-cache", "off"]
     with machines[0].node(*settings) as first, machines[1].node(*settings) as second:
         teammate = psutil.Process(first.pid)
 
@@ -121,15 +121,17 @@ def build_each_way(machines: Sequence[Machine], project: Project, package: str) 
             node = teammate if builder is provider else psutil.Process(second.pid)
             before = sum(node.cpu_times()[:4])
             seconds = [builder.build(LOCAL_URL, fault=fault) for _ in range(rounds)]
-            rows.append(Timed(way, seconds, alone, builder.compiled, (sum(node.cpu_times()[:4]) - before) / rounds))
+            rows.append(
+                BuildTiming(way, seconds, alone, builder.compiled, (sum(node.cpu_times()[:4]) - before) / rounds)
+            )
 
         wait_until(lambda: bool(control(machines[0], "status")["peers"]), 30)
         time_it("first build in the team", provider)
-        wait_until(lambda: control(machines[0], "status")["build_cache"]["own"]["packages"] > 0, 60, look=1)
+        wait_until(lambda: control(machines[0], "status")["build_cache"]["own"]["packages"] > 0, 60, interval=1)
         time_it("after a teammate", receiver, ROUNDS)
         warm = [[receiver.build(proxy, is_cold=False) for proxy in (LOCAL_URL, "off")] for _ in range(WARM_ROUNDS)]
         rows.append(
-            Timed(
+            BuildTiming(
                 "warm build cache",
                 [shared for shared, _ in warm],
                 [plain for _, plain in warm],
@@ -156,7 +158,7 @@ def _flip_contents(cache: Path) -> None:
                 os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, last)[0] ^ 1]), last)
 
 
-def table(rows: Sequence[Timed]) -> list[tuple[str, ...]]:
+def table(rows: Sequence[BuildTiming]) -> list[tuple[str, ...]]:
     return [
         ("go build", "median", "range", "go alone", "ratio", "packages compiled", "node CPU time"),
         *(

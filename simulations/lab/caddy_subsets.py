@@ -52,7 +52,7 @@ _SMALL: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Material:
+class FaultProjects:
     """The projects that a fault scenario downloads.
 
     `project` depends on the module `large`, and `other` is downloaded before or after it. `rezipped` is an upstream
@@ -65,15 +65,15 @@ class Material:
     rezipped: Path
 
 
-def cut_out(whole: Project, directory: Path) -> Material:
+def make_subsets(whole: Project, directory: Path) -> FaultProjects:
     """Create the two projects from Caddy's."""
-    project = _needing("with-large", whole, _WITH_LARGE, directory)
-    other = _needing("small", whole, _SMALL, directory)
+    project = _project_requiring("with-large", whole, _WITH_LARGE, directory)
+    other = _project_requiring("small", whole, _SMALL, directory)
     rezipped = rezip(whole.modules, directory / "rezipped", [*_WITH_LARGE, *_SMALL])
-    return Material(project, _LARGE, other, rezipped)
+    return FaultProjects(project, _LARGE, other, rezipped)
 
 
-def _needing(name: str, whole: Project, modules: Iterable[ModuleVersion], directory: Path) -> Project:
+def _project_requiring(name: str, whole: Project, modules: Iterable[ModuleVersion], directory: Path) -> Project:
     source = directory / name
     source.mkdir(parents=True)
     requirements = "".join(f"\t{module.path} {module.version}\n" for module in modules)

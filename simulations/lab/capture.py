@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 _ALL: Final = 3  # ETH_P_ALL
-_LARGEST: Final = 256 << 10  # Bytes. The kernel may merge packets into frames that exceed the MTU.
-_ROOM: Final = 64 << 20
+_MAX_FRAME_SIZE: Final = 256 << 10  # Bytes. The kernel may merge packets into frames that exceed the MTU.
+_RECEIVE_BUFFER_SIZE: Final = 64 << 20
 
 
 def capture(file: Path) -> None:
@@ -25,10 +25,10 @@ def capture(file: Path) -> None:
         file.open("ab", buffering=0) as out,
         socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(_ALL)) as sock,
     ):
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _ROOM)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_SIZE)
         print("ready", flush=True)
         while True:
-            data, sender = sock.recvfrom(_LARGEST)
+            data, sender = sock.recvfrom(_MAX_FRAME_SIZE)
             if sender[0] != "lo":
                 out.write(struct.pack(">I", len(data)) + data)
 

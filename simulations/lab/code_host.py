@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 PORT: Final = 443
 INSECURE_PORT: Final = 80
 LOGIN: Final = "Basic " + b64encode(b"me:secret").decode()  # For the repositories under `closed`.
-_PARTS: Final = 3  # Elements in a repository's path: host, owner and name.
+_PATH_ELEMENTS: Final = 3  # Elements in a repository's path: host, owner and name.
 
 
 class CodeHost(ThreadingHTTPServer):
@@ -54,7 +54,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         path, _, query = self.path.partition("?")
         if path.startswith("/closed/") and self.headers.get("Authorization") != LOGIN:
-            self._answer(401, {"WWW-Authenticate": "Basic"}, b"")
+            self._respond(401, {"WWW-Authenticate": "Basic"}, b"")
         elif "go-get=1" in query:
             self._go_import(path)
         else:
@@ -65,17 +65,17 @@ class _Handler(BaseHTTPRequestHandler):
         self._git(path, query)
 
     def _go_import(self, path: str) -> None:
-        parts = [self.headers["Host"], *path.strip("/").split("/")][:_PARTS]
+        parts = [self.headers["Host"], *path.strip("/").split("/")][:_PATH_ELEMENTS]
         scheme = "https" if self.server.server_port == PORT else "http"
         if scheme == "https" and parts[1] == "insecure":
             self.close_connection = True  # `go` falls back to HTTP after a failure, but not after a response.
             return
         if not self.server.repositories.joinpath(*parts).is_dir():
-            self._answer(404, {}, b"")
+            self._respond(404, {}, b"")
             return
         root = "/".join(parts)
         tag = f'<html><head><meta name="go-import" content="{root} git {scheme}://{root}.git"></head></html>'
-        self._answer(200, {"Content-Type": "text/html"}, tag.encode())
+        self._respond(200, {"Content-Type": "text/html"}, tag.encode())
 
     def _git(self, path: str, query: str) -> None:
         """Respond through the CGI program `git http-backend`."""
@@ -95,9 +95,9 @@ class _Handler(BaseHTTPRequestHandler):
         done = subprocess.run(["git", "http-backend"], input=body, capture_output=True, env=environ, check=False)
         head, _, output = done.stdout.partition(b"\r\n\r\n")
         fields = dict(line.split(": ", 1) for line in head.decode("latin-1").split("\r\n") if ": " in line)
-        self._answer(int(fields.pop("Status", "200").split()[0]), fields, output)
+        self._respond(int(fields.pop("Status", "200").split()[0]), fields, output)
 
-    def _answer(self, status: int, fields: dict[str, str], body: bytes) -> None:
+    def _respond(self, status: int, fields: dict[str, str], body: bytes) -> None:
         self.send_response(status)
         for name, value in {**fields, "Content-Length": str(len(body))}.items():
             self.send_header(name, value)
@@ -116,7 +116,7 @@ def serve(repositories: Path, certificate: Path, address: str = "0.0.0.0") -> No
     host.serve_forever()
 
 
-def fill(repositories: Path, host: str, more: Sequence[ModuleVersion] = ()) -> None:
+def create_repositories(repositories: Path, host: str, more: Sequence[ModuleVersion] = ()) -> None:
     """Create the code host's repositories.
 
     They are a library, a module in its subdirectory, a module that requires both, one without tags, one that needs a

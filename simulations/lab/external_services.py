@@ -15,7 +15,7 @@ import trustme
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import ROOT, python
 from simulations.lab import code_host, sumdb
-from simulations.lab.machines import LIFE
+from simulations.lab.machines import PROCESS_TIMEOUT
 from simulations.lab.netns import UPSTREAM
 
 if TYPE_CHECKING:
@@ -28,12 +28,12 @@ if TYPE_CHECKING:
 CODE_HOST: Final = "code.lab.example"
 # Reserved (RFC 7535) but globally routable, because a node does not contact a code host on an internal network.
 _ADDRESS: Final = "192.31.196.1"
-_NAMES: Final = Path("/etc/netns")  # `ip netns exec NAME` mounts the files in this directory's NAME over /etc.
-_GO_DEADLINE: Final = 120.0
+_NETNS_CONFIG: Final = Path("/etc/netns")  # `ip netns exec NAME` mounts the files in this directory's NAME over /etc.
+_GO_TIMEOUT: Final = 120.0
 
 
 @dataclass(frozen=True, slots=True)
-class Outside:
+class ExternalServices:
     """A running code host and checksum database.
 
     The code host serves `repositories` for as long as the process `host` runs. `environ` makes programs trust its
@@ -54,27 +54,27 @@ class Outside:
 
 
 @contextmanager
-def names_outside(lab: Lab) -> Iterator[None]:
+def code_host_names(lab: Lab) -> Iterator[None]:
     """Make the code host's name, and no other, resolvable on every machine of the lab."""
     lab.upstream.run("ip", "addr", "add", f"{_ADDRESS}/32", "dev", "eth0")
     lab.router.run("ip", "route", "add", "default", "via", UPSTREAM)
     machines = (lab.upstream, lab.router, *lab.hosts)
     try:
         for machine in machines:
-            directory = _NAMES / machine.namespace
+            directory = _NETNS_CONFIG / machine.namespace
             directory.mkdir(parents=True)
             (directory / "hosts").write_text(f"127.0.0.1 localhost\n{_ADDRESS} {CODE_HOST}\n")
             (directory / "resolv.conf").write_text("nameserver 127.0.0.1\n")
         yield
     finally:
         for machine in machines:
-            shutil.rmtree(_NAMES / machine.namespace, ignore_errors=True)
+            shutil.rmtree(_NETNS_CONFIG / machine.namespace, ignore_errors=True)
         with suppress(OSError):
-            _NAMES.rmdir()
+            _NETNS_CONFIG.rmdir()
 
 
 @contextmanager
-def running_outside(
+def running_external_services(
     lab: Lab,
     base: Path,
     visitor: Machine,
@@ -82,7 +82,7 @@ def running_outside(
     *,
     recorded: Sequence[ModuleVersion] = (),
     unrecorded: Sequence[ModuleVersion] = (),
-) -> Iterator[Outside]:
+) -> Iterator[ExternalServices]:
     """Run a code host, and a checksum database of the modules that `visitor` finds there. Requires `code_host_names`.
 
     `recorded` and `unrecorded` are libraries in addition to the usual ones. The database does not list the latter.
@@ -93,35 +93,35 @@ def running_outside(
     authority.cert_pem.write_to_path(str(base / "ca.pem"))
     certificate.private_key_and_cert_chain_pem.write_to_path(str(base / "host.pem"))
     tls_environ = {"SSL_CERT_FILE": str(base / "ca.pem"), "GIT_SSL_CAINFO": str(base / "ca.pem")}
-    code_host.fill(base / "repositories", CODE_HOST, [*recorded, *unrecorded])
+    code_host.create_repositories(base / "repositories", CODE_HOST, [*recorded, *unrecorded])
     records = base / "records.json"
     with ExitStack() as stack:
         arguments = ["simulations.lab.code_host", str(base / "repositories"), str(base / "host.pem")]
         host = stack.enter_context(_service(lab, arguments, environ))
-        seen = look(visitor, tls_environ, recorded)
+        seen = hash_modules(visitor, tls_environ, recorded)
         records.write_text(json.dumps(seen))
         arguments = ["simulations.lab.sumdb", str(records), str(sumdb.PORT)]
         stack.enter_context(_service(lab, arguments, environ))
         modules = {path: version for path, version, *_ in seen}
-        yield Outside(lab, base / "repositories", host, tls_environ, modules)
+        yield ExternalServices(lab, base / "repositories", host, tls_environ, modules)
 
 
 @contextmanager
 def _service(lab: Lab, arguments: list[str], environ: Mapping[str, str]) -> Iterator[Child]:
     command = lab.upstream.command(*python("-m", *arguments))
-    with Child(command, directory=ROOT, environ=environ, deadline=LIFE) as child:
+    with Child(command, directory=ROOT, environ=environ, deadline=PROCESS_TIMEOUT) as child:
         child.read_line("ready")
         yield child
 
 
-def look(visitor: Machine, believing: Mapping[str, str], more: Sequence[ModuleVersion]) -> list[list[str]]:
+def hash_modules(visitor: Machine, tls_environ: Mapping[str, str], more: Sequence[ModuleVersion]) -> list[list[str]]:
     """Return the path, version and two hashes of every module, as the `go` command finds them on the code host."""
     names = ("gadget@v0.2.0", "widget@v1.1.0", "widget/sub@v0.1.0", "Plain@main")
     usual = [f"{CODE_HOST}/acme/{name}" for name in names]
-    return [ask_directly(visitor, name, believing) for name in (*usual, *map(str, more))]
+    return [download_directly(visitor, name, tls_environ) for name in (*usual, *map(str, more))]
 
 
-def ask_directly(visitor: Machine, name: str, believing: Mapping[str, str]) -> list[str]:
+def download_directly(visitor: Machine, name: str, tls_environ: Mapping[str, str]) -> list[str]:
     """Download one module version from version control with an empty module cache.
 
     Return its path, version and two hashes. Raises BenchFailed.
@@ -132,7 +132,7 @@ def ask_directly(visitor: Machine, name: str, believing: Mapping[str, str]) -> l
         cwd=visitor.directory,
         env={
             **visitor.settings(),
-            **believing,
+            **tls_environ,
             "GOPROXY": "direct",
             "GOSUMDB": "off",
             "GOVCS": "*:git",
@@ -140,7 +140,7 @@ def ask_directly(visitor: Machine, name: str, believing: Mapping[str, str]) -> l
         },
         capture_output=True,
         text=True,
-        timeout=_GO_DEADLINE,
+        timeout=_GO_TIMEOUT,
         check=False,
     )
     shutil.rmtree(cache, ignore_errors=True)

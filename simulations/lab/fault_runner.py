@@ -12,14 +12,14 @@ from p2pmods.gomod.module import FileKey, FileKind
 from simulations.bench.children import BenchFailed
 from simulations.lab.fault_scenario import open_scene
 from simulations.lab.faults import LABELS, UNDISTURBED, Outcome
-from simulations.lab.flash_crowd import BUSY
+from simulations.lab.flash_crowd import MAX_CPU_UTILIZATION
 from simulations.lab.netns import open_lab
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
 
-    from simulations.lab.caddy_subsets import Material
+    from simulations.lab.caddy_subsets import FaultProjects
     from simulations.lab.fault_scenario import Scene, StormReport
     from simulations.lab.faults import Fault
     from simulations.lab.machines import Machine
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class FaultVerdict:
     """The result of one fault.
 
     `broken` maps each rule that did not hold to the reason. `problem` explains why there is no outcome, if there is
@@ -43,27 +43,27 @@ class Verdict:
 
     @property
     def is_void(self) -> bool:
-        return self.outcome is not None and self.outcome.storm.cpu > BUSY
+        return self.outcome is not None and self.outcome.storm.cpu > MAX_CPU_UTILIZATION
 
 
 @dataclass(frozen=True, slots=True)
-class Disturber:
+class FaultRunner:
     """Runs faults. `machines(lab, directory)` creates the machines, of which `count` are honest in every fault."""
 
-    material: Material
+    material: FaultProjects
     environ: Mapping[str, str]
     base: Path
     count: int
     uplink_mbit: float
     machines: Callable[[Lab, Path], list[Machine]]
 
-    def run(self, faults: Sequence[Fault]) -> list[Verdict]:
+    def run(self, faults: Sequence[Fault]) -> list[FaultVerdict]:
         """Run `faults` and return their verdicts. A run without a fault comes first, as the baseline for timing."""
-        verdicts: list[Verdict] = []
+        verdicts: list[FaultVerdict] = []
         undisturbed: StormReport | None = None
         for fault in (UNDISTURBED, *faults):
             print(f"lab: {fault.name} …", file=sys.stderr, flush=True)
-            verdicts.append(self._judge(fault, undisturbed))
+            verdicts.append(self._evaluate(fault, undisturbed))
             print(format_verdicts(verdicts[-1:]), file=sys.stderr, flush=True)
             if fault is UNDISTURBED:
                 outcome = verdicts[0].outcome
@@ -72,25 +72,31 @@ class Disturber:
                 undisturbed = outcome.storm
         return verdicts
 
-    def _judge(self, fault: Fault, undisturbed: StormReport | None) -> Verdict:
+    def _evaluate(self, fault: Fault, undisturbed: StormReport | None) -> FaultVerdict:
         rules = tuple(rule.name for rule in fault.rules)
         notes: dict[str, Any] = {}
         try:
-            outcome = self._play(fault, undisturbed, notes)
+            outcome = self._run_fault(fault, undisturbed, notes)
         except BenchFailed as error:
-            return Verdict(fault.name, None, rules, {}, notes, str(error))
+            return FaultVerdict(fault.name, None, rules, {}, notes, str(error))
         broken = {rule.name: why for rule in fault.rules if (why := rule.check(outcome))}
-        return Verdict(fault.name, outcome, rules, broken, notes)
+        return FaultVerdict(fault.name, outcome, rules, broken, notes)
 
-    def _play(self, fault: Fault, undisturbed: StormReport | None, notes: dict[str, Any]) -> Outcome:
-        count = self.count + len(fault.liars)
+    def _run_fault(self, fault: Fault, undisturbed: StormReport | None, notes: dict[str, Any]) -> Outcome:
+        count = self.count + len(fault.malicious_peers)
         with open_lab(count, uplink_mbit=self.uplink_mbit) as lab:
             machines = self.machines(lab, self.base / fault.name)
             with open_scene(
-                lab, machines, self.material, self.environ, notes, odd=fault.odd, liars=fault.liars
+                lab,
+                machines,
+                self.material,
+                self.environ,
+                notes,
+                quirks=fault.quirks,
+                malicious_peers=fault.malicious_peers,
             ) as scene:
-                if fault.all_meet:
-                    notes["met after"] = scene.wait_met()
+                if fault.wait_for_convergence:
+                    notes["met after"] = scene.wait_converged()
                 if fault.warmed_up:
                     notes["warming up"] = scene.storm(self.material.other)
                 if fault.begin is not None:
@@ -123,11 +129,11 @@ def wrong_files(scene: Scene) -> list[str]:
                 known[name] = {_sha256(root / name) for root in roots if (root / name).is_file()}
             if _sha256(file) not in known[name]:
                 wrong.append(f"{machine.host.namespace}: {name}")
-        wrong += _unlike_go_sum(machine, (material.project.source / "go.sum").read_bytes())
+        wrong += _go_sum_mismatches(machine, (material.project.source / "go.sum").read_bytes())
     return wrong
 
 
-def _unlike_go_sum(machine: Machine, go_sum: bytes) -> list[str]:
+def _go_sum_mismatches(machine: Machine, go_sum: bytes) -> list[str]:
     found = []
     listed = parse_go_sum(go_sum)
     for module, has_zip in listed.modules:
@@ -143,7 +149,7 @@ def _sha256(file: Path) -> str:
         return hashlib.file_digest(opened, "sha256").hexdigest()
 
 
-def format_verdicts(verdicts: Sequence[Verdict]) -> str:
+def format_verdicts(verdicts: Sequence[FaultVerdict]) -> str:
     """Format a table with a row for each fault, followed by the rules that had to hold."""
     rows = [("fault", "succeeded", "time", "/ undisturbed", "zip copies", "CPU", "")]
     rows += [_row(verdict) for verdict in verdicts]
@@ -155,7 +161,7 @@ def format_verdicts(verdicts: Sequence[Verdict]) -> str:
     return "\n".join(text)
 
 
-def _rule_lines(verdict: Verdict) -> list[str]:
+def _rule_lines(verdict: FaultVerdict) -> list[str]:
     if verdict.outcome is None:
         return []
     lines = []
@@ -165,7 +171,7 @@ def _rule_lines(verdict: Verdict) -> list[str]:
     return lines
 
 
-def _row(verdict: Verdict) -> tuple[str, str, str, str, str, str, str]:
+def _row(verdict: FaultVerdict) -> tuple[str, str, str, str, str, str, str]:
     outcome = verdict.outcome
     if outcome is None:
         return (verdict.fault, "", "", "", "", "", f"FAILED: {verdict.problem}")

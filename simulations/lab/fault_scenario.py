@@ -14,22 +14,22 @@ from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.swarm import Swarm
 from simulations.bench.children import BenchFailed
-from simulations.lab.flash_crowd import LOCAL_URL, SETTLE, common, processors
+from simulations.lab.flash_crowd import LOCAL_URL, SETTLE_DELAY, common_flags, measuring_cpu
 from simulations.lab.machines import PORT, SECRET, UPSTREAM_URL, control, download_all, running_upstream
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from simulations.bench.children import Child
-    from simulations.lab.caddy_subsets import Material
+    from simulations.lab.caddy_subsets import FaultProjects
     from simulations.lab.machines import Downloaded, Machine, Project, RunningUpstream
     from simulations.lab.netns import Lab
 
-MEET_TIME: Final = 30.0  # Seconds within which all nodes must have found each other.
+CONVERGENCE_TIMEOUT: Final = 30.0  # Seconds within which all nodes must have found each other.
 _OTHER_PORT: Final = 8081  # The port of the upstream whose zips have different bytes.
 
 
-class Odd(Enum):
+class Quirk(Enum):
     """A way in which one machine differs from the others."""
 
     CAPTIVE = auto()  # A captive portal responds for every upstream.
@@ -90,7 +90,7 @@ class Scene:
 
     lab: Lab
     machines: list[Machine]
-    material: Material
+    material: FaultProjects
     upstreams: list[RunningUpstream]
     nodes: list[Child]
     notes: dict[str, Any]
@@ -109,12 +109,12 @@ class Scene:
 
     def first_home(self) -> int:
         """Return the first home of the large zip that is not its fetcher."""
-        ids = {self._facts(i)["node_id"]: i for i in range(len(self.nodes)) if i not in self._killed}
+        ids = {self._node_file(i)["node_id"]: i for i in range(len(self.nodes)) if i not in self._killed}
         key = key_of_file(Swarm("lab", bytes.fromhex(SECRET)), FileKey(self.material.large, FileKind.ZIP))
         fetcher = self.fetcher()
         return next(ids[node] for node in homes(key, ids) if ids[node] != fetcher)
 
-    def _facts(self, i: int) -> Any:
+    def _node_file(self, i: int) -> Any:
         return json.loads((self.machines[i].data / "node.json").read_text())
 
     def _index(self, address: str) -> int:
@@ -122,7 +122,7 @@ class Scene:
 
     def _large_bodies(self) -> list[dict[str, Any]]:
         path = f"/{FileKey(self.material.large, FileKind.ZIP).url_path}"
-        return [body for upstream in self.upstreams for body in upstream.under_way() if body["path"] == path]
+        return [body for upstream in self.upstreams for body in upstream.in_flight() if body["path"] == path]
 
     # Events.
 
@@ -130,14 +130,14 @@ class Scene:
         """Kill a machine's node and download at once, as with kill -9."""
         self._killed.add(i)
         self.nodes[i].kill()
-        self.machines[i].give_up()
+        self.machines[i].kill_download()
         self._note_kill(i)
 
     def unplug(self, i: int) -> None:
         """Unplug a machine, so that its peers get no notice that it is gone."""
         self._killed.add(i)
         self.lab.isolate(self.machines[i].host)
-        self.machines[i].give_up()
+        self.machines[i].kill_download()
         self._note_kill(i)
 
     def _note_kill(self, i: int) -> None:
@@ -164,9 +164,9 @@ class Scene:
         """Download `project` on every live machine. `at_half` is called once half of the large zip has been sent."""
         alive = [i for i in range(len(self.nodes)) if i not in self._killed]
         before = self.sent()
-        with processors() as cpu:
+        with measuring_cpu() as cpu:
             machines = [self.machines[i] for i in alive]
-            results = download_all(machines, project, [LOCAL_URL] * len(alive), self._look)
+            results = download_all(machines, project, [LOCAL_URL] * len(alive), self._poll)
         downloads = dict(zip(alive, results, strict=True))
         after = self.sent()
         if self.at_half is not None and project is self.material.project:
@@ -177,7 +177,7 @@ class Scene:
             cpu[0],
         )
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         now = time.monotonic()
         for due in [due for due in self._due if due[0] <= now]:
             self._due.remove(due)
@@ -206,75 +206,77 @@ class Scene:
     def _size_of(self, path: str) -> int:
         return (self.material.project.modules / path.lstrip("/")).stat().st_size
 
-    def wait_met(self, seconds: float = MEET_TIME) -> float:
+    def wait_converged(self, seconds: float = CONVERGENCE_TIMEOUT) -> float:
         """Wait until every live node sees every other as alive, and return the elapsed seconds.
 
         Raises BenchFailed.
         """
         start = time.monotonic()
         alive = [i for i in range(len(self.nodes)) if i not in self._killed]
-        everyone = {self._facts(i)["node_id"] for i in alive}
+        everyone = {self._node_file(i)["node_id"] for i in alive}
         for i in alive:
-            while missing := everyone - self._taken_for_alive(i):
+            while missing := everyone - self._seen_as_alive(i):
                 if time.monotonic() - start > seconds:
                     raise BenchFailed(f"machine {i} has not found {len(missing)} peers after {seconds:.0f} s")
                 time.sleep(0.2)
         return time.monotonic() - start
 
-    def _taken_for_alive(self, i: int) -> set[str]:
+    def _seen_as_alive(self, i: int) -> set[str]:
         peers = control(self.machines[i], "status")["peers"]
-        return {peer["node_id"] for peer in peers if peer["state"] == "alive"} | {self._facts(i)["node_id"]}
+        return {peer["node_id"] for peer in peers if peer["state"] == "alive"} | {self._node_file(i)["node_id"]}
 
 
 @contextmanager
 def open_scene(
     lab: Lab,
     machines: list[Machine],
-    material: Material,
+    material: FaultProjects,
     environ: Mapping[str, str],
     notes: dict[str, Any],
     *,
-    odd: Mapping[int, Odd],
-    liars: Sequence[str],
+    quirks: Mapping[int, Quirk],
+    malicious_peers: Sequence[str],
 ) -> Iterator[Scene]:
     """Start the upstreams, a malicious peer on each of the last machines, and nodes on all others.
 
     Observations made during the scenario are added to `notes`.
     """
-    honest = machines[: len(machines) - len(liars)]
-    captives = [machine.host.address for i, machine in enumerate(honest) if odd.get(i) is Odd.CAPTIVE]
+    honest = machines[: len(machines) - len(malicious_peers)]
+    captives = [machine.host.address for i, machine in enumerate(honest) if quirks.get(i) is Quirk.CAPTIVE]
     for i, machine in enumerate(honest):
-        if odd.get(i) is Odd.DIALS_ONLY:
+        if quirks.get(i) is Quirk.DIALS_ONLY:
             lab.admit_replies_only(machine.host)
     with ExitStack() as stack:
         upstreams = [
             stack.enter_context(running_upstream(lab, material.project.modules, environ, captives=captives)),
             stack.enter_context(running_upstream(lab, material.rezipped, environ, port=_OTHER_PORT)),
         ]
-        started = [machine.start_node(*_settings(material.project, odd.get(i))) for i, machine in enumerate(honest)]
+        started = [
+            machine.start_node(*_settings(material.project, quirks.get(i))) for i, machine in enumerate(honest)
+        ]
         nodes = [stack.enter_context(node) for node in started]
         for node in nodes:
             node.read_line("ready ")
         scene = Scene(lab, honest, material, upstreams, nodes, notes)
-        time.sleep(SETTLE)
-        for machine, behavior in zip(machines[len(honest) :], liars, strict=True):
-            stack.enter_context(_lying(machine, behavior, scene)).read_line("ready")
+        time.sleep(SETTLE_DELAY)
+        for machine, behavior in zip(machines[len(honest) :], malicious_peers, strict=True):
+            stack.enter_context(_start_malicious_peer(machine, behavior, scene)).read_line("ready")
         yield scene
 
 
-def _settings(project: Project, odd: Odd | None) -> list[str]:
-    settings = [*common(project), "--module-cache", "off", "--swarm", f"lab:{SECRET}"]
-    if odd is Odd.OTHER_UPSTREAM:
+def _settings(project: Project, quirk: Quirk | None) -> list[str]:
+    settings = [*common_flags(project), "--module-cache", "off", "--swarm", f"lab:{SECRET}"]
+    if quirk is Quirk.OTHER_UPSTREAM:
         settings += ["--upstream", UPSTREAM_URL.replace(str(PORT), str(_OTHER_PORT))]
-    if odd is Odd.NO_SUMDB:
+    if quirk is Quirk.NO_SUMDB:
         settings += ["--sumdb", "off"]
     return settings
 
 
-def _lying(machine: Machine, way: str, scene: Scene) -> Child:
+def _start_malicious_peer(machine: Machine, behavior: str, scene: Scene) -> Child:
     node_files = [json.loads((honest.data / "node.json").read_text()) for honest in scene.machines]
     others = [f"{node['node_id']}={node['peer']}" for node in node_files if node["peer"]]
     directory = str(machine.directory / "liar")
     return machine.start(
-        "-m", "simulations.lab.malicious_peer_main", way, directory, SECRET, machine.host.address, *others
+        "-m", "simulations.lab.malicious_peer_main", behavior, directory, SECRET, machine.host.address, *others
     )

@@ -6,16 +6,16 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from simulations.lab.fault_scenario import Odd, Scene, StormReport
+from simulations.lab.fault_scenario import Quirk, Scene, StormReport
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-FEW: Final = 1.02  # The number of copies of a zip that still counts as one.
-TAKE_OVER: Final = 6.0  # Seconds from the death of a fetcher to the first byte that the next one gets.
-OUTAGE: Final = 5.0  # Seconds that the uplink is down.
-CALM: Final = 15.0  # Seconds between the end of an outage and the next attempt.
-SAY_SO: Final = 60.0  # Seconds within which every `go` command that lacks a module must have failed.
+ONE_COPY: Final = 1.02  # The number of copies of a zip that still counts as one.
+MAX_TAKEOVER_DELAY: Final = 6.0  # Seconds from the death of a fetcher to the first byte that the next one gets.
+OUTAGE_DURATION: Final = 5.0  # Seconds that the uplink is down.
+RECOVERY_DELAY: Final = 15.0  # Seconds between the end of an outage and the next attempt.
+MAX_FAILURE_DELAY: Final = 60.0  # Seconds within which every `go` command that lacks a module must have failed.
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,57 +65,57 @@ class Fault:
 
     name: str
     rules: tuple[Rule, ...]
-    odd: Mapping[int, Odd] = field(default_factory=dict)
-    liars: tuple[str, ...] = ()
+    quirks: Mapping[int, Quirk] = field(default_factory=dict)
+    malicious_peers: tuple[str, ...] = ()
     begin: Callable[[Scene], None] | None = None
     at_half: Callable[[Scene], None] | None = None
     again: Callable[[Scene], StormReport] | None = None
     warmed_up: bool = False
-    all_meet: bool = True
+    wait_for_convergence: bool = True
 
 
-def _held(is_held: bool, text: str) -> str:
-    return "" if is_held else text
+def _unless(is_satisfied: bool, text: str) -> str:
+    return "" if is_satisfied else text
 
 
 def _failures(storm: StormReport | None) -> str:
     failures = storm.failures if storm is not None else []
-    return _held(not failures, f"{len(failures)} failed: {failures[0].splitlines()[-1][:200]}" if failures else "")
+    return _unless(not failures, f"{len(failures)} failed: {failures[0].splitlines()[-1][:200]}" if failures else "")
 
 
 BUILDS: Final = Rule("every build passes", lambda seen: _failures(seen.storm) or _failures(seen.second))
-NOTHING_WRONG: Final = Rule("nothing wrong is kept", lambda seen: _held(not seen.wrong, f"{seen.wrong[:3]}"))
+NOTHING_WRONG: Final = Rule("nothing wrong is kept", lambda seen: _unless(not seen.wrong, f"{seen.wrong[:3]}"))
 TAKEN_OVER: Final = Rule(
-    f"taken over within {TAKE_OVER:.0f} s",
-    lambda seen: _held(
-        seen.taken_over is not None and seen.taken_over <= TAKE_OVER,
+    f"taken over within {MAX_TAKEOVER_DELAY:.0f} s",
+    lambda seen: _unless(
+        seen.taken_over is not None and seen.taken_over <= MAX_TAKEOVER_DELAY,
         f"after {seen.taken_over:.1f} s" if seen.taken_over is not None else "never",
     ),
 )
-SAID_SO: Final = Rule(
-    f"who lacks something says so within {SAY_SO:.0f} s",
-    lambda seen: _held(seen.storm.seconds <= SAY_SO, f"after {seen.storm.seconds:.0f} s"),
+FAILS_PROMPTLY: Final = Rule(
+    f"who lacks something says so within {MAX_FAILURE_DELAY:.0f} s",
+    lambda seen: _unless(seen.storm.seconds <= MAX_FAILURE_DELAY, f"after {seen.storm.seconds:.0f} s"),
 )
 SECOND_BUILDS: Final = Rule("every build passes at the second try", lambda seen: _failures(seen.second))
 SECOND_ONCE: Final = Rule(
     "one copy afterwards",
-    lambda seen: _held(
-        seen.second is not None and seen.second.sent.copies <= FEW,
+    lambda seen: _unless(
+        seen.second is not None and seen.second.sent.copies <= ONE_COPY,
         f"{seen.second.sent.copies:.3f}" if seen.second is not None else "no second run",
     ),
 )
 
 LABELS: Final = {  # For the table. The rules' own names are JSON keys.
     NOTHING_WRONG.name: "no corrupt zip is cached",
-    TAKEN_OVER.name: f"another node takes over within {TAKE_OVER:.0f} s",
-    SAID_SO.name: f"builds that cannot finish fail within {SAY_SO:.0f} s",
+    TAKEN_OVER.name: f"another node takes over within {MAX_TAKEOVER_DELAY:.0f} s",
+    FAILS_PROMPTLY.name: f"builds that cannot finish fail within {MAX_FAILURE_DELAY:.0f} s",
     SECOND_ONCE.name: "one upstream copy after the network heals",
 }
 
 
 def copies_at_most(count: float) -> Rule:
     """Return a rule that limits the upstream copies of all zips together, over all storms."""
-    return Rule(f"copies ≤ {count:g}", lambda seen: _held(seen.copies <= count, f"{seen.copies:.3f}"))
+    return Rule(f"copies ≤ {count:g}", lambda seen: _unless(seen.copies <= count, f"{seen.copies:.3f}"))
 
 
 def within(factor: float = 1.0, plus: float = 0.0) -> Rule:
@@ -127,7 +127,7 @@ def within(factor: float = 1.0, plus: float = 0.0) -> Rule:
 
     def check(seen: Outcome) -> str:
         limit = factor * seen.undisturbed.seconds + plus + seen.refetched / seen.uplink
-        return _held(seen.storm.seconds <= limit, f"{seen.storm.seconds:.1f} s, but the limit is {limit:.1f} s")
+        return _unless(seen.storm.seconds <= limit, f"{seen.storm.seconds:.1f} s, but the limit is {limit:.1f} s")
 
     parts = [f"{factor:g} times" if factor != 1 else "", "undisturbed", f"+ {plus:g} s" if plus else ""]
     return Rule(f"time ≤ {' '.join(filter(None, parts))} + refetched", check)
@@ -135,40 +135,40 @@ def within(factor: float = 1.0, plus: float = 0.0) -> Rule:
 
 def _cut_for_a_while(scene: Scene) -> None:
     scene.lab.cut_uplink()
-    scene.later(OUTAGE, scene.lab.restore_uplink)
+    scene.later(OUTAGE_DURATION, scene.lab.restore_uplink)
 
 
 def _restored(scene: Scene) -> StormReport:
     scene.lab.restore_uplink()
-    time.sleep(CALM)
+    time.sleep(RECOVERY_DELAY)
     return scene.storm(scene.material.project)
 
 
-def _met_again(scene: Scene) -> StormReport:
-    scene.notes["met again after"] = scene.wait_met()
+def _after_reconverging(scene: Scene) -> StormReport:
+    scene.notes["met again after"] = scene.wait_converged()
     return scene.storm(scene.material.other)
 
 
-UNDISTURBED: Final = Fault("undisturbed", (BUILDS, NOTHING_WRONG, copies_at_most(FEW)))
+UNDISTURBED: Final = Fault("undisturbed", (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY)))
 FAULTS: Final = (
     Fault(
         "fetcher-killed",
-        (BUILDS, NOTHING_WRONG, copies_at_most(2), TAKEN_OVER, within(plus=TAKE_OVER)),
+        (BUILDS, NOTHING_WRONG, copies_at_most(2), TAKEN_OVER, within(plus=MAX_TAKEOVER_DELAY)),
         at_half=lambda scene: scene.kill(scene.fetcher()),
     ),
     Fault(
         "fetcher-unplugged",
-        (BUILDS, NOTHING_WRONG, copies_at_most(2), TAKEN_OVER, within(plus=TAKE_OVER)),
+        (BUILDS, NOTHING_WRONG, copies_at_most(2), TAKEN_OVER, within(plus=MAX_TAKEOVER_DELAY)),
         at_half=lambda scene: scene.unplug(scene.fetcher()),
     ),
     Fault(
         "home-killed",
-        (BUILDS, NOTHING_WRONG, copies_at_most(FEW), within(plus=1)),
+        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(plus=1)),
         at_half=lambda scene: scene.kill(scene.first_home()),
     ),
     Fault(
         "home-unplugged",
-        (BUILDS, NOTHING_WRONG, copies_at_most(FEW), within(plus=1)),
+        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(plus=1)),
         at_half=lambda scene: scene.unplug(scene.first_home()),
     ),
     Fault(
@@ -176,50 +176,50 @@ FAULTS: Final = (
         (BUILDS, NOTHING_WRONG, copies_at_most(2), within(plus=1), SECOND_ONCE),
         begin=Scene.separate_halves,
         at_half=Scene.rejoin_halves,
-        again=_met_again,
+        again=_after_reconverging,
     ),
     Fault(
         "uplink-pauses",
-        (BUILDS, NOTHING_WRONG, copies_at_most(2), within(plus=2 * OUTAGE)),
+        (BUILDS, NOTHING_WRONG, copies_at_most(2), within(plus=2 * OUTAGE_DURATION)),
         at_half=_cut_for_a_while,
     ),
     Fault(
         "uplink-lost",
-        (SAID_SO, NOTHING_WRONG, copies_at_most(2), SECOND_BUILDS),
+        (FAILS_PROMPTLY, NOTHING_WRONG, copies_at_most(2), SECOND_BUILDS),
         at_half=lambda scene: scene.lab.cut_uplink(),
         again=_restored,
     ),
     Fault(
         "captive-portal",
-        (BUILDS, NOTHING_WRONG, copies_at_most(FEW), within(factor=1.25)),
-        odd={1: Odd.CAPTIVE},
+        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(factor=1.25)),
+        quirks={1: Quirk.CAPTIVE},
     ),
     Fault(
         "dials-only",
-        (BUILDS, NOTHING_WRONG, copies_at_most(FEW), within(factor=1.25)),
-        odd={1: Odd.DIALS_ONLY},
-        all_meet=False,
+        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(factor=1.25)),
+        quirks={1: Quirk.DIALS_ONLY},
+        wait_for_convergence=False,
     ),
     Fault(
         "no-way-between-two",
-        (BUILDS, NOTHING_WRONG, copies_at_most(FEW), within(factor=1.25)),
+        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(factor=1.25)),
         begin=lambda scene: scene.lab.separate([scene.machines[0].host], [scene.machines[1].host]),
     ),
     Fault(
         "other-zips",
-        (BUILDS, NOTHING_WRONG, copies_at_most(FEW), within(factor=1.25)),
-        odd={1: Odd.OTHER_UPSTREAM},
+        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(factor=1.25)),
+        quirks={1: Quirk.OTHER_UPSTREAM},
     ),
     Fault(
         "no-sumdb",
-        (BUILDS, NOTHING_WRONG, copies_at_most(2 * FEW), within(factor=1.25)),
-        odd={1: Odd.NO_SUMDB},
-        all_meet=False,
+        (BUILDS, NOTHING_WRONG, copies_at_most(2 * ONE_COPY), within(factor=1.25)),
+        quirks={1: Quirk.NO_SUMDB},
+        wait_for_convergence=False,
     ),
     Fault(
         "liars",
-        (BUILDS, NOTHING_WRONG, copies_at_most(FEW), within(factor=1.3)),
-        liars=("wrong", "refuse", "stall", "silent"),
+        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(factor=1.3)),
+        malicious_peers=("wrong", "refuse", "stall", "silent"),
         warmed_up=True,
     ),
 )

@@ -23,7 +23,7 @@ from simulations.lab.machines import (
     download_all,
     running_upstream,
 )
-from simulations.lab.mirrors import LOGIN, OUTSIDE
+from simulations.lab.mirrors import LOGIN, PUBLIC_MIRROR
 from simulations.lab.public_sumdb_node import PUBLIC_VARIABLE
 from simulations.lab.slow_clock_node import SLOWER_VARIABLE
 
@@ -35,12 +35,14 @@ if TYPE_CHECKING:
     from simulations.lab.netns import Lab
 
 LOCAL_URL: Final = f"http://127.0.0.1:{API_PORT}"
-BUSY: Final = 0.70  # Above this CPU utilization a run was CPU-bound, and says nothing about the network.
-SETTLE: Final = 3.0  # Seconds of idle time before a storm.
+MAX_CPU_UTILIZATION: Final = (
+    0.70  # Above this CPU utilization a run was CPU-bound, and says nothing about the network.
+)
+SETTLE_DELAY: Final = 3.0  # Seconds of idle time before a storm.
 
 
 @dataclass(frozen=True, slots=True)
-class Storm:
+class StormResult:
     """The result of one case: how long each machine took, and what the upstream sent.
 
     `bound` is the theoretical minimum, in seconds, for this many machines to get all zips.
@@ -72,14 +74,14 @@ class Storm:
 
     @property
     def is_void(self) -> bool:
-        return self.cpu > BUSY
+        return self.cpu > MAX_CPU_UTILIZATION
 
     @property
     def failures(self) -> list[str]:
         return [download.failure for download in self.downloads if download.failure]
 
 
-class Room:
+class FlashCrowd:
     """Runs storms in a lab one after another, each with a new upstream that counts from zero.
 
     Each public method is a case that `--only` selects by name.
@@ -91,7 +93,7 @@ class Room:
         machines: list[Machine],
         project: Project,
         environ: Mapping[str, str],
-        mirror: Mirror = OUTSIDE,
+        mirror: Mirror = PUBLIC_MIRROR,
         swarm: str = "own",
         slower: float = 1.0,
     ) -> None:
@@ -106,24 +108,24 @@ class Room:
         self._project = project
         self._environ = environ
         self._mirror = mirror
-        self._settings = [*common(project, mirror=mirror), "--module-cache", "off"]
+        self._settings = [*common_flags(project, mirror=mirror), "--module-cache", "off"]
         self._swarm = swarm
 
-    def alone(self) -> Storm:
+    def alone(self) -> StormResult:
         """Run one machine with a node and no peers."""
         with self._machines[0].node(*self._settings, "--no-mesh"):
             return self._burst("one node alone", self._machines[:1], [LOCAL_URL], [self._machines[0]])
 
-    def beside(self) -> Storm:
+    def beside(self) -> StormResult:
         """Run one machine with a node, and one idle peer that has no modules."""
         with self._meshed(self._machines[:2]):
             return self._burst("one node, idle peer", self._machines[:1], [LOCAL_URL], self._machines[:2])
 
-    def direct(self) -> Storm:
+    def direct(self) -> StormResult:
         """Run every machine directly against the upstream."""
         return self._burst("everyone direct", self._machines, [self._mirror.url] * len(self._machines), [])
 
-    def shared(self) -> Storm:
+    def shared(self) -> StormResult:
         """Run every machine against one central node."""
         first = self._machines[0]
         remote = {
@@ -135,7 +137,7 @@ class Room:
             url = f"http://{first.host.address}:{API_PORT}/{TOKEN}"
             return self._burst("one shared node", self._machines, [url] * len(self._machines), [first])
 
-    def mesh(self) -> Storm:
+    def mesh(self) -> StormResult:
         """Run every machine with its own node, all in one mesh."""
         with self._meshed(self._machines):
             urls = [LOCAL_URL] * len(self._machines)
@@ -156,19 +158,19 @@ class Room:
                 for machine in machines
             ]
             if self._slower != 1:
-                time.sleep(SETTLE)
+                time.sleep(SETTLE_DELAY)
                 for node in nodes:
                     os.kill(node.pid, signal.SIGUSR1)
                     stack.callback(os.kill, node.pid, signal.SIGUSR2)
             yield
 
-    def _burst(self, way: str, machines: list[Machine], proxies: list[str], nodes: list[Machine]) -> Storm:
+    def _burst(self, way: str, machines: list[Machine], proxies: list[str], nodes: list[Machine]) -> StormResult:
         certificate = self._mirror.certificate
         login = (str(certificate), LOGIN) if certificate is not None else ()
         modules, has_ranges = self._project.modules, self._mirror.has_ranges
         with running_upstream(self._lab, modules, self._environ, login=login, has_ranges=has_ranges) as upstream:
-            time.sleep(SETTLE)
-            with processors() as cpu:
+            time.sleep(SETTLE_DELAY)
+            with measuring_cpu() as cpu:
                 downloads = download_all(machines, self._project, proxies)
             sent = upstream.tally()
             statuses = tuple(control(machine, "status") for machine in nodes)
@@ -180,7 +182,7 @@ class Room:
             by_kind[path.split("/")[3] if path.startswith("/sumdb/") else re.split("[./]", path)[-1]] += row[
                 "requests"
             ]
-        return Storm(
+        return StormResult(
             way,
             self._mirror.name,
             self._swarm,
@@ -190,20 +192,20 @@ class Room:
             sum(row["bytes"] for path, row in sent.items() if path not in zips),
             sum(sizes.values()),
             sum(metadata_requests) / max(len(metadata_requests), 1),
-            self._lab.shortest(sum(sizes.values()), len(machines)),
+            self._lab.min_download_time(sum(sizes.values()), len(machines)),
             cpu[0],
             statuses,
             dict(by_kind),
         )
 
 
-def common(project: Project, mirror: Mirror = OUTSIDE) -> list[str]:
+def common_flags(project: Project, mirror: Mirror = PUBLIC_MIRROR) -> list[str]:
     """Return the flags that every node gets."""
     return ["--listen", f"127.0.0.1:{API_PORT}", "--upstream", mirror.url, "--sumdb", project.sumdb]
 
 
 @contextmanager
-def processors() -> Iterator[list[float]]:
+def measuring_cpu() -> Iterator[list[float]]:
     """Measure the CPU utilization during the block, from 0 to 1. The yielded list has the result afterward."""
     before, result = _times(), [0.0]
     yield result

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import ROOT
-from simulations.lab.flash_crowd import common, processors
+from simulations.lab.flash_crowd import common_flags, measuring_cpu
 from simulations.lab.machines import SECRET, capturing, control, wait_until
 
 if TYPE_CHECKING:
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
 
     from simulations.lab.machines import Machine, Project
 
-JOIN: Final = 30.0  # Seconds to wait for a node to join.
-CALM: Final = 90.0  # Seconds for idle nodes to back off their periodic work.
-MEASURED: Final = 60.0  # Seconds of idle time that are measured.
-JOIN_REACH: Final = 3.0  # Seconds.
-TRAFFIC_REACH: Final = 500.0  # Bytes per second.
-MEMORY_REACH: Final = 110e6  # Bytes.
+JOIN_TIMEOUT: Final = 30.0  # Seconds to wait for a node to join.
+SETTLE_DELAY: Final = 90.0  # Seconds for idle nodes to back off their periodic work.
+MEASUREMENT_DURATION: Final = 60.0  # Seconds of idle time that are measured.
+JOIN_TARGET: Final = 3.0  # Seconds.
+TRAFFIC_TARGET: Final = 500.0  # Bytes per second.
+MEMORY_TARGET: Final = 110e6  # Bytes.
 _MDNS_PORT: Final = 5353
 
 
 @dataclass(frozen=True, slots=True)
-class Quiet:
+class IdleResult:
     """The measurements of idle nodes.
 
     - `joins` are the seconds from the start of each process until an existing node saw it as alive.
@@ -48,7 +48,7 @@ class Quiet:
     cpu: float
 
 
-def rest(machines: Sequence[Machine], project: Project, base: Path, environ: Mapping[str, str]) -> Quiet:
+def measure_idle(machines: Sequence[Machine], project: Project, base: Path, environ: Mapping[str, str]) -> IdleResult:
     """Start each node once the previous one has joined, and measure them while they are idle."""
     joins: list[float] = []
     nodes: list[Child] = []
@@ -57,38 +57,39 @@ def rest(machines: Sequence[Machine], project: Project, base: Path, environ: Map
             start = time.monotonic()
             nodes.append(
                 stack.enter_context(
-                    machine.node(*common(project), "--module-cache", "off", "--swarm", f"lab:{SECRET}")
+                    machine.node(*common_flags(project), "--module-cache", "off", "--swarm", f"lab:{SECRET}")
                 )
             )
             if machine is not machines[0]:
                 _wait_known(machines[0], machine)
                 joins.append(time.monotonic() - start)
-        time.sleep(CALM)
-        before = [counters(machine) for machine in machines]
-        with processors() as cpu, capturing(machines[0].host, base / "frames", environ):
-            time.sleep(MEASURED)
-        after = [counters(machine) for machine in machines]
+        time.sleep(SETTLE_DELAY)
+        before = [interface_counters(machine) for machine in machines]
+        with measuring_cpu() as cpu, capturing(machines[0].host, base / "frames", environ):
+            time.sleep(MEASUREMENT_DURATION)
+        after = [interface_counters(machine) for machine in machines]
         usages = [node.usage() for node in nodes]
     rates = [
-        [(b - a) / MEASURED for a, b in zip(old, new, strict=True)] for old, new in zip(before, after, strict=True)
+        [(b - a) / MEASUREMENT_DURATION for a, b in zip(old, new, strict=True)]
+        for old, new in zip(before, after, strict=True)
     ]
-    return Quiet(
+    return IdleResult(
         tuple(joins),
         tuple(sent for sent, _ in rates),
         tuple(received for _, received in rates),
-        {kind: count / MEASURED for kind, count in _count(base / "frames").items()},
+        {kind: count / MEASUREMENT_DURATION for kind, count in _count(base / "frames").items()},
         tuple(usage.resident for usage in usages if usage is not None),
         cpu[0],
     )
 
 
-def _wait_known(by: Machine, machine: Machine) -> None:
+def _wait_known(observer: Machine, machine: Machine) -> None:
     node = control(machine, "status")["node_id"]
-    known = lambda: any(p["node_id"] == node and p["state"] == "alive" for p in control(by, "peers")["peers"])  # noqa: E731
-    wait_until(known, JOIN, 0.02)
+    known = lambda: any(p["node_id"] == node and p["state"] == "alive" for p in control(observer, "peers")["peers"])  # noqa: E731
+    wait_until(known, JOIN_TIMEOUT, 0.02)
 
 
-def counters(machine: Machine) -> tuple[int, int]:
+def interface_counters(machine: Machine) -> tuple[int, int]:
     """Return the bytes that a machine's interface has sent and received."""
     names = [f"/sys/class/net/eth0/statistics/{name}_bytes" for name in ("tx", "rx")]
     with Child(machine.host.command("cat", *names), directory=ROOT, environ={}, deadline=20.0) as child:
@@ -119,21 +120,21 @@ def _kind(frame: bytes) -> str:
     return "other"
 
 
-def table(found: Quiet) -> list[tuple[str, ...]]:
+def table(found: IdleResult) -> list[tuple[str, ...]]:
     """Return the table's rows, starting with the header."""
     both = [sent + received for sent, received in zip(found.sent, found.received, strict=True)]
     if not found.memory:
         raise BenchFailed("measuring memory needs Linux's /proc")
     return [
         ("measure", "median", "worst", "target"),
-        ("time to join", f"{median(found.joins):.2f} s", f"{max(found.joins):.2f} s", f"{JOIN_REACH:.0f} s"),
-        ("idle, sent", f"{median(found.sent):.0f} B/s", f"{max(found.sent):.0f} B/s", f"{TRAFFIC_REACH:.0f} B/s"),
+        ("time to join", f"{median(found.joins):.2f} s", f"{max(found.joins):.2f} s", f"{JOIN_TARGET:.0f} s"),
+        ("idle, sent", f"{median(found.sent):.0f} B/s", f"{max(found.sent):.0f} B/s", f"{TRAFFIC_TARGET:.0f} B/s"),
         ("idle, sent and received", f"{median(both):.0f} B/s", f"{max(both):.0f} B/s", ""),
         *((f"  {kind}", f"{rate:.0f} B/s", "", "") for kind, rate in sorted(found.kinds.items())),
         (
             "memory",
             f"{median(found.memory) / 1e6:.0f} MB",
             f"{max(found.memory) / 1e6:.0f} MB",
-            f"{MEMORY_REACH / 1e6:.0f} MB",
+            f"{MEMORY_TARGET / 1e6:.0f} MB",
         ),
     ]

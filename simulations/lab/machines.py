@@ -14,7 +14,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import ROOT, go_settings, python
-from simulations.lab.netns import UPSTREAM, inside
+from simulations.lab.netns import UPSTREAM, in_namespace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -26,8 +26,8 @@ PORT: Final = 8080  # The upstream's port.
 API_PORT: Final = 3070  # Every node's HTTP port.
 SECRET: Final = "5a" * 32  # The secret of the lab's team.
 TOKEN: Final = "lab-token-for-the-room"
-LIFE: Final = 3600.0  # Seconds that any process in the lab may run.
-_NOT_OURS: Final = ("P2PMODS_", "CI", "GOSUMDB")  # Prefixes of the variables that machines do not inherit.
+PROCESS_TIMEOUT: Final = 3600.0  # Seconds that any process in the lab may run.
+_EXCLUDED_PREFIXES: Final = ("P2PMODS_", "CI", "GOSUMDB")  # Prefixes of the variables that machines do not inherit.
 UPSTREAM_URL: Final = f"http://{UPSTREAM}:{PORT}"
 
 
@@ -53,9 +53,9 @@ class Downloaded:
     failure: str
 
 
-def environ_of_machines(go: Path) -> dict[str, str]:
+def base_environ(go: Path) -> dict[str, str]:
     """Return the base environment of all machines: this process's, without the user's settings."""
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith(_NOT_OURS)}
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(_EXCLUDED_PREFIXES)}
     return inherited | {"PYTHONPATH": str(ROOT), "PATH": f"{go.parent}{os.pathsep}{inherited.get('PATH', '')}"}
 
 
@@ -99,7 +99,7 @@ class Machine:
         with_log = ["sh", "-c", 'log=$1; shift; exec "$@" 2>>"$log"', "sh", str(self.directory / "node.log")]
         command = self.host.command(*with_log, *python(*arguments))
         settings = {**self.settings(), "PYTHONPATH": str(self._checkout), **(environ or {})}
-        return Child(command, directory=self._checkout, environ=settings, deadline=LIFE)
+        return Child(command, directory=self._checkout, environ=settings, deadline=PROCESS_TIMEOUT)
 
     def fresh_download(self, project: Project, goproxy: str) -> subprocess.Popen[str]:
         """Start `go mod download` with an empty module cache."""
@@ -120,7 +120,7 @@ class Machine:
         )
         return self._download
 
-    def give_up(self) -> None:
+    def kill_download(self) -> None:
         """Kill the machine's download, if one is in progress."""
         if self._download is not None:
             self._download.kill()
@@ -160,8 +160,10 @@ def download_all(
                     assert process.stderr is not None
                     failure = process.stderr.read().strip() if process.returncode else ""
                     done[i] = Downloaded(time.monotonic() - start, failure)
-            if time.monotonic() - start > LIFE:
-                raise BenchFailed(f"{len(running) - len(done)} downloads did not finish within {LIFE:.0f} s")
+            if time.monotonic() - start > PROCESS_TIMEOUT:
+                raise BenchFailed(
+                    f"{len(running) - len(done)} downloads did not finish within {PROCESS_TIMEOUT:.0f} s"
+                )
             meanwhile()
             time.sleep(0.02)
     finally:
@@ -181,16 +183,16 @@ class RunningUpstream:
 
     def tally(self) -> dict[str, dict[str, int]]:
         """Return the `requests` and `bytes` for each path since the upstream started."""
-        found: dict[str, dict[str, int]] = self._ask("tally")
+        found: dict[str, dict[str, int]] = self._query("tally")
         return found
 
-    def under_way(self) -> list[dict[str, Any]]:
+    def in_flight(self) -> list[dict[str, Any]]:
         """Return the bodies that are being sent, each with `client` (an address), `path` and `sent`."""
-        found: list[dict[str, Any]] = self._ask("under way")
+        found: list[dict[str, Any]] = self._query("under way")
         return found
 
-    def _ask(self, question: str) -> Any:
-        self._child.write_line(question)
+    def _query(self, query: str) -> Any:
+        self._child.write_line(query)
         return json.loads(self._child.read_line())
 
 
@@ -212,7 +214,7 @@ def running_upstream(
     """
     flags = ([] if has_ranges else ["--no-ranges"]) + (["--login", *login] if login else [])
     arguments = python("-m", "simulations.lab.upstream", *flags, str(modules), str(port), *captives)
-    with Child(lab.upstream.command(*arguments), directory=ROOT, environ=environ, deadline=LIFE) as child:
+    with Child(lab.upstream.command(*arguments), directory=ROOT, environ=environ, deadline=PROCESS_TIMEOUT) as child:
         child.read_line("ready")
         yield RunningUpstream(child)
 
@@ -221,7 +223,7 @@ def running_upstream(
 def capturing(host: Host, file: Path, environ: Mapping[str, str]) -> Iterator[None]:
     """Write every frame on the interfaces of `host` to `file`. The router sees all of the lab's traffic."""
     command = host.command(*python("-m", "simulations.lab.capture", str(file)))
-    with Child(command, directory=ROOT, environ=environ, deadline=LIFE) as child:
+    with Child(command, directory=ROOT, environ=environ, deadline=PROCESS_TIMEOUT) as child:
         child.read_line("ready")
         yield
 
@@ -233,17 +235,20 @@ def control(machine: Machine, name: str) -> Any:
         f"{node_file['api']}/-/api/v1/{name}", headers={"Authorization": f"Bearer {node_file['token']}"}
     )
     try:
-        with inside(machine.host.namespace), build_opener(ProxyHandler({})).open(request, timeout=60) as response:
+        with (
+            in_namespace(machine.host.namespace),
+            build_opener(ProxyHandler({})).open(request, timeout=60) as response,
+        ):
             return json.load(response)
     except OSError as error:
         raise BenchFailed(f"{machine.host.namespace}: {error}") from error
 
 
-def wait_until(is_so: Callable[[], bool], seconds: float, look: float = 0.1) -> float:
+def wait_until(condition: Callable[[], bool], seconds: float, interval: float = 0.1) -> float:
     """Poll `condition` every `interval` seconds, and return the elapsed time. Raises BenchFailed after `seconds`."""
     start = time.monotonic()
-    while not is_so():
+    while not condition():
         if time.monotonic() - start > seconds:
             raise BenchFailed(f"timed out after {seconds:.0f} s")
-        time.sleep(look)
+        time.sleep(interval)
     return time.monotonic() - start

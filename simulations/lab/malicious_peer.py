@@ -53,10 +53,10 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.swarm import Swarm
 
 TOKEN = bytes(range(16))
-NOTICES = (Renew, Release, Stop)
+NOTIFICATIONS = (Renew, Release, Stop)
 
 
-class Named(Protocol):
+class HasNodeId(Protocol):
     """Anything with a node ID that Eve can send messages to."""
 
     @property
@@ -75,11 +75,11 @@ class Eve:
     links: Links
     members: SwimDriver
     record: bytes = b""
-    heard: list[Any] = field(default_factory=list)
-    answers: dict[type, Handler] = field(default_factory=dict)
+    received: list[Any] = field(default_factory=list)
+    handlers: dict[type, Handler] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        for message_type, handler in self._honest().items():
+        for message_type, handler in self._honest_handlers().items():
             self.links.on(message_type, self._recorded(message_type, handler))
 
     @property
@@ -88,16 +88,16 @@ class Eve:
 
     def count(self, kind: type) -> int:
         """Return how many messages of this type she has received."""
-        return sum(isinstance(message, kind) for message in self.heard)
+        return sum(isinstance(message, kind) for message in self.received)
 
-    def bytes_heard(self) -> bytes:
-        return b"\0".join(encode(message) for message in self.heard)
+    def received_bytes(self) -> bytes:
+        return b"\0".join(encode(message) for message in self.received)
 
-    async def meet(self, node_id: str, there: Endpoint) -> None:
+    async def meet(self, node_id: str, endpoint: Endpoint) -> None:
         """Connect to the node at `endpoint` and join its swarm. Raises PeerError."""
-        await self.links.dial(there, expect=node_id, deadline=trio.current_time() + 5)
+        await self.links.dial(endpoint, expect=node_id, deadline=trio.current_time() + 5)
         self.members.machine.met(node_id, now=trio.current_time())
-        self.members.machine.join((there,), now=trio.current_time())
+        self.members.machine.join((endpoint,), now=trio.current_time())
         self.members.wake()
 
     def publish(self, endpoints: tuple[Endpoint, ...], flags: int) -> bytes:
@@ -106,11 +106,11 @@ class Eve:
         self.members.wake()
         return self.record
 
-    async def ask(self, node: Named, message: object) -> PeerResponse:
+    async def ask(self, node: HasNodeId, message: object) -> PeerResponse:
         """Send a request to `node` and return the response. Raises PeerError."""
         return await self.links.request(node.node_id, message, deadline=trio.current_time() + 20)
 
-    async def tell(self, node: Named, message: object) -> None:
+    async def tell(self, node: HasNodeId, message: object) -> None:
         await self.links.notify(node.node_id, message)
 
     # False claims that she can make.
@@ -118,23 +118,23 @@ class Eve:
     def holder(self, data: bytes, sha256: bytes) -> Holder:
         return Holder(self.node_id, sha256, len(data), 0)
 
-    def says_that_she_holds(self, data: bytes, sha256: bytes) -> None:
+    def pretend_to_have(self, data: bytes, sha256: bytes) -> None:
         """Respond to every claim that she has a zip with these bytes."""
-        self.answers[Claim] = replying(Providers((self.holder(data, sha256),), (self.record,)))
+        self.handlers[Claim] = replying(Providers((self.holder(data, sha256),), (self.record,)))
 
-    def says_that_she_fetches(self) -> None:
-        self.answers[Claim] = replying(
+    def pretend_to_fetch(self) -> None:
+        self.handlers[Claim] = replying(
             Wait(ActiveDownload(self.node_id, TOKEN, 0), limited=False, record=self.record)
         )
 
-    def _recorded(self, asked: type, honest: Handler) -> Handler:
+    def _recorded(self, message_type: type, honest: Handler) -> Handler:
         async def handler(call: PeerRequest) -> None:
-            self.heard.append(call.message)
-            await self.answers.get(asked, honest)(call)
+            self.received.append(call.message)
+            await self.handlers.get(message_type, honest)(call)
 
         return handler
 
-    def _honest(self) -> dict[type, Handler]:
+    def _honest_handlers(self) -> dict[type, Handler]:
         async def advertised(call: PeerRequest) -> None:
             await call.reply(AdvertAck(call.message.session, call.message.sequence + 1))
 
@@ -159,7 +159,7 @@ class Eve:
             DialBack: dial_back,
             WhoDirects: directors,
             **dict.fromkeys((AskRecord, AskTile, AskHead), replying(NotHeld())),
-            **dict.fromkeys(NOTICES, ignoring),
+            **dict.fromkeys(NOTIFICATIONS, ignoring),
         }
         return handlers
 
@@ -195,17 +195,17 @@ async def ignoring(call: PeerRequest) -> None:
     await trio.lowlevel.checkpoint()
 
 
-async def silent(call: PeerRequest) -> None:
+async def never_responding(call: PeerRequest) -> None:
     """Never respond."""
     await trio.sleep_forever()
 
 
 @asynccontextmanager
-async def being_eve(directory: Path, number: int, swarm: Swarm, here: Address) -> AsyncIterator[Eve]:
+async def running_eve(directory: Path, number: int, swarm: Swarm, address: Address) -> AsyncIterator[Eve]:
     """Run Eve on `address` as a director that knows no peers yet. `number` determines her key."""
     key = Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32)
     directory.mkdir(parents=True)
-    sockets = open_sockets(here, directory)
+    sockets = open_sockets(address, directory)
     machine = Membership(key, swarm.datagram_key, Random(number), now=trio.current_time(), distrust_accusations=False)
 
     def addresses(peer: str) -> list[Endpoint]:
@@ -217,6 +217,6 @@ async def being_eve(directory: Path, number: int, swarm: Swarm, here: Address) -
     async with trio.open_nursery() as nursery:
         await nursery.start(links.run)
         await nursery.start(eve.members.run)
-        eve.publish((Endpoint(here.host, sockets.port),), DIRECTOR)
+        eve.publish((Endpoint(address.host, sockets.port),), DIRECTOR)
         yield eve
         nursery.cancel_scope.cancel()

@@ -29,17 +29,17 @@ from p2pmods.protocol.transfer.messages import (
     MetadataHead,
     pack_metadata,
 )
-from simulations.lab.malicious_peer import TOKEN, being_eve, refusing, replying, sending, silent
+from simulations.lab.malicious_peer import TOKEN, never_responding, refusing, replying, running_eve, sending
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.request import Handler, PeerRequest
     from simulations.lab.malicious_peer import Eve
 
 _POISON: Final = b"PK\3\4" + bytes(300_000)
-_TIME: Final = 10.0  # Seconds to connect to all nodes.
+_CONNECT_TIMEOUT: Final = 10.0  # Seconds to connect to all nodes.
 
 
-def give_wrong_bytes(eve: Eve) -> None:
+def send_bad_data(eve: Eve) -> None:
     """Make Eve claim to have every module, and send the wrong data for it."""
     sha256 = hashlib.sha256(_POISON).digest()
     holder = eve.holder(_POISON, sha256)
@@ -49,33 +49,33 @@ def give_wrong_bytes(eve: Eve) -> None:
         await call.reply(LookupReply(tuple([location for _ in call.message.modules]), (eve.record,)))
 
     metadata = pack_metadata(MetadataBody(MetadataFiles(b'{"Version":"v9.9.9"}', b"module example.org/evil\n"), None))
-    eve.says_that_she_holds(_POISON, sha256)
-    eve.answers[Lookup] = found
-    eve.answers[GetFile] = sending(FileHead(len(_POISON), sha256), _POISON, length=len(_POISON))
-    eve.answers[GetMetadata] = sending(MetadataHead(READY), metadata, length=len(metadata))
+    eve.pretend_to_have(_POISON, sha256)
+    eve.handlers[Lookup] = found
+    eve.handlers[GetFile] = sending(FileHead(len(_POISON), sha256), _POISON, length=len(_POISON))
+    eve.handlers[GetMetadata] = sending(MetadataHead(READY), metadata, length=len(metadata))
 
 
 def refuse(eve: Eve) -> None:
     """Make Eve refuse every request."""
     for message_type in (Claim, Lookup, GetFile, GetMetadata):
-        eve.answers[message_type] = refusing(64)
+        eve.handlers[message_type] = refusing(64)
 
 
 def stall(eve: Eve) -> None:
     """Make Eve claim to be fetching every module, and send response heads without bodies."""
     wait = Wait(ActiveDownload(eve.node_id, TOKEN, 0), limited=False, record=eve.record)
-    eve.answers[Claim] = replying(wait)
-    eve.answers[GetFile] = sending_no_end(FileHead(None, None))
-    eve.answers[GetMetadata] = sending_no_end(MetadataHead(FETCHING))
+    eve.handlers[Claim] = replying(wait)
+    eve.handlers[GetFile] = stalling_after(FileHead(None, None))
+    eve.handlers[GetMetadata] = stalling_after(MetadataHead(FETCHING))
 
 
-def say_nothing(eve: Eve) -> None:
+def never_respond(eve: Eve) -> None:
     """Make Eve accept every request and never respond."""
     for message_type in (Claim, Lookup, GetFile, GetMetadata):
-        eve.answers[message_type] = silent
+        eve.handlers[message_type] = never_responding
 
 
-def sending_no_end(head: object) -> Handler:
+def stalling_after(head: object) -> Handler:
     async def handler(call: PeerRequest) -> None:
         await call.reply_stream(head)
         await trio.sleep_forever()
@@ -83,14 +83,14 @@ def sending_no_end(head: object) -> Handler:
     return handler
 
 
-WAYS: Final = {"wrong": give_wrong_bytes, "refuse": refuse, "stall": stall, "silent": say_nothing}
+BEHAVIORS: Final = {"wrong": send_bad_data, "refuse": refuse, "stall": stall, "silent": never_respond}
 
 
-async def main(way: str, directory: str, secret: str, here: str, *others: str) -> None:
-    number = 1 + sorted(WAYS).index(way)
-    async with being_eve(Path(directory), number, Swarm("lab", bytes.fromhex(secret)), Address(here, 0)) as eve:
-        WAYS[way](eve)
-        with trio.fail_after(_TIME):
+async def main(behavior: str, directory: str, secret: str, address: str, *others: str) -> None:
+    number = 1 + sorted(BEHAVIORS).index(behavior)
+    async with running_eve(Path(directory), number, Swarm("lab", bytes.fromhex(secret)), Address(address, 0)) as eve:
+        BEHAVIORS[behavior](eve)
+        with trio.fail_after(_CONNECT_TIMEOUT):
             for other in others:
                 node, _, endpoint = other.partition("=")
                 host, _, port = endpoint.rpartition(":")

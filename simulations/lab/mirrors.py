@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import trustme
 
 from simulations.lab.machines import PORT, UPSTREAM_URL
-from simulations.lab.netns import INSIDE, UPSTREAM
+from simulations.lab.netns import INTERNAL_UPSTREAM, UPSTREAM
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -31,16 +31,16 @@ class Mirror:
     has_ranges: bool = True  # If false, it responds to a range request with the whole file.
 
 
-OUTSIDE: Final = Mirror("outside", UPSTREAM_URL)
+PUBLIC_MIRROR: Final = Mirror("outside", UPSTREAM_URL)
 MIRRORS: Final = ("outside", "inside", "no-ranges", "password")
 
 
 def mirror_named(name: str, directory: Path) -> Mirror:
     """Return one of MIRRORS. The certificate of the one with a password is written to `directory`."""
     if name == "outside":
-        return OUTSIDE
+        return PUBLIC_MIRROR
     if name in ("inside", "no-ranges"):
-        return Mirror(name, f"http://{INSIDE}:{PORT}", has_ranges=name == "inside")
+        return Mirror(name, f"http://{INTERNAL_UPSTREAM}:{PORT}", has_ranges=name == "inside")
     directory.mkdir(parents=True, exist_ok=True)
     authority, trusted, certificate = trustme.CA(), directory / "ca.pem", directory / "mirror.pem"
     authority.cert_pem.write_to_path(str(trusted))

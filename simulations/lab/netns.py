@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 UPSTREAM: Final = "192.31.196.9"
 _ROUTER_OUTSIDE: Final = "192.31.196.10"
 # The same upstream behind the same uplink, as a corporate proxy on an internal address.
-INSIDE: Final = "10.78.0.9"
+INTERNAL_UPSTREAM: Final = "10.78.0.9"
 _ROUTER_TO_INSIDE: Final = "10.78.0.10"
 _ROUTER_INSIDE: Final = "10.77.0.1"
 _CLONE_NEWNET: Final = 0x40000000
-COMMAND_DEADLINE: Final = 20.0  # Seconds for one `ip` or `tc` command.
+COMMAND_TIMEOUT: Final = 20.0  # Seconds for one `ip` or `tc` command.
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class Lab:
     router: Host
     hosts: tuple[Host, ...]
 
-    def shortest(self, size: int, machines: int) -> float:
+    def min_download_time(self, size: int, machines: int) -> float:
         """Return the minimum time, in seconds, for `machines` machines to get `size` bytes each: the fluid bound."""
         uplink, lan = self.uplink_mbit * 1e6 / 8, self.lan_mbit * 1e6 / 8
         together = machines * size / (uplink + machines * lan) if machines > 1 else 0.0
@@ -114,7 +114,7 @@ class Lab:
         for host, other in [(a, b) for a in some for b in others] + [(b, a) for a in some for b in others]:
             _run("ip", "-n", host.namespace, "route", verb, "blackhole", other.address)
 
-    def lead_through(self, ends: Sequence[str]) -> None:
+    def route_through(self, ends: Sequence[str]) -> None:
         """Route the traffic between the first two hosts over a link whose two `ends` are interfaces of the router."""
         for host, other, end, table in zip(self.hosts, self.hosts[1::-1], ends, ("101", "102"), strict=False):
             self.router.run("ip", "link", "set", end, "up")
@@ -124,24 +124,26 @@ class Lab:
             host.run("sysctl", "-qw", "net.ipv4.conf.all.accept_redirects=0", "net.ipv4.conf.eth0.accept_redirects=0")
             host.run("ip", "route", "add", other.address, "via", _ROUTER_INSIDE)
 
-    def keep_apart(self, *, are_apart: bool) -> None:
+    def set_client_isolation(self, *, is_enabled: bool) -> None:
         """Set whether the bridge blocks all traffic between hosts, like an access point with client isolation."""
         for number in range(1, len(self.hosts) + 1):
-            self.router.run("bridge", "link", "set", "dev", f"port{number}", "isolated", "on" if are_apart else "off")
+            self.router.run(
+                "bridge", "link", "set", "dev", f"port{number}", "isolated", "on" if is_enabled else "off"
+            )
 
     def isolate(self, host: Host) -> None:
         """Unplug one machine."""
         _run(*host.command("ip", "link", "set", "eth0", "down"))
 
 
-def _slow_down(namespace: str, device: str, mbit: float) -> None:
+def _limit_rate(namespace: str, device: str, mbit: float) -> None:
     """Limit the outgoing rate of a device."""
     if mbit != math.inf:
         rate = ["rate", f"{mbit}mbit", "burst", "32kb", "latency", "100ms"]
         _run("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", "tbf", *rate)
 
 
-def why_not() -> str | None:
+def unavailable_reason() -> str | None:
     """Return the reason why no lab can run on this machine, or None if one can."""
     if os.name != "posix" or not hasattr(os, "geteuid") or os.geteuid() != 0:
         return "network namespaces need root"
@@ -161,13 +163,13 @@ def open_lab(machines: int, *, uplink_mbit: float, lan_mbit: float = math.inf) -
     names = [f"{prefix}{name}" for name in ("upstream", "router", *(f"h{i}" for i in range(1, machines + 1)))]
     with network_namespaces(names):
         upstream, router, *hosts = names
-        _outside(upstream, router)
+        _connect_upstream(upstream, router)
         lan_hosts = [_host(router, name, i) for i, name in enumerate(hosts, start=1)]
         cables = [(upstream, "eth0", uplink_mbit), (router, "outside", uplink_mbit)]
         for i, name in enumerate(hosts, start=1):
             cables += [(name, "eth0", lan_mbit), (router, f"port{i}", lan_mbit)]
         for name, device, mbit in cables:
-            _slow_down(name, device, mbit)
+            _limit_rate(name, device, mbit)
         yield Lab(
             prefix, uplink_mbit, lan_mbit, Host(upstream, UPSTREAM), Host(router, _ROUTER_INSIDE), tuple(lan_hosts)
         )
@@ -183,11 +185,11 @@ def network_namespaces(names: Sequence[str]) -> Iterator[None]:
         yield
     finally:
         for name in names:
-            subprocess.run(["ip", "netns", "del", name], check=False, capture_output=True, timeout=COMMAND_DEADLINE)
+            subprocess.run(["ip", "netns", "del", name], check=False, capture_output=True, timeout=COMMAND_TIMEOUT)
 
 
 @contextmanager
-def inside(namespace: str) -> Iterator[None]:
+def in_namespace(namespace: str) -> Iterator[None]:
     """Move this thread, and whatever it starts, into a network namespace for the duration of the block."""
     with Path("/proc/thread-self/ns/net").open() as original, Path("/run/netns", namespace).open() as target:
         _enter(target.fileno())
@@ -203,9 +205,9 @@ def _enter(namespace: int) -> None:
         raise OSError(ctypes.get_errno(), "setns")
 
 
-def _outside(upstream: str, router: str) -> None:
+def _connect_upstream(upstream: str, router: str) -> None:
     _run("ip", "link", "add", "eth0", "netns", upstream, "type", "veth", "peer", "outside", "netns", router)
-    for upstream_address, router_address in ((UPSTREAM, _ROUTER_OUTSIDE), (INSIDE, _ROUTER_TO_INSIDE)):
+    for upstream_address, router_address in ((UPSTREAM, _ROUTER_OUTSIDE), (INTERNAL_UPSTREAM, _ROUTER_TO_INSIDE)):
         _configure(upstream, "eth0", f"{upstream_address}/24")
         _configure(router, "outside", f"{router_address}/24")
     _run("ip", "-n", upstream, "route", "add", "default", "via", _ROUTER_OUTSIDE)
@@ -230,7 +232,7 @@ def _configure(namespace: str, device: str, address: str) -> None:
 
 def _run(*arguments: str) -> None:
     try:
-        done = subprocess.run(arguments, check=False, capture_output=True, text=True, timeout=COMMAND_DEADLINE)
+        done = subprocess.run(arguments, check=False, capture_output=True, text=True, timeout=COMMAND_TIMEOUT)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise BenchFailed(f"{arguments[0]}: {error}") from error
     if done.returncode:

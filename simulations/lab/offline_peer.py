@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from simulations.bench.children import BenchFailed
-from simulations.lab.flash_crowd import LOCAL_URL, common
+from simulations.lab.flash_crowd import LOCAL_URL, common_flags
 from simulations.lab.machines import SECRET, UPSTREAM_URL, control, running_upstream, wait_until
-from simulations.lab.peer_loss import MAKING_GO_SUM, WAYS, Lost, lose, make_program
+from simulations.lab.peer_loss import LOSS_KINDS, WRITE_GO_SUM_FLAGS, PeerLossResult, lose_peer, make_program
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
     from simulations.lab.machines import Machine, Project
     from simulations.lab.netns import Lab
 
-BUILD_TIME: Final = 900.0  # Seconds for one build on a busy machine.
-PROVEN: Final = 300.0
+BUILD_TIMEOUT: Final = 900.0  # Seconds for one build on a busy machine.
+VERIFICATION_TIMEOUT: Final = 300.0
 
 
 @dataclass(frozen=True, slots=True)
-class Neighbour:
+class OfflinePeerResult:
     """The result of the scenario.
 
     `filled`, `proven`, `met` and `built` are the seconds that it took to fill the peer's module cache, verify it,
@@ -38,12 +38,12 @@ class Neighbour:
     built: float
     traffic: dict[str, Any]
     failure: str
-    losses: tuple[Lost, ...]
+    losses: tuple[PeerLossResult, ...]
 
 
-def build_from_a_neighbour(
+def build_from_offline_peer(
     lab: Lab, machines: list[Machine], project: Project, environ: Mapping[str, str], package: str
-) -> Neighbour:
+) -> OfflinePeerResult:
     """Run `go install PACKAGE@VERSION`, without a go.sum, on a machine whose only source is one peer.
 
     The peer's module cache is filled by the `go` command alone, and the peer stays online until all of it is
@@ -55,10 +55,10 @@ def build_from_a_neighbour(
         filled = _install(provider, wanted, UPSTREAM_URL)
         imported = wanted.replace("/cmd/caddy@", "/cmd@")
         _go(provider, make_program(provider, imported), UPSTREAM_URL, "build", "-o", os.devnull, ".")
-        empty = [*common(project), "--swarm", f"lab:{SECRET}"]
+        empty = [*common_flags(project), "--swarm", f"lab:{SECRET}"]
         settings = [*empty, "--module-cache", str(provider.directory / "modcache")]
         with provider.node(*settings) as node:
-            proven = wait_until(lambda: control(provider, "status")["held"]["unproven"] == 0, PROVEN)
+            proven = wait_until(lambda: control(provider, "status")["held"]["unproven"] == 0, VERIFICATION_TIMEOUT)
             lab.cut_uplink()
             start = time.monotonic()
             with receiver.node(*empty):
@@ -70,11 +70,11 @@ def build_from_a_neighbour(
                     built, failure = 0.0, str(error)
                 traffic = control(receiver, "status")["traffic"]
             losses = [
-                lose(way, provider, node, other, empty, imported)
-                for way, other in zip(WAYS, machines[2:], strict=True)
+                lose_peer(way, provider, node, other, empty, imported)
+                for way, other in zip(LOSS_KINDS, machines[2:], strict=True)
             ]
         lab.restore_uplink()
-    return Neighbour(filled, proven, met, built, traffic, failure, tuple(losses))
+    return OfflinePeerResult(filled, proven, met, built, traffic, failure, tuple(losses))
 
 
 def _install(machine: Machine, wanted: str, goproxy: str) -> float:
@@ -86,10 +86,10 @@ def _go(machine: Machine, directory: Path, goproxy: str, *arguments: str) -> flo
     done = subprocess.run(
         machine.go(*arguments),
         cwd=directory,
-        env={**machine.settings(), "GOPROXY": goproxy, "GOFLAGS": MAKING_GO_SUM},
+        env={**machine.settings(), "GOPROXY": goproxy, "GOFLAGS": WRITE_GO_SUM_FLAGS},
         capture_output=True,
         text=True,
-        timeout=BUILD_TIME,
+        timeout=BUILD_TIMEOUT,
         check=False,
     )
     if done.returncode:

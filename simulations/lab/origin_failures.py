@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import BenchFailed
 from simulations.lab import sumdb
-from simulations.lab.external_services import CODE_HOST, ask_directly, names_outside, running_outside
+from simulations.lab.external_services import CODE_HOST, code_host_names, download_directly, running_external_services
 from simulations.lab.flash_crowd import LOCAL_URL
 from simulations.lab.machines import API_PORT, SECRET, Machine, control, wait_until
 from simulations.virtual.git_repos import git
@@ -19,33 +19,33 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
 
-    from simulations.lab.external_services import Outside
+    from simulations.lab.external_services import ExternalServices
     from simulations.lab.netns import Lab
 
 WIDGET: Final = f"{CODE_HOST}/acme/widget"
-BUILD_TIME: Final = 300.0
-PROVEN: Final = 60.0
-MET: Final = 30.0
+BUILD_TIMEOUT: Final = 300.0
+VERIFICATION_TIMEOUT: Final = 60.0
+DISCOVERY_TIMEOUT: Final = 30.0
 
 
-def delete_tag(outside: Outside) -> None:
-    git(outside.repositories / WIDGET, "tag", "-d", "v1.1.0")
+def delete_tag(services: ExternalServices) -> None:
+    git(services.repositories / WIDGET, "tag", "-d", "v1.1.0")
 
 
-def delete_repository(outside: Outside) -> None:
-    shutil.rmtree(outside.repositories / WIDGET)
+def delete_repository(services: ExternalServices) -> None:
+    shutil.rmtree(services.repositories / WIDGET)
 
 
-def rename_repository(outside: Outside) -> None:
-    directory = outside.repositories / WIDGET
+def rename_repository(services: ExternalServices) -> None:
+    directory = services.repositories / WIDGET
     directory.rename(directory.with_name("gizmo"))
 
 
-def stop_host(outside: Outside) -> None:
-    outside.host.stop()
+def stop_host(services: ExternalServices) -> None:
+    services.host.stop()
 
 
-BREAKAGES: Final[Mapping[str, Callable[[Outside], None]]] = {
+BREAKAGES: Final[Mapping[str, Callable[[ExternalServices], None]]] = {
     "tag deleted": delete_tag,
     "repository deleted": delete_repository,
     "repository renamed": rename_repository,
@@ -54,7 +54,7 @@ BREAKAGES: Final[Mapping[str, Callable[[Outside], None]]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Build:
+class BuildResult:
     """The result of a build: the two exit statuses, the duration, and the files served by `P2pmods-Source`."""
 
     download: int
@@ -71,13 +71,13 @@ class BrokenRun:
     breakage: str
     directly: str  # The error of a `go` command that contacts the code host directly after the failure.
     met: float  # Seconds until the second machine found the first.
-    before: Build
-    after: Build
+    before: BuildResult
+    after: BuildResult
 
 
 def build_after_each(lab: Lab, base: Path, go: Path, environ: Mapping[str, str]) -> list[BrokenRun]:
     """Run each failure with its own code host. Raises BenchFailed if a failure has no effect."""
-    with names_outside(lab):
+    with code_host_names(lab):
         return [
             _build_after(lab, base / name.replace(" ", "-"), go, environ, name, breakage)
             for name, breakage in BREAKAGES.items()
@@ -85,38 +85,44 @@ def build_after_each(lab: Lab, base: Path, go: Path, environ: Mapping[str, str])
 
 
 def _build_after(
-    lab: Lab, base: Path, go: Path, environ: Mapping[str, str], name: str, breakage: Callable[[Outside], None]
+    lab: Lab,
+    base: Path,
+    go: Path,
+    environ: Mapping[str, str],
+    name: str,
+    breakage: Callable[[ExternalServices], None],
 ) -> BrokenRun:
     provider, receiver = (Machine(host, base / f"h{i}", go, environ) for i, host in enumerate(lab.hosts[:2], start=1))
-    with running_outside(lab, base / "outside", provider, environ) as services:
+    with running_external_services(lab, base / "outside", provider, environ) as services:
         settings = ["--listen", f"127.0.0.1:{API_PORT}", *services.node_settings, "--swarm", f"lab:{SECRET}"]
         with provider.node(*settings, "--module-cache", "off", environ=services.environ):
             first = build(provider, services.modules)
             if first.complaint:
                 raise BenchFailed(f"the build on the first machine failed: {first.complaint}")
-            wait_until(lambda: control(provider, "status")["held"]["unproven"] == 0, PROVEN)
+            wait_until(lambda: control(provider, "status")["held"]["unproven"] == 0, VERIFICATION_TIMEOUT)
             breakage(services)
-            directly = _ask_in_vain(provider, services)
+            directly = _direct_download_error(provider, services)
             receiver.host.run("ip", "route", "del", "default")
             with receiver.node(*settings, environ=services.environ):
                 met = wait_until(
-                    lambda: any(p["state"] == "alive" for p in control(receiver, "status")["peers"]), MET
+                    lambda: any(p["state"] == "alive" for p in control(receiver, "status")["peers"]),
+                    DISCOVERY_TIMEOUT,
                 )
                 built = build(receiver, services.modules)
     receiver.host.run("ip", "route", "add", "default", "via", lab.router.address)
     return BrokenRun(name, directly, met, first, built)
 
 
-def _ask_in_vain(machine: Machine, outside: Outside) -> str:
+def _direct_download_error(machine: Machine, services: ExternalServices) -> str:
     """Return the error of a `go` command that contacts the code host directly. Raises BenchFailed if it succeeds."""
     try:
-        ask_directly(machine, f"{WIDGET}@v1.1.0", outside.environ)
+        download_directly(machine, f"{WIDGET}@v1.1.0", services.environ)
     except BenchFailed as error:
         return str(error)
     raise BenchFailed("the code host still serves a module that was removed")
 
 
-def build(machine: Machine, modules: Mapping[str, str]) -> Build:
+def build(machine: Machine, modules: Mapping[str, str]) -> BuildResult:
     """Run `go mod download` and `go build ./...` on a small project without a go.sum, with the sumdb enabled."""
     work = write_project(machine.directory / "work", modules)
     start = time.monotonic()
@@ -126,7 +132,7 @@ def build(machine: Machine, modules: Mapping[str, str]) -> Build:
     traffic = control(machine, "status")["traffic"]
     sources = {source: row["files"] for source, row in traffic.items() if row["files"]}
     failed = [done.stderr.strip() or "failed" for done in (download, build) if done.returncode]
-    return Build(download.returncode, build.returncode, seconds, sources, "; ".join(failed)[-600:])
+    return BuildResult(download.returncode, build.returncode, seconds, sources, "; ".join(failed)[-600:])
 
 
 def write_project(work: Path, modules: Mapping[str, str]) -> Path:
@@ -148,7 +154,7 @@ def _go(machine: Machine, work: Path, *arguments: str) -> subprocess.CompletedPr
     }
     command = machine.go(*arguments)
     return subprocess.run(
-        command, cwd=work, env=environ, capture_output=True, text=True, timeout=BUILD_TIME, check=False
+        command, cwd=work, env=environ, capture_output=True, text=True, timeout=BUILD_TIMEOUT, check=False
     )
 
 

@@ -20,15 +20,15 @@ if TYPE_CHECKING:
 
     from simulations.bench.children import Child
 
-GONE_AFTER: Final = 100  # Files served before the peer is lost, out of about three hundred.
-MAKING_GO_SUM: Final = "-modcacherw -mod=mod"  # GOFLAGS that let `go` write a go.sum.
-PATIENCE: Final = 300.0  # Seconds to wait for a command to finish.
-MET: Final = 30.0
-LOOK: Final = 0.5  # Seconds between polls, each of which starts a process.
+FILES_BEFORE_LOSS: Final = 100  # Files served before the peer is lost, out of about three hundred.
+WRITE_GO_SUM_FLAGS: Final = "-modcacherw -mod=mod"  # GOFLAGS that let `go` write a go.sum.
+COMMAND_TIMEOUT: Final = 300.0  # Seconds to wait for a command to finish.
+DISCOVERY_TIMEOUT: Final = 30.0
+POLL_INTERVAL: Final = 0.5  # Seconds between polls, each of which starts a process.
 
 
 @dataclass(frozen=True, slots=True)
-class Lost:
+class PeerLossResult:
     """The result of `p2pmods run`: its exit status, the seconds from the loss to its exit, and its last line."""
 
     way: str
@@ -39,46 +39,54 @@ class Lost:
 
 
 @contextmanager
-def unplugged(giver: Machine, _node: Child) -> Iterator[None]:
-    giver.host.run("ip", "link", "set", "eth0", "down")
+def unplugged(provider: Machine, _node: Child) -> Iterator[None]:
+    provider.host.run("ip", "link", "set", "eth0", "down")
     yield
-    giver.host.plug_in()
+    provider.host.plug_in()
 
 
 @contextmanager
-def killed(_giver: Machine, node: Child) -> Iterator[None]:
+def killed(_provider: Machine, node: Child) -> Iterator[None]:
     os.killpg(node.pid, signal.SIGKILL)
     yield
 
 
-WAYS: Final[Mapping[str, Callable[[Machine, Child], AbstractContextManager[None]]]] = {
+LOSS_KINDS: Final[Mapping[str, Callable[[Machine, Child], AbstractContextManager[None]]]] = {
     "unplugged": unplugged,
     "killed": killed,  # Must be last, because the node is gone afterward.
 }
 
 
-def lose(way: str, giver: Machine, node: Child, taker: Machine, settings: Sequence[str], package: str) -> Lost:
+def lose_peer(
+    way: str, provider: Machine, node: Child, receiver: Machine, settings: Sequence[str], package: str
+) -> PeerLossResult:
     """Run `p2pmods run -- go build` on the empty `receiver`, and lose `provider` and its `node` partway through."""
-    with taker.node(*settings):
-        wait_until(lambda: any(peer["state"] == "alive" for peer in control(taker, "status")["peers"]), MET)
-        command = python("-m", "p2pmods", "run", "--data", str(taker.data), "--", "go", "build", ".")
+    with receiver.node(*settings):
+        wait_until(
+            lambda: any(peer["state"] == "alive" for peer in control(receiver, "status")["peers"]), DISCOVERY_TIMEOUT
+        )
+        command = python("-m", "p2pmods", "run", "--data", str(receiver.data), "--", "go", "build", ".")
         with subprocess.Popen(
-            taker.host.command(*command),
-            cwd=make_program(taker, package),
-            env={**taker.settings(), "GOFLAGS": MAKING_GO_SUM},
+            receiver.host.command(*command),
+            cwd=make_program(receiver, package),
+            env={**receiver.settings(), "GOFLAGS": WRITE_GO_SUM_FLAGS},
             stderr=subprocess.PIPE,
             text=True,
         ) as running:
             try:
-                wait_until(lambda: _from_peers(taker) >= GONE_AFTER or running.poll() is not None, PATIENCE, LOOK)
-                with WAYS[way](giver, node):
-                    lost_at, served = time.monotonic(), _from_peers(taker)
-                    _, stderr = running.communicate(timeout=PATIENCE)
+                wait_until(
+                    lambda: _from_peers(receiver) >= FILES_BEFORE_LOSS or running.poll() is not None,
+                    COMMAND_TIMEOUT,
+                    POLL_INTERVAL,
+                )
+                with LOSS_KINDS[way](provider, node):
+                    lost_at, served = time.monotonic(), _from_peers(receiver)
+                    _, stderr = running.communicate(timeout=COMMAND_TIMEOUT)
                     seconds = time.monotonic() - lost_at
             finally:
                 running.kill()
         lines = [line for line in stderr.strip().splitlines() if not line.startswith("hint: ")]
-        return Lost(way, served, running.returncode, seconds, lines[-1])
+        return PeerLossResult(way, served, running.returncode, seconds, lines[-1])
 
 
 def make_program(machine: Machine, package: str) -> Path:

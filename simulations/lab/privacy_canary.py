@@ -16,7 +16,7 @@ from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from simulations.bench.children import BenchFailed
 from simulations.bench.workspace import python
 from simulations.lab import sumdb
-from simulations.lab.external_services import CODE_HOST, names_outside, running_outside
+from simulations.lab.external_services import CODE_HOST, code_host_names, running_external_services
 from simulations.lab.flash_crowd import LOCAL_URL
 from simulations.lab.leak_search import count, needles
 from simulations.lab.machines import (
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from simulations.lab.external_services import Outside
+    from simulations.lab.external_services import ExternalServices
     from simulations.lab.netns import Lab
 
 MACHINES: Final = 6
@@ -61,15 +61,15 @@ _LABELS: Final = {  # For the table. The names themselves are JSON keys.
 }
 CONTROL: Final = ModuleVersion(f"{CODE_HOST}/acme/Kanarienvogel5d0b", "v1.4.0")
 SWARM: Final = Swarm("lab", bytes.fromhex(SECRET))
-GO_TIME: Final = 300.0
-MET: Final = 30.0
-PROVEN: Final = 60.0
-GOS_OWN_FILE: Final = {"GOENV": "", "XDG_CONFIG_HOME": ""}  # Use the env file in the machine's home directory.
+GO_TIMEOUT: Final = 300.0
+DISCOVERY_TIMEOUT: Final = 30.0
+VERIFICATION_TIMEOUT: Final = 60.0
+DEFAULT_GOENV: Final = {"GOENV": "", "XDG_CONFIG_HOME": ""}  # Use the env file in the machine's home directory.
 _PATH_WITHOUT_GO: Final = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 @dataclass(frozen=True, slots=True)
-class Sighted:
+class SearchResult:
     """How often each form of each name was seen in one place. `private` is keyed by canary."""
 
     place: str
@@ -101,12 +101,12 @@ class Shell:
             env={**environ, **self.variables},
             capture_output=True,
             text=True,
-            timeout=GO_TIME,
+            timeout=GO_TIMEOUT,
             check=False,
         )
 
 
-def look_for_canaries(lab: Lab, base: Path, go: Path, environ: Mapping[str, str]) -> list[Sighted]:
+def search_for_canaries(lab: Lab, base: Path, go: Path, environ: Mapping[str, str]) -> list[SearchResult]:
     """Run the scenario and search its traffic.
 
     The private names must appear nowhere. The public one must appear in several forms, or the search proves nothing.
@@ -116,90 +116,90 @@ def look_for_canaries(lab: Lab, base: Path, go: Path, environ: Mapping[str, str]
     empty_proxy.mkdir(parents=True)
     private = list(CANARIES.values())
     with (
-        names_outside(lab),
-        running_outside(
+        code_host_names(lab),
+        running_external_services(
             lab, base / "outside", machines[0], environ, recorded=[CONTROL], unrecorded=private
         ) as services,
         running_upstream(lab, empty_proxy, environ),
         capturing(lab.router, packets, environ),
         ExitStack() as stack,
     ):
-        shells = [Shell(machine, _ASKS_THE_NODE | {"GONOSUMDB": _pattern(PRIVATE)}) for machine in machines[:3]]
+        shells = [Shell(machine, _THROUGH_NODE | {"GONOSUMDB": _pattern(PRIVATE)}) for machine in machines[:3]]
         for machine in machines[:3]:
             stack.enter_context(
                 running_node(machine, services, "--private", _pattern(PRIVATE) * (machine is machines[0]))
             )
-        wait_until(lambda: all(knows(machine, 2) for machine in machines[:3]), MET)
+        wait_until(lambda: all(has_peers(machine, 2) for machine in machines[:3]), DISCOVERY_TIMEOUT)
         _build(shells[0], {**services.modules, PRIVATE.path: PRIVATE.version})
         wait_proven(machines[0])
         for shell in shells[1:]:
             _build(shell, services.modules)
-        _told_by_a_file(machines[3], services, stack)
-        _told_while_it_runs(machines[4], services, stack)
-        _told_by_a_shell(machines[5], services, stack)
+        _private_by_env_file(machines[3], services, stack)
+        _private_while_running(machines[4], services, stack)
+        _private_by_shell(machines[5], services, stack)
         services.host.stop()
-        ask_in_every_way(shells[0], PRIVATE)
+        request_in_every_way(shells[0], PRIVATE)
     nodes = {f"frames of {machine.directory.name}": frames(machine) / SWARM.name for machine in machines}
     places = {"packets": packets, **nodes}
     return [_search(place, file) for place, file in places.items()]
 
 
 # Make `go` request everything from the node, including private modules, without marking any as private.
-_ASKS_THE_NODE: Final = {"GONOPROXY": "none", "GOSUMDB": sumdb.verifier_key()}
+_THROUGH_NODE: Final = {"GONOPROXY": "none", "GOSUMDB": sumdb.verifier_key()}
 
 
-def _told_by_a_file(machine: Machine, outside: Outside, stack: ExitStack) -> None:
+def _private_by_env_file(machine: Machine, services: ExternalServices, stack: ExitStack) -> None:
     """Test a service without a `go` command, which finds what `go env -w` wrote before it started."""
-    shell = _shell_that_says_nothing(machine, SERVICE)
+    shell = _shell_without_patterns(machine, SERVICE)
     go_env_w(machine, _pattern(SERVICE))
     no_go = {"PATH": _PATH_WITHOUT_GO, NO_GO_VARIABLE: "1"}
-    stack.enter_context(running_node(machine, outside, "--upstream", f"{UPSTREAM_URL},direct", **no_go))
-    wait_until(lambda: knows(machine, 1), MET)
+    stack.enter_context(running_node(machine, services, "--upstream", f"{UPSTREAM_URL},direct", **no_go))
+    wait_until(lambda: has_peers(machine, 1), DISCOVERY_TIMEOUT)
     shell.go("mod", "download", str(CONTROL))
-    ask_in_every_way(shell, SERVICE)
+    request_in_every_way(shell, SERVICE)
 
 
-def _told_while_it_runs(machine: Machine, outside: Outside, stack: ExitStack) -> None:
+def _private_while_running(machine: Machine, services: ExternalServices, stack: ExitStack) -> None:
     """Test a request that arrives as soon as `go env -w` has returned."""
-    shell = _shell_that_says_nothing(machine, TYPED)
-    stack.enter_context(running_node(machine, outside, "--upstream", f"{UPSTREAM_URL},direct"))
-    wait_until(lambda: knows(machine, 1), MET)
+    shell = _shell_without_patterns(machine, TYPED)
+    stack.enter_context(running_node(machine, services, "--upstream", f"{UPSTREAM_URL},direct"))
+    wait_until(lambda: has_peers(machine, 1), DISCOVERY_TIMEOUT)
     shell.go("mod", "download", str(CONTROL))
     go_env_w(machine, _pattern(TYPED))
-    ask_in_every_way(shell, TYPED)
+    request_in_every_way(shell, TYPED)
 
 
-def _told_by_a_shell(machine: Machine, outside: Outside, stack: ExitStack) -> None:
+def _private_by_shell(machine: Machine, services: ExternalServices, stack: ExitStack) -> None:
     """Test a pattern that only the commands know. Their files must stay private after the node restarts."""
-    _shell_that_says_nothing(machine, SHELL)
+    _shell_without_patterns(machine, SHELL)
     upstream = ("--upstream", f"{UPSTREAM_URL},direct")
-    variables = {**outside.environ, "GOPRIVATE": _pattern(SHELL), "GOSUMDB": sumdb.verifier_key()}
-    with running_node(machine, outside, *upstream):
-        wait_until(lambda: knows(machine, 1), MET)
+    variables = {**services.environ, "GOPRIVATE": _pattern(SHELL), "GOSUMDB": sumdb.verifier_key()}
+    with running_node(machine, services, *upstream):
+        wait_until(lambda: has_peers(machine, 1), DISCOVERY_TIMEOUT)
         bypassing_node = Shell(machine, variables)
         done = bypassing_node.p2pmods("run", "--", "go", "mod", "download", str(SHELL))
         if done.returncode:
             raise BenchFailed(f"failed to download {SHELL}: {done.stderr.strip()[-600:]}")
         through_the_node = Shell(machine, variables | {"GONOPROXY": "none"})
         for shell in (bypassing_node, through_the_node):
-            _ask_through_p2pmods(shell, SHELL)
-    stack.enter_context(running_node(machine, outside, *upstream))
-    wait_until(lambda: knows(machine, 1), MET)
-    Shell(machine, _ASKS_THE_NODE).go("mod", "download", str(CONTROL))
+            _request_through_p2pmods(shell, SHELL)
+    stack.enter_context(running_node(machine, services, *upstream))
+    wait_until(lambda: has_peers(machine, 1), DISCOVERY_TIMEOUT)
+    Shell(machine, _THROUGH_NODE).go("mod", "download", str(CONTROL))
     with suppress(BenchFailed):  # A node that treats the module as public never verifies it.
         wait_proven(machine)
 
 
-def _shell_that_says_nothing(machine: Machine, module: ModuleVersion) -> Shell:
+def _shell_without_patterns(machine: Machine, module: ModuleVersion) -> Shell:
     """Return a shell in a project that requires `module`. Only the node consults the checksum database, not `go`."""
     write_project(machine.directory / "work", {module.path: module.version})
-    return Shell(machine, _ASKS_THE_NODE | {"GOSUMDB": "off"})
+    return Shell(machine, _THROUGH_NODE | {"GOSUMDB": "off"})
 
 
 def go_env_w(machine: Machine, patterns: str) -> None:
     """Set GOPRIVATE in Go's env file, as users do."""
     command = machine.go("env", "-w", f"GOPRIVATE={patterns}")
-    subprocess.run(command, env={**machine.settings(), **GOS_OWN_FILE}, check=True, timeout=GO_TIME)
+    subprocess.run(command, env={**machine.settings(), **DEFAULT_GOENV}, check=True, timeout=GO_TIMEOUT)
 
 
 def _pattern(module: ModuleVersion) -> str:
@@ -212,22 +212,22 @@ def frames(machine: Machine) -> Path:
 
 
 @contextmanager
-def running_node(machine: Machine, outside: Outside, *settings: str, **variables: str) -> Iterator[None]:
+def running_node(machine: Machine, services: ExternalServices, *settings: str, **variables: str) -> Iterator[None]:
     """Run a node that records its peer traffic, and follows Go's settings unless `settings` override them."""
     place = ("--data", str(machine.data), "--listen", f"127.0.0.1:{API_PORT}", "--swarm", f"lab:{SECRET}")
-    environ = {**outside.environ, **GOS_OWN_FILE, TAP_VARIABLE: str(frames(machine)), **variables}
-    arguments = ("-m", "simulations.lab.recording_node", "up", *place, *outside.node_settings, *settings)
+    environ = {**services.environ, **DEFAULT_GOENV, TAP_VARIABLE: str(frames(machine)), **variables}
+    arguments = ("-m", "simulations.lab.recording_node", "up", *place, *services.node_settings, *settings)
     with machine.start(*arguments, environ=environ) as child:
         child.read_line("ready ")
         yield
 
 
-def knows(machine: Machine, others: int) -> bool:
-    return [str(peer["state"]) for peer in control(machine, "status")["peers"]].count("alive") >= others
+def has_peers(machine: Machine, min_peers: int) -> bool:
+    return [str(peer["state"]) for peer in control(machine, "status")["peers"]].count("alive") >= min_peers
 
 
 def wait_proven(machine: Machine) -> None:
-    wait_until(lambda: control(machine, "status")["held"]["unproven"] == 0, PROVEN)
+    wait_until(lambda: control(machine, "status")["held"]["unproven"] == 0, VERIFICATION_TIMEOUT)
 
 
 def _build(shell: Shell, modules: Mapping[str, str]) -> None:
@@ -240,17 +240,17 @@ def _build(shell: Shell, modules: Mapping[str, str]) -> None:
             raise BenchFailed(f"{where}: go {' '.join(arguments)}: {done.stderr.strip()[-600:]}")
 
 
-def ask_in_every_way(shell: Shell, module: ModuleVersion) -> None:
+def request_in_every_way(shell: Shell, module: ModuleVersion) -> None:
     """Request `module` with every command that could leak its name. The results do not matter."""
     shell.go("list", "-m", "-versions", module.path)
     shell.go("list", "-m", f"{module.path}@latest")
     shell.go("mod", "download", str(module))
     shell.go("mod", "download", str(absent_version(module)))
     shell.go("list", "-m", "-u", "all")
-    _ask_through_p2pmods(shell, module)
+    _request_through_p2pmods(shell, module)
 
 
-def _ask_through_p2pmods(shell: Shell, module: ModuleVersion) -> None:
+def _request_through_p2pmods(shell: Shell, module: ModuleVersion) -> None:
     shell.p2pmods("run", "--fresh", "--", "go", "build", "./...")
     shell.p2pmods("run", "--fresh", "--", "go", "mod", "download", str(absent_version(module)))
     shell.p2pmods("check", ".")
@@ -264,13 +264,13 @@ def absent_version(module: ModuleVersion) -> ModuleVersion:
     return ModuleVersion(module.path, "v1.9.0")
 
 
-def _search(place: str, file: Path) -> Sighted:
+def _search(place: str, file: Path) -> SearchResult:
     swarms = (SWARM, PUBLIC)
-    forms = {canary: needles_of(module, swarms) for canary, module in CANARIES.items()}
+    forms = {canary: needles_for_versions(module, swarms) for canary, module in CANARIES.items()}
     return search(place, file, forms, needles(CONTROL, swarms))
 
 
-def needles_of(
+def needles_for_versions(
     module: ModuleVersion, swarms: Sequence[Swarm], digests: Sequence[bytes] = ()
 ) -> dict[str, list[bytes]]:
     """Return the search strings for this version and for the absent one."""
@@ -280,14 +280,14 @@ def needles_of(
 
 def search(
     place: str, file: Path, private: Mapping[str, dict[str, list[bytes]]], control: dict[str, list[bytes]]
-) -> Sighted:
+) -> SearchResult:
     """Count the occurrences of the search strings in the file."""
     size = file.stat().st_size if file.exists() else 0
     found = {name: count(file, forms) for name, forms in private.items()}
-    return Sighted(place, size, found, count(file, control))
+    return SearchResult(place, size, found, count(file, control))
 
 
-def table(rows: Sequence[Sighted]) -> list[tuple[str, ...]]:
+def table(rows: Sequence[SearchResult]) -> list[tuple[str, ...]]:
     """Return the table's rows, starting with the header."""
     forms = list(rows[0].control)
     cells: list[tuple[str, ...]] = [("searched", "KiB", "module", *forms)]
@@ -298,7 +298,7 @@ def table(rows: Sequence[Sighted]) -> list[tuple[str, ...]]:
     return cells
 
 
-def problem(rows: Sequence[Sighted]) -> str:
+def problem(rows: Sequence[SearchResult]) -> str:
     """Describe a leak, or a control that the search missed. Return "" if there is neither."""
     for row in rows:
         for canary, counts in row.private.items():

@@ -6,44 +6,44 @@ import shutil
 from typing import TYPE_CHECKING, Final
 
 from simulations.bench.children import Child
-from simulations.bench.graphs import KNOWN, download, fetch_graph
+from simulations.bench.graphs import KNOWN_GRAPHS, download, fetch_graph
 from simulations.bench.nodes import running_node
 from simulations.bench.plan import FULL
-from simulations.bench.workspace import Proxy, Workshop, open_workshop, users_proxy
+from simulations.bench.workspace import Proxy, Workspace, open_workspace, users_proxy
 from simulations.lab.machines import Project
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-PROVEN: Final = 300.0  # Seconds to wait until all modules are verified.
-_DONE: Final = "complete, with the project itself"
+VERIFICATION_TIMEOUT: Final = 300.0  # Seconds to wait until all modules are verified.
+_DONE_MARKER: Final = "complete, with the project itself"
 
 
 def get_project(name: str, cache: Path, environ: Mapping[str, str], upstream: str | None) -> Project:
     """Return the project `name` from `cache`, downloading it from the user's upstream the first time."""
     directory = cache / name
-    project = Project(KNOWN.get(name, name), directory / "source", directory / "modules")
-    if (directory / _DONE).exists():
+    project = Project(KNOWN_GRAPHS.get(name, name), directory / "source", directory / "modules")
+    if (directory / _DONE_MARKER).exists():
         return project
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    with open_workshop(FULL) as workshop:
+    with open_workspace(FULL) as workshop:
         proxy = users_proxy(workshop.go, environ, upstream)
         graph = fetch_graph(workshop, name, proxy)
         with running_node(workshop, directory / "node", proxy) as node:
             through_node = Proxy(node.url, proxy.gosumdb)
             download(workshop, graph, through_node)
             _download_itself(workshop, project.name, through_node)
-            node.wait_proven(PROVEN)
+            node.wait_proven(VERIFICATION_TIMEOUT)
         (directory / "node" / "modules").rename(project.modules)
         shutil.rmtree(directory / "node")
         shutil.copytree(graph.directory, project.source)
-    (directory / _DONE).touch()
+    (directory / _DONE_MARKER).touch()
     return project
 
 
-def _download_itself(workshop: Workshop, name: str, proxy: Proxy) -> None:
+def _download_itself(workshop: Workspace, name: str, proxy: Proxy) -> None:
     with workshop.module_cache() as cache:
         arguments = [str(workshop.go), "mod", "download", name]
         environ = workshop.environ(proxy, GOMODCACHE=str(cache))

@@ -42,8 +42,8 @@ def tap(directory: Path) -> None:
     def record(sealer: bytes | ssl.SSLContext, text: bytes) -> None:
         files[sealer].write(text + b"\n")
 
-    def tapped_contexts(swarm: Swarm, key: Ed25519PrivateKey, place: Path) -> TlsContexts:
-        created = tls_contexts(swarm, key, place)
+    def tapped_contexts(swarm: Swarm, key: Ed25519PrivateKey, key_directory: Path) -> TlsContexts:
+        created = tls_contexts(swarm, key, key_directory)
         file = (directory / swarm.name).open("ab", buffering=0)
         files.update(dict.fromkeys((swarm.datagram_key, created.server, created.client), file))
         return created
@@ -66,17 +66,17 @@ def tap(directory: Path) -> None:
         record(key, plain)
         return plain
 
-    _put(pool, "contexts", tapped_contexts)
-    _put(sockets.SecureSocket, "encrypt", tapped_encrypt)
-    _put(sockets.SecureSocket, "receive", tapped_receive)
-    _put(core, "seal", tapped_seal)
-    _put(core, "unseal", tapped_unseal)
+    _patch(pool, "contexts", tapped_contexts)
+    _patch(sockets.SecureSocket, "encrypt", tapped_encrypt)
+    _patch(sockets.SecureSocket, "receive", tapped_receive)
+    _patch(core, "seal", tapped_seal)
+    _patch(core, "unseal", tapped_unseal)
 
 
-def _put(where: object, name: str, value: object) -> None:
-    if not hasattr(where, name):
+def _patch(target: object, name: str, value: object) -> None:
+    if not hasattr(target, name):
         raise AttributeError(f"cannot tap {name}: it no longer exists")
-    setattr(where, name, value)
+    setattr(target, name, value)
 
 
 if __name__ == "__main__":
@@ -84,7 +84,7 @@ if __name__ == "__main__":
     place.mkdir(exist_ok=True)
     tap(place)
     if os.environ.get(NO_GO_VARIABLE):
-        _put(env, "_packaged_go", lambda: None)
+        _patch(env, "_packaged_go", lambda: None)
     if os.environ.get(PUBLIC_VARIABLE):
         make_public(sumdb.verifier_key())
     main()

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Final
 
 import psutil
 
-from simulations.lab.flash_crowd import common
-from simulations.lab.idle import counters
+from simulations.lab.flash_crowd import common_flags
+from simulations.lab.idle import interface_counters
 from simulations.lab.machines import SECRET, control, wait_until
-from simulations.virtual.bandwidth import Line
-from simulations.virtual.mesh_cluster import Crowd
-from simulations.virtual.topology import CABLE, Place, Site
+from simulations.virtual.bandwidth import Channel
+from simulations.virtual.mesh_cluster import MeshCluster
+from simulations.virtual.topology import CABLE, Location, Site
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
     from simulations.lab.machines import Machine, Project
     from simulations.lab.netns import Lab
 
-GIVEN_UP: Final = 300.0  # Seconds to wait for convergence.
-AFTER: Final = 10.0  # Seconds for the last gossip to die down.
+CONVERGENCE_TIMEOUT: Final = 300.0  # Seconds to wait for convergence.
+SETTLE_DELAY: Final = 10.0  # Seconds for the last gossip to die down.
 
 
 @dataclass(frozen=True, slots=True)
-class Arrival:
+class StartupResult:
     """The cost of a simultaneous start.
 
     `ready` and `settled` are the seconds until the last node is ready, and until all see each other as alive. `sent`
@@ -46,35 +46,37 @@ class Arrival:
 
 def compare(
     lab: Lab, alone: Sequence[Machine], together: Sequence[Machine], project: Project
-) -> tuple[Arrival, Arrival]:
+) -> tuple[StartupResult, StartupResult]:
     """Return the real and the simulated result.
 
     `alone` and `together` are the same hosts with different directories.
     """
-    started_at, before = time.time(), [counters(machine)[0] for machine in together]
+    started_at, before = time.time(), [interface_counters(machine)[0] for machine in together]
     with _started(together, project) as nodes:
         for machine in together:
-            wait_until(partial(_knows_all, machine, len(together)), GIVEN_UP, 0.5)
+            wait_until(partial(_knows_all, machine, len(together)), CONVERGENCE_TIMEOUT, 0.5)
         settled = time.time() - started_at
         print(f"lab: converged after {settled:.0f} s; measuring isolated nodes …", file=sys.stderr, flush=True)
-        time.sleep(AFTER)
-        used = list(map(_used, nodes))
-        sent = fmean(counters(machine)[0] - at_first for machine, at_first in zip(together, before, strict=True))
+        time.sleep(SETTLE_DELAY)
+        used = list(map(_cpu_time, nodes))
+        sent = fmean(
+            interface_counters(machine)[0] - at_first for machine, at_first in zip(together, before, strict=True)
+        )
         links = fmean(sum(peer["linked"] for peer in control(machine, "peers")["peers"]) for machine in together)
         ready = [(machine.data / "node.json").stat().st_mtime - started_at for machine in together]
-    lab.keep_apart(are_apart=True)
+    lab.set_client_isolation(is_enabled=True)
     with _started(alone, project) as nodes:
         for machine in alone:
             control(machine, "peers")
-        time.sleep(max(0.0, settled - max(ready)) + AFTER)
-        baseline = fmean(map(_used, nodes))
-    real = Arrival(max(ready), settled, sent, links, tuple(seconds - baseline for seconds in used))
-    return real, _simulated(ready, settled + AFTER)
+        time.sleep(max(0.0, settled - max(ready)) + SETTLE_DELAY)
+        baseline = fmean(map(_cpu_time, nodes))
+    real = StartupResult(max(ready), settled, sent, links, tuple(seconds - baseline for seconds in used))
+    return real, _simulated(ready, settled + SETTLE_DELAY)
 
 
 @contextmanager
 def _started(machines: Sequence[Machine], project: Project) -> Iterator[list[psutil.Process]]:
-    settings = *common(project), "--module-cache", "off", "--swarm", f"lab:{SECRET}"
+    settings = *common_flags(project), "--module-cache", "off", "--swarm", f"lab:{SECRET}"
     with ExitStack() as stack:
         nodes = [
             stack.enter_context(machine.start_node(*settings, environ={"P2PMODS_LOG": "info"}))
@@ -87,7 +89,7 @@ def _started(machines: Sequence[Machine], project: Project) -> Iterator[list[psu
             node.kill()  # Otherwise each would wait for its peers during a graceful shutdown.
 
 
-def _used(node: psutil.Process) -> float:
+def _cpu_time(node: psutil.Process) -> float:
     return float(sum(node.cpu_times()[:2]))
 
 
@@ -95,21 +97,23 @@ def _knows_all(machine: Machine, count: int) -> bool:
     return sum(peer["state"] == "alive" for peer in control(machine, "peers")["peers"]) == count - 1
 
 
-def _simulated(starts: Sequence[float], until: float) -> Arrival:
-    crowd, site = Crowd(1), Site(Line())
-    network, names = crowd.network, [crowd.add(Place(site, Line(CABLE))).id for _ in starts]
+def _simulated(starts: Sequence[float], until: float) -> StartupResult:
+    crowd, site = MeshCluster(1), Site(Channel())
+    network, names = crowd.network, [crowd.add(Location(site, Channel(CABLE))).id for _ in starts]
     for name, at in zip(names, starts, strict=True):
         network.at(at, partial(network.restart, name))
     network.run(max(starts))
-    while network.now < GIVEN_UP and any(len(crowd.node(name).roles.directors) < len(names) for name in names):
+    while network.now < CONVERGENCE_TIMEOUT and any(
+        len(crowd.node(name).roles.directors) < len(names) for name in names
+    ):
         network.run(0.05)
     settled = network.now
     network.run(max(until - settled, 0.0))
     links = fmean(len(crowd.node(name).links) for name in names)
-    return Arrival(max(starts), settled, fmean(map(crowd.sent, names)), links)
+    return StartupResult(max(starts), settled, fmean(map(crowd.sent, names)), links)
 
 
-def table(real: Arrival, simulated: Arrival) -> list[tuple[str, ...]]:
+def table(real: StartupResult, simulated: StartupResult) -> list[tuple[str, ...]]:
     """Return the table's rows, starting with the header."""
     both = real, simulated
     return [

@@ -18,7 +18,7 @@ from p2pmods.testing.sumdb import ForkableLog
 
 NAME: Final = "sum.lab.example"
 PORT: Final = 8090
-_OTHERS: Final = 300  # Records of unrelated modules, enough for more than one tile.
+_FILLER_RECORDS: Final = 300  # Records of unrelated modules, enough for more than one tile.
 _log: Final = ForkableLog(NAME, "lab")
 
 
@@ -31,10 +31,10 @@ class _Handler(BaseHTTPRequestHandler):
     """Serves the log and records each request path."""
 
     protocol_version = "HTTP/1.1"
-    asked: Path
+    request_log: Path
 
     def do_GET(self) -> None:
-        with self.asked.open("a") as file:
+        with self.request_log.open("a") as file:
             file.write(f"{self.path}\n")
         status, body = _log.respond(self.path)
         self.send_response(status)
@@ -48,10 +48,10 @@ class _Handler(BaseHTTPRequestHandler):
 
 def serve(records: Path, port: int) -> None:
     """Serve until the process is stopped."""
-    _log.grow(_OTHERS)
+    _log.grow(_FILLER_RECORDS)
     for path, version, zip_h1, mod_h1 in json.loads(records.read_text()):
         _log.add(ModuleVersion(path, version), zip_h1, mod_h1)
-    _Handler.asked = records.with_name("asked")
+    _Handler.request_log = records.with_name("asked")
     server = ThreadingHTTPServer(("0.0.0.0", port), _Handler)  # Bound only within this namespace.
     server.daemon_threads = True
     print("ready", flush=True)

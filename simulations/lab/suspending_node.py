@@ -16,7 +16,7 @@ from p2pmods.mesh.discovery import network_watch as wake
 HOUR: Final = 3600.0
 
 
-def make_sleepy() -> None:
+def install_fake_sleep() -> None:
     """Patch this process's sleep detector and install the signal handler."""
     slept = 0.0
 
@@ -33,5 +33,5 @@ def make_sleepy() -> None:
 
 
 if __name__ == "__main__":
-    make_sleepy()
+    install_fake_sleep()
     main()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb.tiles import FULL, Tile
-from simulations.bench.upstream import World, go_mod
+from simulations.bench.upstream import Publisher, go_mod
 from simulations.lab.machines import Project
 
 if TYPE_CHECKING:
@@ -20,15 +20,15 @@ BIG: Final = ModuleVersion("example.org/lab/big", "v1.0.0")
 
 def make_bigzip(directory: Path) -> Project:
     """Create a project with one module, whose zip is 40 MB of incompressible data."""
-    world = World()
+    world = Publisher()
     world.publish_large(BIG, BIG_MB)
     return write_project("bigzip", directory, world, [BIG])
 
 
-MADE_UP: Final = {"bigzip": make_bigzip}
+SYNTHETIC_PROJECTS: Final = {"bigzip": make_bigzip}
 
 
-def write_project(name: str, directory: Path, world: World, needed: Iterable[ModuleVersion]) -> Project:
+def write_project(name: str, directory: Path, world: Publisher, needed: Iterable[ModuleVersion]) -> Project:
     """Write everything that `world` has published to `directory`, with a main module that requires `needed`."""
     project = Project(name, directory / "source", directory / "modules", world.log.verifier_key)
     modules = list(needed)

@@ -18,21 +18,21 @@ from p2pmods.gomod.module import ModuleVersion, escape_path
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from simulations.bench.children import BenchFailed
 from simulations.lab import sumdb
-from simulations.lab.external_services import CODE_HOST, names_outside, running_outside
+from simulations.lab.external_services import CODE_HOST, code_host_names, running_external_services
 from simulations.lab.flash_crowd import LOCAL_URL
 from simulations.lab.machines import UPSTREAM_URL, Machine, capturing, control, running_upstream, wait_until
 from simulations.lab.netns import UPSTREAM
 from simulations.lab.origin_failures import write_project
 from simulations.lab.privacy_canary import (
     CONTROL,
-    GOS_OWN_FILE,
-    MET,
+    DEFAULT_GOENV,
+    DISCOVERY_TIMEOUT,
     Shell,
-    ask_in_every_way,
     frames,
     go_env_w,
-    knows,
-    needles_of,
+    has_peers,
+    needles_for_versions,
+    request_in_every_way,
     running_node,
     search,
     wait_proven,
@@ -46,9 +46,9 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from pathlib import Path
 
-    from simulations.lab.external_services import Outside
+    from simulations.lab.external_services import ExternalServices
     from simulations.lab.netns import Lab
-    from simulations.lab.privacy_canary import Sighted
+    from simulations.lab.privacy_canary import SearchResult
 
 MACHINES: Final = 5
 ALL_IS_WELL: Final = "the private modules appeared only in the team's traffic, and the control module everywhere else"
@@ -69,15 +69,15 @@ _PROXY: Final = f"{UPSTREAM_URL},direct"
 _DATABASE: Final = f"{sumdb.verifier_key()} http://{UPSTREAM}:{sumdb.PORT}"
 
 
-def look_outside_the_team(lab: Lab, base: Path, go: Path, environ: Mapping[str, str]) -> list[Sighted]:
+def search_outside_team(lab: Lab, base: Path, go: Path, environ: Mapping[str, str]) -> list[SearchResult]:
     """Run the scenario and search its traffic. Raises BenchFailed if a build that must succeed fails."""
     machines = [Machine(host, base / f"h{i}", go, environ) for i, host in enumerate(lab.hosts, start=1)]
     packets, proxy_requests, empty_proxy = base / "packets", base / "asked", base / "nothing"
     empty_proxy.mkdir(parents=True)
     first, second, third, guest, outsider = machines
     with (
-        names_outside(lab),
-        running_outside(
+        code_host_names(lab),
+        running_external_services(
             lab, base / "outside", machines[0], environ, recorded=[CONTROL], unrecorded=[BUILT, MOVED, PLAIN]
         ) as services,
         running_upstream(lab, empty_proxy, environ) as proxy,
@@ -86,7 +86,7 @@ def look_outside_the_team(lab: Lab, base: Path, go: Path, environ: Mapping[str, 
         _node(outsider, services),
     ):
         with _node(second, services), _node(third, services), _node(guest, services):
-            wait_until(lambda: all(knows(machine, 4) for machine in machines), MET)
+            wait_until(lambda: all(has_peers(machine, 4) for machine in machines), DISCOVERY_TIMEOUT)
             secrets = _work_together([_shell(machine, services) for machine in machines], services)
             for machine in (second, guest):
                 _must(_shell(machine, services).p2pmods("swarm", "leave", TEAM))
@@ -97,7 +97,9 @@ def look_outside_the_team(lab: Lab, base: Path, go: Path, environ: Mapping[str, 
                     wait_proven(machine)
         proxy_requests.write_text("\n".join(proxy.tally()))
     swarms = [PUBLIC, *(Swarm(TEAM, secret) for secret in secrets)]
-    forms = {name: needles_of(module, swarms, _digests(machines, module)) for name, module in CANARIES.items()}
+    forms = {
+        name: needles_for_versions(module, swarms, _digests(machines, module)) for name, module in CANARIES.items()
+    }
     places = {
         "packets": packets,
         "proxy requests": proxy_requests,
@@ -108,30 +110,30 @@ def look_outside_the_team(lab: Lab, base: Path, go: Path, environ: Mapping[str, 
             for file in sorted(frames(machine).iterdir())
         },
     }
-    return [search(place, file, forms, needles_of(CONTROL, swarms)) for place, file in places.items()]
+    return [search(place, file, forms, needles_for_versions(CONTROL, swarms)) for place, file in places.items()]
 
 
-def _node(machine: Machine, outside: Outside) -> AbstractContextManager[None]:
-    return running_node(machine, outside, "--upstream", _PROXY, "--swarm", PUBLIC.name, **{PUBLIC_VARIABLE: "1"})
+def _node(machine: Machine, services: ExternalServices) -> AbstractContextManager[None]:
+    return running_node(machine, services, "--upstream", _PROXY, "--swarm", PUBLIC.name, **{PUBLIC_VARIABLE: "1"})
 
 
-def _shell(machine: Machine, outside: Outside) -> Shell:
+def _shell(machine: Machine, services: ExternalServices) -> Shell:
     """Return the shell of a user who has run `p2pmods setup` and keeps the private patterns in Go's env file."""
     go_settings = {"GOPROXY": f"{LOCAL_URL}|{_PROXY}", "GOSUMDB": sumdb.verifier_key()}
-    return Shell(machine, {**outside.environ, **GOS_OWN_FILE, **go_settings}, ".")
+    return Shell(machine, {**services.environ, **DEFAULT_GOENV, **go_settings}, ".")
 
 
-def _work_together(shells: Sequence[Shell], outside: Outside) -> list[bytes]:
+def _work_together(shells: Sequence[Shell], services: ExternalServices) -> list[bytes]:
     """Run everything that teammates do with private modules, and return every secret that the team has had."""
     first, second, third, guest, outsider = shells
-    public = {**outside.modules}
+    public = {**services.modules}
     _must(_project(outsider, "public", public).p2pmods("run", "--", "go", "build", "./..."))
     go_env_w(first.machine, PATTERN)
     invite = _must(first.p2pmods("swarm", "create", TEAM)).splitlines()[-1].split()[-1]
     for shell in (second, third, guest):
         _must(shell.p2pmods("swarm", "join", invite))
     team = [shell.machine for shell in (first, second, third, guest)]
-    wait_until(lambda: all(_members(machine) == 3 for machine in team), MET)
+    wait_until(lambda: all(_members(machine) == 3 for machine in team), DISCOVERY_TIMEOUT)
     secrets = [_secret(first.machine)]
 
     from_origin = _project(first, "origin", {**public, BUILT.path: BUILT.version, MOVED.path: MOVED.version})
@@ -148,25 +150,27 @@ def _work_together(shells: Sequence[Shell], outside: Outside) -> list[bytes]:
     for shell in (by_manifest, by_sum):
         shell.p2pmods("run", "--", "go", "list", "-m", "-versions", BUILT.path, PUBLISHED.path)
         _must(shell.p2pmods("run", "--", "go", "get", f"{BUILT.path}@latest"))
-        ask_in_every_way(shell, BUILT)
-        ask_in_every_way(shell, PUBLISHED)
+        request_in_every_way(shell, BUILT)
+        request_in_every_way(shell, PUBLISHED)
 
     _build_by_plain_go(guest, public)
-    _sign_two_contents(second, third, outside)
-    outside.host.stop()
+    _sign_two_contents(second, third, services)
+    services.host.stop()
     for module in (BUILT, PUBLISHED, PLAIN, MOVED):
-        ask_in_every_way(by_manifest, module)
+        request_in_every_way(by_manifest, module)
     _must(by_sum.p2pmods("run", "--fresh", "--", "go", "build", "./..."))
 
     _must(first.p2pmods("swarm", "rotate", TEAM))
     secrets.append(_secret(first.machine))
-    wait_until(lambda: all(_secret(machine) == secrets[-1] and _members(machine) == 3 for machine in team), MET)
+    wait_until(
+        lambda: all(_secret(machine) == secrets[-1] and _members(machine) == 3 for machine in team), DISCOVERY_TIMEOUT
+    )
     _must(by_manifest.p2pmods("run", "--fresh", "--", "go", "build", "./..."))
     revoked_id = json.loads((third.machine.data / "node.json").read_text())["node_id"]
     _must(first.p2pmods("swarm", "rotate", TEAM, "--without", revoked_id))
     secrets.append(_secret(first.machine))
     for shell in (by_manifest, by_sum):
-        ask_in_every_way(shell, BUILT)
+        request_in_every_way(shell, BUILT)
     return secrets
 
 
@@ -179,12 +183,12 @@ def _build_by_plain_go(shell: Shell, public: Mapping[str, str]) -> None:
     _must(replace(project, variables={**project.variables, **without_node}).go("build", "./..."))
 
 
-def _sign_two_contents(second: Shell, third: Shell, outside: Outside) -> None:
+def _sign_two_contents(second: Shell, third: Shell, services: ExternalServices) -> None:
     """Move a tag, so that two teammates sign different contents, and check that this raises an alarm.
 
     The first machine has the old contents, the third downloads the new ones with `go`, and the second asks both.
     """
-    repository = outside.repositories / MOVED.path
+    repository = services.repositories / MOVED.path
     (repository / "library.go").write_text("package library\n\nconst Moved = true\n")
     git(repository, "commit", "-q", "-a", "-m", "change")
     git(repository, "tag", "-f", MOVED.version)
@@ -192,7 +196,7 @@ def _sign_two_contents(second: Shell, third: Shell, outside: Outside) -> None:
     refused = second.p2pmods("run", "--", "go", "mod", "download", str(MOVED))
     machines = [shell.machine for shell in (second, third)]
     with suppress(BenchFailed):
-        wait_until(lambda: all(control(machine, "alarms")["alarms"] for machine in machines), MET)
+        wait_until(lambda: all(control(machine, "alarms")["alarms"] for machine in machines), DISCOVERY_TIMEOUT)
         return
     raise BenchFailed(f"conflicting manifests raised no alarm: {refused.stderr.strip()[-300:]}")
 
@@ -244,7 +248,7 @@ def _digests(machines: Sequence[Machine], module: ModuleVersion) -> list[bytes]:
     return sorted(found)
 
 
-def problem(rows: Sequence[Sighted]) -> str:
+def problem(rows: Sequence[SearchResult]) -> str:
     """Describe a leak outside the team, or a name that the search missed. Return "" if there is neither."""
     team_rows = [row for row in rows if row.place.startswith(f"{TEAM} ")]
     for row in rows:

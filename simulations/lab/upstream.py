@@ -33,11 +33,11 @@ if TYPE_CHECKING:
     Stream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
 
 _MAX_HEAD: Final = 16 << 10
-_PIECE: Final = 32 << 10
+_CHUNK_SIZE: Final = 32 << 10
 _SEND_BUFFER: Final = 64 << 10  # Small, so that an interrupted response is counted about as far as it was delivered.
-_HASH: Final = 32
+_HASH_SIZE: Final = 32
 _RANGE: Final = re.compile(rb"\r\nRange: bytes=([0-9]{1,15})-([0-9]{0,15})\r\n")
-_LOGIN: Final = b"<!DOCTYPE html><title>Welcome to the hotel</title><form><input name=room></form>\n"
+_PORTAL_PAGE: Final = b"<!DOCTYPE html><title>Welcome to the hotel</title><form><input name=room></form>\n"
 
 
 @dataclass(slots=True)
@@ -70,7 +70,7 @@ class LabUpstream:
         self._has_ranges = has_ranges
         self._authorization = b"Authorization: Basic " + b64encode(login.encode()) if login else b""
         self._tallies: dict[str, Tally] = {}
-        self._under_way: list[ServedBody] = []
+        self._in_flight: list[ServedBody] = []
 
     async def serve(self, port: int, certificate: str = "") -> None:
         # Bound only within this namespace.
@@ -81,21 +81,21 @@ class LabUpstream:
             listeners = [trio.SSLListener(listener, context, https_compatible=True) for listener in listeners]
         print("ready", flush=True)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._answer_questions)
+            nursery.start_soon(self._serve_queries)
             nursery.start_soon(trio.serve_listeners, self._connection, listeners)
 
-    async def _answer_questions(self) -> None:
+    async def _serve_queries(self) -> None:
         async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as queries:
             pending = b""
             async for data in queries:
                 *whole, pending = (pending + data).split(b"\n")
                 for query in whole:
-                    print(json.dumps(self._say(query.decode())), flush=True)
+                    print(json.dumps(self._run_query(query.decode())), flush=True)
 
-    def _say(self, question: str) -> object:
-        if question == "tally":
+    def _run_query(self, query: str) -> object:
+        if query == "tally":
             return {path: asdict(tally) for path, tally in self._tallies.items()}
-        return [asdict(body) for body in self._under_way]
+        return [asdict(body) for body in self._in_flight]
 
     async def _connection(self, stream: Stream) -> None:
         transport = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
@@ -111,7 +111,7 @@ class LabUpstream:
                 head, _, buffer = buffer.partition(b"\r\n\r\n")
                 path = unquote(head.split(b" ")[1].decode("latin-1")).partition("?")[0]
                 if self._authorization in head:
-                    await self._answer(stream, client, path, head)
+                    await self._respond(stream, client, path, head)
                 else:
                     await stream.send_all(_head(401, 0))
         except (trio.BrokenResourceError, trio.ClosedResourceError, IndexError):
@@ -119,11 +119,11 @@ class LabUpstream:
         finally:
             await trio.aclose_forcefully(stream)
 
-    async def _answer(self, stream: Stream, client: str, path: str, request: bytes) -> None:
+    async def _respond(self, stream: Stream, client: str, path: str, request: bytes) -> None:
         part = _RANGE.search(request) if self._has_ranges else None
         has_body = not request.startswith(b"HEAD ")
         if client in self._captives:
-            await stream.send_all(_head(200, len(_LOGIN), b"text/html") + _LOGIN * has_body)
+            await stream.send_all(_head(200, len(_PORTAL_PAGE), b"text/html") + _PORTAL_PAGE * has_body)
             return
         tally = self._tallies.setdefault(path, Tally())
         tally.requests += 1
@@ -140,7 +140,7 @@ class LabUpstream:
                 ranges = b"Accept-Ranges: bytes\r\n" * self._has_ranges
                 await stream.send_all(_head(200 if part is None else 206, length, more=ranges + content_range))
                 while has_body and body.sent < length:
-                    chunk = os.pread(descriptor, min(_PIECE, length - body.sent), start + body.sent)
+                    chunk = os.pread(descriptor, min(_CHUNK_SIZE, length - body.sent), start + body.sent)
                     await stream.send_all(chunk)
                     tally.bytes += len(chunk)
                     body.sent += len(chunk)
@@ -150,11 +150,11 @@ class LabUpstream:
     @contextmanager
     def _sending(self, client: str, path: str) -> Iterator[ServedBody]:
         body = ServedBody(client, path)
-        self._under_way.append(body)
+        self._in_flight.append(body)
         try:
             yield body
         finally:
-            self._under_way.remove(body)
+            self._in_flight.remove(body)
 
     def _find(self, path: str) -> tuple[int, int] | None:
         """Return an open descriptor for `path` and the number of bytes to send, or None if it does not exist."""
@@ -170,8 +170,8 @@ class LabUpstream:
                 return None
             wider = [self._root / whole.lstrip("/"), *sorted((self._root / f"{whole}.p".lstrip("/")).glob("*"))]
             for candidate in wider:
-                if candidate.is_file() and candidate.stat().st_size >= int(width) * _HASH:
-                    return os.open(candidate, os.O_RDONLY), int(width) * _HASH
+                if candidate.is_file() and candidate.stat().st_size >= int(width) * _HASH_SIZE:
+                    return os.open(candidate, os.O_RDONLY), int(width) * _HASH_SIZE
         except (OSError, ValueError):
             pass
         return None

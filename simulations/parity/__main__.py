@@ -19,19 +19,19 @@ import trio
 from p2pmods.errors import printable
 from simulations.bench.children import BenchFailed
 from simulations.parity.cases import SECTIONS
-from simulations.parity.modes import ALONE, WAYS, ParityCase, Result, Way, try_case
-from simulations.parity.namespace import is_sealed, open_outside, run_sealed
+from simulations.parity.modes import ALONE, MODES, Mode, ParityCase, Result, try_case
+from simulations.parity.namespace import is_isolated, open_hosts, run_isolated
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 
-AT_ONCE: Final = 4  # Cells that run in parallel.
+DEFAULT_CONCURRENCY: Final = 4  # Cells that run in parallel.
 # Extra seconds over `go` alone that do not count as worse: machines are busy, and `p2pmods run` starts a node.
-PATIENCE: Final = 30.0
-NOTABLE: Final = 5.0  # Extra seconds from which the time is shown.
-NAME: Final = 40  # Characters.
-WIDTH: Final = 26
+SLOWDOWN_TOLERANCE: Final = 30.0
+NOTABLE_SLOWDOWN: Final = 5.0  # Extra seconds from which the time is shown.
+NAME_WIDTH: Final = 40  # Characters.
+CELL_WIDTH: Final = 26
 _NOISE: Final = ("p2pmods: ", "hint: ", "go: downloading ", "go: added ")
 
 
@@ -39,62 +39,62 @@ def is_worse(case: ParityCase, alone: Result, through: Result) -> bool:
     """Return whether `go` does worse through the node than alone, or gets something that it must not."""
     if alone.status != 0:
         return case.denied and through.status == 0
-    is_slower = not case.alone and through.seconds > 2 * alone.seconds + PATIENCE
+    is_slower = not case.alone and through.seconds > 2 * alone.seconds + SLOWDOWN_TOLERANCE
     return through.status != 0 or through.output != alone.output or is_slower
 
 
 def describe(alone: Result, through: Result) -> str:
     """Return the text of a cell: `ok`, the end of the error, or the first line that differs from `go` alone."""
     if through.status != 0:
-        lines = [line for line in through.complaint.splitlines() if line.strip() and not line.startswith(_NOISE)]
+        lines = [line for line in through.stderr.splitlines() if line.strip() and not line.startswith(_NOISE)]
         text = printable(lines[-1].strip() if lines else f"exit status {through.status}", 10_000)
-        return text if len(text) <= WIDTH else f"…{text[1 - WIDTH :]}"
+        return text if len(text) <= CELL_WIDTH else f"…{text[1 - CELL_WIDTH :]}"
     if alone.status == 0 and through.output != alone.output:
         other = set(through.output.splitlines()) ^ set(alone.output.splitlines())
-        return printable(f"differs: {min(other, default='in order')}", WIDTH)
-    return f"ok, {through.seconds:.0f} s" if through.seconds > alone.seconds + NOTABLE else "ok"
+        return printable(f"differs: {min(other, default='in order')}", CELL_WIDTH)
+    return f"ok, {through.seconds:.0f} s" if through.seconds > alone.seconds + NOTABLE_SLOWDOWN else "ok"
 
 
-def show_row(case: ParityCase, outcomes: Mapping[Way, Result]) -> bool:
+def show_row(case: ParityCase, outcomes: Mapping[Mode, Result]) -> bool:
     """Print a case's row, with the errors of any modes that are worse. Return whether there are any."""
     alone = outcomes[ALONE]
-    worse = [mode for mode in WAYS if is_worse(case, alone, outcomes[mode])]
-    _print_cells(case.name, [("* " if mode in worse else "") + describe(alone, outcomes[mode]) for mode in WAYS])
+    worse = [mode for mode in MODES if is_worse(case, alone, outcomes[mode])]
+    _print_cells(case.name, [("* " if mode in worse else "") + describe(alone, outcomes[mode]) for mode in MODES])
     for mode in worse:
         print(
             f"  * {mode.name}, {outcomes[mode].seconds:.0f} s: "
-            + outcomes[mode].complaint.strip().replace("\n", "\n    ")
+            + outcomes[mode].stderr.strip().replace("\n", "\n    ")
         )
     return bool(worse)
 
 
 def _print_cells(name: str, cells: Sequence[str]) -> None:
-    print(" ".join([f"{name:{NAME}}", *(f"{cell:{WIDTH + 2}}" for cell in cells)]).rstrip(), flush=True)
+    print(" ".join([f"{name:{NAME_WIDTH}}", *(f"{cell:{CELL_WIDTH + 2}}" for cell in cells)]).rstrip(), flush=True)
 
 
-async def compare(sections: Mapping[str, Sequence[ParityCase]], base: Path, at_once: int) -> int:
+async def compare(sections: Mapping[str, Sequence[ParityCase]], base: Path, concurrency: int) -> int:
     """Run every case in every mode and print the rows in order. Return how many cases are worse in some mode."""
     cases = [case for section in sections.values() for case in section]
-    outcomes: dict[ParityCase, dict[Way, Result]] = {case: {} for case in cases}
+    outcomes: dict[ParityCase, dict[Mode, Result]] = {case: {} for case in cases}
     done = {case: trio.Event() for case in cases}
-    slots, worse = trio.Semaphore(at_once), 0
+    slots, worse = trio.Semaphore(concurrency), 0
 
-    async def fill(case: ParityCase, mode: Way, home: Path) -> None:
+    async def fill(case: ParityCase, mode: Mode, home: Path) -> None:
         outcomes[case][mode] = await try_case(case, mode, home, authority)
         slots.release()
-        if len(outcomes[case]) == len(WAYS):
+        if len(outcomes[case]) == len(MODES):
             done[case].set()
 
     async def fill_all() -> None:
         for row, case in enumerate(cases):
-            for column, mode in enumerate(WAYS):
+            for column, mode in enumerate(MODES):
                 await slots.acquire()
                 nursery.start_soon(fill, case, mode, base / f"{row}-{column}")
 
-    async with open_outside(base) as authority, trio.open_nursery() as nursery:
+    async with open_hosts(base) as authority, trio.open_nursery() as nursery:
         nursery.start_soon(fill_all)
         for title, section in sections.items():
-            _print_cells(title.upper(), [mode.name for mode in WAYS])
+            _print_cells(title.upper(), [mode.name for mode in MODES])
             for case in section:
                 await done[case].wait()
                 worse += show_row(case, outcomes[case])
@@ -110,12 +110,16 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument("--slow", action="store_true", help="include cases that take a minute or more")
     parser.add_argument(
-        "--at-once", type=int, default=AT_ONCE, metavar="N", help="run N cells in parallel (default: %(default)s)"
+        "--at-once",
+        type=int,
+        default=DEFAULT_CONCURRENCY,
+        metavar="N",
+        help="run N cells in parallel (default: %(default)s)",
     )
     options = parser.parse_args(arguments)
     try:
-        if not is_sealed():
-            return run_sealed(arguments)
+        if not is_isolated():
+            return run_isolated(arguments)
     except BenchFailed as error:
         print(f"parity: {error}", file=sys.stderr)
         return 2

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.testing.upstream_faults import gzipped, only_if, pause, redirects, status
-from simulations.bench.upstream import far_away
+from simulations.bench.upstream import delayed
 from simulations.bench.workspace import ROOT
 from simulations.parity.modes import ParityCase
-from simulations.parity.namespace import CODE
+from simulations.parity.namespace import CODE_HOST
 from simulations.parity.world import LATER, NEWER
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def _uploaded(name: str, data: bytes) -> ParityCase:
     return ParityCase(name, (lambda world: world.release(module, data=data), f"go get example.com/m{_SHOW}"))
 
 
-OUTSIDE: Final = (
+FAILING_UPSTREAM: Final = (
     ParityCase("nothing is wrong", (NEWEST,)),
     ParityCase(
         "not found becomes found",
@@ -90,10 +90,10 @@ OUTSIDE: Final = (
     ),
     ParityCase("a zip that stalls for 20 s", (fails(".zip", pause(100, 20)), GET), slow=True),
     *(
-        ParityCase(f"{part} begins after 70 s", (fails(part, far_away(70)), GET), slow=True)
+        ParityCase(f"{part} begins after 70 s", (fails(part, delayed(70)), GET), slow=True)
         for part in (".info", ".mod", ".zip")
     ),
-    ParityCase("the list begins after 70 s", (fails("/list", far_away(70)), NEWEST), slow=True),
+    ParityCase("the list begins after 70 s", (fails("/list", delayed(70)), NEWEST), slow=True),
 )
 
 _with_login = only_if(lambda asked: asked.headers.get("authorization") == f"Basic {_LOGIN}", status(401))
@@ -112,7 +112,7 @@ def _login(name: str, url: str = "{secure}", denied: bool = False, **go: str) ->
 
 _SSH: Final = (
     "#!/bin/sh\nfor last; do :; done\n"
-    'exec sh -c "$(echo "$last" | sed "s|\'/|\'{outside}/repositories/' + CODE + "/|; s|[.]git'|'|\")\"\n"
+    'exec sh -c "$(echo "$last" | sed "s|\'/|\'{outside}/repositories/' + CODE_HOST + "/|; s|[.]git'|'|\")\"\n"
 )
 
 
@@ -128,9 +128,9 @@ def _direct(
     shell = {}
     if variable.startswith("GIT_SSH"):
         shell = {variable: "{home}/ssh"}
-        files[".gitconfig"] += f'[url "ssh://git@{CODE}/"]\n\tinsteadOf = https://{CODE}/\n'
-    settings = {"GONOSUMDB": CODE, "GOVCS": "*:git", **go}
-    step = f"go get {CODE}/acme/{module}{version}{_SHOW}"
+        files[".gitconfig"] += f'[url "ssh://git@{CODE_HOST}/"]\n\tinsteadOf = https://{CODE_HOST}/\n'
+    settings = {"GONOSUMDB": CODE_HOST, "GOVCS": "*:git", **go}
+    step = f"go get {CODE_HOST}/acme/{module}{version}{_SHOW}"
     return ParityCase(name, (step,), go=settings, shell=shell, files=files, denied=denied)
 
 
@@ -189,14 +189,14 @@ SETTINGS: Final = (
     _direct("a branch", "@main", GOPROXY="direct"),
     _direct("a module without versions", "@main", "Plain", GOPROXY="direct"),
     _direct("a module in a subdirectory", "", "gadget", GOPROXY="direct"),
-    _direct("GOPRIVATE", GOPRIVATE=CODE),
-    _direct("GOPRIVATE, GOPROXY=off", GOPRIVATE=CODE, GOPROXY="off"),
-    _direct("GONOPROXY", GONOPROXY=CODE),
+    _direct("GOPRIVATE", GOPRIVATE=CODE_HOST),
+    _direct("GOPRIVATE, GOPROXY=off", GOPRIVATE=CODE_HOST, GOPROXY="off"),
+    _direct("GONOPROXY", GONOPROXY=CODE_HOST),
     _direct("GOVCS=*:off", GOPROXY="direct", GOVCS="*:off", denied=True),
-    _direct("GOVCS=private:git,public:off", GOPROXY="direct", GOVCS="private:git,public:off", GOPRIVATE=CODE),
+    _direct("GOVCS=private:git,public:off", GOPROXY="direct", GOVCS="private:git,public:off", GOPRIVATE=CODE_HOST),
     _direct("GIT_SSH_COMMAND", GOPROXY="direct"),
     _direct("GIT_SSH", GOPROXY="direct"),
-    _direct("GIT_SSH, GOPRIVATE", GOPRIVATE=CODE),
+    _direct("GIT_SSH, GOPRIVATE", GOPRIVATE=CODE_HOST),
     ParityCase("go.work", (f"go work init . && {GET} && go list -m all",)),
 )
 
@@ -211,12 +211,12 @@ def _firewalled(name: str, *steps: Step, goproxy: str = "{proxy},direct") -> Par
 
 def _partly_mirrored(name: str, mirrored: str, step: str, goproxy: str = "{proxy},direct") -> ParityCase:
     """Return a case in which the proxy has only the module `mirrored`, and version control has the rest."""
-    module = ModuleVersion(f"{CODE}/acme/{mirrored}", "v0.1.0")
-    both = f'package project\n\nimport _ "{CODE}/acme/widget"\nimport _ "{CODE}/acme/widget/sub"\n'
+    module = ModuleVersion(f"{CODE_HOST}/acme/{mirrored}", "v0.1.0")
+    both = f'package project\n\nimport _ "{CODE_HOST}/acme/widget"\nimport _ "{CODE_HOST}/acme/widget/sub"\n'
     return ParityCase(
         name,
         (lambda world: world.release(module), f"{step} && cat go.*"),
-        go={"GOPROXY": goproxy, "GONOSUMDB": CODE, "GOVCS": "*:git"},
+        go={"GOPROXY": goproxy, "GONOSUMDB": CODE_HOST, "GOVCS": "*:git"},
         files={".gitconfig": "[safe]\n\tdirectory = *\n", "project/a.go": both},
     )
 
@@ -228,17 +228,21 @@ PREFIXES: Final = (
     _firewalled("firewall: go mod tidy", f"go mod tidy{_SHOW}"),
     _firewalled("firewall: A|direct", f"go get example.org/greet/inner{_SHOW}", goproxy="{proxy}|direct"),
     _firewalled("firewall: A,B", f"go get example.org/greet/inner{_SHOW}", goproxy="{proxy},{firewall}"),
-    _partly_mirrored("parent only in git: get", "widget/sub", f"go get {CODE}/acme/widget {CODE}/acme/widget/sub"),
+    _partly_mirrored(
+        "parent only in git: get", "widget/sub", f"go get {CODE_HOST}/acme/widget {CODE_HOST}/acme/widget/sub"
+    ),
     _partly_mirrored("parent only in git: tidy", "widget/sub", "go mod tidy"),
-    _partly_mirrored("child only in git: get", "widget", f"go get {CODE}/acme/widget/sub"),
-    _partly_mirrored("child only in git: A|direct", "widget", f"go get {CODE}/acme/widget/sub", "{proxy}|direct"),
-    _partly_mirrored("child only in git: list -m", "widget", f"go list -m {CODE}/acme/widget/sub@latest"),
+    _partly_mirrored("child only in git: get", "widget", f"go get {CODE_HOST}/acme/widget/sub"),
+    _partly_mirrored(
+        "child only in git: A|direct", "widget", f"go get {CODE_HOST}/acme/widget/sub", "{proxy}|direct"
+    ),
+    _partly_mirrored("child only in git: list -m", "widget", f"go list -m {CODE_HOST}/acme/widget/sub@latest"),
 )
 
 _SWARM: Final = "p2pmods swarm create team >/dev/null"  # The team shares the paths that GOPRIVATE matches.
 _IN_A_SWARM: Final = {"P2PMODS_MESH": "on", "P2PMODS_MDNS": "off"}
-_ASK: Final = "#!/bin/sh\ncase $1 in User*) echo me;; *) echo $TOKEN;; esac\n"
-_NETRC: Final = f"machine {CODE} login me password secret\n"
+_ASKPASS: Final = "#!/bin/sh\ncase $1 in User*) echo me;; *) echo $TOKEN;; esac\n"
+_NETRC: Final = f"machine {CODE_HOST} login me password secret\n"
 
 
 def _private(
@@ -246,18 +250,18 @@ def _private(
 ) -> ParityCase:
     """Return a case for a private module whose credentials are in the command's environment but not the node's."""
     scripts = {
-        "login": f"#!/bin/sh\necho https://{CODE}\necho\necho 'Authorization: Basic {_LOGIN}'\necho\n",
+        "login": f"#!/bin/sh\necho https://{CODE_HOST}\necho\necho 'Authorization: Basic {_LOGIN}'\necho\n",
         "logins": _NETRC,
-        "ask": _ASK,
+        "ask": _ASKPASS,
         "ssh": _SSH,
         "secret": "#!/bin/sh\necho username=me\necho password=$TOKEN\n",
         "helper": "[credential]\n\thelper = {home}/secret\n",
-        "gitconfig": f'[safe]\n\tdirectory = *\n[url "ssh://git@{CODE}/"]\n\tinsteadOf = https://{CODE}/\n',
+        "gitconfig": f'[safe]\n\tdirectory = *\n[url "ssh://git@{CODE_HOST}/"]\n\tinsteadOf = https://{CODE_HOST}/\n',
     }
     return ParityCase(
         name,
-        (_SWARM, f"go get {CODE}/{owner}/library@v1.0.0{_SHOW}"),
-        go={"GOPRIVATE": CODE, "GOVCS": "private:git"},
+        (_SWARM, f"go get {CODE_HOST}/{owner}/library@v1.0.0{_SHOW}"),
+        go={"GOPRIVATE": CODE_HOST, "GOVCS": "private:git"},
         shell={**_IN_A_SWARM, **shell},
         files=scripts | dict(files or {}),
         denied=denied,
@@ -280,8 +284,8 @@ PRIVATE: Final = (
         "GIT_CONFIG_…, insteadOf with a password",
         NETRC="{home}/logins",
         GIT_CONFIG_COUNT="1",
-        GIT_CONFIG_KEY_0=f"url.https://me:secret@{CODE}/.insteadOf",
-        GIT_CONFIG_VALUE_0=f"https://{CODE}/",
+        GIT_CONFIG_KEY_0=f"url.https://me:secret@{CODE_HOST}/.insteadOf",
+        GIT_CONFIG_VALUE_0=f"https://{CODE_HOST}/",
     ),
     _private(
         "GIT_SSH_COMMAND and insteadOf",
@@ -297,7 +301,7 @@ PRIVATE: Final = (
         files={"logins": "machine 127.0.0.1:{port} login me password secret\n"},
     ),
     _private("http", "insecure", denied=True),
-    _private("http, GOINSECURE", "insecure", GOINSECURE=CODE),
+    _private("http, GOINSECURE", "insecure", GOINSECURE=CODE_HOST),
     _private("GOVCS=private:hg", files={".netrc": _NETRC}, GOVCS="private:hg", denied=True),
 )
 
@@ -307,53 +311,53 @@ _PROGRAM: Final = (
 )
 
 
-def _true(name: str, *steps: Step, says: str, **go: str) -> ParityCase:
+def _self_check(name: str, *steps: Step, check: str, **go: str) -> ParityCase:
     """Return a case in which the shell command `check` tests what p2pmods reports, and must succeed."""
-    return ParityCase(name, (*steps, f"{{ {says}; }} >&2"), go=go, alone="true")
+    return ParityCase(name, (*steps, f"{{ {check}; }} >&2"), go=go, alone="true")
 
 
-SAID: Final = (
-    _true(
+SELF_CHECKS: Final = (
+    _self_check(
         "get, check, and a build offline",
         _PROGRAM,
-        says="p2pmods get . && p2pmods check && p2pmods run --fresh --offline -- go list -deps .",
+        check="p2pmods get . && p2pmods check && p2pmods run --fresh --offline -- go list -deps .",
     ),
-    _true(
+    _self_check(
         "check: uncached module",
-        says="printf 'require example.org/greet v1.0.0\\n' >>go.mod; p2pmods check; test $? = 1",
+        check="printf 'require example.org/greet v1.0.0\\n' >>go.mod; p2pmods check; test $? = 1",
     ),
-    _true(
+    _self_check(
         "get: import missing from go.mod",
         "printf 'require example.org/greet latest\\n' >>go.mod",
-        says="p2pmods get . && p2pmods run --fresh --offline -- go get example.org/greet",
+        check="p2pmods get . && p2pmods run --fresh --offline -- go get example.org/greet",
     ),
-    _true(
+    _self_check(
         "get: module replaced in a workspace",
         "mkdir greet && echo module example.org/greet >greet/go.mod && echo package greet >greet/greet.go",
         "go work init . && go work edit -replace example.org/greet=./greet",
         "printf 'require example.org/greet v1.0.0\\n' >>go.mod",
-        says="p2pmods get . && test ! -e ~/.local/share/p2pmods/modules/example.org/greet",
+        check="p2pmods get . && test ! -e ~/.local/share/p2pmods/modules/example.org/greet",
     ),
-    _true(
+    _self_check(
         "get: GOFLAGS= overrides go env -w",
-        says="GOFLAGS= p2pmods get example.org/greet@v1.0.0",
+        check="GOFLAGS= p2pmods get example.org/greet@v1.0.0",
         GOFLAGS="-mod=vendor",
     ),
-    _true("get: nonexistent module", says="p2pmods get example.org/none@v1.0.0; test $? = 1"),
-    _true(
+    _self_check("get: nonexistent module", check="p2pmods get example.org/none@v1.0.0; test $? = 1"),
+    _self_check(
         "status: failure cleared by a download",
         "p2pmods get example.org/greet@v1.2.0",
         _release,
         "p2pmods get example.org/greet@v1.2.0",
-        says="p2pmods status | tee status && ! grep greet@v1.2.0 status",
+        check="p2pmods status | tee status && ! grep greet@v1.2.0 status",
     ),
 )
 
 SECTIONS: Final = {
-    "a slow or failing upstream": OUTSIDE,
+    "a slow or failing upstream": FAILING_UPSTREAM,
     "go's settings": SETTINGS,
     "prefix search": PREFIXES,
     "private modules": PRIVATE,
     "zips made by other tools": tuple(_uploaded(file.stem, file.read_bytes()) for file in _ZIPS),
-    "check, get and status": SAID,
+    "check, get and status": SELF_CHECKS,
 }

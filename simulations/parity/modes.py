@@ -23,8 +23,8 @@ from simulations.parity.world import ParityWorld
 if TYPE_CHECKING:
     import trustme
 
-DEADLINE: Final = 300.0  # Seconds for one command.
-_KEPT: Final = ("LANG", "TMPDIR", "SYSTEMROOT")
+COMMAND_TIMEOUT: Final = 300.0  # Seconds for one command.
+_INHERITED_VARIABLES: Final = ("LANG", "TMPDIR", "SYSTEMROOT")
 _PROXY: Final = re.compile(r"http://127\.0\.0\.1:[0-9]+(/[0-9a-f]{32})?")
 
 _ports: Final = count(20_000)  # Ports for nodes, below the ephemeral range.
@@ -52,7 +52,7 @@ class ParityCase:
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class Mode:
     """A way to use the node. `prefix` precedes every command, and `setup` is the p2pmods command to run first."""
 
     name: str
@@ -61,13 +61,13 @@ class Way:
     is_goproxy: bool = False  # Whether the GOPROXY variable points to the node.
 
 
-ALONE: Final = Way("go alone")
-WAYS: Final = (
+ALONE: Final = Mode("go alone")
+MODES: Final = (
     ALONE,
-    Way("run", prefix=(*python("-m", "p2pmods"), "run", "--")),
-    Way("setup", setup=("setup",)),
-    Way("setup --strict", setup=("setup", "--strict")),
-    Way("GOPROXY=node", is_goproxy=True),
+    Mode("run", prefix=(*python("-m", "p2pmods"), "run", "--")),
+    Mode("setup", setup=("setup",)),
+    Mode("setup --strict", setup=("setup", "--strict")),
+    Mode("GOPROXY=node", is_goproxy=True),
 )
 
 
@@ -77,21 +77,21 @@ class Result:
 
     status: int
     output: str
-    complaint: str
+    stderr: str
     seconds: float
 
 
-async def try_case(case: ParityCase, way: Way, home: Path, authority: trustme.CA) -> Result:
+async def try_case(case: ParityCase, mode: Mode, home: Path, authority: trustme.CA) -> Result:
     """Run one case in one mode, in a new world under `home` with empty caches."""
     world = ParityWorld(home, authority)
     async with world.running():
         try:
-            return await trio.to_thread.run_sync(_run, case, way, world)
+            return await trio.to_thread.run_sync(_run, case, mode, world)
         except BenchFailed as error:
             return Result(1, "", str(error), 0)
 
 
-def _run(case: ParityCase, way: Way, world: ParityWorld) -> Result:
+def _run(case: ParityCase, mode: Mode, world: ParityWorld) -> Result:
     environ = _environ(case, world, port := next(_ports))
     for name, text in case.files.items():
         file = world.home / name
@@ -100,17 +100,17 @@ def _run(case: ParityCase, way: Way, world: ParityWorld) -> Result:
         file.chmod(0o700)
     outcome = Result(0, "", "", 0)
     with ExitStack() as stack:
-        if way.setup:
-            _command([*python("-m", "p2pmods"), *way.setup], world.project, environ)
-        if way.setup or way.is_goproxy:
+        if mode.setup:
+            _command([*python("-m", "p2pmods"), *mode.setup], world.project, environ)
+        if mode.setup or mode.is_goproxy:
             up = python("-m", "p2pmods", "up")
-            node = Child(up, directory=world.home, environ=environ, deadline=2 * DEADLINE)
+            node = Child(up, directory=world.home, environ=environ, deadline=2 * COMMAND_TIMEOUT)
             stack.enter_context(node).read_line("ready ")
-        if way.is_goproxy:
+        if mode.is_goproxy:
             environ["GOPROXY"] = f"http://127.0.0.1:{port}"
-        for step in (*case.steps[:-1], case.alone) if case.alone and way is ALONE else case.steps:
+        for step in (*case.steps[:-1], case.alone) if case.alone and mode is ALONE else case.steps:
             if isinstance(step, str):
-                outcome = _command([*way.prefix, "sh", "-c", world.fill_in(step)], world.project, environ)
+                outcome = _command([*mode.prefix, "sh", "-c", world.fill_in(step)], world.project, environ)
             else:
                 trio.from_thread.run_sync(step, world)
     return outcome
@@ -124,7 +124,7 @@ def _environ(case: ParityCase, world: ParityWorld, port: int) -> dict[str, str]:
     file.write_text("".join(f"{name}={world.fill_in(value)}\n" for name, value in settings.items()))
     trusted = str(world.home / "certificates" / "authority.pem")
     environ = {
-        **{name: os.environ[name] for name in _KEPT if name in os.environ},
+        **{name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ},
         "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
         "HOME": str(world.home),
         "SSL_CERT_FILE": trusted,
@@ -148,9 +148,9 @@ def _command(command: list[str], directory: Path, environ: Mapping[str, str]) ->
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=DEADLINE,
+            timeout=COMMAND_TIMEOUT,
             check=False,
         )
     except subprocess.TimeoutExpired:
-        return Result(124, "", f"timed out after {DEADLINE:.0f} s", DEADLINE)
+        return Result(124, "", f"timed out after {COMMAND_TIMEOUT:.0f} s", COMMAND_TIMEOUT)
     return Result(process.returncode, _PROXY.sub("PROXY", process.stdout), process.stderr, time.monotonic() - started)

@@ -27,20 +27,20 @@ if TYPE_CHECKING:
 
     from p2pmods.testing.upstream_faults import FakeRequest
 
-CODE: Final = "code.example.org"
+CODE_HOST: Final = "code.example.org"
 # Reserved (RFC 7535) but globally routable, because a node does not contact a code host on an internal address.
 _CODE_ADDRESS: Final = "192.31.196.1"
 _ENTERED: Final = "P2PMODS_PARITY"
-_LIFE: Final = 7200.0  # Seconds.
+_HOST_TIMEOUT: Final = 7200.0  # Seconds.
 
 
-def is_sealed() -> bool:
+def is_isolated() -> bool:
     """Return whether the network is isolated, with no route to anywhere."""
     routes = Path("/proc/net/route")
     return routes.exists() and len(routes.read_text().splitlines()) <= 1
 
 
-def run_sealed(arguments: list[str]) -> int:
+def run_isolated(arguments: list[str]) -> int:
     """Run this program again in a new network namespace, and return its exit status."""
     rights = [] if os.geteuid() == 0 else ["--map-root-user"]
     command = ["unshare", "--net", "--mount", *rights, *python("-m", "simulations.parity", *arguments)]
@@ -65,10 +65,10 @@ class _Database(FakeUpstream):
 
 
 @asynccontextmanager
-async def open_outside(base: Path) -> AsyncIterator[trustme.CA]:
+async def open_hosts(base: Path) -> AsyncIterator[trustme.CA]:
     """Run both hosts under `base` for the duration of the block, and yield their certificate authority."""
     world = ParityWorld(base / "database", authority := trustme.CA())
-    (base / "hosts").write_text(f"127.0.0.1 localhost {DATABASE}\n{_CODE_ADDRESS} {CODE}\n")
+    (base / "hosts").write_text(f"127.0.0.1 localhost {DATABASE}\n{_CODE_ADDRESS} {CODE_HOST}\n")
     (base / "resolv.conf").write_text("nameserver 127.0.0.1\n")
     for command in (
         ["ip", "link", "set", "lo", "up"],
@@ -76,11 +76,11 @@ async def open_outside(base: Path) -> AsyncIterator[trustme.CA]:
         *(["mount", "--bind", str(base / name), f"/etc/{name}"] for name in ("hosts", "resolv.conf")),
     ):
         await trio.run_process(command)
-    code_host.fill(base / "repositories", CODE)
-    authority.issue_cert(CODE).private_key_and_cert_chain_pem.write_to_path(str(base / "code.pem"))
+    code_host.create_repositories(base / "repositories", CODE_HOST)
+    authority.issue_cert(CODE_HOST).private_key_and_cert_chain_pem.write_to_path(str(base / "code.pem"))
     arguments = [str(base / "repositories"), str(base / "code.pem"), _CODE_ADDRESS]
     command = python("-m", "simulations.lab.code_host", *arguments)
     async with _Database(world).running():
-        with Child(command, directory=ROOT, environ=os.environ, deadline=_LIFE) as host:
+        with Child(command, directory=ROOT, environ=os.environ, deadline=_HOST_TIMEOUT) as host:
             host.read_line("ready")
             yield authority

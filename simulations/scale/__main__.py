@@ -9,10 +9,10 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from simulations.scale.run import Figures, Run
+from simulations.scale.run import Run, RunResult
 from simulations.scale.scenarios import SCENARIOS
 from simulations.scale.table import format_table
-from simulations.virtual.invariants import Broken
+from simulations.virtual.invariants import InvariantViolation
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -25,14 +25,14 @@ _COMMAND = "python -m simulations.scale"
 def main(arguments: Sequence[str]) -> int:
     """Run the scenarios and print their results. Return 1 if an invariant was violated, else 0."""
     options = _parser().parse_args(arguments)
-    results: dict[str, tuple[Scenario, list[Figures]]] = {}
+    results: dict[str, tuple[Scenario, list[RunResult]]] = {}
     for name in SCENARIOS if "all" in options.scenarios else options.scenarios:
         scenario = SCENARIOS[name]
         results[name] = scenario, []
         for seed in range(1, (options.runs or scenario.runs) + 1) if options.seed is None else [options.seed]:
             try:
-                results[name][1].append(_figures(name, seed, options))
-            except Broken as error:
+                results[name][1].append(_run_or_load(name, seed, options))
+            except InvariantViolation as error:
                 print(f"\n{name}, seed {seed}: {error}", file=sys.stderr)
                 print(
                     f"replay: {_COMMAND} {name} --seed {seed}{' --break-leases' * options.break_leases}",
@@ -47,17 +47,20 @@ def main(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _figures(name: str, seed: int, options: argparse.Namespace) -> Figures:
+def _run_or_load(name: str, seed: int, options: argparse.Namespace) -> RunResult:
     """Run one scenario with one seed, or load its saved result. Raises InvariantViolation."""
     saved = None if options.keep is None or options.break_leases else options.keep / f"{name}-{seed}.json"
     if saved is not None and saved.exists():
-        return Figures(**json.loads(saved.read_text(encoding="utf-8")))
+        return RunResult(**json.loads(saved.read_text(encoding="utf-8")))
     scenario = SCENARIOS[name]
 
     def progress(seconds: float) -> None:
         if sys.stderr.isatty():
             print(
-                f"{name}, seed {seed}: {seconds:.0f} of {scenario.lasts:.0f} s", end="\r", file=sys.stderr, flush=True
+                f"{name}, seed {seed}: {seconds:.0f} of {scenario.duration:.0f} s",
+                end="\r",
+                file=sys.stderr,
+                flush=True,
             )
 
     result = Run(scenario, seed, breaks_leases=options.break_leases).play(progress)
@@ -69,7 +72,7 @@ def _figures(name: str, seed: int, options: argparse.Namespace) -> Figures:
 
 
 def _parser() -> argparse.ArgumentParser:
-    listed = "\n".join(f"  {name:16} {scenario.about}" for name, scenario in SCENARIOS.items())
+    listed = "\n".join(f"  {name:16} {scenario.description}" for name, scenario in SCENARIOS.items())
     parser = argparse.ArgumentParser(
         prog=_COMMAND,
         description=__doc__,

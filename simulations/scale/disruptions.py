@@ -16,11 +16,11 @@ from p2pmods.protocol.wire.seal import NONCE_SIZE, seal
 from simulations.virtual.mesh_node import DATAGRAM_KEY, MeshNode
 
 if TYPE_CHECKING:
-    from simulations.virtual.mesh_cluster import Crowd
+    from simulations.virtual.mesh_cluster import MeshCluster
 
-MADE_UP: Final = 1000  # Fabricated directors, each claiming to be as well connected as the attacker.
-ADVERTS: Final = 100  # Full adverts. More than a leaf is allowed.
-EVERY: Final = 0.05  # Seconds between messages.
+FAKE_DIRECTORS: Final = 1000  # Fabricated directors, each claiming to be as well connected as the attacker.
+FAKE_ADVERTS: Final = 100  # Full adverts. More than a leaf is allowed.
+FLOOD_INTERVAL: Final = 0.05  # Seconds between messages.
 
 
 class ForgetfulNode(MeshNode):
@@ -28,28 +28,31 @@ class ForgetfulNode(MeshNode):
 
     def _handle_request(self, peer: str, message: object, call: int, now: float) -> None:
         super()._handle_request(peer, message, call, now)
-        if isinstance(message, Claim) and (lease := self.home.find_lease(self._room.key_of(message.module))):
+        if isinstance(message, Claim) and (lease := self.home.find_lease(self._cluster.key_of(message.module))):
             lease.renewed_at = now - 60
 
 
-def flood(crowd: Crowd, liar: str) -> None:
+def flood(cluster: MeshCluster, attacker: str) -> None:
     """Make `attacker` flood the directors with fabricated directors, and with files that it does not have."""
-    network, node = crowd.network, crowd.node(liar)
-    directors = sorted(node.roles.view.directors - {liar})
-    for number in range(MADE_UP):
+    network, node = cluster.network, cluster.node(attacker)
+    directors = sorted(node.roles.view.directors - {attacker})
+    for number in range(FAKE_DIRECTORS):
         key = Ed25519PrivateKey.from_private_bytes(network.rng.randbytes(32))
         endpoint = Endpoint(f"172.16.{number >> 8}.{number & 255}", 7000)
         record = NodeRecord(public_bytes(key), bytes(8), 1, (endpoint,), DIRECTOR | SERVES_LEAVES | node.member.flags)
         data = seal(DATAGRAM_KEY, encode(Gossip(News((sign_record(record, key).raw,)))), bytes(NONCE_SIZE))
         to = network.nodes[network.rng.choice(directors)].address
         network.at(
-            network.now + number * EVERY, partial(network.inject, data, to, sender=network.nodes[liar].address)
+            network.now + number * FLOOD_INTERVAL,
+            partial(network.inject, data, to, sender=network.nodes[attacker].address),
         )
-    for number in range(ADVERTS):
-        added = tuple([crowd.zips.holding(network.rng.randbytes(16)) for _ in range(MAX_DELTAS)])
+    for number in range(FAKE_ADVERTS):
+        added = tuple([cluster.zips.holding(network.rng.randbytes(16)) for _ in range(MAX_DELTAS)])
         advert = LeafAdvert(b"flooding", number, not number, node.member.record, added, ())
-        network.at(network.now + number * EVERY, partial(_tell, crowd, liar, directors[0], advert))
+        network.at(
+            network.now + number * FLOOD_INTERVAL, partial(_send_advert, cluster, attacker, directors[0], advert)
+        )
 
 
-def _tell(crowd: Crowd, liar: str, director: str, advert: LeafAdvert) -> None:
-    crowd.network.touch(liar, lambda _, now: crowd.node(liar).send(director, advert, now=now))
+def _send_advert(cluster: MeshCluster, attacker: str, director: str, advert: LeafAdvert) -> None:
+    cluster.network.touch(attacker, lambda _, now: cluster.node(attacker).send(director, advert, now=now))

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
-    from simulations.scale.run import Figures
+    from simulations.scale.run import RunResult
     from simulations.scale.scenarios import Scenario
 
 # Each panel's title, its target value, and the result fields that it shows with their labels.
@@ -31,7 +31,7 @@ _PANELS: Final = (
 )
 
 
-def draw(results: Mapping[str, tuple[Scenario, Sequence[Figures]]], file: Path) -> None:
+def draw(results: Mapping[str, tuple[Scenario, Sequence[RunResult]]], file: Path) -> None:
     """Draw one row per scenario, the largest last, and save the chart to `file`. Raises OSError."""
     names = sorted(results, key=lambda name: results[name][0].nodes)
     worst_results = [worst(results[name][1]) for name in names]

@@ -6,31 +6,31 @@ import math
 from dataclasses import fields
 from typing import TYPE_CHECKING, Final
 
-from simulations.scale.run import Figures
+from simulations.scale.run import RunResult
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from simulations.scale.scenarios import Scenario
 
-HEADS: Final = (
+HEADINGS: Final = (
     *("scenario", "nodes", "runs", "directors", "time to advertise", "upstream copies", "failed", "download time"),
     *("no sharing", "central proxy", "lower bound", "idle B/s, mean", "idle B/s, max", "links per leaf"),
     *("peak links", "simulator CPU"),
 )
 
 
-def worst(runs: Sequence[Figures]) -> Figures:
-    return Figures(*(max(getattr(run, field.name) for run in runs) for field in fields(Figures)))
+def worst(runs: Sequence[RunResult]) -> RunResult:
+    return RunResult(*(max(getattr(run, field.name) for run in runs) for field in fields(RunResult)))
 
 
 def _seconds(value: float) -> str:
     return "never" if value == math.inf else f"{value:.{1 if value < 100 else 0}f} s"
 
 
-def format_table(results: Mapping[str, tuple[Scenario, Sequence[Figures]]]) -> str:
+def format_table(results: Mapping[str, tuple[Scenario, Sequence[RunResult]]]) -> str:
     """Return the table in Markdown, with aligned columns."""
-    rows: list[tuple[str, ...]] = [HEADS]
+    rows: list[tuple[str, ...]] = [HEADINGS]
     for name, (scenario, runs) in results.items():
         result = worst(runs)
         counts = f"{scenario.nodes:,}", str(len(runs)), str(result.directors)

@@ -16,7 +16,7 @@ MBIT: Final = 125_000
 
 
 @dataclass(slots=True)
-class Line:
+class Channel:
     """A channel of `rate` bytes per second, shared equally among the transfers that use it."""
 
     rate: float = math.inf
@@ -34,7 +34,7 @@ class Line:
         self._used.move_to_end(transfer)
         return self.rate / self.users(now)
 
-    def left(self, transfer: Hashable, now: float) -> float:
+    def available(self, transfer: Hashable, now: float) -> float:
         """Return the bytes that `transfer` may `spend` in this tick: its share, or whatever earlier ones have
         left.
         """
@@ -70,22 +70,23 @@ class UpstreamFetch:
     """
 
     size: int
-    since: float
-    ticked: float
-    had: float = 0.0
+    started_at: float
+    ticked_at: float
+    bytes_at_tick: float = 0.0
     rate: float = 0.0
     reported: int = 0  # Bytes that have been reported to the claimant.
 
-    def has(self, now: float) -> int:
-        return min(round(self.had + self.rate * max(0.0, now - self.ticked)), self.size)
+    def received(self, now: float) -> int:
+        return min(round(self.bytes_at_tick + self.rate * max(0.0, now - self.ticked_at)), self.size)
 
     def tick(self, rate: float, now: float) -> None:
-        self.had, self.ticked, self.rate = self.has(now), now, rate
+        self.bytes_at_tick, self.ticked_at, self.rate = self.received(now), now, rate
 
     @property
     def next_tick(self) -> float:
         return min(
-            next_tick(self.ticked), self.ticked + (self.size - self.had) / self.rate if self.rate else math.inf
+            next_tick(self.ticked_at),
+            self.ticked_at + (self.size - self.bytes_at_tick) / self.rate if self.rate else math.inf,
         )
 
 

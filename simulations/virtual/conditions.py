@@ -9,8 +9,8 @@ if TYPE_CHECKING:
     from random import Random
 
 IP_AND_UDP: Final = 28  # Header bytes per datagram: IPv4 and UDP.
-_RESEND: Final = 0.2  # Seconds until TCP first retransmits a lost segment.
-_MAX_RESENDS: Final = 8  # A link that loses a segment this many times is broken.
+_RETRANSMIT_DELAY: Final = 0.2  # Seconds until TCP first retransmits a lost segment.
+_MAX_RETRANSMITS: Final = 8  # A link that loses a segment this many times is broken.
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,20 +26,20 @@ class Conditions:
     corrupt: float = 0.0
     reorder: float = 0.0
     late: float = 0.05
-    least_delay: float = 0.0002
-    most_delay: float = 0.002
+    min_delay: float = 0.0002
+    max_delay: float = 0.002
     jumble: float = 0.0  # Seconds within which a node handles one link's messages in any order, as its tasks may.
 
     def __post_init__(self) -> None:
         if not all(0 <= p <= 1 for p in (self.loss, self.duplicate, self.corrupt, self.reorder)):
             raise ValueError("a probability is from 0 to 1")
-        if not 0 < self.least_delay <= self.most_delay or self.late < 0:
+        if not 0 < self.min_delay <= self.max_delay or self.late < 0:
             raise ValueError("delays are positive, the least one first")
 
     def delay(self, rng: Random) -> float:
         """Return the delay of one datagram."""
         late = rng.uniform(0, self.late) if rng.random() < self.reorder else 0.0
-        return rng.uniform(self.least_delay, self.most_delay) + late
+        return rng.uniform(self.min_delay, self.max_delay) + late
 
     def copies(self, rng: Random) -> int:
         """Return how many times one datagram arrives."""
@@ -56,11 +56,11 @@ class Conditions:
 
     def link_delay(self, rng: Random) -> float | None:
         """Return the delay of one message on a link, or None if TCP gives up."""
-        total = rng.uniform(self.least_delay, self.most_delay)
-        for attempt in range(_MAX_RESENDS):
+        total = rng.uniform(self.min_delay, self.max_delay)
+        for attempt in range(_MAX_RETRANSMITS):
             if rng.random() >= self.loss:
                 return total
-            total += _RESEND * 2**attempt
+            total += _RETRANSMIT_DELAY * 2**attempt
         return None
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 # Like PULL, these cannot start a msgpack value. DIAL is padded to the size of a TLS handshake.
 DIAL: Final = b"\xc1dial".ljust(1400)
 CLOSE: Final = b"\xc1close"
-PING: Final = 17  # Bytes of a ping frame, and of its reply.
+PING_SIZE: Final = 17  # Bytes of a ping frame, and of its reply.
 
 
 @dataclass(slots=True, eq=False)
@@ -65,21 +65,21 @@ class Connections:
     no response.
     """
 
-    def __init__(self, own: str, network: Network, limits: LinkLimits, can_dial: Callable[[str], bool]) -> None:
-        self.table = LinkTable[VirtualLink](own, limits)
+    def __init__(self, node_id: str, network: Network, limits: LinkLimits, can_dial: Callable[[str], bool]) -> None:
+        self.table = LinkTable[VirtualLink](node_id, limits)
         self.changes: list[tuple[str, bool]] = []
         self.failed: list[int] = []
-        self.next_tick = network.clock(own) + limits.idle_check_interval
-        self._own = own
+        self.next_tick = network.clock(node_id) + limits.idle_check_interval
+        self._node_id = node_id
         self._network = network
         self._limits = limits
         self._can_dial = can_dial
         self._out: list[Action] = []
         self._numbers = itertools.count(-1, -1)
         self._dials: dict[str, _Dial] = {}
-        self._dialling: dict[int, _Dial] = {}
-        self._asked: dict[int, tuple[VirtualLink, LinkRequest]] = {}
-        self._answering: dict[int, VirtualLink] = {}
+        self._dials_by_call: dict[int, _Dial] = {}
+        self._outgoing: dict[int, tuple[VirtualLink, LinkRequest]] = {}
+        self._incoming: dict[int, VirtualLink] = {}
 
     def send(self, actions: Iterable[Action], now: float) -> None:
         """Send each action over its link, dialing first if necessary."""
@@ -87,7 +87,7 @@ class Connections:
             if isinstance(action, LinkRequest | Notice):
                 self._send(action, now)
                 continue
-            if isinstance(action, LinkAnswer) and (link := self._answering.pop(action.call, None)) is not None:
+            if isinstance(action, LinkAnswer) and (link := self._incoming.pop(action.call, None)) is not None:
                 link.busy, link.used = link.busy - 1, now
             self._out.append(action)
 
@@ -95,14 +95,14 @@ class Connections:
         """Start dialing `peer`. The result appears in `changes`."""
         if peer not in self._dials:
             call = next(self._numbers)
-            self._dials[peer] = self._dialling[call] = _Dial(peer)
+            self._dials[peer] = self._dials_by_call[call] = _Dial(peer)
             self._out.append(LinkRequest(peer, DIAL, call, self._limits.dial_timeout))
 
     def outbox(self) -> list[Action]:
         out, self._out = self._out, []
         return out
 
-    def is_request(self, peer: str, data: bytes, call: int, now: float) -> bool:
+    def handle_request(self, peer: str, data: bytes, call: int, now: float) -> bool:
         """Handle an incoming request, and return whether it is meant for the program."""
         link = self.table.find(peer)
         if data == DIAL:
@@ -114,11 +114,11 @@ class Connections:
             self._out.append(LinkAnswer(call, CLOSE))
         else:
             link.busy, link.heard = link.busy + 1, now
-            self._answering[call] = link
+            self._incoming[call] = link
             return True
         return False
 
-    def is_notice(self, peer: str, data: bytes, now: float) -> bool:
+    def handle_notice(self, peer: str, data: bytes, now: float) -> bool:
         """Handle an incoming notice, and return whether it is meant for the program."""
         if (link := self.table.find(peer)) is not None:
             link.used = link.heard = now
@@ -126,13 +126,13 @@ class Connections:
                 self._close(link)
         return data != CLOSE
 
-    def is_answer(self, call: int, data: bytes | None, now: float) -> bool:
+    def handle_answer(self, call: int, data: bytes | None, now: float) -> bool:
         """Handle a response or its absence, and return whether it is meant for the program."""
-        if (dial := self._dialling.pop(call, None)) is not None:
-            self._dialled(dial, now, is_open=data is not None)
-        if call not in self._asked:
+        if (dial := self._dials_by_call.pop(call, None)) is not None:
+            self._on_dial_finished(dial, now, is_open=data is not None)
+        if call not in self._outgoing:
             return False
-        link, request = self._asked.pop(call)
+        link, request = self._outgoing.pop(call)
         link.busy, link.used, link.heard = link.busy - 1, now, now
         if data == CLOSE or (data is None and not self.reaches(link.peer)):
             self._close(link)
@@ -144,7 +144,7 @@ class Connections:
         """Return whether a ping to `peer` would succeed."""
         node = self._network.nodes.get(peer)
         is_awake = node is not None and node.is_up and node.frozen_until < math.inf
-        return is_awake and self._network.reach.by_link(self._own, peer)
+        return is_awake and self._network.reach.by_link(self._node_id, peer)
 
     def tick(self, now: float) -> None:
         """Close idle links and ping quiet ones. Only the dialer's ping is counted, because it serves both ends."""
@@ -158,10 +158,10 @@ class Connections:
                     self._close(link)
                 continue
             link.heard += self.table.ping_interval
-            for node in (self._own, link.peer) if link.is_dialer else ():
+            for node in (self._node_id, link.peer) if link.is_dialer else ():
                 traffic = self._network.nodes[node].traffic
                 traffic.link_messages_out += 1
-                traffic.link_bytes_out += PING
+                traffic.link_bytes_out += PING_SIZE
 
     def _send(self, action: LinkRequest | Notice, now: float) -> None:
         link = self.table.find(action.to)
@@ -169,7 +169,7 @@ class Connections:
             link.used = now
             if isinstance(action, LinkRequest):
                 link.busy += 1
-                self._asked[action.call] = link, action
+                self._outgoing[action.call] = link, action
             self._out.append(action)
         elif action.to in self._dials or self._can_dial(action.to):
             self.dial(action.to)
@@ -185,9 +185,9 @@ class Connections:
         if dial is not None and request in dial.waiting:
             dial.waiting.remove(request)
             self.failed.append(request.call)
-            self._network.touch(self._own, lambda _program, _now: None)
+            self._network.touch(self._node_id, lambda _program, _now: None)
 
-    def _dialled(self, dial: _Dial, now: float, *, is_open: bool) -> None:
+    def _on_dial_finished(self, dial: _Dial, now: float, *, is_open: bool) -> None:
         del self._dials[dial.peer]
         if is_open and (self.table.find(dial.peer) is not None or self.table.has_capacity()):
             self._open(dial.peer, now, is_dialler=True)

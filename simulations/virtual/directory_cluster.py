@@ -13,31 +13,31 @@ from p2pmods.protocol.directory.messages import HAS_SUMDB, PROXY, UPLOADS, Capab
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
-from simulations.virtual.bandwidth import Line
+from simulations.virtual.bandwidth import Channel
 from simulations.virtual.conditions import LAN
-from simulations.virtual.directory_node import RoomMember, RoomNode
+from simulations.virtual.directory_node import ClusterMember, DirectoryNode
 from simulations.virtual.network import Network
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from simulations.virtual.conditions import Conditions
-    from simulations.virtual.directory_node import RoomDownload
+    from simulations.virtual.directory_node import SimulatedDownload
 
-ABLE: Final = Capabilities(PROXY, HAS_SUMDB | UPLOADS, 10)
-UNABLE: Final = Capabilities(PROXY, UPLOADS, 10)  # A node with GOSUMDB=off.
+CAN_VERIFY: Final = Capabilities(PROXY, HAS_SUMDB | UPLOADS, 10)
+CANNOT_VERIFY: Final = Capabilities(PROXY, UPLOADS, 10)  # A node with GOSUMDB=off.
 MODULE: Final = "example.com/m@v1.0.0"
 
 
-def member(number: int) -> RoomMember:
+def member(number: int) -> ClusterMember:
     """Return the member with this number. Its key is derived from the number."""
     key = Ed25519PrivateKey.from_private_bytes(hashlib.sha256(b"member %d" % number).digest())
     endpoint = Endpoint(f"10.9.{number >> 8 & 255}.{number & 255}", 7000)
     record = NodeRecord(public_bytes(key), bytes(8), 0, (endpoint,), DIRECTOR)
-    return RoomMember(key, node_id(key), sign_record(record, key).raw, ABLE)
+    return ClusterMember(key, node_id(key), sign_record(record, key).raw, CAN_VERIFY)
 
 
-class VirtualRoom:
+class DirectoryCluster:
     """A cluster of `nodes` members. The first `directors` of them (by default up to 64) are directors, known to
     all.
     """
@@ -49,11 +49,11 @@ class VirtualRoom:
         seed: int = 1,
         directors: int | None = None,
         conditions: Conditions = LAN,
-        patience: SlowPeerLimits | None = None,
+        slow_peer_limits: SlowPeerLimits | None = None,
         limits: DirectoryLimits | None = None,
     ) -> None:
         self.limits = limits or DirectoryLimits()
-        self.patience = patience or SlowPeerLimits()
+        self.slow_peer_limits = slow_peer_limits or SlowPeerLimits()
         self.network = Network(seed, conditions)
         self.members = [member(number) for number in range(nodes)]
         self.directors = frozenset(m.id for m in self.members[: min(nodes, 64) if directors is None else directors])
@@ -62,28 +62,28 @@ class VirtualRoom:
         self.cold = False  # Whether a starting node waits until it knows other nodes.
         self.size = 4 << 20  # Bytes of every zip.
         self.first_byte = 0.3  # Seconds until the upstream begins to respond.
-        self.upstream_takes = 4.0  # Seconds for a whole download, unless a channel is slower.
-        self.uplink = Line()  # The shared channel to the upstream.
-        self.lan = Line()  # The shared channel between the nodes, as on Wi-Fi.
+        self.upstream_duration = 4.0  # Seconds for a whole download, unless a channel is slower.
+        self.uplink = Channel()  # The shared channel to the upstream.
+        self.lan = Channel()  # The shared channel between the nodes, as on Wi-Fi.
         self.silent_until = 0.0  # The upstream sends nothing before this time.
         self.refuses_until = 0.0  # The upstream responds with 429 before this time.
         self.only_whole = False  # Whether a fetcher shares nothing until it has the whole zip, as with credentials.
         self.link_breaks_after = 0.3  # Seconds until a node notices that its peer was killed.
-        self.detection = 3.0  # Seconds until the membership detects a death.
-        self.spread = 0.0  # Maximum extra seconds before some nodes notice it.
+        self.detection_delay = 3.0  # Seconds until the membership detects a death.
+        self.detection_jitter = 0.0  # Maximum extra seconds before some nodes notice it.
         self.lost_copies = 0  # Upstream downloads that were started by killed nodes.
         self.lost_sent = 0.0  # What the upstream sent for those downloads, in zips.
         for entry in self.members:
             self.network.add(entry.id, self._starter(entry))
 
-    def __getitem__(self, number: int | str) -> RoomNode:
+    def __getitem__(self, number: int | str) -> DirectoryNode:
         """Return the running node with this number or ID."""
         name = self.members[number].id if isinstance(number, int) else number
         program = self.network.nodes[name].program
-        assert isinstance(program, RoomNode)
+        assert isinstance(program, DirectoryNode)
         return program
 
-    def member(self, name: str) -> RoomMember:
+    def member(self, name: str) -> ClusterMember:
         """Return the member with this ID."""
         return next(entry for entry in self.members if entry.id == name)
 
@@ -115,9 +115,9 @@ class VirtualRoom:
 
     # Events.
 
-    def want(self, who: Iterable[int | str], module: str = MODULE) -> None:
+    def want(self, nodes: Iterable[int | str], module: str = MODULE) -> None:
         """Make each of `nodes` claim the module now."""
-        for number in who:
+        for number in nodes:
             name = self.members[number].id if isinstance(number, int) else number
             self._want(name, module)
 
@@ -134,7 +134,7 @@ class VirtualRoom:
         self.network.crash(name)
         self.directors -= {name}
         for other in self.up():
-            self._later(self.detection, lambda other=other: self._tell(other))  # type: ignore[misc]
+            self._later(self.detection_delay, lambda other=other: self._publish_view(other))  # type: ignore[misc]
             self._later(self.link_breaks_after, lambda other=other: self._break_link(other, name))  # type: ignore[misc]
 
     def stop(self, name: str) -> None:
@@ -147,22 +147,22 @@ class VirtualRoom:
         self.network.partition(*groups)
         for group in groups:
             self.views.update(dict.fromkeys(group, self.directors & group))
-        self.network.at(self.network.now + self.detection, self.tell_all)
+        self.network.at(self.network.now + self.detection_delay, self.publish_views)
 
     def heal(self) -> None:
         """End the partition. After a while, the membership contains all nodes again."""
         self.network.heal()
         self.views.clear()
-        self.network.at(self.network.now + self.detection, self.tell_all)
+        self.network.at(self.network.now + self.detection_delay, self.publish_views)
 
-    def tell_all(self) -> None:
+    def publish_views(self) -> None:
         """Give every node the current view of the directors."""
         for name in self.up():
-            self._tell(name)
+            self._publish_view(name)
 
     # Results.
 
-    def downloads(self, module: str = MODULE) -> dict[str, RoomDownload]:
+    def downloads(self, module: str = MODULE) -> dict[str, SimulatedDownload]:
         """Return each running node's download of a module."""
         key = self.key_of(module)
         return {name: self[name].downloads[key] for name in self.up() if key in self[name].downloads}
@@ -189,10 +189,10 @@ class VirtualRoom:
 
         return self.network.run_until(all_have_it, within=within)
 
-    def _later(self, seconds: float, do: Callable[[], None]) -> None:
-        self.network.at(self.network.now + seconds + self.network.rng.uniform(0, self.spread), do)
+    def _later(self, seconds: float, action: Callable[[], None]) -> None:
+        self.network.at(self.network.now + seconds + self.network.rng.uniform(0, self.detection_jitter), action)
 
-    def _tell(self, name: str) -> None:
+    def _publish_view(self, name: str) -> None:
         self.network.touch(name, lambda _, now: self[name].see(self.seen_by(name), now=now))
 
     def _break_link(self, name: str, gone: str) -> None:
@@ -201,5 +201,5 @@ class VirtualRoom:
     def _want(self, name: str, module: str) -> None:
         self.network.touch(name, lambda _, now: self[name].want(module, now=now))
 
-    def _starter(self, one: RoomMember) -> Callable[..., RoomNode]:
-        return lambda now, rng: RoomNode(self, one, now, rng)
+    def _starter(self, entry: ClusterMember) -> Callable[..., DirectoryNode]:
+        return lambda now, rng: DirectoryNode(self, entry, now, rng)

@@ -20,20 +20,20 @@ if TYPE_CHECKING:
     OnAnswer = Callable[[Any, float], None]  # Receives the response or None, and the time.
 
 PULL: Final = b"\xc1"  # A byte that cannot start a msgpack value.
-STALLED: Final = 600.0  # Seconds. Very long, because an idle link is not broken.
+STALL_TIMEOUT: Final = 600.0  # Seconds. Very long, because an idle link is not broken.
 
 
 @dataclass(slots=True)
-class _Awaited:
+class _PendingRequest:
     """A request that is waiting for its response."""
 
-    asked: float
-    seconds: float
+    sent_at: float
+    timeout: float
     on_answer: OnAnswer
-    until: float
+    deadline: float
 
 
-class RoomLinks:
+class DirectoryLinks:
     """Sends one node's requests and notices.
 
     `on_request(peer, message, call, now)` and `on_notice(peer, message, now)` receive the messages that the node
@@ -41,9 +41,9 @@ class RoomLinks:
     """
 
     def __init__(
-        self, own: str, on_request: Callable[[str, Any, int, float], None], on_notice: Callable[..., None]
+        self, node_id: str, on_request: Callable[[str, Any, int, float], None], on_notice: Callable[..., None]
     ) -> None:
-        self._own = own
+        self._node_id = node_id
         self._on_request = on_request
         self._on_notice = on_notice
         self._numbers = itertools.count(1)
@@ -51,40 +51,40 @@ class RoomLinks:
         self._local: dict[int, OnAnswer] = {}
         self._pulling: dict[int, str] = {}  # The peer of each pull in flight.
         self._out: list[Action] = []
-        self._awaited: dict[int, _Awaited] = {}
+        self._pending: dict[int, _PendingRequest] = {}
         self.pace = AdaptiveTimeout()
 
     def ask(self, ask: Ask, on_answer: OnAnswer, now: float) -> None:
         """Send a request, as `Links.ask` does. `on_answer` receives the response, or None."""
-        if ask.node == self._own:
+        if ask.node == self._node_id:
             call = -next(self._numbers)
             self._local[call] = on_answer
-            self._on_request(self._own, ask.message, call, now)
+            self._on_request(self._node_id, ask.message, call, now)
             return
 
         def answered(data: bytes | None, then: float) -> None:
             if data:
                 self.pace.record_response(sent_at=now, now=then)
-            if self._awaited.pop(call, None) is not None:
+            if self._pending.pop(call, None) is not None:
                 on_answer(decode(data) if data else None, then)
 
         call = self.request(ask.node, encode(ask.message), answered, ask.timeout + LATE_RESPONSE_TIMEOUT)
-        self._awaited[call] = _Awaited(now, ask.timeout, on_answer, now + ask.timeout)
+        self._pending[call] = _PendingRequest(now, ask.timeout, on_answer, now + ask.timeout)
 
     def next_timer(self) -> float:
-        return min((pending.until for pending in self._awaited.values()), default=math.inf)
+        return min((pending.deadline for pending in self._pending.values()), default=math.inf)
 
     def handle_timer(self, now: float) -> None:
         """Fail the requests that have timed out."""
-        for call, pending in list(self._awaited.items()):
-            if pending.until <= now:
-                pending.until = pending.asked + pending.seconds * self.pace.factor(now=now)
-            if pending.until <= now and self._awaited.pop(call, None) is not None:
+        for call, pending in list(self._pending.items()):
+            if pending.deadline <= now:
+                pending.deadline = pending.sent_at + pending.timeout * self.pace.factor(now=now)
+            if pending.deadline <= now and self._pending.pop(call, None) is not None:
                 pending.on_answer(None, now)
 
-    def pull(self, peer: str, key: bytes, on_answer: OnAnswer, patience: float) -> None:
+    def pull(self, peer: str, key: bytes, on_answer: OnAnswer, timeout: float) -> None:
         """Ask `peer` how many bytes of `key` it can send."""
-        self._pulling[self.request(peer, PULL + key, on_answer, patience)] = peer
+        self._pulling[self.request(peer, PULL + key, on_answer, timeout)] = peer
 
     def request(self, peer: str, data: bytes, on_answer: OnAnswer, timeout: float) -> int:
         """Send a request like `ask`, but with raw bytes in both directions. Return its call number."""
@@ -99,7 +99,7 @@ class RoomLinks:
 
     def tell(self, node: str, message: object, now: float) -> None:
         """Send a message that has no response."""
-        if node == self._own:
+        if node == self._node_id:
             self._on_notice(node, message, now)
         else:
             self.notice(node, encode(message))
@@ -111,7 +111,7 @@ class RoomLinks:
         else:
             self._out.append(LinkAnswer(call, None if message is None else encode(message)))
 
-    def give(self, call: int, data: bytes | None) -> None:
+    def reply_bytes(self, call: int, data: bytes | None) -> None:
         """Respond like `reply`, but with raw bytes."""
         self._out.append(LinkAnswer(call, data))
 
@@ -121,7 +121,7 @@ class RoomLinks:
         if (on_answer := self._calls.pop(call, None)) is not None:
             on_answer(data, now)
 
-    def broke(self, peer: str, now: float) -> None:
+    def on_link_broken(self, peer: str, now: float) -> None:
         """Fail the pulls from `peer`, whose link has broken."""
         for call in [call for call, other in self._pulling.items() if other == peer]:
             self.arrived(call, None, now)

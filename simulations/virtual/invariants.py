@@ -16,20 +16,20 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.messages import SignedLease
     from p2pmods.protocol.directory.providers import ProviderRecords
     from p2pmods.protocol.roles.machine import Roles
-    from simulations.virtual.directory_node import RoomDownload, RoomMember
+    from simulations.virtual.directory_node import ClusterMember, SimulatedDownload
     from simulations.virtual.network import Network
     from simulations.virtual.zips import Zips
 
 
-class Broken(Exception):
+class InvariantViolation(Exception):
     """An invariant does not hold."""
 
 
-class Checked(Protocol):
+class CheckedNode(Protocol):
     """The parts of a `MeshNode` that are checked."""
 
     @property
-    def member(self) -> RoomMember: ...
+    def member(self) -> ClusterMember: ...
     @property
     def links(self) -> Sized: ...
     @property
@@ -39,27 +39,27 @@ class Checked(Protocol):
     @property
     def providers(self) -> ProviderRecords: ...
     @property
-    def downloads(self) -> Mapping[bytes, RoomDownload]: ...
+    def downloads(self) -> Mapping[bytes, SimulatedDownload]: ...
 
 
-class Promises:
+class InvariantChecker:
     """Checks the invariants. Its methods raise InvariantViolation.
 
     `peak_links` is the largest number of links that any node has had.
     """
 
     def __init__(self, network: Network, zips: Zips, limits: MeshLimits) -> None:
-        self.most_links = 0
+        self.peak_links = 0
         self._network = network
         self._zips = zips
         self._limits = limits
         # The last lease that each home granted, and when.
         self._leases: dict[tuple[str, bytes], tuple[SignedLease, float]] = {}
 
-    def check(self, node: Checked, now: float) -> None:
+    def check(self, node: CheckedNode, now: float) -> None:
         """Check that no table exceeds its limit and that no claim has outlived its deadline."""
         limits = self._limits
-        self.most_links = max(self.most_links, len(node.links))
+        self.peak_links = max(self.peak_links, len(node.links))
         for table, size, cap in (
             ("links", len(node.links), limits.links.max_links),
             ("directors", len(node.roles.directors), MAX_MEMBERS + 1),
@@ -70,7 +70,7 @@ class Promises:
             if size > cap:
                 self.fail(node.member.id, f"has {size} {table}, more than {cap}")
         for download in node.downloads.values():
-            waited, slow_peer = now - max(download.began, download.last), limits.slow_peer
+            waited, slow_peer = now - max(download.started_at, download.last_data_at), limits.slow_peer
             is_overdue = (
                 now > download.claimant.deadline + 1 or waited > slow_peer.claim_budget + slow_peer.limited_timeout
             )
@@ -94,4 +94,4 @@ class Promises:
         self._leases.pop((home, key), None)
 
     def fail(self, node: str, what: str) -> None:
-        raise Broken(f"at {self._network.now:.3f} s the node {node[:8]} {what}")
+        raise InvariantViolation(f"at {self._network.now:.3f} s the node {node[:8]} {what}")

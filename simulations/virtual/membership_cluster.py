@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Happened:
+class RecordedEvent:
     """An event that the node `name` reported, with the network's time."""
 
     at: float
@@ -34,7 +34,7 @@ class Happened:
     event: Event
 
 
-class Cluster:
+class MembershipCluster:
     """A swarm of directors, addressed by name.
 
     Each name has a key that survives restarts. All nodes join through the first two.
@@ -45,13 +45,13 @@ class Cluster:
     ) -> None:
         self.network = Network(seed, conditions)
         self.datagram_key = hashlib.sha256(b"a swarm").digest()
-        self.history: list[Happened] = []
+        self.history: list[RecordedEvent] = []
         self._hearsay_only = hearsay_only
         self._names = NodeNames()
         self._keys: dict[str, Ed25519PrivateKey] = {}
         self._programs: dict[str, MemberProgram] = {}
         self._endpoints: dict[str, Endpoint] = {}
-        self.network.invariant(lambda network: self._note())
+        self.network.invariant(lambda network: self._collect_events())
         for name in names:
             self.add(name)
 
@@ -124,7 +124,7 @@ class Cluster:
         self.network.touch(name, lambda program, now: self[name].leave(now=now))
         self.network.crash(name)
 
-    def events(self, kind: type[Event], *, of: str | None = None, at: str | None = None) -> list[Happened]:
+    def events(self, kind: type[Event], *, of: str | None = None, at: str | None = None) -> list[RecordedEvent]:
         """Return all events of one kind so far, optionally only those about the node `of` or at the node `at`."""
         return [
             h
@@ -137,8 +137,8 @@ class Cluster:
     def _announce(self, name: str, flags: int, now: float) -> None:
         self[name].set_own_record((self._endpoints[name],), flags, now=now)
 
-    def _note(self) -> None:
+    def _collect_events(self) -> None:
         for name, program in self._programs.items():
-            if program.happened:
-                self.history += [Happened(self.network.now, name, event) for event in program.happened]
-                program.happened.clear()
+            if program.events:
+                self.history += [RecordedEvent(self.network.now, name, event) for event in program.events]
+                program.events.clear()

@@ -36,7 +36,7 @@ class MemberProgram:
 
     def __init__(self, machine: Membership, names: NodeNames) -> None:
         self.machine = machine
-        self.happened: list[actions.Event] = []
+        self.events: list[actions.Event] = []
         self._names = names
         self._calls: list[ProbeByLink | AskByLink] = []
         self._answers: list[LinkAnswer] = []
@@ -77,12 +77,12 @@ class MemberProgram:
         self._answers.clear()
         while pending := self.machine.actions():  # Calling `met` may add more.
             for action in pending:
-                out.extend(self._linked(action, now))
+                out.extend(self._link_actions(action, now))
         out.extend(SendDatagram(datagram.data, datagram.to) for datagram in self.machine.datagrams_to_send(now=now))
-        self.happened.extend(self.machine.events())
+        self.events.extend(self.machine.events())
         return out
 
-    def _linked(self, action: actions.Action, now: float) -> Iterable[Action]:
+    def _link_actions(self, action: actions.Action, now: float) -> Iterable[Action]:
         match action:
             case ProbeByLink(node, message) | AskByLink(node, message):
                 self._calls.append(action)

@@ -14,9 +14,9 @@ from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import MAINS, SEED, WIRED, Endpoint
 from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
-from simulations.virtual.bandwidth import Line
-from simulations.virtual.directory_cluster import ABLE
-from simulations.virtual.invariants import Promises
+from simulations.virtual.bandwidth import Channel
+from simulations.virtual.directory_cluster import CAN_VERIFY
+from simulations.virtual.invariants import InvariantChecker
 from simulations.virtual.mesh_node import MeshNode
 from simulations.virtual.network import Network
 from simulations.virtual.topology import CABLE
@@ -26,53 +26,53 @@ from simulations.virtual.zips import Zips
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from simulations.virtual.topology import Place
+    from simulations.virtual.topology import Location
 
 # Overhead bytes per link message: Ethernet, IP, TCP, TLS, the frame header and half an ACK.
-AROUND_MESSAGE: Final = 66 + 22 + 9 + 33
-ETHERNET: Final = 14
-ANNOUNCEMENT: Final = 300  # Bytes, also of a response or a goodbye. A new announcement is sent three times.
-QUERY: Final = 80  # Bytes. A query is sent four times.
+MESSAGE_OVERHEAD: Final = 66 + 22 + 9 + 33
+ETHERNET_HEADER: Final = 14
+ANNOUNCEMENT_SIZE: Final = 300  # Bytes, also of a response or a goodbye. A new announcement is sent three times.
+QUERY_SIZE: Final = 80  # Bytes. A query is sent four times.
 ANSWER_DELAY: Final = (0.02, 0.12)  # Seconds. See RFC 6762, section 6.
-_SILENT: Final = DiscoveryEffort(announces=False, listens=False)
+_NO_MULTICAST: Final = DiscoveryEffort(announces=False, listens=False)
 
 
-class Crowd:
+class MeshCluster:
     """Any number of MeshNodes on one virtual network. `size` is the size of every zip, in bytes."""
 
     def __init__(
         self, seed: int, *, size: int = 512 << 10, is_public: bool = False, limits: MeshLimits | None = None
     ) -> None:
         self.network = Network(seed)
-        self.network.between = lambda one, other: self._place(one).conditions_to(self._place(other, one))
+        self.network.between = lambda one, other: self._location(one).conditions_to(self._location(other, one))
         self.mesh_limits = limits or MeshLimits()
-        self.limits, self.patience = self.mesh_limits.directory, self.mesh_limits.slow_peer
+        self.limits, self.slow_peer_limits = self.mesh_limits.directory, self.mesh_limits.slow_peer
         self.is_public = is_public
         self.machines: dict[str, Machine] = {}
         self.at_endpoint: dict[tuple[str, int], str] = {}
         self.zips = Zips(size)
         self.key_of = self.zips.key_of
-        self.promises = Promises(self.network, self.zips, self.mesh_limits)
+        self.invariants = InvariantChecker(self.network, self.zips, self.mesh_limits)
         self.program = MeshNode
         # See DirectoryCluster for these attributes.
-        self.size, self.first_byte, self.upstream_takes, self.link_breaks_after = size, 0.3, 0.4, 7.0
+        self.size, self.first_byte, self.upstream_duration, self.link_breaks_after = size, 0.3, 0.4, 7.0
         self.cold, self.only_whole = True, False
         self.silent_until = self.refuses_until = 0.0
-        self.uplink = self.lan = Line()  # Unused, because each location has its own channels.
+        self.uplink = self.lan = Channel()  # Unused, because each location has its own channels.
         self._seed = seed
         self._ids: list[str] = []
 
     def add(
-        self, place: Place, *, peers: Iterable[Endpoint] = (), holds: Iterable[str] = (), is_seed: bool = False
+        self, location: Location, *, peers: Iterable[Endpoint] = (), holds: Iterable[str] = (), is_seed: bool = False
     ) -> Machine:
         """Add a machine that has the modules in `holds`. It is not started."""
         number = len(self.machines) + 1
         key = Ed25519PrivateKey.from_private_bytes(hashlib.sha256(b"%d %d" % (self._seed, number)).digest())
         endpoint = Endpoint(f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}", 7000)
-        flags = (WIRED | MAINS) * place.is_wired | SEED * is_seed
+        flags = (WIRED | MAINS) * location.is_wired | SEED * is_seed
         store = dict.fromkeys(map(self.key_of, holds), b"")
         machine = Machine(
-            key, node_id(key), b"", ABLE, upload=Line(CABLE), endpoint=endpoint, flags=flags, place=place,
+            key, node_id(key), b"", CAN_VERIFY, upload=Channel(CABLE), endpoint=endpoint, flags=flags, location=location,
             peers=tuple(peers), store=store,
         )  # fmt: skip
         self.machines[machine.id] = machine
@@ -81,7 +81,7 @@ class Crowd:
         self.network.add(
             machine.id, lambda now, rng: self.program(self, machine, now, rng), (endpoint.host, 7000), at_once=False
         )
-        if place.is_isolated:
+        if location.is_isolated:
             self.network.reach.isolate(machine.id)
         return machine
 
@@ -118,16 +118,16 @@ class Crowd:
     def sent(self, name: str) -> int:
         """Return the bytes that a machine has sent, excluding zips."""
         traffic = self.network.nodes[name].traffic
-        over_links = traffic.link_bytes_out + AROUND_MESSAGE * traffic.link_messages_out
-        return over_links + traffic.datagram_bytes_out + ETHERNET * traffic.datagrams_out
+        over_links = traffic.link_bytes_out + MESSAGE_OVERHEAD * traffic.link_messages_out
+        return over_links + traffic.datagram_bytes_out + ETHERNET_HEADER * traffic.datagrams_out
 
-    def is_known(self, name: str) -> bool:
+    def is_advertised(self, name: str) -> bool:
         """Return whether every running, honest home of each of this node's files lists it as a provider."""
         directors = self.node(name).roles.view.directors
         if not (running := [node for node in sorted(directors) if self.is_up(node)]):
             return False
         directors = self.node(running[0]).roles.view.directors
-        honest = {node for node in directors if self.is_up(node) and self.machines[node].lie is None}
+        honest = {node for node in directors if self.is_up(node) and self.machines[node].misbehavior is None}
         return bool(honest) and all(
             any(holder.node == name for holder in self.node(home).providers.table.holders(key, None, now=0))
             for key in self.machines[name].store
@@ -146,32 +146,32 @@ class Crowd:
         self.kill(name)
 
     def kill(self, name: str) -> None:
-        self.multicast(self.machines[name], _SILENT, _SILENT)
+        self.multicast(self.machines[name], _NO_MULTICAST, _NO_MULTICAST)
         self.network.crash(name)
 
     def sleep(self, name: str, seconds: float) -> None:
-        self.multicast(self.machines[name], _SILENT, _SILENT)
+        self.multicast(self.machines[name], _NO_MULTICAST, _NO_MULTICAST)
         self.network.sleep(name, seconds)
 
-    def multicast(self, machine: Machine, before: DiscoveryEffort, looking: DiscoveryEffort) -> None:
+    def multicast(self, machine: Machine, before: DiscoveryEffort, effort: DiscoveryEffort) -> None:
         """Simulate a change in a node's multicast DNS activity.
 
         A new announcement reaches all listeners, and a new query reaches all announcers.
         """
-        site, node = machine.place.site, machine.id
-        for table, is_active in ((site.announcing, looking.announces), (site.listening, looking.listens)):
+        site, node = machine.location.site, machine.id
+        for table, is_active in ((site.announcing, effort.announces), (site.listening, effort.listens)):
             table.pop(node, None)
-            if is_active and not machine.place.is_isolated:
+            if is_active and not machine.location.is_isolated:
                 table[node] = None
-        if looking.announces != before.announces:
-            self._count(node, ANNOUNCEMENT * (3 if looking.announces else 1))
-            for listener in list(site.listening) if looking.announces else ():
+        if effort.announces != before.announces:
+            self._count(node, ANNOUNCEMENT_SIZE * (3 if effort.announces else 1))
+            for listener in list(site.listening) if effort.announces else ():
                 self._hint(listener, node)
-        if looking.listens and not before.listens:
-            self._count(node, 4 * QUERY)
+        if effort.listens and not before.listens:
+            self._count(node, 4 * QUERY_SIZE)
             for announcer in list(site.announcing):
                 if self._hint(node, announcer):
-                    self._count(announcer, ANNOUNCEMENT)
+                    self._count(announcer, ANNOUNCEMENT_SIZE)
 
     def _hint(self, listener: str, announcer: str) -> bool:
         network = self.network
@@ -187,8 +187,8 @@ class Crowd:
     def _count(self, name: str, size: int) -> None:
         self.network.nodes[name].traffic.datagram_bytes_out += size
 
-    def _place(self, name: str, otherwise: str = "") -> Place:
+    def _location(self, name: str, fallback: str = "") -> Location:
         """Return the node's location. A fabricated node has none, so messages to it are lost on the sender's
         network.
         """
-        return self.machines[name if name in self.machines else otherwise].place
+        return self.machines[name if name in self.machines else fallback].location

@@ -28,7 +28,7 @@ from p2pmods.protocol.roles.messages import DialBack, DialBackReply, ListDirecto
 from p2pmods.protocol.wire.codec import decode
 from simulations.virtual.directory_links import PULL
 from simulations.virtual.program import SendDatagram
-from simulations.virtual.zip_node import Machine, World, ZipNode
+from simulations.virtual.zip_node import Machine, MeshClusterView, ZipNode
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,41 +39,41 @@ if TYPE_CHECKING:
     from simulations.virtual import program
 
 DATAGRAM_KEY: Final = bytes(32)
-SWIM_TIME: Final = 1.0  # Seconds that the product's driver allows for a membership request.
+SWIM_TIMEOUT: Final = 1.0  # Seconds that the product's driver allows for a membership request.
 
 
 class MeshNode(ZipNode):
     """The Program of one machine, started at `now`."""
 
-    def __init__(self, world: World, machine: Machine, now: float, rng: Random) -> None:
-        super().__init__(world, machine, now, rng)
-        limits = world.mesh_limits
+    def __init__(self, cluster: MeshClusterView, machine: Machine, now: float, rng: Random) -> None:
+        super().__init__(cluster, machine, now, rng)
+        limits = cluster.mesh_limits
         self.membership = Membership(
-            machine.key, DATAGRAM_KEY, rng, now=now, distrust_accusations=world.is_public, seats=limits.seats
+            machine.key, DATAGRAM_KEY, rng, now=now, distrust_accusations=cluster.is_public, seats=limits.seats
         )
         book = self.providers.book
         self.roles = Roles(
             machine.id, machine.endpoint.port, self.membership, rng, self.links.linked, book.add_relayed
         )
         self.leaves = LeafIndex(self.advertiser, book, rng, limits.directory)
-        self._wiring = Coordinator(
+        self._coordinator = Coordinator(
             self.roles, self.links, self.context, self.home, self.providers, self.advertiser, self.leaves
         )
-        self.candidates = Candidates(machine.id, is_member=self._wiring.needs_no_dial, entropy=rng)
+        self.candidates = Candidates(machine.id, is_member=self._coordinator.needs_no_dial, entropy=rng)
         self._attempts: dict[str, list[DialAttempt]] = {}
         self._dial_at = now
         self._dial_backs: dict[str, int] = {}  # The call number of each peer's pending DialBack request.
-        self._is_stirred = True  # Whether the role or the links may have changed.
+        self._is_dirty = True  # Whether the role or the links may have changed.
         for key in machine.store:
-            self.advertiser.advertise(world.zips.holding(key))
-        self._move(now)
+            self.advertiser.advertise(cluster.zips.holding(key))
+        self._on_network_change(now)
 
     def hint(self, node: str, *, now: float) -> None:
         """Handle a multicast DNS announcement of `node`."""
-        endpoint = self._world.member(node).endpoint
+        endpoint = self._mesh_cluster.member(node).endpoint
         self.candidates.add(Address(endpoint.host, endpoint.port), AddressSource.MDNS, node, now=now)
-        self._wiring.on_mdns_hint(node)
-        self._dial_at, self._is_stirred = now, True
+        self._coordinator.on_mdns_hint(node)
+        self._dial_at, self._is_dirty = now, True
 
     def leave(self, *, now: float) -> None:
         super().leave(now=now)
@@ -87,21 +87,21 @@ class MeshNode(ZipNode):
         self.membership.receive_datagram(data, sender, now=now)
 
     def receive_request(self, peer: str, data: bytes, call: int, *, now: float) -> None:
-        if not self.connections.is_request(peer, data, call, now):
+        if not self.connections.handle_request(peer, data, call, now):
             return
-        if self.pieces.streams.take_request(peer, data, call, now):
+        if self.pieces.streams.handle_request(peer, data, call, now):
             return
         if data.startswith(PULL):
-            self._links.give(call, self._give_to(peer, data[1:], now))
+            self._links.reply_bytes(call, self._available_to(peer, data[1:], now))
         else:
             self._handle_request(peer, decode(data), call, now)
 
     def receive_answer(self, call: int, data: bytes | None, *, now: float) -> None:
-        if self.connections.is_answer(call, data, now):
+        if self.connections.handle_answer(call, data, now):
             super().receive_answer(call, data, now=now)
 
     def receive_notice(self, peer: str, data: bytes, *, now: float) -> None:
-        if self.connections.is_notice(peer, data, now) and not self.pieces.streams.take_notice(peer, data, now):
+        if self.connections.handle_notice(peer, data, now) and not self.pieces.streams.handle_notice(peer, data, now):
             super().receive_notice(peer, data, now=now)
 
     def handle_timer(self, *, now: float) -> None:
@@ -110,7 +110,7 @@ class MeshNode(ZipNode):
         self.providers.table.handle_timer(now=now)
         if now >= self.roles.next_timer():
             self.roles.handle_timer(now=now)
-            self._is_stirred = True
+            self._is_dirty = True
         if now >= self.connections.next_tick:
             self.connections.tick(now)
         if now >= self._dial_at:
@@ -123,9 +123,9 @@ class MeshNode(ZipNode):
         )
 
     def outbox(self, *, now: float) -> list[program.Action]:
-        while self._settle(now):
+        while self._propagate(now):
             pass
-        self._world.promises.check(self, now)
+        self._mesh_cluster.invariants.check(self, now)
         datagrams = self.membership.datagrams_to_send(now=now)
         return [*self.connections.outbox(), *(SendDatagram(datagram.data, datagram.to) for datagram in datagrams)]
 
@@ -134,31 +134,31 @@ class MeshNode(ZipNode):
 
         Claims send no requests until they have restarted, because the product's driver also sends them only later.
         """
-        self._manage(self.home.wake(), now)
+        self._run_home_actions(self.home.wake(), now)
         self.membership.wake(now=now)
         self.cold_start.network_changed(now=now, was_alone=False)
         for key, download in self.downloads.items():
             actions = [*download.claimant.wake(now=now), *download.claimant.network_changed(now=now)]
-            self._pursue(key, [action for action in actions if not isinstance(action, Ask)], now)
+            self._run_claim_actions(key, [action for action in actions if not isinstance(action, Ask)], now)
         for link in self.links:
             link.end("the network changed")
-        for bans in (self.strikes, self.context.provider_bans):
+        for bans in (self.bans, self.context.provider_bans):
             bans.unban_all(now=now)
-        self._move(now)
+        self._on_network_change(now)
 
     # The equivalent of the product's drivers.
 
-    def _move(self, now: float) -> None:
+    def _on_network_change(self, now: float) -> None:
         machine = self.member
-        self._wiring.on_network_changed((machine.endpoint,), machine.flags, now=now)
+        self._coordinator.on_network_changed((machine.endpoint,), machine.flags, now=now)
         self.candidates.on_network_changed(frozenset(), lambda _host: True, now=now)
         for peer in machine.peers:
             self.candidates.add(Address(peer.host, peer.port), AddressSource.CONFIGURED, None, now=now)
-        self.looking, self._is_stirred = DiscoveryEffort(announces=False, listens=False), True
+        self.looking, self._is_dirty = DiscoveryEffort(announces=False, listens=False), True
 
-    def _settle(self, now: float) -> bool:
+    def _propagate(self, now: float) -> bool:
         """Pass each state machine's output to the others. Return whether there may be more to do."""
-        connections, has_pieces = self.connections, self.pieces.settle(now)
+        connections, has_pieces = self.connections, self.pieces.process(now)
         connections.send(self._links.outbox(), now)
         changes, failed = connections.changes, connections.failed
         connections.changes, connections.failed = [], []
@@ -167,19 +167,19 @@ class MeshNode(ZipNode):
         for call in failed:
             self._links.arrived(call, None, now)
         if events := self.membership.events():
-            self._wiring.on_membership_events(events, now=now)
+            self._coordinator.on_membership_events(events, now=now)
         for action in (actions := self.membership.actions()):
             self._act(action, now)
-        if is_dirty := bool(self._is_stirred or changes or events):
+        if is_dirty := bool(self._is_dirty or changes or events):
             self._follow_role(now)
         return bool(is_dirty or failed or actions or has_pieces)
 
     def _follow_role(self, now: float) -> None:
-        self._wiring.reconcile(now=now)
-        roles, looking, self._is_stirred = self.roles, self._wiring.discovery_effort, False
+        self._coordinator.reconcile(now=now)
+        roles, looking, self._is_dirty = self.roles, self._coordinator.discovery_effort, False
         self.member.record = roles.record.raw
         if looking != self.looking:
-            self._world.multicast(self.member, self.looking, looking)
+            self._mesh_cluster.multicast(self.member, self.looking, looking)
             self.looking, self.candidates.effort, self._dial_at = looking, looking, now
         for ask in roles.asks():
             self._links.ask(ask, self._role_callback(ask.ask_id), now)
@@ -187,7 +187,7 @@ class MeshNode(ZipNode):
     def _role_callback(self, ask: int) -> Callable[[Any, float], None]:
         def on_answer(answer: Any, now: float) -> None:
             self.roles.answered(ask, answer, now=now)
-            self._is_stirred = True
+            self._is_dirty = True
 
         return on_answer
 
@@ -203,18 +203,18 @@ class MeshNode(ZipNode):
 
         match action:
             case ProbeByLink(node, message) | AskByLink(node, message):
-                self._links.ask(Ask(0, node, message, SWIM_TIME), on_answer, now)
+                self._links.ask(Ask(0, node, message, SWIM_TIMEOUT), on_answer, now)
             case TellByLink(node, missing):
                 self._links.tell(node, missing, now)
-            case MeetByLink(endpoint) if (endpoint.host, endpoint.port) in self._world.at_endpoint:
-                self.connections.dial(self._world.at_endpoint[endpoint.host, endpoint.port])
+            case MeetByLink(endpoint) if (endpoint.host, endpoint.port) in self._mesh_cluster.at_endpoint:
+                self.connections.dial(self._mesh_cluster.at_endpoint[endpoint.host, endpoint.port])
 
     def _knows_address(self, node: str) -> bool:
         return node in self.roles.directors or super()._knows_address(node)
 
     def _dial(self, now: float) -> None:
         while (attempt := self.candidates.next_attempt(now=now)) is not None:
-            node = self._world.at_endpoint[attempt.address.host, attempt.address.port]
+            node = self._mesh_cluster.at_endpoint[attempt.address.host, attempt.address.port]
             self._attempts.setdefault(node, []).append(attempt)
             self.connections.dial(node)
         self._dial_at = self.candidates.next_time()
@@ -225,10 +225,12 @@ class MeshNode(ZipNode):
             self.roles.met(peer, now=now, was_sought=True)
             self._dial_at = now
         if peer in self._dial_backs:
-            self._links.reply(self._dial_backs.pop(peer), DialBackReply(self._world.member(peer).endpoint), now)
-        for bans in (self.strikes, self.context.provider_bans):
+            self._links.reply(
+                self._dial_backs.pop(peer), DialBackReply(self._mesh_cluster.member(peer).endpoint), now
+            )
+        for bans in (self.bans, self.context.provider_bans):
             bans.unban(peer, now=now)
-        self._wiring.on_linked(peer, now=now)
+        self._coordinator.on_linked(peer, now=now)
 
     def _unlinked(self, peer: str, now: float) -> None:
         for attempt in self._attempts.pop(peer, ()):
@@ -237,7 +239,7 @@ class MeshNode(ZipNode):
         if peer in self._dial_backs:
             self._links.reply(self._dial_backs.pop(peer), DialBackReply(None), now)
         self.pieces.streams.unlinked(peer, now)
-        self._wiring.on_unlinked(peer, now=now)
+        self._coordinator.on_unlinked(peer, now=now)
 
     def _handle_request(self, peer: str, message: object, call: int, now: float) -> None:
         match message:
@@ -245,7 +247,7 @@ class MeshNode(ZipNode):
                 self._links.reply(call, self.membership.receive_request(peer, message, now=now), now)
             case ListDirectors():
                 self._links.reply(call, self.roles.answer(peer, message, now=now), now)
-                self._is_stirred |= message.record is not None
+                self._is_dirty |= message.record is not None
             case DialBack():
                 self._dial_backs[peer] = call
                 self.connections.dial(peer)
@@ -254,19 +256,19 @@ class MeshNode(ZipNode):
                 self._links.reply(call, answer, now)
             case _:
                 if isinstance(message, Claim) and message.stalled is not None:
-                    self._world.promises.lease_ends(self.member.id, self._room.key_of(message.module))
+                    self._mesh_cluster.invariants.lease_ends(self.member.id, self._cluster.key_of(message.module))
                 super()._handle_request(peer, message, call, now)
 
     def _handle_notice(self, peer: str, message: object, now: float) -> None:
         if isinstance(message, Release):
-            self._world.promises.lease_ends(self.member.id, message.key)
+            self._mesh_cluster.invariants.lease_ends(self.member.id, message.key)
         if isinstance(message, Missing):
             self.membership.receive_notice(peer, message, now=now)
         else:
             super()._handle_notice(peer, message, now)
 
     def _tell(self, node: str, message: object, now: float) -> None:
-        self._is_stirred |= self._wiring.on_notice(message, now=now)
+        self._is_dirty |= self._coordinator.on_notice(message, now=now)
         super()._tell(node, message, now)
 
     def _ask(self, ask: Ask, on_answer: Callable[[Any, float], None], now: float) -> None:
@@ -274,8 +276,8 @@ class MeshNode(ZipNode):
         via = self.rendezvous.next_hop(ask.node, ask.ask_id) if isinstance(ask.message, Claim) else ask.node
 
         def answered(answer: Any, now: float) -> None:
-            if isinstance(answer, Grant) and ask.message.claimant is None and self.member.lie is None:
-                self._world.promises.granted(self._room.key_of(ask.message.module), answer.terms)
+            if isinstance(answer, Grant) and ask.message.claimant is None and self.member.misbehavior is None:
+                self._mesh_cluster.invariants.granted(self._cluster.key_of(ask.message.module), answer.terms)
             on_answer(answer, now)
 
         super()._ask(Ask(ask.ask_id, via, ask.message, ask.timeout + LINK_SETUP_TIMEOUT), answered, now)

@@ -54,7 +54,7 @@ class Network:
         self.rng = Random(seed)
         self._seed = seed
         self._events: list[tuple[float, int, Callable[[], None]]] = []
-        self._numbered = 0
+        self._event_count = 0
         self._by_address: dict[Address, str] = {}
         self._invariants: list[Invariant] = []
         self._links = LinkModel(self)
@@ -90,16 +90,16 @@ class Network:
         """Stop the node as kill -9 does, without notifying the others."""
         node = self.nodes[name]
         node.program, node.waiting, node.timer_at = None, [], math.inf
-        self.trace.note(self.now, "crash", name)
+        self.trace.record(self.now, "crash", name)
 
     def restart(self, name: str) -> None:
         """Start the node with a new program, which knows only what its start function remembers."""
         node = self.nodes[name]
         node.starts += 1
         node.waiting, node.frozen_until, node.timer_at = [], 0.0, math.inf
-        self.trace.note(self.now, "start", name)
+        self.trace.record(self.now, "start", name)
         node.program = node.start(self.clock(name), Random(f"{self._seed} {name} {node.starts}"))
-        self._after(node)
+        self._flush(node)
 
     def stall(self, name: str, seconds: float) -> None:
         """Pause the node as SIGSTOP does: its clock keeps running, and messages are handled when it resumes."""
@@ -122,7 +122,7 @@ class Network:
     def jump_clock(self, name: str, seconds: float) -> None:
         """Move the node's clock forward or backward."""
         self.nodes[name].offset += seconds
-        self._after(self.nodes[name])
+        self._flush(self.nodes[name])
 
     # Time.
 
@@ -130,10 +130,10 @@ class Network:
         """Return the time on the node's clock."""
         return self.now + self.nodes[name].offset
 
-    def at(self, when: float, do: Callable[[], None]) -> None:
+    def at(self, when: float, action: Callable[[], None]) -> None:
         """Call `action` at `when`, or now if that is past. Simultaneous events run in the order of these calls."""
-        self._numbered += 1
-        heapq.heappush(self._events, (max(when, self.now), self._numbered, do))
+        self._event_count += 1
+        heapq.heappush(self._events, (max(when, self.now), self._event_count, action))
 
     def run(self, seconds: float) -> None:
         """Simulate the next `seconds`."""
@@ -164,18 +164,18 @@ class Network:
                 node.waiting.append(lambda: self.touch(name, act))
             return
         act(node.program, self.clock(name))
-        self._after(node)
+        self._flush(node)
 
     def inject(self, data: bytes, to: Address, *, sender: Address) -> None:
         """Deliver a forged datagram with any sender address, at once and undamaged."""
         self._arrive(data, to, sender)
 
-    def _after(self, node: VirtualNode) -> None:
+    def _flush(self, node: VirtualNode) -> None:
         """Carry out the actions of `node`, then set its timer."""
         if node.program is None or node.frozen_until > self.now:
             return
         for action in node.program.outbox(now=self.clock(node.name)):
-            self._do(node, action)
+            self._perform(node, action)
         due = node.program.next_timer()
         timer = max(due - node.offset, self.now)
         while timer + node.offset < due < math.inf:  # Rounding down would make the timer fire early, forever.
@@ -183,13 +183,13 @@ class Network:
         if timer != node.timer_at:
             node.timer_at = timer
             if timer < math.inf:
-                self.at(timer, lambda: self._ring(node, timer))
+                self.at(timer, lambda: self._fire_timer(node, timer))
 
-    def _ring(self, node: VirtualNode, timer: float) -> None:
+    def _fire_timer(self, node: VirtualNode, timer: float) -> None:
         if node.timer_at != timer or node.program is None or node.frozen_until > self.now:
             return  # Another timer has replaced this one, or the node is not running.
         node.timer_at = math.inf
-        self.trace.note(self.now, "timer", node.name)
+        self.trace.record(self.now, "timer", node.name)
         self.touch(node.name, lambda program, now: program.handle_timer(now=now))
 
     def _thaw(self, node: VirtualNode) -> None:
@@ -201,7 +201,7 @@ class Network:
         for action in waiting:
             action()
 
-    def _do(self, node: VirtualNode, action: Action) -> None:
+    def _perform(self, node: VirtualNode, action: Action) -> None:
         match action:
             case SendDatagram(data, to):
                 self._send(node, data, to)
@@ -230,7 +230,7 @@ class Network:
             return
         node.traffic.datagrams_in += 1
         node.traffic.datagram_bytes_in += len(data) + IP_AND_UDP
-        self.trace.note(self.now, "datagram", node.name, data)
+        self.trace.record(self.now, "datagram", node.name, data)
         self.touch(node.name, lambda program, now: program.receive_datagram(data, sender, now=now))
 
 
@@ -241,33 +241,33 @@ class LinkModel:
         self._network = network
         self._last: dict[tuple[str, str], float] = {}  # When the last message in each direction arrives.
         self._numbers = itertools.count(1)
-        self._asked: dict[int, Callable[[bytes | None], None]] = {}
+        self._pending: dict[int, Callable[[bytes | None], None]] = {}
 
-    def request(self, asker: VirtualNode, request: LinkRequest) -> None:
+    def request(self, requester: VirtualNode, request: LinkRequest) -> None:
         """Carry a request. The requester gets the response, or None after a refusal or the deadline."""
-        network, generation, number = self._network, asker.starts, next(self._numbers)
+        network, generation, number = self._network, requester.starts, next(self._numbers)
 
         def finish(data: bytes | None) -> None:
-            if self._asked.pop(number, None) is None or asker.starts != generation:
+            if self._pending.pop(number, None) is None or requester.starts != generation:
                 return
-            network.trace.note(network.now, "answer", asker.name, data or b"")
-            network.touch(asker.name, lambda program, now: program.receive_answer(request.call, data, now=now))
+            network.trace.record(network.now, "answer", requester.name, data or b"")
+            network.touch(requester.name, lambda program, now: program.receive_answer(request.call, data, now=now))
 
         def answered(data: bytes | None, server: str) -> None:
-            self._carry(server, asker.name, data or b"", lambda: finish(data))
+            self._carry(server, requester.name, data or b"", lambda: finish(data))
 
         def arrived() -> None:
-            peer, name = asker.name, request.to
-            network.trace.note(network.now, "request", name, request.data)
+            peer, name = requester.name, request.to
+            network.trace.record(network.now, "request", name, request.data)
             network.touch(name, lambda program, now: program.receive_request(peer, request.data, number, now=now))
 
-        self._asked[number] = lambda data: answered(data, request.to)
+        self._pending[number] = lambda data: answered(data, request.to)
         network.at(network.now + request.deadline, lambda: finish(None))
-        self._carry(asker.name, request.to, request.data, arrived)
+        self._carry(requester.name, request.to, request.data, arrived)
 
     def answer(self, node: VirtualNode, answer: LinkAnswer) -> None:
         """Carry a response to the requester, unless its request has already ended."""
-        if (respond := self._asked.get(answer.call)) is not None:
+        if (respond := self._pending.get(answer.call)) is not None:
             respond(answer.data)
 
     def notice(self, node: VirtualNode, notice: Notice) -> None:
@@ -275,7 +275,7 @@ class LinkModel:
         network, peer = self._network, node.name
 
         def arrived() -> None:
-            network.trace.note(network.now, "notice", notice.to, notice.data)
+            network.trace.record(network.now, "notice", notice.to, notice.data)
             network.touch(notice.to, lambda program, now: program.receive_notice(peer, notice.data, now=now))
 
         self._carry(peer, notice.to, notice.data, arrived)

@@ -32,8 +32,8 @@ from p2pmods.protocol.transfer.messages import (
 from p2pmods.protocol.transfer.offer import ANNOUNCE_DELAY, PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.transfer.upload_slots import UploadSlots
-from simulations.virtual.directory_node import Lie
-from simulations.virtual.streams import ENDED, Answering, Asked, Streams
+from simulations.virtual.directory_node import Misbehavior
+from simulations.virtual.streams import ENDED, IncomingStream, OutgoingStream, Streams
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -43,11 +43,11 @@ if TYPE_CHECKING:
     from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
     from p2pmods.protocol.transfer.messages import Announcement
     from p2pmods.protocol.transfer.piece_picker import PieceRequest
-    from simulations.virtual.directory_links import RoomLinks
-    from simulations.virtual.directory_node import RoomMember
+    from simulations.virtual.directory_links import DirectoryLinks
+    from simulations.virtual.directory_node import ClusterMember
 
 
-def piece_of(number: int, *, is_forged: bool) -> bytes:
+def piece_data(number: int, *, is_forged: bool) -> bytes:
     return bytes([is_forged]) + number.to_bytes(2)
 
 
@@ -55,15 +55,15 @@ class Host(Protocol):
     """The parts of the node that piece transfers use."""
 
     @property
-    def member(self) -> RoomMember: ...
-    def has_of(self, name: ObjectName, now: float) -> int | None:
+    def member(self) -> ClusterMember: ...
+    def available_bytes(self, name: ObjectName, now: float) -> int | None:
         """Return the bytes of `name` that the node has cached or fetched under this lease, or None if unknown."""
 
     def carry(self, peer: str, size: int, then: Callable[[float], None]) -> None:
         """Call `then` with the time at which `size` bytes have been sent to `peer`."""
 
-    def know(self, record: SignedRecord) -> object: ...
-    def strike(self, node: str, now: float) -> None: ...
+    def add_record(self, record: SignedRecord) -> object: ...
+    def ban(self, node: str, now: float) -> None: ...
 
 
 class Buffer(dict[int, bytes]):
@@ -86,7 +86,7 @@ class _Source:
 
     offer: PieceOffer
     on_follower: Callable[[str], None] = lambda _node: None
-    followers: dict[str, Answering] = field(default_factory=dict)
+    followers: dict[str, IncomingStream] = field(default_factory=dict)
     due: float = math.inf
 
     def changed(self, now: float) -> None:
@@ -101,29 +101,29 @@ class Pieces:
     """
 
     def __init__(
-        self, host: Host, links: RoomLinks, size: int, giving: UploadLimits, receiving: DownloadLimits
+        self, host: Host, links: DirectoryLinks, size: int, upload_limits: UploadLimits, receiving: DownloadLimits
     ) -> None:
         self.host = host
         self.size = size
         self.receiving = receiving
-        self.streams = Streams(links, self._asked, receiving.request_timeout)
+        self.streams = Streams(links, self._on_request, receiving.request_timeout)
         self.sources: dict[ObjectName, _Source] = {}
         self.transfers: dict[Transfer, None] = {}
         # Followers that learned of a lease before this node did, with their deadlines.
-        self._early: dict[Answering, float] = {}
-        self._giving = giving
-        self._slots = UploadSlots[Answering](giving)
+        self._early: dict[IncomingStream, float] = {}
+        self._upload_limits = upload_limits
+        self._slots = UploadSlots[IncomingStream](upload_limits)
 
-    def settle(self, now: float) -> bool:
+    def process(self, now: float) -> bool:
         """Do the work that is due, and return whether there may be more."""
         for stream in list(self._early):
             if not stream.is_over:
-                self._asked(stream, now)
+                self._on_request(stream, now)
             if stream.is_over:
                 self._early.pop(stream, None)
         due = [transfer for transfer in self.transfers if transfer.due <= now]
         for transfer in due:
-            transfer.go_on(now)
+            transfer.advance(now)
         for source in [source for source in self.sources.values() if source.due <= now]:
             for node, stream in source.followers.items():
                 while news := source.offer.announcements(node, now=now):
@@ -139,7 +139,7 @@ class Pieces:
         """Update the offers after an upstream download has grown or ended."""
         for name, source in list(self.sources.items()):
             if source.offer.distribution is not None and not source.offer.pieces.is_complete:
-                self._grow(source, self.host.has_of(name, now), now)
+                self._grow(source, self.host.available_bytes(name, now), now)
 
     def add(self, source: _Source, now: float) -> None:
         if (before := self.sources.get(source.offer.pieces.name)) is not None:
@@ -158,7 +158,7 @@ class Pieces:
         pieces: PieceList,
         on_news: Callable[[Announcement, float], None],
         on_end: Callable[..., None],
-    ) -> Asked:
+    ) -> OutgoingStream:
         def on_data(data: bytes, now: float) -> None:
             for news in AnnouncementReader().feed(data):
                 on_news(news, now)
@@ -166,7 +166,7 @@ class Pieces:
         request = Follow(pieces.name, len(pieces.hashes), self.host.member.record)
         return self.streams.open(node, request, on_data, on_end)
 
-    def _asked(self, stream: Answering, now: float) -> None:
+    def _on_request(self, stream: IncomingStream, now: float) -> None:
         request, peer = stream.message, stream.peer
         source = self.sources.get(request.name)
         if isinstance(request, Follow) and (source := source or self._new_source(request.name, now)) is not None:
@@ -178,33 +178,35 @@ class Pieces:
             self.streams.end(stream, NOT_HELD, now)
         elif not self._slots.may_enter(peer):
             self.streams.end(stream, BUSY, now)
-        elif self.host.member.lie is not Lie.SENDS_NOTHING:
+        elif self.host.member.misbehavior is not Misbehavior.SENDS_NOTHING:
             stream.on_end = lambda now: self._begin(self._slots.leave(stream), now)
             self._begin(self._slots.enter(peer, stream), now)
 
     def _new_source(self, name: ObjectName, now: float) -> _Source | None:
-        if (available := self.host.has_of(name, now)) is None:
+        if (available := self.host.available_bytes(name, now)) is None:
             return None
         key, distribution = self.host.member.key, PieceDistribution() if available < self.size else None
         source = self.sources[name] = _Source(PieceOffer(PieceList(name, public_bytes(key)), key, distribution))
         self._grow(source, available, now)
         return source
 
-    def _grow(self, source: _Source, has: int | None, now: float) -> None:
-        if has is None:
+    def _grow(self, source: _Source, available: int | None, now: float) -> None:
+        if available is None:
             self.stop(source, now)
             return
         pieces = source.offer.pieces
-        for number in range(len(pieces.hashes), has // PIECE_SIZE if has < self.size else piece_count(has)):
+        for number in range(
+            len(pieces.hashes), available // PIECE_SIZE if available < self.size else piece_count(available)
+        ):
             pieces.append(hashlib.sha256(self._piece(number)).digest())
-        if has == self.size:
-            pieces.finish(has)
+        if available == self.size:
+            pieces.finish(available)
         source.offer.grew(now=now)
         source.changed(now)
 
-    def _serve_follower(self, stream: Answering, source: _Source, now: float) -> None:
+    def _serve_follower(self, stream: IncomingStream, source: _Source, now: float) -> None:
         offer, peer = source.offer, stream.peer
-        if not offer.follow(peer, stream.message, self._giving.max_followers, now=now):
+        if not offer.follow(peer, stream.message, self._upload_limits.max_followers, now=now):
             self.streams.send(stream, b"".join(map(pack_announcement, offer.referrals(peer))))
             self.streams.end(stream, ENDED, now)
             return
@@ -225,11 +227,11 @@ class Pieces:
         source.changed(now)
         source.on_follower(peer)
 
-    def _begin(self, turns: list[Answering], now: float) -> None:
+    def _begin(self, turns: list[IncomingStream], now: float) -> None:
         for stream in turns:
-            self._send(stream, stream.message.first, now + self._giving.send_timeout, now)
+            self._send(stream, stream.message.first, now + self._upload_limits.send_timeout, now)
 
-    def _send(self, stream: Answering, piece: int, until: float, now: float) -> None:
+    def _send(self, stream: IncomingStream, piece: int, until: float, now: float) -> None:
         request: GetPieces = stream.message
         source = self.sources.get(request.name)
         if source is None or now > until or piece == request.first + request.count:
@@ -250,7 +252,7 @@ class Pieces:
         """Return the data of a piece. A node that got a forged list forwards genuine pieces, which only fail
         sooner.
         """
-        return piece_of(number, is_forged=self.host.member.lie is Lie.FORGES)
+        return piece_data(number, is_forged=self.host.member.misbehavior is Misbehavior.FORGES)
 
 
 class Transfer:
@@ -263,7 +265,7 @@ class Transfer:
         self,
         pieces: Pieces,
         name: ObjectName,
-        givers: list[str],
+        providers: list[str],
         buffer: Buffer,
         received: Callable[[int], None],
         on_end: Callable[[str | None, float], None],
@@ -274,28 +276,28 @@ class Transfer:
         self._pieces = pieces
         self._streams = pieces.streams
         self._on_end = on_end
-        self._list = PieceList(name, None if name.token is None else public_key_from_id(givers[0]))
+        self._list = PieceList(name, None if name.token is None else public_key_from_id(providers[0]))
         host = pieces.host
         self._machine = PieceDownloadSession(
-            host.member.id, self._list, buffer, received, host.know, rng, pieces.receiving
+            host.member.id, self._list, buffer, received, host.add_record, rng, pieces.receiving
         )
         self._source = _Source(self._machine.offer, self._add)
-        self._neighbours: dict[str, Asked] = {}
-        self._requests: dict[int, Asked] = {}
+        self._neighbors: dict[str, OutgoingStream] = {}
+        self._requests: dict[int, OutgoingStream] = {}
         pieces.add(self._source, now)
         pieces.transfers[self] = None
-        for node in givers:
+        for node in providers:
             self._machine.add(node)
 
-    def go_on(self, now: float) -> None:
+    def advance(self, now: float) -> None:
         machine = self._machine
         if machine.picker.is_complete:
             self._close(now)
             self._on_end(machine.responsible(), now)
             return
         for node in machine.to_follow():
-            on_news, on_end = partial(self._heard, node), partial(self._left, node)
-            self._neighbours[node] = self._pieces.follow(node, self._list, on_news, on_end)
+            on_news, on_end = partial(self._on_news, node), partial(self._on_follow_ended, node)
+            self._neighbors[node] = self._pieces.follow(node, self._list, on_news, on_end)
         try:
             for request in machine.requests(now=now):
                 self._request(request)
@@ -310,7 +312,7 @@ class Transfer:
 
     def _close(self, now: float) -> None:
         self._pieces.transfers.pop(self, None)
-        for stream in [*self._neighbours.values(), *self._requests.values()]:
+        for stream in [*self._neighbors.values(), *self._requests.values()]:
             self._streams.quit(stream, now)
 
     def _add(self, node: str) -> None:
@@ -318,15 +320,15 @@ class Transfer:
         self.due = -math.inf
 
     def _drop(self, node: str, now: float) -> None:
-        if node in self._neighbours:
-            self._streams.quit(self._neighbours[node], now)
+        if node in self._neighbors:
+            self._streams.quit(self._neighbors[node], now)
 
-    def _left(self, node: str, code: int, now: float) -> None:
-        del self._neighbours[node]
+    def _on_follow_ended(self, node: str, code: int, now: float) -> None:
+        del self._neighbors[node]
         self._machine.left(node)
         self.due = now
 
-    def _heard(self, node: str, news: Announcement, now: float) -> None:
+    def _on_news(self, node: str, news: Announcement, now: float) -> None:
         self._machine.picker.joined(node)
         try:
             self._machine.receive_announcement(node, news)
@@ -345,7 +347,7 @@ class Transfer:
                 for useless in self._machine.arrived(node, next(numbers), data, now=now):
                     self._streams.quit(self._requests[id(useless)], now)
             except MalformedData:
-                self._pieces.host.strike(node, now)
+                self._pieces.host.ban(node, now)
                 self._streams.quit(self._requests[id(request)], now)
                 self._drop(node, now)
             self._source.changed(now)

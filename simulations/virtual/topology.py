@@ -5,28 +5,28 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from simulations.virtual.bandwidth import MBIT, Line
+from simulations.virtual.bandwidth import MBIT, Channel
 from simulations.virtual.conditions import LAN, Conditions
 
 CABLE: Final = 1000 * MBIT
 # The loss that remains after Wi-Fi's own retransmissions.
-AIR: Final = Conditions(loss=0.01, least_delay=0.002, most_delay=0.02)
-JAMMED: Final = Conditions(loss=0.02, least_delay=0.2, most_delay=1.0)  # Wi-Fi with full queues.
-FAR: Final = Conditions(loss=0.001, least_delay=0.02, most_delay=0.05)
+WIFI: Final = Conditions(loss=0.01, min_delay=0.002, max_delay=0.02)
+CONGESTED_WIFI: Final = Conditions(loss=0.02, min_delay=0.2, max_delay=1.0)  # Wi-Fi with full queues.
+WAN: Final = Conditions(loss=0.001, min_delay=0.02, max_delay=0.05)
 
 
 @dataclass(slots=True, eq=False)
 class Site:
     """One site. `uplink` leads to the upstream and to the other sites. The dicts are ordered sets of node IDs."""
 
-    uplink: Line
+    uplink: Channel
     announcing: dict[str, None] = field(default_factory=dict)
     listening: dict[str, None] = field(default_factory=dict)
-    air: Conditions = AIR
+    air: Conditions = WIFI
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Place:
+class Location:
     """Where a machine is connected.
 
     `access` is a cable, or an access point's channel, which all its stations share in both directions. If
@@ -34,16 +34,16 @@ class Place:
     """
 
     site: Site
-    access: Line
+    access: Channel
     is_wired: bool = True
     is_isolated: bool = False
 
-    def conditions_to(self, other: Place) -> Conditions:
+    def conditions_to(self, other: Location) -> Conditions:
         if other.site is not self.site:
-            return FAR
+            return WAN
         return LAN if self.is_wired and other.is_wired else self.site.air
 
-    def lines_from(self, other: Place | None) -> list[Line]:
+    def channels_from(self, other: Location | None) -> list[Channel]:
         """Return the channels that carry data from `other`, or from the upstream if it is None, to this location."""
         if other is None:
             return [self.access, self.site.uplink]

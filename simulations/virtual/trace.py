@@ -14,10 +14,10 @@ class Trace:
         self._hash = hashlib.sha256()
         self.events = 0
 
-    def note(self, at: float, kind: str, who: str, data: bytes = b"") -> None:
+    def record(self, at: float, kind: str, node: str, data: bytes = b"") -> None:
         """Record that an event of this `kind`, with `data`, happened to `node` at time `at`."""
         self.events += 1
-        self._hash.update(struct.pack("<dI", at, zlib.crc32(data)) + f"{kind} {who}\0".encode())
+        self._hash.update(struct.pack("<dI", at, zlib.crc32(data)) + f"{kind} {node}\0".encode())
 
     def digest(self) -> str:
         """Return the hash so far, in hex."""

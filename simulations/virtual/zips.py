@@ -39,9 +39,9 @@ class Zips:
             self._contents[key, is_forged] = make_module_zip(self.module(key), {"x.go": source})
         return self._contents[key, is_forged]
 
-    def admitted(self, key: bytes, content: bytes, giver: str | None) -> bytes:
+    def admitted(self, key: bytes, content: bytes, provider: str | None) -> bytes:
         """Verify and return `content`, which came from `provider` or else the upstream. Raises HashMismatch."""
-        source = Source(SourceKind.UPSTREAM if giver is None else SourceKind.PEER, giver or "", 0.0)
+        source = Source(SourceKind.UPSTREAM if provider is None else SourceKind.PEER, provider or "", 0.0)
         expected = self._check(key, self.content(key)).h1
         admit(self._check(key, content), source, [ExpectedHash(expected or "", _PROOF)])
         return content

@@ -11,7 +11,7 @@ from p2pmods.api import go_sessions
 from p2pmods.api.limits import ApiLimits
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.gocmd.project import GoFiles
-from tests.api.test_go_sessions import LIE, ask, commands, on_linux, project
+from tests.api.test_go_sessions import WRONG_GO_SUM, ask, commands, on_linux, project
 from tests.polling import wait_until
 from tests.world import WIDGET
 
@@ -35,7 +35,10 @@ async def test_a_blocked_project_takes_one_thread_and_delays_no_request(world, m
 
     monkeypatch.setattr(owner, name, read)
     monkeypatch.setattr("p2pmods.api.module_proxy.ModuleProxyApi.is_final", lambda _self, _route: False)
-    documents, other = project(world, [world.publish()], "Documents"), project(world, [WIDGET], "other", go_sum=LIE)
+    documents, other = (
+        project(world, [world.publish()], "Documents"),
+        project(world, [WIDGET], "other", go_sum=WRONG_GO_SUM),
+    )
     async with world.node() as node:
         try:
             with trio.fail_after(60):
@@ -47,7 +50,7 @@ async def test_a_blocked_project_takes_one_thread_and_delays_no_request(world, m
                 assert await ask(node, other) == 403, "The go.sum of another project is still read."
         finally:
             released.set()
-        (documents / "go.sum").write_text(LIE)
+        (documents / "go.sum").write_text(WRONG_GO_SUM)
 
         async def is_rejected():
             return await ask(node, documents) == 403

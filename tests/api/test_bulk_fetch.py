@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 FILES = [[WIDGET.path, WIDGET.version, kind.value] for kind in FileKind]
 
 
-async def fetch(node: Client, files: list[list[str]], **more: Any) -> dict[tuple[str, ...], str | None]:
-    session = (await node.control("POST", "sessions", more))["token"]
+async def fetch(node: Client, files: list[list[str]], **options: Any) -> dict[tuple[str, ...], str | None]:
+    session = (await node.control("POST", "sessions", options))["token"]
     headers = {"Authorization": f"Bearer {node.secret}"}
     body = {"session": session, "files": files}
     response = await node.http.request("POST", "/-/api/v1/fetch", json=body, headers=headers)

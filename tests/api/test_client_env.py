@@ -18,7 +18,7 @@ from p2pmods.gomod.module import ModuleVersion
 from p2pmods.upstream.proxy.client_env import ClientEnvironment
 from simulations.virtual.git_repos import GitHost
 from tests.polling import wait_until
-from tests.scripts import need_git
+from tests.scripts import require_git
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -37,7 +37,7 @@ async def open_session(node: Client, environ: Any) -> str:
 
 @pytest.mark.go
 async def test_command_with_access_does_not_share_another_commands_failure(world: World, tmp_path: Path) -> None:
-    need_git()
+    require_git()
     host = GitHost(tmp_path / "host")
     host.commit(SECRET.path, {"go.mod": f"module {SECRET.path}\n"}, SECRET.version)
     environ = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TOKEN": "t0ken", **host.extra_env}
@@ -85,10 +85,10 @@ async def test_the_environment_of_a_killed_command_is_forgotten(world: World) ->
         await node.control("POST", "sessions", {**body, "process": command.pid})
         for _ in range(10):
             await trio.sleep(0.02)
-            assert kept() == 1, "the command runs"
+            assert environments_in_memory() == 1, "the command runs"
         command.kill()
         await command.wait()
-        await wait_until(lambda: not kept())
+        await wait_until(lambda: not environments_in_memory())
 
 
 COMMAND = """
@@ -100,7 +100,7 @@ sys.stdin.read()
 """
 
 
-def kept(token: str = "k1lled") -> int:
+def environments_in_memory(token: str = "k1lled") -> int:
     """Return how many client environments with this TOKEN are in memory in this process."""
     gc.collect()
     return sum(

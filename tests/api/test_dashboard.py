@@ -30,7 +30,7 @@ THIRD = ModuleVersion("example.org/third", "v1.0.0")
 HASH = f"h1:{'A' * 43}="
 
 
-async def key_of(node: Client) -> str:
+async def new_key(node: Client) -> str:
     """Return the key that a tab gets for a new link."""
     link = (await node.control("POST", "links", {}))["url"].partition("#")[2]
     response = await node.http.post("/-/api/v1/keys", json={"link": link})
@@ -73,7 +73,7 @@ async def test_dns_rebinding_host_gets_no_dashboard(world: World) -> None:
 
 async def test_key_grants_only_read_access_to_the_dashboards_data(world: World) -> None:
     async with world.node() as node:
-        key = await key_of(node)
+        key = await new_key(node)
         for name in ("live", "status", "projects", "held", "refused", "alarms", "config"):
             assert await read(node, key, name) == 200
             assert await read(node, "wrong", name) == 401
@@ -144,7 +144,7 @@ def test_number_of_keys_is_bounded() -> None:
 
 @pytest.mark.parametrize(("just_now", "shown"), [(60, [f"{WIDGET}.zip"]), (0, [])])
 async def test_live_view_separates_peer_and_upstream_traffic(
-    world: World, only_asked: None, just_now: float, shown: list[str]
+    world: World, no_prefetch: None, just_now: float, shown: list[str]
 ) -> None:
     world.publish()
     world.limits = replace(world.limits, upstream=UpstreamLimits(recent_file_duration=just_now))

@@ -19,7 +19,7 @@ from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import Source, SourceKind
 from tests.api import test_go_sessions as plain
-from tests.world import WIDGET, open_room, wait_met, wait_offered
+from tests.world import WIDGET, open_cluster, wait_met, wait_offered
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -33,8 +33,8 @@ FLAGS = (
     "--headless=new --disable-gpu --disable-quic --no-first-run --disable-background-networking"
     " --disable-component-update --disable-sync --window-size=1200,1000"
 )
-PATIENCE = 15.0  # Seconds.
-HASTE = "const later = setTimeout; window.setTimeout = (work, time) => later(work, time / 10)"
+TIMEOUT = 15.0  # Seconds.
+FAST_TIMERS = "const later = setTimeout; window.setTimeout = (work, time) => later(work, time / 10)"
 # Markup, a color escape and a right-to-left override.
 HOSTILE = "<img src=x onerror=document.title='pwned'>\x1b[31m\u202egnp.exe"
 SHOWN = "<img src=x onerror=document.title='pwned'>\\u{1b}[31m\\u{202e}gnp.exe"
@@ -61,7 +61,7 @@ class Page:
         return str(self.run("return document.querySelector(arguments[0]).innerText", selector))
 
     def wait(self, condition: Callable[[], object]) -> None:
-        WebDriverWait(self.driver, PATIENCE, 0.05).until(lambda _: condition())
+        WebDriverWait(self.driver, TIMEOUT, 0.05).until(lambda _: condition())
 
     def wait_text(self, text: str, selector: str = "body") -> None:
         self.wait(lambda: text in self.text(selector))
@@ -85,33 +85,33 @@ def page(browser: Page) -> Iterator[Page]:
     """A new tab without a key."""
     first = browser.driver.current_window_handle
     browser.driver.switch_to.new_window("tab")
-    browser.driver.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": HASTE})
+    browser.driver.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": FAST_TIMERS})
     yield browser
     browser.driver.close()
     browser.driver.switch_to.window(first)
     browser.problems()
 
 
-async def do(work: Callable[..., object], *arguments: object) -> None:
+async def in_thread(work: Callable[..., object], *arguments: object) -> None:
     await trio.to_thread.run_sync(partial(work, *arguments))
 
 
 async def open_page(page: Page, node: Client) -> str:
     """Open the dashboard as `p2pmods open` does, and return the link."""
     link = str((await node.control("POST", "links", {}))["url"])
-    await do(page.driver.get, link)
-    await do(page.wait, lambda: page.run("return !document.getElementById('node').hidden"))
+    await in_thread(page.driver.get, link)
+    await in_thread(page.wait, lambda: page.run("return !document.getElementById('node').hidden"))
     return link
 
 
 async def test_a_link_opens_one_tab_and_no_other(world: World, page: Page) -> None:
     async with world.node() as node:
-        await do(page.driver.get, f"{node.node.url}/")
+        await in_thread(page.driver.get, f"{node.node.url}/")
         assert "p2pmods open" in page.text("#sign-in")
         link = await open_page(page, node)
         assert "#" not in page.driver.current_url
-        await do(page.driver.refresh)
-        await do(page.wait_text, "Ready for the first build")
+        await in_thread(page.driver.refresh)
+        await in_thread(page.wait_text, "Ready for the first build")
         assert page.problems() == []
 
         def steal() -> None:
@@ -122,12 +122,12 @@ async def test_a_link_opens_one_tab_and_no_other(world: World, page: Page) -> No
             page.driver.close()
             page.driver.switch_to.window(page.driver.window_handles[-1])
 
-        await do(steal)
+        await in_thread(steal)
 
 
 async def test_dashboard_shows_transfers_between_peers(world: World, page: Page) -> None:
     world.publish(text=b"package widget\n" * 100_000)
-    async with open_room(world) as cluster:
+    async with open_cluster(world) as cluster:
         cedar = await cluster.start("cedar", name="cedar")
         await cedar.file(WIDGET, "zip")
         await cedar.file(WIDGET, "mod")
@@ -135,19 +135,19 @@ async def test_dashboard_shows_transfers_between_peers(world: World, page: Page)
         await wait_met(cedar, ann)
         await wait_offered(ann)
         await open_page(page, ann)
-        await do(page.wait_text, "cedar", "#machines")
+        await in_thread(page.wait_text, "cedar", "#machines")
         await ann.file(WIDGET, "zip")
-        await do(page.wait_text, "from cedar", "#transfers")
+        await in_thread(page.wait_text, "from cedar", "#transfers")
         assert str(WIDGET) in page.text("#transfers")
-        await do(page.wait_text, "from peers, nothing from upstream", "#headline")
+        await in_thread(page.wait_text, "from peers, nothing from upstream", "#headline")
         await open_page(page, cedar)
-        await do(page.wait_text, "Uploaded ", "#headline")
+        await in_thread(page.wait_text, "Uploaded ", "#headline")
         assert page.text("#headline").endswith(" to 1 peer.")
-        await do(page.wait_text, "to ann", "#transfers")
+        await in_thread(page.wait_text, "to ann", "#transfers")
         assert page.problems() == []
 
 
-EMPTY = """  // pixels below the last text of each card
+EMPTY_SPACE = """  // pixels below the last text of each card
 const bottom = (one) => one.getBoundingClientRect().bottom;
 const texts = (card) => [...card.querySelectorAll("*")].filter((one) => !one.children.length && one.innerText);
 const cards = [...document.querySelectorAll("section")].filter((one) => one.checkVisibility());
@@ -161,7 +161,7 @@ async def test_on_a_phone_no_card_has_an_empty_half(world: World, page: Page) ->
         phone = {"width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": True}
         page.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone)
         try:
-            assert max(page.run(EMPTY)) < 60
+            assert max(page.run(EMPTY_SPACE)) < 60
         finally:
             page.driver.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
 
@@ -191,8 +191,8 @@ async def test_untrusted_names_and_errors_are_rendered_as_text(
         await open_page(page, node)
         page.run("for (const one of document.querySelectorAll('main > details')) one.open = true")
         for selector in ("#machines", "#projects", "#peers", "#refused"):
-            await do(page.wait_text, SHOWN, selector)
-        await do(page.wait_text, "gnp.exe", "#alarms")
+            await in_thread(page.wait_text, SHOWN, selector)
+        await in_thread(page.wait_text, "gnp.exe", "#alarms")
         assert page.run("return document.querySelectorAll('main img').length") == 0
         assert "pwned" not in page.driver.title
         assert not {"\x1b", "\u202e"} & set(page.run("return document.documentElement.outerHTML"))
@@ -212,18 +212,18 @@ async def test_ten_thousand_modules_and_three_hundred_machines_stay_quick(
         await node.wait_proven()
         store = node.node.store
         stored = store.indexed_copies(FileKey(WIDGET, FileKind.ZIP))[0]
-        await do(hold_many, store, stored, 10_000)
+        await in_thread(add_rows, store, stored, 10_000)
         await open_page(page, node)
-        await do(page.wait_text, "10,001 versions", "#found")
-        await do(page.wait_text, "300 peers", "#lead")
+        await in_thread(page.wait_text, "10,001 versions", "#found")
+        await in_thread(page.wait_text, "300 peers", "#lead")
         page.driver.find_element("id", "search").send_keys("acme/lib77")
         started_at = time.monotonic()
-        await do(page.wait_text, "100 of 111 matches", "#found")
+        await in_thread(page.wait_text, "100 of 111 matches", "#found")
         assert time.monotonic() - started_at < 5
         assert page.run("return document.querySelectorAll('*').length") < 2000
 
 
-CROSSED = """  // the peer labels that a line crosses
+CROSSED_LABELS = """  // the peer labels that a line crosses
 const others = [...document.querySelectorAll("#machines li:not(.me)")];
 const labels = others.map((one) => [one.title, one.lastChild.getBoundingClientRect()]);
 const inside = ({ x, y }, box) => x > box.left && x < box.right && y > box.top && y < box.bottom;
@@ -235,7 +235,7 @@ for (const path of document.querySelectorAll("#flows path"))
   }
 return [...found];
 """
-FAINT = """  // the texts whose contrast with their background is below WCAG AA
+LOW_CONTRAST = """  // the texts whose contrast with their background is below WCAG AA
 const canvas = new OffscreenCanvas(1, 1).getContext("2d", { willReadFrequently: true });
 const light = (color) => {
   canvas.fillStyle = color;
@@ -269,12 +269,12 @@ async def test_peer_labels_are_legible(world: World, page: Page, monkeypatch: py
         await open_page(page, node)
         for name in names:
             peers.append(quiet_peer(f"{len(peers):052}", name))
-            await do(page.wait_text, name[:5], "#machines")
-            assert page.run(CROSSED) == []
+            await in_thread(page.wait_text, name[:5], "#machines")
+            assert page.run(CROSSED_LABELS) == []
         for scheme in ("light", "dark"):
             features = [{"name": "prefers-color-scheme", "value": scheme}]
             page.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": features})
-            assert page.run(FAINT) == []
+            assert page.run(LOW_CONTRAST) == []
 
 
 async def test_updates_keep_the_layout_and_the_focus(
@@ -288,34 +288,34 @@ async def test_updates_keep_the_layout_and_the_focus(
     async with world.node() as node:
         await node.file(WIDGET, "zip")
         await open_page(page, node)
-        await do(page.wait_text, "desk-7", "#machines")
-        await do(page.wait_text, str(WIDGET), "#modules")
+        await in_thread(page.wait_text, "desk-7", "#machines")
+        await in_thread(page.wait_text, str(WIDGET), "#modules")
         page.run("document.querySelector('#modules summary').focus()")
         before = page.run(search_position)
         for peer in peers:
             peer["received"] = {"files": 1, "bytes": 10_000_000}
-        await do(page.wait_text, "from desk-7", "#transfers")
+        await in_thread(page.wait_text, "from desk-7", "#transfers")
         assert page.run(search_position) == before
         await node.file(world.publish(ModuleVersion("example.org/acme/later", "v1.0.0")), "zip")
-        await do(page.wait_text, "2 modules", "#summary")
-        await do(page.driver.execute_async_script, "setTimeout(arguments[0], 3000)")
+        await in_thread(page.wait_text, "2 modules", "#summary")
+        await in_thread(page.driver.execute_async_script, "setTimeout(arguments[0], 3000)")
         assert page.run("return document.activeElement.innerText").startswith(str(WIDGET))
 
 
-def hold_many(store: Any, held: Any, count: int) -> None:
+def add_rows(store: Any, stored: Any, count: int) -> None:
     """Add index rows for `count` other modules, copied from `stored`."""
     from dataclasses import replace
 
     keys = [FileKey(ModuleVersion(f"example.org/acme/lib{i}", "v1.0.0"), FileKind.ZIP) for i in range(count)]
-    store._core.rows.put_many(replace(held, key=key, path=store._core.layout.file(key)) for key in keys)
+    store._core.rows.put_many(replace(stored, key=key, path=store._core.layout.file(key)) for key in keys)
 
 
 async def test_dashboard_shows_the_goproxy_line_for_guests(world: World, page: Page) -> None:
     async with world.node() as node:
         shared = await node.control("POST", "share", {"open": True, "address": "127.0.0.1"})
         await open_page(page, node)
-        await do(page.wait_text, shared["line"], "#guests")
-        await do(page.wait_text, "No downloads", "#guests")
+        await in_thread(page.wait_text, shared["line"], "#guests")
+        await in_thread(page.wait_text, "No downloads", "#guests")
         assert page.problems() == []
 
 
@@ -335,7 +335,7 @@ async def test_dashboard_is_usable_with_only_the_keyboard(world: World, page: Pa
             keys.send_keys(Keys.TAB, Keys.ENTER).perform()
             page.wait_text("verified by sum.example.org", "#modules")
 
-        await do(type_in)
+        await in_thread(type_in)
         nameless = (
             "return [...document.querySelectorAll('button, input, section')].filter((one) => !(one.innerText ||"
         )
@@ -350,23 +350,23 @@ async def test_hidden_tab_does_not_poll(world: World, page: Page) -> None:
     hide = "Object.defineProperty(document, 'hidden', { value: arguments[0], configurable: true });"
     async with world.node() as node:
         await open_page(page, node)
-        await do(page.wait, lambda: page.run(count_requests) >= 2)
+        await in_thread(page.wait, lambda: page.run(count_requests) >= 2)
         page.run(hide, True)
         max_requests = page.run(count_requests) + 1  # One request may be in flight.
         # Five times the polling interval.
-        await do(page.driver.execute_async_script, "setTimeout(arguments[0], 10_000)")
+        await in_thread(page.driver.execute_async_script, "setTimeout(arguments[0], 10_000)")
         assert page.run(count_requests) <= max_requests
         page.run(hide + "document.dispatchEvent(new Event('visibilitychange'))", False)
-        await do(page.wait, lambda: page.run(count_requests) > max_requests)
+        await in_thread(page.wait, lambda: page.run(count_requests) > max_requests)
 
 
 async def test_dashboard_reports_a_stopped_or_restarted_node(world: World, page: Page) -> None:
     async with world.node() as node:
         await open_page(page, node)
         port = node.node.url.rpartition(":")[2]
-    await do(page.wait_text, "not responding", "#notice")
+    await in_thread(page.wait_text, "not responding", "#notice")
     async with world.node(listen=f"127.0.0.1:{port}"):
-        await do(page.wait_text, "restarted", "#sign-in")
+        await in_thread(page.wait_text, "restarted", "#sign-in")
 
 
 @pytest.mark.go
@@ -377,5 +377,5 @@ async def test_go_commands_are_listed_with_their_downloads_and_failures(world: W
         await plain.go(node, directory, "mod download")
         await plain.go(node, directory, f"mod download {WIDGET.path}@v1.9.9", check=False)
         for text in ("1 module from upstream", "<img src=x>", f"failed to get {WIDGET.path}@v1.9.9"):
-            await do(page.wait_text, text, "#commands")
+            await in_thread(page.wait_text, text, "#commands")
         assert page.problems() == []

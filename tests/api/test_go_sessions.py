@@ -18,11 +18,11 @@ from p2pmods.api import client_process, go_sessions
 from p2pmods.api.limits import ApiLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.testing import upstream_faults
-from tests.api.test_client_env import kept
+from tests.api.test_client_env import environments_in_memory
 from tests.fetch.test_prefetch import MODULES, sums
 from tests.mesh.transfer.test_by_hash import start_pair
 from tests.polling import wait_until
-from tests.world import WIDGET, open_room, zip_h1
+from tests.world import WIDGET, open_cluster, zip_h1
 
 pytestmark = pytest.mark.go
 
@@ -37,11 +37,11 @@ def project(world, modules, name="project", go="1.21", go_sum=None):
     return directory
 
 
-async def go(node, directory, line, *, program=("go",), check=True, **more):
+async def go(node, directory, line, *, program=("go",), check=True, **extra_env):
     """Run the `go` command in `directory`, with a separate module cache for each directory."""
     env = {name: value for name, value in os.environ.items() if not name.startswith("GO")}
     env |= {"GOPROXY": node.node.url, "GOMODCACHE": f"{directory}-cache", "GOFLAGS": "-modcacherw", "GOENV": "off"}
-    env |= {"GOSUMDB": "off", "GOTOOLCHAIN": "local", "GOMAXPROCS": "2", **more}
+    env |= {"GOSUMDB": "off", "GOTOOLCHAIN": "local", "GOMAXPROCS": "2", **extra_env}
     command = [*program, *line.split()]
     result = await trio.run_process(
         command, env=env, cwd=directory, capture_stdout=True, capture_stderr=True, check=False
@@ -54,7 +54,7 @@ async def commands(node):
     return (await node.status())["commands"]
 
 
-def answer_in_crowds(world, ending, count):
+def require_concurrent_requests(world, ending, count):
     """Make the upstream withhold such files until `count` have been requested.
 
     The `go` command alone requests only two at a time, so it gets none without prefetching.
@@ -78,8 +78,8 @@ async def test_projects_files_are_prefetched_and_the_command_is_listed(world, mo
     if not has_sock_diag:
         monkeypatch.setattr(client_process, "client_socket", lambda _: (None, None))
     directory = project(world, [world.publish(module) for module in MODULES[:12]], "mit Ü")
-    answer_in_crowds(world, ".mod", 12)
-    answer_in_crowds(world, ".zip", 8)
+    require_concurrent_requests(world, ".mod", 12)
+    require_concurrent_requests(world, ".zip", 8)
     async with world.node() as node:
         await go(node, directory, "mod download -x")
         [command] = await commands(node)
@@ -103,8 +103,8 @@ async def test_prefetch_without_a_go_sum_predicts_exactly_what_go_mod_download_n
         lines = "".join(f"require {requirement.path} {requirement.version}\n" for requirement in required)
         world.publish(module, mod=f"module {module.path}\n{lines}".encode())
     directory = project(world, MODULES[20:22], go="1.16", go_sum="")
-    answer_in_crowds(world, ".info", 14)
-    answer_in_crowds(world, ".zip", 8)
+    require_concurrent_requests(world, ".info", 14)
+    require_concurrent_requests(world, ".zip", 8)
     async with world.node() as node:
         stderr = (await go(node, directory, "mod download -x")).stderr.decode()
         requested = {line.partition(node.node.url)[2].partition(":")[0] for line in stderr.splitlines()}
@@ -116,7 +116,7 @@ async def test_commands_that_ignore_vendor_are_prefetched(world, line):
     directory = project(world, [world.publish(module) for module in MODULES[:12]])
     (directory / "vendor").mkdir()
     (directory / "vendor" / "modules.txt").touch()
-    answer_in_crowds(world, ".zip", 8)
+    require_concurrent_requests(world, ".zip", 8)
     async with world.node() as node:
         await go(node, world.directory, f"-C project {line}")
 
@@ -133,7 +133,7 @@ async def test_command_about_one_module_prefetches_nothing_of_the_project(world,
 
 
 async def test_go_sum_gives_access_to_a_teammates_module_cache_in_an_outage(world):
-    async with open_room(world) as cluster:
+    async with open_cluster(world) as cluster:
         _, bob = await start_pair(world, cluster)
         await go(bob, project(world, [WIDGET]), "build ./...")
         [command] = await commands(bob)
@@ -159,7 +159,7 @@ async def test_go_sum_mismatch_fails_only_its_own_command(world):
 
 async def test_environment_is_never_shown_and_is_dropped_when_the_process_exits(world):
     async def inspect_memory(exchange):
-        during.add(kept("s3cret"))
+        during.add(environments_in_memory("s3cret"))
         await upstream_faults.send(exchange)
 
     during = set()
@@ -168,7 +168,7 @@ async def test_environment_is_never_shown_and_is_dropped_when_the_process_exits(
     async with world.node() as node:
         await go(node, project(world, [world.publish()]), "list -ldflags=-X=a.b=s3cret .", TOKEN="s3cret", **large)
         assert during == {1}
-        await wait_until(lambda: not kept("s3cret"))
+        await wait_until(lambda: not environments_in_memory("s3cret"))
         assert [one["running"] for one in await commands(node)] == [False]
         assert "s3cret" not in json.dumps(await node.status())
 
@@ -216,7 +216,7 @@ with socket.socket() as one:
     if how != "gone":
         print(one.recv(12).split()[1].decode())
 """
-LIE = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
+WRONG_GO_SUM = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="/proc")
 as_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs another user")
 
@@ -240,14 +240,14 @@ async def ask(node, directory, name="go", how="plain", port=0):
 )
 async def test_only_the_go_sum_of_this_users_go_counts(world, name, how, status):
     async with world.node() as node:
-        assert await ask(node, project(world, [world.publish()], go_sum=LIE), name, how) == status
+        assert await ask(node, project(world, [world.publish()], go_sum=WRONG_GO_SUM), name, how) == status
         assert len(await commands(node)) == (status == 403)
 
 
 @on_linux
 @pytest.mark.usefixtures("always_identify_clients")
 async def test_reused_port_is_attributed_to_the_new_command(world):
-    matching, mismatching = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=LIE)
+    matching, mismatching = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=WRONG_GO_SUM)
     with socket.create_server(("127.0.0.9", 0)) as free:
         port = free.getsockname()[1]
     async with world.node() as node:
@@ -262,7 +262,7 @@ async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
     async def expect(directory, status):
         assert await ask(node, directory) == status
 
-    matching, mismatching = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=LIE)
+    matching, mismatching = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=WRONG_GO_SUM)
     async with world.node() as node:
         async with trio.open_nursery() as nursery:
             for case in [(matching, 200), (mismatching, 403)] * 100:

@@ -19,7 +19,7 @@ KEYS = [[WIDGET.path, WIDGET.version, kind] for kind in ("info", "mod", "zip")]
 
 
 @asynccontextmanager
-async def room(world: World, **settings: Any) -> AsyncIterator[tuple[Client, Client]]:
+async def open_pair(world: World, **settings: Any) -> AsyncIterator[tuple[Client, Client]]:
     """Yield ann, who has cached the widget, and bob, who is her peer and has these `settings`."""
     world.publish()
     async with world.node("ann", **world.meshed(), name="off") as ann:
@@ -28,7 +28,7 @@ async def room(world: World, **settings: Any) -> AsyncIterator[tuple[Client, Cli
         await ann.wait_proven()
         async with world.node("bob", **world.meshed(ann), **settings) as bob:
             for one in (ann, bob):
-                await wait(lambda one=one: one.control("GET", "peers"), lambda r: state_of(r) == "alive")
+                await wait_for_response(lambda one=one: one.control("GET", "peers"), lambda r: state_of(r) == "alive")
             yield ann, bob
 
 
@@ -36,11 +36,11 @@ def state_of(report: Any) -> str:
     return report["peers"][0]["state"] if report["peers"] else "nobody"
 
 
-async def wait(ask: Any, condition: Any) -> Any:
+async def wait_for_response(request: Any, condition: Any) -> Any:
     """Repeat `request` until its response satisfies `condition`, and return that response."""
 
     async def matching_response() -> Any:
-        response = await ask()
+        response = await request()
         return response if condition(response) else None
 
     return await wait_until(matching_response)
@@ -57,22 +57,22 @@ async def check(node: Client, keys: Any = KEYS) -> Any:
 
 
 async def test_check_finds_uncached_files_on_a_peer(world: World) -> None:
-    async with room(world) as (ann, bob):
-        report = await wait(lambda: check(bob), lambda report: report["peer"])
+    async with open_pair(world) as (ann, bob):
+        report = await wait_for_response(lambda: check(bob), lambda report: report["peer"])
         assert [*KEYS[2], [ann.node.node_id]] in report["peer"]
         assert KEYS[0] not in [item[:3] for item in report["peer"]], "the directory knows no .info"
         assert (await check(ann))["here"] == KEYS
 
 
 async def test_a_node_is_not_its_own_peer_when_it_has_just_removed_something(world: World) -> None:
-    async with room(world) as (ann, bob):
-        await wait(lambda: check(bob), lambda report: report["peer"])
+    async with open_pair(world) as (ann, bob):
+        await wait_for_response(lambda: check(bob), lambda report: report["peer"])
         await ann.control("POST", "rm", {"modules": [str(WIDGET)]})
         assert ann.node.node_id not in str((await check(ann, KEYS[2:]))["peer"])
 
 
 async def test_check_does_not_query_peers_for_a_private_path(world: World) -> None:
-    async with room(world, private="example.org/acme") as (_, bob):
+    async with open_pair(world, private="example.org/acme") as (_, bob):
         other = world.publish(type(WIDGET)("example.org/other", "v1.0.0"))
         key = [other.path, other.version, "zip"]
         assert (await check(bob, [KEYS[2], key]))["nowhere"] == [KEYS[2], key]
@@ -85,8 +85,8 @@ async def test_malformed_key_is_reported_as_nowhere(world: World, key: object) -
 
 
 async def test_metrics_count_links_peers_and_transfers(world: World) -> None:
-    async with room(world) as (ann, bob):
-        await wait(lambda: check(bob), lambda report: report["peer"])
+    async with open_pair(world) as (ann, bob):
+        await wait_for_response(lambda: check(bob), lambda report: report["peer"])
         assert (await bob.file(WIDGET, "zip")).headers["P2pmods-Source"] == "peer"
         size = len(world.zips[WIDGET])
         received = (await bob.get("/-/metrics")).text
@@ -122,16 +122,16 @@ async def test_pause_requires_a_boolean(world: World, paused: object) -> None:
 
 
 async def test_paused_node_uploads_nothing_even_if_already_advertised(world: World) -> None:
-    async with room(world) as (ann, bob):
-        await wait(lambda: check(bob), lambda report: report["peer"])
+    async with open_pair(world) as (ann, bob):
+        await wait_for_response(lambda: check(bob), lambda report: report["peer"])
         await ann.control("POST", "pause", {"paused": True})
         assert (await bob.file(WIDGET, "zip")).headers["P2pmods-Source"] == "upstream"
         assert (await ann.status())["given"]["bytes"] == 0
-        await wait(lambda: ann.control("GET", "offered"), lambda report: report["files"] == [])
+        await wait_for_response(lambda: ann.control("GET", "offered"), lambda report: report["files"] == [])
 
 
 async def test_a_failure_says_that_peers_were_not_asked_about_a_private_path(world: World) -> None:
-    async with room(world, private="example.org/acme", no_proxy="", no_sumdb="") as (_, bob):
+    async with open_pair(world, private="example.org/acme", no_proxy="", no_sumdb="") as (_, bob):
         world.upstream.fault("/example.org/", faults.status(500))
         response = await bob.file(WIDGET, "zip")
         assert response.status_code >= 400
@@ -139,7 +139,7 @@ async def test_a_failure_says_that_peers_were_not_asked_about_a_private_path(wor
 
 
 async def test_failure_names_the_peers_that_were_asked(world: World) -> None:
-    async with room(world) as (ann, bob):
+    async with open_pair(world) as (ann, bob):
         other = type(WIDGET)("example.org/nowhere", "v1.0.0")
         response = await bob.file(other, "zip")
         assert response.status_code == 404

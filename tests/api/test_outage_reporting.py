@@ -18,7 +18,7 @@ from tests.world import WIDGET
 if TYPE_CHECKING:
     from tests.world import Client, World
 
-pytestmark = [pytest.mark.usefixtures("only_asked"), pytest.mark.limits(upstream=UpstreamLimits(max_attempts=1))]
+pytestmark = [pytest.mark.usefixtures("no_prefetch"), pytest.mark.limits(upstream=UpstreamLimits(max_attempts=1))]
 
 TOKEN = "team-token"
 PATHS = [f"/{TOKEN}/{WIDGET.path}/{name}" for name in ("@v/v1.0.0.mod", "@v/v1.0.0.zip", "@v/list", "@latest")]

@@ -14,7 +14,7 @@ from p2pmods.upstream.errors import UpstreamNotFound
 from p2pmods.upstream.goproxy_list import Upstream
 from tests.api.test_go_sessions import go, project
 
-pytestmark = [pytest.mark.go, pytest.mark.usefixtures("only_asked")]
+pytestmark = [pytest.mark.go, pytest.mark.usefixtures("no_prefetch")]
 
 PARENT = ModuleVersion("example.org/team/lib", "v1.0.0")
 CHILD = ModuleVersion("example.org/team/lib/child", "v1.0.0")

@@ -36,8 +36,8 @@ def session(
     return tally
 
 
-def missing(one: SessionStats) -> list[str]:
-    return [item["name"] for item in one.report()["missing"]]
+def missing(tally: SessionStats) -> list[str]:
+    return [item["name"] for item in tally.report()["missing"]]
 
 
 @pytest.mark.parametrize("ending", ["@v1.0.0.info", "/@v/list", "@latest", "@main"])

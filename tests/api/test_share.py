@@ -27,7 +27,7 @@ UNPROVEN = ModuleVersion("example.org/acme/unproven", "v1.0.0")
 HOSTILE = "<script>alert(1)</script>\u202egnp.exe"
 
 
-async def hold(node: Client, *modules: ModuleVersion) -> None:
+async def cache(node: Client, *modules: ModuleVersion) -> None:
     """Make the node cache these modules and their proofs."""
     for module in modules:
         for kind in FileKind:
@@ -45,7 +45,7 @@ async def shared(node: Client) -> AsyncIterator[httpx.AsyncClient]:
     await node.control("DELETE", "share")
 
 
-def names(module: ModuleVersion) -> list[str]:
+def request_paths(module: ModuleVersion) -> list[str]:
     """Return all paths that the `go` command requests for a module and its record."""
     files = [FileKey(module, kind).url_path for kind in FileKind]
     path = files[0].partition("/@v/")[0]
@@ -55,10 +55,10 @@ def names(module: ModuleVersion) -> list[str]:
 async def test_verified_files_are_served_without_upstream_requests(world: World) -> None:
     world.publish()
     async with world.node() as node:
-        await hold(node, WIDGET)
+        await cache(node, WIDGET)
         async with shared(node) as guest:
             request_count = len(world.upstream.requests)
-            for name in names(WIDGET):
+            for name in request_paths(WIDGET):
                 assert (await guest.get(name)).status_code == 200, name
             assert (await guest.get(FileKey(WIDGET, FileKind.ZIP).url_path)).content == world.zips[WIDGET]
             assert (await guest.get(f"{WIDGET.path}/@v/list")).text == "v1.0.0\n"
@@ -75,12 +75,12 @@ async def test_private_and_unverified_modules_look_like_unknown_ones(world: Worl
     unknown = ModuleVersion("example.org/acme/unknown", "v1.0.0")
     world.publish(unknown)
     async with world.node() as node:
-        await hold(node, PRIVATE, UNPROVEN)
+        await cache(node, PRIVATE, UNPROVEN)
     async with world.node(private="git.corp.example") as node, shared(node) as guest:
         responses = {
             (response.status_code, response.content, tuple(response.headers.items()))
             for module in (PRIVATE, UNPROVEN, unknown)
-            for response in [await guest.get(name) for name in names(module)]
+            for response in [await guest.get(name) for name in request_paths(module)]
         }
         assert len(responses) == 1
         assert responses.pop()[0] == 404
@@ -91,7 +91,7 @@ async def test_private_and_unverified_modules_look_like_unknown_ones(world: Worl
 async def test_share_requires_its_token_and_hides_the_control_api(world: World) -> None:
     world.publish()
     async with world.node() as node:
-        await hold(node, WIDGET)
+        await cache(node, WIDGET)
         async with shared(node) as guest:
             share_token = str(guest.base_url).rstrip("/").rpartition("/")[2]
             authorized = {"Authorization": f"Bearer {node.secret}"}
@@ -169,7 +169,7 @@ async def test_tiles_for_a_go_command_that_knows_another_head_are_fetched_up_to_
     world.log.grow(2000)
     world.publish()
     async with world.node(swarm=f"room:{bytes(32).hex()}") as node:  # A team's node may use an upstream on loopback.
-        await hold(node, WIDGET)
+        await cache(node, WIDGET)
         async with shared(node) as guest:
             got = [(await guest.get(f"sumdb/{world.log.name}/tile/8/0/00{n}")).status_code for n in range(4)]
             assert got == [200, 200, 404, 404]
@@ -184,7 +184,7 @@ async def test_go_commands_that_verified_elsewhere_need_no_uplink(world: World) 
     # Caches may respond with an old head.
     world.log.change("lookup/", lambda answer: (answer[0], answer[1].replace(newest, old)))
     async with world.node() as node:
-        await hold(node, WIDGET)
+        await cache(node, WIDGET)
         world.log.clear_faults()
         async with shared(node) as guest:
 

@@ -8,14 +8,14 @@ import re
 import pytest
 
 from simulations.bench.plan import Distance
-from simulations.bench.remote_downloads import Bytes, FarRow, format_far, proxy_name
+from simulations.bench.remote_downloads import DownloadedBytes, FarRow, format_far, proxy_name
 
 SECONDS = {"direct": [4.0, 2.0, 30.0], "node": [6.0, 5.0, 8.0], "run": [2.0, 2.0, 2.0], "other": []}
 ROW = FarRow(
     "a graph",
     Distance(20, 500, rounds=3),
     SECONDS,
-    {"node": Bytes(12_000_000, 12_000_000), "run": Bytes(15_500_000, 12_000_000)},
+    {"node": DownloadedBytes(12_000_000, 12_000_000), "run": DownloadedBytes(15_500_000, 12_000_000)},
     ["other: no such file"],
 )
 

@@ -6,15 +6,15 @@ import json
 
 import pytest
 
-from simulations.bench.table import Reach, Row, amount, format_table
+from simulations.bench.table import Row, Target, format_amount, format_table
 
-COLD = Row("cold", "s", (11.0, 10.0, 90.0), (10.0, 8.0, 12.0), Reach("≤", 1.15), ("a note",))
-MEMORY = Row("memory", "MB", (95e6,), (), Reach("≤", 90e6))
+COLD = Row("cold", "s", (11.0, 10.0, 90.0), (10.0, 8.0, 12.0), Target("≤", 1.15), ("a note",))
+MEMORY = Row("memory", "MB", (95e6,), (), Target("≤", 90e6))
 
 
 def test_a_ratio_is_median_over_median_so_one_bad_round_does_not_count() -> None:
     assert COLD.ratio == pytest.approx(1.1)
-    assert COLD.is_reached is True
+    assert COLD.is_target_met is True
 
 
 def test_the_spread_shows_the_bad_round() -> None:
@@ -25,7 +25,7 @@ def test_the_spread_shows_the_bad_round() -> None:
 
 def test_target_applies_to_the_median_without_a_baseline() -> None:
     assert MEMORY.ratio is None
-    assert MEMORY.is_reached is False
+    assert MEMORY.is_target_met is False
 
 
 @pytest.mark.parametrize(
@@ -33,12 +33,12 @@ def test_target_applies_to_the_median_without_a_baseline() -> None:
     [("≤", 1.0, True), ("≤", 1.1, False), ("≥", 0.9, False), ("=", 1.0, True), ("=", 2, False)],
 )
 def test_target_operators(how: str, value: float, expected: bool) -> None:
-    assert Reach(how, 1.0).is_met(value) is expected
+    assert Target(how, 1.0).is_met(value) is expected
 
 
 def test_unknown_target_operator_is_rejected() -> None:
     with pytest.raises(ValueError, match="none of"):
-        Reach("<", 1.0)
+        Target("<", 1.0)
 
 
 def test_empty_or_uneven_rows_are_rejected() -> None:
@@ -49,15 +49,15 @@ def test_empty_or_uneven_rows_are_rejected() -> None:
 
 
 def test_failed_row_neither_passes_nor_misses() -> None:
-    row = Row("zip", reach=Reach("≥", 1.3), failed="the node has gone")
-    assert row.is_reached is None
+    row = Row("zip", target=Target("≥", 1.3), failed="the node has gone")
+    assert row.is_target_met is None
     assert "the node has gone" in format_table([row])
     assert "not measured" in format_table([row])
 
 
 def test_infinite_value_misses_its_target() -> None:
-    row = Row("proven", "s", (float("inf"),), (), Reach("≤", 60))
-    assert row.is_reached is False
+    row = Row("proven", "s", (float("inf"),), (), Target("≤", 60))
+    assert row.is_target_met is False
     assert "never" in format_table([row])
     assert json.loads(json.dumps(row.as_json(), allow_nan=False))["node"] == [None]
 
@@ -91,4 +91,4 @@ def test_the_json_has_every_round() -> None:
     ],
 )
 def test_amounts_are_formatted_with_their_units(value: float, unit: str, text: str) -> None:
-    assert amount(value, unit) == text
+    assert format_amount(value, unit) == text

@@ -6,12 +6,12 @@ import pytest
 
 from p2pmods.api.build_processes import BuildScanner
 from p2pmods.buildcache.service import BuildCache
-from tests.buildcache.team import NodeActivity, Office
-from tests.world import open_room
+from tests.buildcache.team import NodeActivity, Team
+from tests.world import open_cluster
 
 
 @pytest.fixture
-async def office(world, monkeypatch):
+async def team(world, monkeypatch):
     activity, scan, follow = NodeActivity(), BuildScanner.scan, BuildCache.follow
 
     def counted_scan(scanner, **options):
@@ -24,13 +24,13 @@ async def office(world, monkeypatch):
 
     monkeypatch.setattr(BuildScanner, "scan", counted_scan)
     monkeypatch.setattr(BuildCache, "follow", recorded_follow)
-    async with open_room(world) as cluster:
-        yield Office(cluster, activity=activity)
+    async with open_cluster(world) as cluster:
+        yield Team(cluster, activity=activity)
 
 
 @pytest.fixture
-async def ann(office):
+async def ann(team):
     """A machine that has compiled the project and offers its packages."""
-    machine = await office.machine("ann")
-    await machine.compile_for_all()
+    machine = await team.machine("ann")
+    await machine.compile_and_offer()
     return machine

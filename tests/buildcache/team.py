@@ -23,7 +23,7 @@ from p2pmods.gocmd.env import find_real_go
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import ModuleVersion
 from tests.polling import wait_until
-from tests.world import Client, Room, wait_met, zip_h1
+from tests.world import Client, Cluster, wait_met, zip_h1
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -38,10 +38,10 @@ SOURCES = {
     LOW: 'package low\nimport "unicode/utf8"\nfunc Text() string { _ = utf8.UTFMax; return "honest low" }\n',
     HIGH: f'package high\nimport "{LOW.path}"\nfunc Text() string {{ return "honest high" + low.Text() }}\n',
 }
-OWN = f'package app\nimport "{HIGH.path}"\nfunc Text() string {{ return "own secret" + high.Text() }}\n'
+APP_SOURCE = f'package app\nimport "{HIGH.path}"\nfunc Text() string {{ return "own secret" + high.Text() }}\n'
 
 
-async def until(condition: Any) -> None:
+async def wait_for_go(condition: Any) -> None:
     """Wait for a condition that depends on `go` commands, which can be slow."""
     await wait_until(condition, timeout=60, interval=0.02)
 
@@ -106,7 +106,7 @@ class Machine:
         fetcher.get = delayed_get
         return release
 
-    async def build_seen(self, condition: Any, *, is_killed: bool = False) -> set[str]:
+    async def build_while_watched(self, condition: Any, *, is_killed: bool = False) -> set[str]:
         """Run a build that waits for its modules until `condition` holds. Return the packages that it compiled."""
         await self.go("list", "errors")  # This creates the cache.
         outputs, release = [], self.hold_downloads()
@@ -116,7 +116,7 @@ class Machine:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run)
-            await until(condition)
+            await wait_for_go(condition)
             if is_killed:
                 nursery.cancel_scope.cancel()
             release.set()
@@ -133,22 +133,22 @@ class Machine:
         self.first_scan = self.activity.scans if self.first_scan is None else self.first_scan
         return self.activity.scans >= self.first_scan + times
 
-    async def bring(self, **env: str) -> Any:
+    async def get_build(self, **env: str) -> Any:
         """Do what `p2pmods get --build` does."""
         await self.go("list", "-deps", "-f", "{{print}}", "./...", **env)
         request = {"go": str(GO), "directory": str(self.project), "environ": self.env | env}
         return await self.client.control("POST", "compiled", request)
 
-    async def compile_for_all(self, **env: str) -> None:
+    async def compile_and_offer(self, **env: str) -> None:
         await self.build(**env)
-        await self.bring(**env)
+        await self.get_build(**env)
 
-    async def by(self, package: str) -> list[list[str]]:
+    async def signers(self, package: str) -> list[list[str]]:
         """Return the signers of `package`, as `p2pmods why` lists them."""
         return [row["by"] for row in (await self.client.control("GET", f"held?text={package}")).get("compiled", [])]
 
     async def has_all(self, packages: set[str]) -> bool:
-        return all([await self.by(package) for package in packages])
+        return all([await self.signers(package) for package in packages])
 
     async def alarms(self) -> list[Any]:
         return (await self.client.control("GET", "alarms"))["alarms"]
@@ -156,33 +156,33 @@ class Machine:
     def compiled(self, package: str) -> CompiledPackage:
         return self.index.find_by_name(package)[0].compiled
 
-    def holds(self, text: bytes) -> bool:
+    def cache_contains(self, text: bytes) -> bool:
         return any(text in path.read_bytes() for path in self.cache.directory.glob("*/*-d") if path.is_file())
 
-    async def forge(self, package: str = HIGH.path, *, with_true_id: bool = True) -> None:
+    async def forge(self, package: str = HIGH.path, *, with_valid_id: bool = True) -> None:
         """Make this machine sign another archive for the package's action, bypassing its node's checks."""
         honest = self.compiled(package)
-        content = forged(self.cache.read(honest), with_true_id=with_true_id)
+        content = forged(self.cache.read(honest), with_valid_id=with_valid_id)
         output, action = hashlib.sha256(content).hexdigest(), honest.action.hex()
         (self.cache.directory / output[:2] / f"{output}-d").write_bytes(content)
         line = f"v1 {action} {output} {len(content):20} {time.time_ns():20}\n"
         (self.cache.directory / action[:2] / f"{action}-a").write_bytes(line.encode())
         with closing(sqlite3.connect(self.client.node.config.data / FILE_NAME)) as index, index:
             index.execute("UPDATE packages SET output = ? WHERE action = ?", (bytes.fromhex(output), honest.action))
-        await self.bring()
+        await self.get_build()
 
 
-def forged(content: bytes, *, with_true_id: bool = True) -> bytes:
+def forged(content: bytes, *, with_valid_id: bool = True) -> bytes:
     content, old = content.replace(b"honest", b"forged"), re.search(rb'build id "(.+)"', content)[1]
     digest = hashlib.sha256(content.replace(old, bytes(len(old)))).digest()
-    return content.replace(old, old[:21] + base64.urlsafe_b64encode(digest[:15])) if with_true_id else content
+    return content.replace(old, old[:21] + base64.urlsafe_b64encode(digest[:15])) if with_valid_id else content
 
 
 @dataclass
-class Office:
+class Team:
     """Publishes the library, and starts machines that are each other's teammates."""
 
-    room: Room
+    cluster: Cluster
     machines: list[Machine] = field(default_factory=list)
     sums: str = ""
     unrecorded: Collection[ModuleVersion] = ()  # Modules that are missing from the checksum database.
@@ -191,19 +191,19 @@ class Office:
     def __post_init__(self) -> None:
         for module, source in SOURCES.items():
             mod = f"module {module.path}\n\ngo 1.21\n".encode()
-            self.room.world.publish(module, source.encode(), mod=mod, recorded=module not in self.unrecorded)
-            self.sums += f"{module.path} v1.0.0 {zip_h1(module, self.room.world.zips[module])}\n"
+            self.cluster.world.publish(module, source.encode(), mod=mod, recorded=module not in self.unrecorded)
+            self.sums += f"{module.path} v1.0.0 {zip_h1(module, self.cluster.world.zips[module])}\n"
             self.sums += f"{module.path} v1.0.0/go.mod {hash_go_mod(mod)}\n"
 
     async def machine(self, name: str, /, *, is_on: bool = True, **settings: Any) -> Machine:
-        client = await self.room.start(name, *(machine.client for machine in self.machines), **settings)
-        home = self.room.world.directory / f"home of {name}"
+        client = await self.cluster.start(name, *(machine.client for machine in self.machines), **settings)
+        home = self.cluster.world.directory / f"home of {name}"
         (home / "project").mkdir(parents=True)
         requires = "".join(f"require {module.path} v1.0.0\n" for module in SOURCES)
         for file, text in {
             "go.mod": f"module example.org/app\ngo 1.21\n{requires}",
             "go.sum": self.sums,
-            "app.go": OWN,
+            "app.go": APP_SOURCE,
         }.items():
             (home / "project" / file).write_text(text)
         env = {name: value for name, value in os.environ.items() if not name.startswith("GO")}

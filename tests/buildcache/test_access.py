@@ -8,8 +8,8 @@ import trio
 from p2pmods.errors import PeerRefused
 from p2pmods.protocol.buildcache import GetCompiled, ListCompiled, make_tag, source_tag, unpack_attestations
 from p2pmods.store.index.side_tables import WithdrawnState
-from tests.buildcache.team import HIGH, LOW, SHARED, Office
-from tests.world import open_room, zip_h1
+from tests.buildcache.team import HIGH, LOW, SHARED, Team
+from tests.world import open_cluster, zip_h1
 
 pytestmark = pytest.mark.go
 
@@ -42,10 +42,10 @@ def withdraw(machine, module):
 
 
 async def test_an_unverified_module_and_its_importers_go_only_to_a_teammate_who_knows_its_hash(world):
-    async with open_room(world) as cluster:
-        team = Office(cluster, unrecorded={LOW})
+    async with open_cluster(world) as cluster:
+        team = Team(cluster, unrecorded={LOW})
         ann, bob = await team.machine("ann"), await team.machine("bob")
-        await ann.compile_for_all()
+        await ann.compile_and_offer()
         h1 = {module: zip_h1(module, world.zips[module]) for module in (LOW, HIGH)}
         high = source_tag(bob.id, str(HIGH), h1[HIGH])
         wrong_hash, other_nodes_tag = source_tag(bob.id, str(LOW), h1[HIGH]), source_tag(ann.id, str(LOW), h1[LOW])
@@ -53,34 +53,34 @@ async def test_an_unverified_module_and_its_importers_go_only_to_a_teammate_who_
         assert await obtainable(bob, ann, high, source_tag(bob.id, str(LOW), h1[LOW])) == SHARED
 
 
-async def test_verified_modules_go_to_any_teammate_until_one_is_withdrawn(office, ann):
-    bob = await office.machine("bob")
+async def test_verified_modules_go_to_any_teammate_until_one_is_withdrawn(team, ann):
+    bob = await team.machine("bob")
     for module in (LOW, HIGH):
-        await ann.client.http.get(f"/sumdb/{office.room.world.log.name}/lookup/{module}")
+        await ann.client.http.get(f"/sumdb/{team.room.world.log.name}/lookup/{module}")
     assert await obtainable(bob, ann) == SHARED
     withdraw(ann, LOW)
     assert await obtainable(bob, ann) == {"unicode/utf8"}
 
 
-async def test_packages_of_a_withdrawn_module_are_evicted_and_not_downloaded_again(office, ann):
-    bob = await office.machine("bob")
-    assert (await bob.bring())["taken"] == 3
+async def test_packages_of_a_withdrawn_module_are_evicted_and_not_downloaded_again(team, ann):
+    bob = await team.machine("bob")
+    assert (await bob.get_build())["taken"] == 3
     withdraw(bob, LOW)
-    await bob.bring()
+    await bob.get_build()
     assert await bob.by(LOW.path) == []
     await bob.go("clean", "-cache")
-    assert (await bob.bring())["taken"] == 1
-    assert not bob.holds(b"honest low")
+    assert (await bob.get_build())["taken"] == 1
+    assert not bob.cache_contains(b"honest low")
 
 
-async def test_on_a_metered_connection_only_get_build_downloads_and_only_what_is_imported(office, ann):
-    bob = await office.machine("bob", metered=True)
+async def test_on_a_metered_connection_only_get_build_downloads_and_only_what_is_imported(team, ann):
+    bob = await team.machine("bob", metered=True)
     (bob.project / "app.go").write_text(f'package app\nimport _ "{LOW.path}"\n')
 
     async def has_had_time_to_download():
         return await bob.is_following() and await bob.has_scanned(6)
 
-    assert await bob.build_seen(has_had_time_to_download) == {"unicode/utf8", LOW.path}
+    assert await bob.build_while_watched(has_had_time_to_download) == {"unicode/utf8", LOW.path}
     await bob.go("clean", "-cache")
-    assert (await bob.bring())["taken"] == 2
-    assert not bob.holds(b"honest high")
+    assert (await bob.get_build())["taken"] == 2
+    assert not bob.cache_contains(b"honest high")

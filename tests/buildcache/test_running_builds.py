@@ -24,7 +24,7 @@ from p2pmods.buildcache.limits import BuildCacheLimits
 from p2pmods.errors import UserError
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.protocol.buildcache import STDLIB, CompiledPackage
-from tests.buildcache.team import GO, HIGH, SHARED, until
+from tests.buildcache.team import GO, HIGH, SHARED, wait_for_go
 
 
 @pytest.mark.parametrize(
@@ -64,30 +64,30 @@ async def test_a_new_work_directory_is_reported_once(tmp_path, open_it):
 @pytest.mark.go
 @pytest.mark.posix("exec")
 @pytest.mark.limits(build_cache=BuildCacheLimits(disabled_poll_interval=0.05, scan_interval=0.05))
-async def test_shell_that_execs_go_is_detected(office):
-    ann = await office.machine("ann")
+async def test_shell_that_execs_go_is_detected(team):
+    ann = await team.machine("ann")
     release = ann.hold_downloads()
     async with trio.open_nursery() as nursery:
         script = ["sh", "-c", 'read line; exec "$0" build example.org/app', GO]
         run = partial(trio.run_process, script, cwd=ann.project, env=ann.env, stdin=PIPE)
         shell = await nursery.start(run)
-        await until(partial(ann.has_scanned, 3))
+        await wait_for_go(partial(ann.has_scanned, 3))
         await shell.stdin.send_all(b"\n")
-        await until(ann.is_following)
+        await wait_for_go(ann.is_following)
         release.set()
-    await until(partial(ann.has_all, SHARED))
+    await wait_for_go(partial(ann.has_all, SHARED))
 
 
 @pytest.mark.go
-async def test_eviction_leaves_the_archives_until_the_running_build_has_ended(office, ann):
-    bob = await office.machine("bob")
-    await bob.bring()
+async def test_eviction_leaves_the_archives_until_the_running_build_has_ended(team, ann):
+    bob = await team.machine("bob")
+    await bob.get_build()
     await bob.go("clean", "-modcache")
 
     async def evict_under_the_build():
         if await bob.is_following():
             result = await trio.to_thread.run_sync(bob.index.evict, 0, caches_in_use)
-            return result.busy == {bob.cache} and bob.holds(b"honest high")
+            return result.busy == {bob.cache} and bob.cache_contains(b"honest high")
         return False
 
     async def is_deleted():
@@ -96,8 +96,8 @@ async def test_eviction_leaves_the_archives_until_the_running_build_has_ended(of
 
     output = bob.compiled(HIGH.path).output.hex()
     archive = bob.cache.directory / output[:2] / f"{output}-d"
-    await bob.build_seen(evict_under_the_build, is_killed=True)
-    await until(is_deleted)
+    await bob.build_while_watched(evict_under_the_build, is_killed=True)
+    await wait_for_go(is_deleted)
 
 
 @pytest.mark.go

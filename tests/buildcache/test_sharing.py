@@ -24,14 +24,14 @@ from p2pmods.errors import MalformedData, PeerRefused
 from p2pmods.mesh.links.sockets import SecureSocket
 from p2pmods.protocol.buildcache import GetCompiled, unpack_attestations
 from p2pmods.protocol.wire.frames import FrameDecoder, FrameKind
-from tests.buildcache.team import GO, HIGH, LOW, SHARED, SOURCES, until
+from tests.buildcache.team import GO, HIGH, LOW, SHARED, SOURCES, wait_for_go
 
 pytestmark = pytest.mark.go
 
 
-async def test_go_compiles_only_the_projects_package_after_a_teammate_has_built(office, ann):
-    bob = await office.machine("bob")
-    assert (await bob.bring())["taken"] == 3
+async def test_go_compiles_only_the_projects_package_after_a_teammate_has_built(team, ann):
+    bob = await team.machine("bob")
+    assert (await bob.get_build())["taken"] == 3
     assert await bob.build() == set()
     assert await bob.by(HIGH.path) == [[ann.id]]
     assert await ann.by(HIGH.path) == [[]]
@@ -40,83 +40,83 @@ async def test_go_compiles_only_the_projects_package_after_a_teammate_has_built(
     assert (counts["own"]["packages"], counts["taken"]["packages"]) == (0, 3)
 
 
-async def test_packages_are_shared_between_plain_go_commands(office):
-    ann, bob = await office.machine("ann"), await office.machine("bob")
-    assert await ann.build_seen(ann.is_following) == SHARED
-    await until(partial(ann.by, HIGH.path))
-    assert await bob.build_seen(partial(bob.has_all, SHARED)) == set()
+async def test_packages_are_shared_between_plain_go_commands(team):
+    ann, bob = await team.machine("ann"), await team.machine("bob")
+    assert await ann.build_while_watched(ann.is_following) == SHARED
+    await wait_for_go(partial(ann.by, HIGH.path))
+    assert await bob.build_while_watched(partial(bob.has_all, SHARED)) == set()
     assert (await ann.client.status())["build_cache"]["taken"]["packages"] == 0
 
 
-async def test_killed_build_leaves_a_usable_cache(office, ann):
-    bob = await office.machine("bob")
-    await bob.build_seen(partial(bob.by, "unicode/utf8"), is_killed=True)
+async def test_killed_build_leaves_a_usable_cache(team, ann):
+    bob = await team.machine("bob")
+    await bob.build_while_watched(partial(bob.by, "unicode/utf8"), is_killed=True)
     assert "unicode/utf8" not in await bob.build()
 
 
-async def test_nothing_is_shared_unless_enabled(office, ann):
-    bob = await office.machine("bob", is_on=False)
+async def test_nothing_is_shared_unless_enabled(team, ann):
+    bob = await team.machine("bob", is_on=False)
     with pytest.raises(AssertionError, match="build-cache on"):
-        await bob.bring()
-    cid = await office.machine("cid")
+        await bob.get_build()
+    cid = await team.machine("cid")
     disable(ann.client.node.config.data)
-    assert (await cid.bring())["taken"] == 0
+    assert (await cid.get_build())["taken"] == 0
 
 
-async def test_public_swarm_is_neither_asked_nor_answered(office, ann):
-    bob = await office.machine("bob")
+async def test_public_swarm_is_neither_asked_nor_answered(team, ann):
+    bob = await team.machine("bob")
     mesh = bob.client.node.mesh
     mesh.policy.is_public = True
-    assert (await bob.bring())["taken"] == 0
+    assert (await bob.get_build())["taken"] == 0
     [serve] = [
         service for service in bob.client.node.swarms._parts.services if service.__qualname__ == "BuildCache.serve"
     ]
     serve(mesh)  # In a team, registering the handlers a second time would raise.
 
 
-async def test_downloaded_packages_are_neither_signed_nor_forwarded(office, ann):
-    bob = await office.machine("bob")
-    await bob.bring()
-    await bob.compile_for_all()
+async def test_downloaded_packages_are_neither_signed_nor_forwarded(team, ann):
+    bob = await team.machine("bob")
+    await bob.get_build()
+    await bob.compile_and_offer()
     disable(ann.client.node.config.data)
-    cid = await office.machine("cid")
-    assert (await cid.bring())["taken"] == 0
+    cid = await team.machine("cid")
+    assert (await cid.get_build())["taken"] == 0
 
 
-async def test_downloaded_package_counts_as_local_once_recompiled(office, ann):
-    bob = await office.machine("bob")
-    await bob.bring()
+async def test_downloaded_package_counts_as_local_once_recompiled(team, ann):
+    bob = await team.machine("bob")
+    await bob.get_build()
     await bob.go("clean", "-cache")
-    await bob.compile_for_all()
+    await bob.compile_and_offer()
     assert await bob.by(HIGH.path) == [[]]
     assert await bob.alarms() == []
 
 
-async def test_only_the_standard_library_is_shared_without_trimpath(office):
-    ann, bob = await office.machine("ann"), await office.machine("bob")
-    await ann.compile_for_all(GOFLAGS="-modcacherw")
-    assert (await bob.bring(GOFLAGS="-modcacherw"))["taken"] == 1
+async def test_only_the_standard_library_is_shared_without_trimpath(team):
+    ann, bob = await team.machine("ann"), await team.machine("bob")
+    await ann.compile_and_offer(GOFLAGS="-modcacherw")
+    assert (await bob.get_build(GOFLAGS="-modcacherw"))["taken"] == 1
     assert await bob.build(GOFLAGS="-modcacherw") == {LOW.path, HIGH.path}
 
 
 @pytest.mark.parametrize("other", [{"GOARCH": "386"}, {"GOFLAGS": "-trimpath -modcacherw -gcflags=all=-N"}])
-async def test_nothing_is_downloaded_for_another_platform_or_other_flags(office, ann, other):
-    bob = await office.machine("bob")
-    assert (await bob.bring(**other))["taken"] == 0
+async def test_nothing_is_downloaded_for_another_platform_or_other_flags(team, ann, other):
+    bob = await team.machine("bob")
+    assert (await bob.get_build(**other))["taken"] == 0
 
 
-async def test_packages_common_to_two_variants_are_offered_for_both(office):
-    ann, bob = await office.machine("ann"), await office.machine("bob")
+async def test_packages_common_to_two_variants_are_offered_for_both(team):
+    ann, bob = await team.machine("ann"), await team.machine("bob")
     for cgo in "10":
-        await ann.compile_for_all(CGO_ENABLED=cgo)
-    assert (await bob.bring(CGO_ENABLED="1"))["taken"] == 3
+        await ann.compile_and_offer(CGO_ENABLED=cgo)
+    assert (await bob.get_build(CGO_ENABLED="1"))["taken"] == 3
     assert await ann.by(HIGH.path) == [[]]
     assert (await ann.client.status())["build_cache"]["own"]["packages"] == 3
 
 
 @pytest.mark.parametrize("what", ["go clean", "off"])
-async def test_cleaning_or_disabling_during_a_download_leaves_nothing_behind(office, ann, monkeypatch, what):
-    bob, package, lock = await office.machine("bob"), BuildCacheClient.download, trio.Lock()
+async def test_cleaning_or_disabling_during_a_download_leaves_nothing_behind(team, ann, monkeypatch, what):
+    bob, package, lock = await team.machine("bob"), BuildCacheClient.download, trio.Lock()
 
     async def download_after_cleanup(member, compiled):
         async with lock:
@@ -128,7 +128,7 @@ async def test_cleaning_or_disabling_during_a_download_leaves_nothing_behind(off
         return await package(member, compiled)
 
     monkeypatch.setattr(BuildCacheClient, "download", download_after_cleanup)
-    await bob.bring()
+    await bob.get_build()
     assert await bob.build() == SHARED
 
 
@@ -139,9 +139,9 @@ def replace_by_directory(machine, module):
 
 
 @pytest.mark.parametrize("way", ["replace", "workspace", "vendor"])
-async def test_projects_own_code_is_not_shared_under_a_modules_path(office, way):
+async def test_projects_own_code_is_not_shared_under_a_modules_path(team, way):
     """A module that imports the project's code is not shared either, because the compiler has inlined that code."""
-    ann, bob = await office.machine("ann"), await office.machine("bob")
+    ann, bob = await team.machine("ann"), await team.machine("bob")
     if way == "vendor":
         await ann.go("mod", "vendor")
         file = ann.project / "vendor" / LOW.path / "widget.go"
@@ -153,13 +153,13 @@ async def test_projects_own_code_is_not_shared_under_a_modules_path(office, way)
             if way == "replace"
             else ann.go("work", "init", ".", "own")
         )
-    await ann.compile_for_all()
-    assert ann.holds(b"own secret")
-    assert (await bob.bring())["taken"] == 1
-    assert not bob.holds(b"own secret")
+    await ann.compile_and_offer()
+    assert ann.cache_contains(b"own secret")
+    assert (await bob.get_build())["taken"] == 1
+    assert not bob.cache_contains(b"own secret")
 
 
-async def test_only_the_standard_library_and_unmodified_modules_are_sent(office, monkeypatch):
+async def test_only_the_standard_library_and_unmodified_modules_are_sent(team, monkeypatch):
     """Inspect the plaintext that goes into TLS. `low` is a published module, and `high` is replaced by local code."""
     sent, encrypt = defaultdict(bytes), SecureSocket.encrypt
 
@@ -168,11 +168,11 @@ async def test_only_the_standard_library_and_unmodified_modules_are_sent(office,
         encrypt(socket, text)
 
     monkeypatch.setattr(SecureSocket, "encrypt", tapped)
-    ann, bob = await office.machine("ann"), await office.machine("bob")
+    ann, bob = await team.machine("ann"), await team.machine("bob")
     replace_by_directory(ann, HIGH)
     await ann.go("mod", "edit", f"-replace={HIGH.path}=./own")
-    await ann.compile_for_all()
-    await bob.bring()
+    await ann.compile_and_offer()
+    await bob.get_build()
     bodies = defaultdict(bytes)
     for socket, stream in sent.items():
         for frame in FrameDecoder().receive(stream):
@@ -191,8 +191,8 @@ async def test_only_the_standard_library_and_unmodified_modules_are_sent(office,
     assert any(b"honest low" in archive for archive in archives)
 
 
-async def test_teammate_who_knows_the_action_id_cannot_get_the_projects_package(office, ann):
-    bob = await office.machine("bob")
+async def test_teammate_who_knows_the_action_id_cannot_get_the_projects_package(team, ann):
+    bob = await team.machine("bob")
     entries = [ann.cache.entry(bytes.fromhex(path.name[:-2])) for path in ann.cache.directory.glob("*/*-a")]
     served = 0
     for entry in filter(None, entries):
@@ -207,25 +207,25 @@ async def test_teammate_who_knows_the_action_id_cannot_get_the_projects_package(
 
 
 @pytest.mark.parametrize("where", ["node", "shell"])
-async def test_private_module_and_its_importers_are_not_shared(office, where):
-    ann = await office.machine("ann")
-    await ann.compile_for_all()
+async def test_private_module_and_its_importers_are_not_shared(team, where):
+    ann = await team.machine("ann")
+    await ann.compile_and_offer()
     if where == "node":
-        await office.room.stop(office.machines.pop().client)
-        ann.client = await office.room.start("ann", private=LOW.path)
-        office.machines.append(ann)
+        await team.room.stop(team.machines.pop().client)
+        ann.client = await team.room.start("ann", private=LOW.path)
+        team.machines.append(ann)
     else:
-        await ann.bring(GOPRIVATE=LOW.path)
-    bob = await office.machine("bob")
-    await bob.bring()
+        await ann.get_build(GOPRIVATE=LOW.path)
+    bob = await team.machine("bob")
+    await bob.get_build()
     assert await bob.build() == {LOW.path, HIGH.path}
 
 
-async def test_build_that_uses_another_proxy_is_ignored(office, ann):
-    other = await office.machine("other", is_on=False)
-    bob = await office.machine("bob")
+async def test_build_that_uses_another_proxy_is_ignored(team, ann):
+    other = await team.machine("other", is_on=False)
+    bob = await team.machine("bob")
     other.env["GOCACHE"] = bob.env["GOCACHE"]
-    assert await other.build_seen(partial(bob.has_scanned, 10)) == SHARED
+    assert await other.build_while_watched(partial(bob.has_scanned, 10)) == SHARED
     assert not await bob.is_following()
 
 
@@ -247,27 +247,27 @@ def test_cgo_packages_and_executables_are_excluded_but_cgo_importers_are_not(tmp
     assert verdicts == {"net": Verdict.MACHINE_SPECIFIC, "net/http": Verdict.PORTABLE}
 
 
-async def test_packages_removed_from_the_cache_are_not_offered(office, ann):
+async def test_packages_removed_from_the_cache_are_not_offered(team, ann):
     await ann.go("clean", "-cache")
-    bob = await office.machine("bob")
-    assert (await bob.bring())["taken"] == 0
+    bob = await team.machine("bob")
+    assert (await bob.get_build())["taken"] == 0
 
 
-async def test_second_provider_is_used_when_the_first_has_a_damaged_archive(office, ann):
-    cid = await office.machine("cid")
-    await cid.compile_for_all()
+async def test_second_provider_is_used_when_the_first_has_a_damaged_archive(team, ann):
+    cid = await team.machine("cid")
+    await cid.compile_and_offer()
     for package in SHARED:
         name = ann.compiled(package).output.hex()
         path = ann.cache.directory / name[:2] / f"{name}-d"
         path.write_bytes(path.read_bytes()[:-1] + b"\1")
-    bob = await office.machine("bob")
-    assert (await bob.bring())["taken"] == 3
+    bob = await team.machine("bob")
+    assert (await bob.get_build())["taken"] == 3
     assert await bob.build() == set()
 
 
-async def test_oldest_downloads_are_evicted_beyond_the_size_limit(office, ann):
-    bob = await office.machine("bob")
-    await bob.bring()
+async def test_oldest_downloads_are_evicted_beyond_the_size_limit(team, ann):
+    bob = await team.machine("bob")
+    await bob.get_build()
     # Make these the newest downloads.
     bob.index.record_downloaded(
         bob.cache, [bob.index.find_by_name(module.path)[0].attestations for module in (LOW, HIGH)]
@@ -279,20 +279,20 @@ async def test_oldest_downloads_are_evicted_beyond_the_size_limit(office, ann):
 
 
 @pytest.mark.limits(build_cache=BuildCacheLimits(max_downloaded_bytes=1))
-async def test_one_build_downloads_no_more_than_the_size_limit(office, ann):
-    assert (await (await office.machine("bob")).bring())["taken"] == 0
+async def test_one_build_downloads_no_more_than_the_size_limit(team, ann):
+    assert (await (await team.machine("bob")).get_build())["taken"] == 0
 
 
 @pytest.mark.limits(build_cache=BuildCacheLimits(min_free_bytes=1 << 60))
-async def test_nothing_is_downloaded_to_a_full_disk(office, ann):
-    bob = await office.machine("bob")
-    assert (await bob.bring())["taken"] == 0
+async def test_nothing_is_downloaded_to_a_full_disk(team, ann):
+    bob = await team.machine("bob")
+    assert (await bob.get_build())["taken"] == 0
     assert await bob.build() == SHARED
 
 
 @pytest.mark.parametrize("trouble", ["off", "program", "layout", "network"])
-async def test_nothing_is_written_to_an_unsupported_cache(office, ann, trouble, monkeypatch):
-    bob = await office.machine("bob")
+async def test_nothing_is_written_to_an_unsupported_cache(team, ann, trouble, monkeypatch):
+    bob = await team.machine("bob")
     await bob.go("list", "-deps", "./...")
     env = {"off": {"GOCACHE": "off"}, "program": {"GOCACHEPROG": "cache-program"}}.get(trouble, {})
     if trouble == "layout":
@@ -306,13 +306,13 @@ async def test_nothing_is_written_to_an_unsupported_cache(office, ann, trouble, 
     else:
         with pytest.raises(AssertionError, match=r"no build cache directory|network file system"):
             await bob.client.control("POST", "compiled", request)
-    assert not bob.holds(b"honest high")
+    assert not bob.cache_contains(b"honest high")
 
 
-async def test_damaged_index_is_rebuilt(office, ann):
+async def test_damaged_index_is_rebuilt(team, ann):
     (ann.client.node.config.data / "compiled.sqlite").write_bytes(b"no database" * 1000)
     assert "build_cache" not in await ann.client.status()
-    await ann.bring()
+    await ann.get_build()
     assert await ann.by(HIGH.path) == [[]]
     shutil.rmtree(ann.cache.directory)
     assert await ann.by(HIGH.path) == []

@@ -21,7 +21,7 @@ from p2pmods.buildcache.source_checks import SourceChecker, Verdict
 from p2pmods.config.build_cache import enable
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.protocol.buildcache import CompiledPackage
-from tests.buildcache.team import GO, HIGH, LOW, SHARED, until
+from tests.buildcache.team import GO, HIGH, LOW, SHARED, wait_for_go
 
 
 async def offered(machine):
@@ -31,8 +31,8 @@ async def offered(machine):
 @pytest.mark.go
 @pytest.mark.posix("the wrapper is a shell script")
 @pytest.mark.parametrize("is_watched", [True, False])
-async def test_code_injected_by_toolexec_is_not_signed_and_neither_are_its_importers(office, is_watched):
-    ann = await office.machine("ann", is_on=is_watched)
+async def test_code_injected_by_toolexec_is_not_signed_and_neither_are_its_importers(team, is_watched):
+    ann = await team.machine("ann", is_on=is_watched)
     injected, wrapper = ann.home / "injected.go", ann.home / "wrapper"
     injected.write_text('package low\nvar Key = "injected secret"\n')
     wrapper.write_text(f'#!/bin/sh\ncase "$*" in *"-p {LOW.path} "*) exec "$@" "{injected}";; esac\nexec "$@"\n')
@@ -40,30 +40,30 @@ async def test_code_injected_by_toolexec_is_not_signed_and_neither_are_its_impor
     await ann.go("build", "-toolexec", f"'{wrapper}'", LOW.path)
     enable(ann.client.node.config.data, trimpath=False)
     assert await ann.build() == {HIGH.path}
-    await ann.bring()
-    assert ann.holds(b"injected secret")
+    await ann.get_build()
+    assert ann.cache_contains(b"injected secret")
     assert await offered(ann) == {"unicode/utf8"}
 
 
 @pytest.mark.go
 @pytest.mark.limits(build_cache=BuildCacheLimits(disabled_poll_interval=0.05))
-async def test_packages_compiled_before_sharing_was_enabled_are_offered_after_the_next_build(office):
-    ann = await office.machine("ann", is_on=False)
+async def test_packages_compiled_before_sharing_was_enabled_are_offered_after_the_next_build(team):
+    ann = await team.machine("ann", is_on=False)
     await ann.build()
     await ann.go("clean", "-modcache")
     enable(ann.client.node.config.data, trimpath=False)
-    assert await ann.build_seen(ann.is_following) == set()
-    await until(partial(ann.has_all, SHARED))
+    assert await ann.build_while_watched(ann.is_following) == set()
+    await wait_for_go(partial(ann.has_all, SHARED))
 
 
 @pytest.mark.go
-async def test_a_module_edited_in_the_module_cache_is_not_signed_and_neither_are_its_importers(office):
-    ann = await office.machine("ann")
+async def test_a_module_edited_in_the_module_cache_is_not_signed_and_neither_are_its_importers(team):
+    ann = await team.machine("ann")
     await ann.go("mod", "download")
     source = ann.home / "go" / "pkg" / "mod" / str(LOW) / "widget.go"
     source.chmod(0o644)
     source.write_text(source.read_text().replace("honest", "edited"))
-    await ann.compile_for_all()
+    await ann.compile_and_offer()
     assert await offered(ann) == {"unicode/utf8"}
 
 

@@ -14,98 +14,98 @@ from p2pmods.buildcache.limits import BuildCacheLimits
 from p2pmods.buildcache.server import BuildCacheServer
 from p2pmods.protocol.buildcache import AttestationConflict, pack_attestations, sign_attestations, unpack_attestations
 from p2pmods.protocol.wire.codec import decode
-from tests.buildcache.team import HIGH, LOW, SHARED, until
+from tests.buildcache.team import HIGH, LOW, SHARED, wait_for_go
 
 pytestmark = pytest.mark.go
 
 
 @pytest.fixture
-async def eve(office):
-    machine = await office.machine("eve")
-    await machine.compile_for_all()
+async def eve(team):
+    machine = await team.machine("eve")
+    await machine.compile_and_offer()
     await machine.forge()
     return machine
 
 
-async def test_first_machine_to_compile_a_forged_package_raises_the_alarm_everywhere(office, eve):
-    bob = await office.machine("bob")
-    await bob.bring()
-    assert bob.holds(b"forged high")
+async def test_first_machine_to_compile_a_forged_package_raises_the_alarm_everywhere(team, eve):
+    bob = await team.machine("bob")
+    await bob.get_build()
+    assert bob.cache_contains(b"forged high")
     assert await bob.alarms() == []
-    cid = await office.machine("cid")
-    await cid.compile_for_all()
+    cid = await team.machine("cid")
+    await cid.compile_and_offer()
     for machine in (cid, bob, eve):
-        await until(machine.alarms)
+        await wait_for_go(machine.alarms)
         [alarm] = await machine.alarms()
         assert alarm["what"] == f"two teammates compiled {HIGH.path} differently"
         assert {result["by"] for result in alarm["facts"]["results"]} == {eve.id, cid.id}
         evidence = machine.client.node.config.data / "evidence" / alarm["evidence"]
         assert sorted(b"forged high" in path.read_bytes() for path in evidence.glob("*.a")) == [False, True]
         assert decode((evidence / "words").read_bytes()).is_valid()
-    assert not bob.holds(b"forged high")
-    assert (await bob.bring())["taken"] == 0
+    assert not bob.cache_contains(b"forged high")
+    assert (await bob.get_build())["taken"] == 0
     assert await bob.build() == SHARED
 
 
-async def test_teammates_are_trusted_again_once_the_alarm_is_cleared(office, eve):
-    ann = await office.machine("ann")
+async def test_teammates_are_trusted_again_once_the_alarm_is_cleared(team, eve):
+    ann = await team.machine("ann")
     await ann.build()
-    bob = await office.machine("bob")
-    await ann.bring()
-    await until(bob.alarms)
-    await office.room.stop(eve.client)
-    assert (await bob.bring())["taken"] == 0
+    bob = await team.machine("bob")
+    await ann.get_build()
+    await wait_for_go(bob.alarms)
+    await team.room.stop(eve.client)
+    assert (await bob.get_build())["taken"] == 0
     await bob.client.control("POST", "clear", {"alarms": [(await bob.alarms())[0]["id"]]})
-    assert (await bob.bring())["taken"] == 3
+    assert (await bob.get_build())["taken"] == 3
 
 
-async def test_nothing_is_downloaded_from_two_teammates_that_conflict(office, eve):
-    ann = await office.machine("ann")
-    await ann.compile_for_all()
-    bob = await office.machine("bob")
-    assert (await bob.bring())["taken"] == 0
-    await until(bob.alarms)
+async def test_nothing_is_downloaded_from_two_teammates_that_conflict(team, eve):
+    ann = await team.machine("ann")
+    await ann.compile_and_offer()
+    bob = await team.machine("bob")
+    assert (await bob.get_build())["taken"] == 0
+    await wait_for_go(bob.alarms)
 
 
-async def test_need_2_downloads_only_packages_with_two_matching_attestations(office, ann):
-    eve = await office.machine("eve")
+async def test_need_2_downloads_only_packages_with_two_matching_attestations(team, ann):
+    eve = await team.machine("eve")
     (eve.project / "app.go").write_text(f'package app\nimport _ "{LOW.path}"\n')
-    await eve.compile_for_all()
+    await eve.compile_and_offer()
     await ann.forge()
-    bob = await office.machine("bob", signers=[ann.id, eve.id], need=2)
-    assert (await bob.bring())["taken"] == 2
+    bob = await team.machine("bob", signers=[ann.id, eve.id], need=2)
+    assert (await bob.get_build())["taken"] == 2
     assert [sorted(by) for by in await bob.by(LOW.path)] == [sorted([ann.id, eve.id])]
-    assert not bob.holds(b"forged high")
-    await bob.compile_for_all()
+    assert not bob.cache_contains(b"forged high")
+    await bob.compile_and_offer()
     assert len(await bob.alarms()) == 1
 
 
-async def test_only_configured_signers_are_trusted(office, eve):
-    ann = await office.machine("ann")
-    bob = await office.machine("bob", signers=[ann.id])
-    assert (await bob.bring())["taken"] == 0
+async def test_only_configured_signers_are_trusted(team, eve):
+    ann = await team.machine("ann")
+    bob = await team.machine("bob", signers=[ann.id])
+    assert (await bob.get_build())["taken"] == 0
 
 
 @pytest.mark.limits(build_cache=BuildCacheLimits(spot_check_delay=0.5))
-async def test_spot_check_detects_a_forgery_after_its_signer_has_left(office, eve):
-    bob = await office.machine("bob")
-    await bob.bring()
-    await office.room.stop(eve.client)
-    await until(bob.alarms)
+async def test_spot_check_detects_a_forgery_after_its_signer_has_left(team, eve):
+    bob = await team.machine("bob")
+    await bob.get_build()
+    await team.room.stop(eve.client)
+    await wait_for_go(bob.alarms)
     [alarm] = await bob.alarms()
     assert len(list((bob.client.node.config.data / "evidence" / alarm["evidence"]).glob("*.a"))) == 2
     assert await bob.by(HIGH.path) == []
 
 
-async def test_forged_archive_with_the_genuine_build_id_is_rejected(office, ann):
+async def test_forged_archive_with_the_genuine_build_id_is_rejected(team, ann):
     """Otherwise packages compiled on top of it would get genuine action IDs and an honest machine's signature."""
-    await ann.forge(LOW.path, with_true_id=False)
-    bob = await office.machine("bob")
-    await bob.bring()
-    assert not bob.holds(b"forged low")
+    await ann.forge(LOW.path, with_valid_id=False)
+    bob = await team.machine("bob")
+    await bob.get_build()
+    assert not bob.cache_contains(b"forged low")
 
 
-def restate(monkeypatch, machine, change):
+def patch_attestations(monkeypatch, machine, change):
     """Make `machine` attest to `change(low, high)`, and serve whatever archives it has for those hashes."""
     original, rows = (
         BuildCacheServer._read_attestations,
@@ -124,13 +124,13 @@ def restate(monkeypatch, machine, change):
     monkeypatch.setattr(BuildCacheServer, "_read_package", package)
 
 
-async def take_from_patched(office, name="bob"):
+async def download_from_patched(office, name="bob"):
     """Restart Ann's node so that it binds the patched handlers, then let a new machine download from it."""
     ann = office.machines[0]
     await office.room.stop(ann.client)
     ann.client = await office.room.start("ann")
     bob = await office.machine(name)
-    return bob, (await bob.bring())["taken"]
+    return bob, (await bob.get_build())["taken"]
 
 
 @pytest.mark.parametrize(
@@ -144,26 +144,26 @@ async def take_from_patched(office, name="bob"):
         pytest.param(lambda low, _: [attrs.evolve(low, variant=bytes(16))], 0, id="of another go"),
     ],
 )
-async def test_attestations_that_do_not_match_are_ignored(office, ann, monkeypatch, change, taken):
-    restate(monkeypatch, ann, change)
-    assert (await take_from_patched(office))[1] == taken
+async def test_attestations_that_do_not_match_are_ignored(team, ann, monkeypatch, change, taken):
+    patch_attestations(monkeypatch, ann, change)
+    assert (await download_from_patched(team))[1] == taken
 
 
 @pytest.mark.parametrize("body", [b"\xff" * 100, zlib.compress(bytes(1 << 20), wbits=-15), bytes(20 << 20)], ids=len)
 @pytest.mark.parametrize("handler", ["_read_attestations", "_read_package"])
-async def test_malformed_and_oversize_bodies_are_rejected(office, ann, monkeypatch, handler, body):
+async def test_malformed_and_oversize_bodies_are_rejected(team, ann, monkeypatch, handler, body):
     monkeypatch.setattr(BuildCacheServer, handler, lambda *_: body)
-    bob, taken = await take_from_patched(office)
+    bob, taken = await download_from_patched(team)
     assert taken == 0
     assert await bob.build() == SHARED
 
 
 @pytest.mark.parametrize("wrong", ["signature", "signer"])
-async def test_attestation_without_the_providers_valid_signature_is_ignored(office, ann, monkeypatch, wrong):
+async def test_attestation_without_the_providers_valid_signature_is_ignored(team, ann, monkeypatch, wrong):
     original = BuildCacheServer._read_attestations
 
-    def unsigned(*asked):
-        attestations = unpack_attestations(original(*asked))
+    def unsigned(*arguments):
+        attestations = unpack_attestations(original(*arguments))
         if wrong == "signer":
             return pack_attestations(
                 sign_attestations(
@@ -173,12 +173,12 @@ async def test_attestation_without_the_providers_valid_signature_is_ignored(offi
         return pack_attestations(attrs.evolve(attestation, signature=bytes(64)) for attestation in attestations)
 
     monkeypatch.setattr(BuildCacheServer, "_read_attestations", unsigned)
-    assert (await take_from_patched(office))[1] == 0
+    assert (await download_from_patched(team))[1] == 0
 
 
 @pytest.mark.limits(build_cache=BuildCacheLimits(report_rate_limit_per_peer=(0.001, 2), evidence_timeout=0.1))
-async def test_conflict_reports_are_rate_limited_and_invalid_ones_are_ignored(office, ann):
-    bob = await office.machine("bob")
+async def test_conflict_reports_are_rate_limited_and_invalid_ones_are_ignored(team, ann):
+    bob = await team.machine("bob")
     honest = ann.compiled(HIGH.path)
     other = attrs.evolve(honest, output=hashlib.sha256(b"other").digest())
 
@@ -193,9 +193,9 @@ async def test_conflict_reports_are_rate_limited_and_invalid_ones_are_ignored(of
     for report in [*invalid, *(AttestationConflict(attest(honest), attest(other)) for _ in range(10))]:
         await ann.client.node.mesh.links.notify(bob.id, report)
         if report is invalid[-1]:
-            await bob.bring()
+            await bob.get_build()
             assert await bob.alarms() == []
-    await until(bob.alarms)
+    await wait_for_go(bob.alarms)
     await trio.lowlevel.checkpoint()
-    await bob.bring()  # This queues behind the conflict reports.
+    await bob.get_build()  # This queues behind the conflict reports.
     assert len(await bob.alarms()) == 2

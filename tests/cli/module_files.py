@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 class ModuleFiles:
     """The module files in `root`, which is laid out like `$GOMODCACHE/cache/download`."""
 
-    def __init__(self, place: Path) -> None:
-        self.place = place
+    def __init__(self, root: Path) -> None:
+        self.root = root
 
     def add(self, module: str, files: dict[str, str], *requires: str) -> str:
         """Write a module's files and return its two go.sum lines."""
@@ -37,7 +37,7 @@ class ModuleFiles:
 
     def file(self, module: str, kind: FileKind) -> Path:
         path, _, version = module.partition("@")
-        return self.place / FileKey(ModuleVersion(path, version), kind).url_path
+        return self.root / FileKey(ModuleVersion(path, version), kind).url_path
 
     def zip(self, module: str) -> Path:
         return self.file(module, FileKind.ZIP)

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-DEADLINE = 60.0
+COMMAND_TIMEOUT = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class CommandResult:
     """The exit status and output of a finished command."""
 
     status: int
@@ -30,7 +30,7 @@ class Ended:
     err: str
 
 
-def p2pmods(*arguments: str | Path, env: Mapping[str, str] | None = None, cwd: Path | None = None) -> Ended:
+def p2pmods(*arguments: str | Path, env: Mapping[str, str] | None = None, cwd: Path | None = None) -> CommandResult:
     """Run `python -m p2pmods arguments…` to completion, with `env` added to this process's environment."""
     done = subprocess.run(
         [sys.executable, "-m", "p2pmods", *map(str, arguments)],
@@ -39,13 +39,15 @@ def p2pmods(*arguments: str | Path, env: Mapping[str, str] | None = None, cwd: P
         capture_output=True,
         encoding="utf-8",
         stdin=subprocess.DEVNULL,
-        timeout=DEADLINE,
+        timeout=COMMAND_TIMEOUT,
         check=False,
     )
-    return Ended(done.returncode, done.stdout, done.stderr)
+    return CommandResult(done.returncode, done.stdout, done.stderr)
 
 
-def p2pmods_here(*arguments: str | Path, env: Mapping[str, str] | None = None, cwd: Path | None = None) -> Ended:
+def p2pmods_in_process(
+    *arguments: str | Path, env: Mapping[str, str] | None = None, cwd: Path | None = None
+) -> CommandResult:
     """Run a command in this process, because starting Python takes longer than most commands do.
 
     This suits commands that only query and print. Any thread may call it, but only one at a time.
@@ -58,7 +60,7 @@ def p2pmods_here(*arguments: str | Path, env: Mapping[str, str] | None = None, c
             patch.chdir(cwd)
         status = run([str(argument) for argument in arguments])
     out_text, err_text = (stream.buffer.getvalue().decode() for stream in (out, err))  # type: ignore[attr-defined]
-    return Ended(status, out_text, err_text)
+    return CommandResult(status, out_text, err_text)
 
 
 def is_one_error(text: str) -> bool:

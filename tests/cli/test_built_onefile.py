@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.cli.runner import DEADLINE
+from tests.cli.runner import COMMAND_TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 pytestmark = pytest.mark.onefile
 BUILT = Path(__file__).parents[2] / "dist" / "p2pmods"
-TO_START = 1.5  # Seconds of CPU time. Wall time would depend on the machine's other load.
+MAX_STARTUP_CPU_TIME = 1.5  # Seconds of CPU time. Wall time would depend on the machine's other load.
 
 
 @pytest.fixture
@@ -33,7 +33,12 @@ def run(tmp_path: Path) -> Callable[..., str]:
 
     def run(*arguments: str) -> str:
         done = subprocess.run(
-            [program, *arguments], env=environment, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE
+            [program, *arguments],
+            env=environment,
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_TIMEOUT,
         )
         assert done.returncode == 0, done.stderr
         assert not list(unpacked.iterdir())
@@ -50,7 +55,7 @@ def processor_time() -> float:
 def test_binary_starts_quickly(run: Callable[..., str]) -> None:
     before = processor_time()
     assert run("--version").startswith("p2pmods ")
-    assert processor_time() - before < TO_START
+    assert processor_time() - before < MAX_STARTUP_CPU_TIME
 
 
 def test_child_program_gets_a_node_but_not_the_bundled_libraries(run: Callable[..., str]) -> None:

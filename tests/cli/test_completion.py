@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.cli.main import COMPLETION_VARIABLE
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import p2pmods_in_process
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
-def offered(line: str) -> list[str]:
+def completions(line: str) -> list[str]:
     """Return the completions for the last word of `line`, each with its kind."""
     words = line.split(" ")
     env = {COMPLETION_VARIABLE: "bash_complete", "COMP_WORDS": line, "COMP_CWORD": str(len(words) - 1)}
-    done = p2pmods_here(env=env)
+    done = p2pmods_in_process(env=env)
     assert (done.status, done.err) == (0, "")
     return done.out.split()
 
@@ -40,11 +40,11 @@ def offered(line: str) -> list[str]:
     ],
 )
 def test_completion_offers_commands_flags_and_files(line: str, found: list[str]) -> None:
-    assert offered(line)[: len(found)] == found
+    assert completions(line)[: len(found)] == found
 
 
 def test_hidden_commands_are_not_offered() -> None:
-    assert "plain,run" not in offered("p2pmods service ")
+    assert "plain,run" not in completions("p2pmods service ")
 
 
 def test_completion_imports_none_of_the_heavy_packages() -> None:
@@ -73,7 +73,7 @@ def test_bash_source_script_enables_completion(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("instruction", ["tcsh_source", "bash", "\x1b[m"])
 def test_unsupported_shell_error_lists_the_supported_ones(instruction: str) -> None:
-    done = p2pmods_here(env={COMPLETION_VARIABLE: instruction})
+    done = p2pmods_in_process(env={COMPLETION_VARIABLE: instruction})
     assert done.status == 2
     assert "bash_source, zsh_source, fish_source, powershell_source" in done.err
     assert "\x1b" not in done.err

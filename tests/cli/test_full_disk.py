@@ -12,26 +12,26 @@ from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.identity_file import load_or_create
-from tests.disks import as_ordinary_user, seal, unseal
+from tests.disks import as_ordinary_user, make_read_only, make_writable
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 __all__ = ["as_ordinary_user"]
 pytestmark = pytest.mark.posix("POSIX permissions")
-FACTS = NodeFile("http://127.0.0.1:1", None, "id", "token")
+NODE_INFO = NodeFile("http://127.0.0.1:1", None, "id", "token")
 
 
 @pytest.fixture
 def data(as_ordinary_user: Path) -> Path:
     data = as_ordinary_user / "data"
     data.mkdir(mode=0o700)
-    seal(data)
+    make_read_only(data)
     return data
 
 
 def test_a_node_that_cannot_write_node_json_is_found(data: Path) -> None:
-    write_node_file(data, FACTS)
+    write_node_file(data, NODE_INFO)
     found = read_node_file(data)
     assert found is not None
     assert found.token == "token"
@@ -41,8 +41,8 @@ def test_a_node_that_cannot_write_node_json_is_found(data: Path) -> None:
 
 
 def test_node_json_returns_to_the_data_directory_once_it_is_writable(data: Path) -> None:
-    write_node_file(data, FACTS)
-    unseal(data)
+    write_node_file(data, NODE_INFO)
+    make_writable(data)
     write_node_file(data, NodeFile("http://127.0.0.1:2", None, "id", "other"))
     found = read_node_file(data)
     assert found is not None
@@ -50,7 +50,7 @@ def test_node_json_returns_to_the_data_directory_once_it_is_writable(data: Path)
 
 
 def test_node_json_in_a_world_writable_directory_is_ignored(data: Path) -> None:
-    write_node_file(data, FACTS)
+    write_node_file(data, NODE_INFO)
     fs.fallback_directory(data).chmod(0o777)
     assert read_node_file(data) is None
     fs.fallback_directory(data).chmod(0o700)

@@ -11,7 +11,7 @@ import pytest
 
 from p2pmods.cli.app import app
 from p2pmods.cli.options import SettingOption, setting_options
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import p2pmods_in_process
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -34,20 +34,20 @@ COMMANDS = dict(walk(app, "p2pmods"))
 SUBCOMMANDS = list(COMMANDS)[1:]
 
 
-def help_of(path: str) -> str:
-    done = p2pmods_here(*path.split()[1:], "--help")
+def help_text(path: str) -> str:
+    done = p2pmods_in_process(*path.split()[1:], "--help")
     assert (done.status, done.err) == (0, "")
     return done.out
 
 
-def options_of(path: str) -> list[click.Option]:
+def command_options(path: str) -> list[click.Option]:
     command = COMMANDS[path]
     context = click.Context(command, **app.context_settings)  # click caches the help option of the first context
     return [param for param in command.get_params(context) if isinstance(param, click.Option)]
 
 
-def examples_of(path: str) -> list[str]:
-    section = help_of(path).partition("\nExamples:\n")[2].partition("\n\n")[0]
+def help_examples(path: str) -> list[str]:
+    section = help_text(path).partition("\nExamples:\n")[2].partition("\n\n")[0]
     return [line.strip() for line in section.splitlines()]
 
 
@@ -65,16 +65,16 @@ def parse(arguments: list[str]) -> str:
     return context.command_path
 
 
-NODE_COMMANDS = [path for path in COMMANDS if any(isinstance(one, SettingOption) for one in options_of(path))]
+NODE_COMMANDS = [path for path in COMMANDS if any(isinstance(one, SettingOption) for one in command_options(path))]
 
 
 def test_the_top_level_help_says_what_p2pmods_is() -> None:
-    assert "peer-to-peer Go module proxy" in help_of("p2pmods")
+    assert "peer-to-peer Go module proxy" in help_text("p2pmods")
 
 
 @pytest.mark.parametrize("path", SUBCOMMANDS)
 def test_help_has_a_summary_that_starts_with_a_verb_and_a_description(path: str) -> None:
-    _usage, summary, *description = help_of(path).partition("\n\nExamples:\n")[0].split("\n\n")
+    _usage, summary, *description = help_text(path).partition("\n\nExamples:\n")[0].split("\n\n")
     assert summary.split()[0].rstrip(",") in VERBS
     assert "\n" not in summary
     assert description
@@ -82,7 +82,7 @@ def test_help_has_a_summary_that_starts_with_a_verb_and_a_description(path: str)
 
 @pytest.mark.parametrize("path", COMMANDS)
 def test_help_has_examples_that_parse(path: str) -> None:
-    examples = examples_of(path)
+    examples = help_examples(path)
     assert examples
     for example in examples:
         program, *arguments = shlex.split(example, comments=True)
@@ -99,7 +99,7 @@ def test_a_wrong_example_would_not_parse(line: str) -> None:
 @pytest.mark.parametrize("path", COMMANDS)
 def test_options_with_a_value_or_a_negation_show_their_default(path: str) -> None:
     context = click.Context(COMMANDS[path], **app.context_settings)
-    for option in options_of(path):
+    for option in command_options(path):
         record = option.get_help_record(context)
         if record is not None and (not option.is_flag or option.secondary_opts):
             assert re.search(r"\w.*\[default: \S.*\]$", record[1]), option.opts
@@ -107,12 +107,12 @@ def test_options_with_a_value_or_a_negation_show_their_default(path: str) -> Non
 
 @pytest.mark.parametrize("path", COMMANDS)
 def test_help_fits_a_narrow_terminal(path: str) -> None:
-    assert max(map(len, help_of(path).splitlines())) < 80
+    assert max(map(len, help_text(path).splitlines())) < 80
 
 
 @pytest.mark.parametrize("path", NODE_COMMANDS)
 def test_only_up_lists_the_node_flags(path: str) -> None:
-    text = help_of(path)
+    text = help_text(path)
     listed = set(re.findall(r"^  (--[\w-]+)(?: [A-Z/]|  )", text, re.MULTILINE))
     flags = {option.opts[0] for option in setting_options()}
     if path == "p2pmods up":
@@ -124,7 +124,7 @@ def test_only_up_lists_the_node_flags(path: str) -> None:
 
 def test_a_command_without_node_flags_does_not_mention_them() -> None:
     assert "p2pmods run" in NODE_COMMANDS
-    assert "Node flags" not in help_of("p2pmods status")
+    assert "Node flags" not in help_text("p2pmods status")
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_a_command_without_node_flags_does_not_mention_them() -> None:
     ],
 )
 def test_a_usage_error_states_the_problem_and_gives_a_hint(line: str, problem: str, command: str) -> None:
-    done = p2pmods_here(*line.split())
+    done = p2pmods_in_process(*line.split())
     first, second = done.err.splitlines()
     assert (done.status, done.out, first) == (2, "", f"p2pmods: {problem}")
     assert second.startswith("hint: ")
@@ -156,6 +156,6 @@ def test_a_usage_error_states_the_problem_and_gives_a_hint(line: str, problem: s
 
 @pytest.mark.parametrize("arguments", [["\x1b[2J"], ["--\x1b[2J"], ["stop", "\x1b[2J"], ["alarms", "\x1b[2J"]])
 def test_a_usage_error_escapes_control_characters(arguments: list[str]) -> None:
-    done = p2pmods_here(*arguments)
+    done = p2pmods_in_process(*arguments)
     assert done.status == 2
     assert "\x1b" not in done.err

@@ -408,7 +408,7 @@ def test_unresponsive_port_of_another_program_is_not_waited_for(tmp_path: Path) 
         assert find_node(tmp_path, CommandLimits(health_timeout=600)) is None
 
 
-class Anything(http.server.BaseHTTPRequestHandler):
+class CatchAllHandler(http.server.BaseHTTPRequestHandler):
     """A server that responds with 200 to every path, as those of single-page applications do."""
 
     def do_GET(self) -> None:
@@ -422,7 +422,7 @@ class Anything(http.server.BaseHTTPRequestHandler):
 
 
 def test_node_json_is_ignored_if_another_server_responds_on_its_port(tmp_path: Path) -> None:
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Anything) as server:
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), CatchAllHandler) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         write_node(tmp_path, f"http://127.0.0.1:{server.server_port}", os.getpid())

@@ -18,7 +18,7 @@ from p2pmods.cli import signals
 from p2pmods.cli.app import app
 from p2pmods.cli.main import run
 from p2pmods.cli.terminal.output import duration, plural, size, table
-from tests.cli.runner import is_one_error, p2pmods, p2pmods_here
+from tests.cli.runner import is_one_error, p2pmods, p2pmods_in_process
 from tests.polling import wait_until_sync
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def test_help_lists_commands_in_groups_with_a_line_for_each() -> None:
-    output = p2pmods_here("--help").out
+    output = p2pmods_in_process("--help").out
     groups = re.findall(r"^(\w+):$", output, re.MULTILINE)
     assert groups == ["Examples", "Build", "Share", "Inspect", "Manage", "Options"]
     rows = re.findall(r"^  ([\w-]+) +\S.*$", output.partition("Build:")[2].partition("Options:")[0], re.MULTILINE)
@@ -36,12 +36,12 @@ def test_help_lists_commands_in_groups_with_a_line_for_each() -> None:
 
 @pytest.mark.parametrize("names", [(), ("run",), ("swarm",), ("swarm", "join")])
 def test_help_command_matches_the_help_flag(names: tuple[str, ...]) -> None:
-    assert p2pmods_here("help", *names) == p2pmods_here(*names, "--help")
+    assert p2pmods_in_process("help", *names) == p2pmods_in_process(*names, "--help")
 
 
 @pytest.mark.parametrize(("names", "expected"), [(("stauts",), "status"), (("run", "x"), "has no subcommands")])
 def test_help_of_an_unknown_command_is_a_usage_error(names: tuple[str, ...], expected: str) -> None:
-    done = p2pmods_here("help", *names)
+    done = p2pmods_in_process("help", *names)
     assert (done.status, done.out) == (2, "")
     assert expected in done.err
 
@@ -86,11 +86,11 @@ def test_data_directory_stands_in_for_a_missing_home(monkeypatch: pytest.MonkeyP
     for command in (["config"], ["status"], ["setup", "--print"], ["swarm", "list"], ["alarms"]):
         monkeypatch.delenv("HOME", raising=False)
         monkeypatch.setenv("P2PMODS_DATA", str(tmp_path / "data"))
-        assert p2pmods_here(*command).status == 0
+        assert p2pmods_in_process(*command).status == 0
         assert os.environ["HOME"] == str(tmp_path / "data" / "home")
     monkeypatch.delenv("HOME")
     monkeypatch.delenv("P2PMODS_DATA")
-    assert "set HOME or P2PMODS_DATA" in p2pmods_here("config").err
+    assert "set HOME or P2PMODS_DATA" in p2pmods_in_process("config").err
 
 
 def test_help_imports_none_of_the_heavy_packages() -> None:
@@ -103,7 +103,7 @@ def test_help_imports_none_of_the_heavy_packages() -> None:
 
 
 def test_version_flag_prints_the_version() -> None:
-    assert p2pmods_here("--version").out == f"p2pmods {__version__}\n"
+    assert p2pmods_in_process("--version").out == f"p2pmods {__version__}\n"
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_version_flag_prints_the_version() -> None:
     ],
 )
 def test_wrong_usage_is_one_error_and_status_2(arguments: tuple[str, ...]) -> None:
-    done = p2pmods_here(*arguments)
+    done = p2pmods_in_process(*arguments)
     assert done.status == 2
     assert done.out == ""
     assert done.err.startswith("p2pmods: ")
@@ -132,7 +132,7 @@ def test_wrong_usage_is_one_error_and_status_2(arguments: tuple[str, ...]) -> No
 
 def test_config_says_where_each_value_came_from(tmp_path: Path) -> None:
     env = {"P2PMODS_DATA": str(tmp_path), "P2PMODS_UPSTREAM": "off", "P2PMODS_OFFLNE": "1"}
-    done = p2pmods_here("config", "--no-mdns", env=env)
+    done = p2pmods_in_process("config", "--no-mdns", env=env)
     assert done.status == 0
     rows = {line.split()[0]: line.split(maxsplit=2)[1:] for line in done.out.splitlines()}
     assert rows["upstream"] == ["off", "(environment P2PMODS_UPSTREAM)"]
@@ -177,7 +177,7 @@ def test_write_error_on_stdout_is_one_line(command: str) -> None:
 def test_closed_stream_is_tolerated_and_does_not_leak_into_the_other(closed: int, command: str) -> None:
     shell = f'exec "$0" -m p2pmods {command} {closed}>&-'
     done = subprocess.run(["sh", "-c", shell, sys.executable], capture_output=True, text=True, check=False)
-    stderr = p2pmods_here("no-such-command").err
+    stderr = p2pmods_in_process("no-such-command").err
     assert done.returncode == (0 if command == "config" else 2)
     assert done.stdout == ""
     assert done.stderr == (stderr if (closed, command) == (1, "no-such-command") else "")
@@ -248,7 +248,7 @@ def test_text_that_the_encoding_of_stdout_lacks_is_escaped() -> None:
 
 @pytest.mark.posix("ENAMETOOLONG")
 def test_os_error_is_one_line_that_names_the_file() -> None:
-    done = p2pmods_here("check", "x" * 5000)
+    done = p2pmods_in_process("check", "x" * 5000)
     assert done.status == 1
     assert re.fullmatch(r"p2pmods: .*xxx…: [Ff]ile name too long\n", done.err)
     assert len(done.err) < 300
@@ -270,7 +270,7 @@ def test_sizes_durations_counts_and_tables_are_formatted_compactly() -> None:
 
 
 def test_help_shows_argument_names_and_no_python_types() -> None:
-    output = p2pmods_here("run", "--help").out
+    output = p2pmods_in_process("run", "--help").out
     assert "Usage: p2pmods run [OPTIONS] CMD..." in output
     assert "list[" not in output
-    assert "[MODULE@VERSION...]" in p2pmods_here("verify", "--help").out
+    assert "[MODULE@VERSION...]" in p2pmods_in_process("verify", "--help").out

@@ -15,7 +15,7 @@ from p2pmods.cli.client.limits import CommandLimits
 from p2pmods.cli.client.node_lease import _environment, node_command
 from p2pmods.cli.service.managers import node_arguments
 from p2pmods.system.onefile import STALE_UNPACKED_AGE, lock_unpacked_directory, reset_child_environment
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import p2pmods_in_process
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,7 +38,7 @@ def test_node_of_the_binary_gets_no_pythonpath(monkeypatch: pytest.MonkeyPatch) 
     assert "PYTHONPATH" not in _environment({})
 
 
-def unpacking(command: str) -> subprocess.Popen[bytes]:
+def start_launcher(command: str) -> subprocess.Popen[bytes]:
     """Start a process whose child runs `command`, as the standalone binary runs its node."""
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     return subprocess.Popen(["sh", "-c", f"(sleep 2; {command}) & wait"], start_new_session=True, **pipes)
@@ -47,13 +47,13 @@ def unpacking(command: str) -> subprocess.Popen[bytes]:
 @on_posix
 def test_node_that_does_not_become_ready_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_lease, "read_node_file", lambda _: pytest.fail("it lives"))
-    with unpacking("echo ready http://127.0.0.1:1") as process:
+    with start_launcher("echo ready http://127.0.0.1:1") as process:
         assert node_lease._wait_ready(tmp_path, process, CommandLimits(start_timeout=0.1)) is None
 
 
 @on_posix
 def test_node_that_does_not_exit_is_killed(tmp_path: Path) -> None:
-    with unpacking("echo it lives >&2") as process:
+    with start_launcher("echo it lives >&2") as process:
         node_lease._stop(tmp_path, process, CommandLimits(stop_timeout=0.1))
         assert process.stderr is not None
         assert process.stderr.read() == b""
@@ -134,6 +134,6 @@ def test_directory_of_another_user_is_kept(unpacked: Callable[..., Path], monkey
 
 
 def test_licenses_of_all_bundled_components_are_printed() -> None:
-    output = p2pmods_here("--licences").out
+    output = p2pmods_in_process("--licences").out
     for name in ("trio", "cryptography", "Python"):
         assert f"\n\n{name} " in output

@@ -14,13 +14,13 @@ from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.gomod.module import ModuleVersion
 from simulations.virtual.git_repos import GitHost
 from tests.cli.world import GREET, World, read_until
-from tests.scripts import need_git
+from tests.scripts import require_git
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from tests.cli.runner import Ended
+    from tests.cli.runner import CommandResult
 
 # `go` resolves github.com paths without contacting the host.
 SECRET = ModuleVersion("github.com/corp/secret", "v1.0.0")
@@ -31,7 +31,7 @@ class Office:
 
     def __init__(self, world: World) -> None:
         self.world = world
-        need_git()
+        require_git()
         self.host = GitHost(world.home / "host")
         files = {"go.mod": f"module {SECRET.path}\n\ngo 1.21\n", "secret.go": "package secret\n"}
         self.host.commit(SECRET.path, files, SECRET.version)
@@ -45,11 +45,11 @@ class Office:
         self.project = world.project(SECRET, sums=False)
         (self.project / "main.go").write_text(f'package main\n\nimport _ "{SECRET.path}"\n\nfunc main() {{}}\n')
 
-    async def types(self, *arguments: str, **shell: str) -> Ended:
+    async def run(self, *arguments: str, **shell: str) -> CommandResult:
         return await self.world.p2pmods(*arguments, cwd=self.project, **{**self.node, **self.shell, **shell})
 
-    async def shares(self, patterns: str) -> None:
-        created = await self.types("swarm", "create", "team", "--private", patterns)
+    async def create_team(self, patterns: str) -> None:
+        created = await self.run("swarm", "create", "team", "--private", patterns)
         assert created.status == 0, created.err
 
 
@@ -67,21 +67,21 @@ async def office(home: Path, go_command: Path) -> AsyncIterator[Office]:
 @pytest.mark.go
 async def test_module_that_a_team_shares_goes_through_the_node_without_setup(office: Office) -> None:
     download = ("run", "--fresh", "--", "go", "mod", "download", str(SECRET))
-    bypassed = await office.types(*download)
+    bypassed = await office.run(*download)
     assert (bypassed.status, bypassed.err.splitlines()[-1]) == (0, "p2pmods: no modules downloaded"), bypassed
-    await office.shares(SECRET.path)
-    through = await office.types(*download)
+    await office.create_team(SECRET.path)
+    through = await office.run(*download)
     assert through.status == 0, through.err
     assert "1 module from version control" in through.err.splitlines()[-1]
-    cached = await office.types(*download, GIT_CONFIG_COUNT="0", GIT_ALLOW_PROTOCOL="none")
+    cached = await office.run(*download, GIT_CONFIG_COUNT="0", GIT_ALLOW_PROTOCOL="none")
     assert "1 module from the local cache" in cached.err.splitlines()[-1]
 
 
 @pytest.mark.go
 async def test_user_without_access_sees_the_git_error(office: Office) -> None:
-    await office.shares(SECRET.path)
+    await office.create_team(SECRET.path)
     elsewhere = f"url.file://{office.world.home}/elsewhere/.insteadOf"
-    denied = await office.types("run", "--", "go", "mod", "download", str(SECRET), GIT_CONFIG_KEY_0=elsewhere)
+    denied = await office.run("run", "--", "go", "mod", "download", str(SECRET), GIT_CONFIG_KEY_0=elsewhere)
     assert denied.status == 1
     _, _, report = denied.err.partition(f"p2pmods: cannot download {SECRET}: not found")
     assert "does not appear to be a git repository" in report, denied.err
@@ -89,7 +89,7 @@ async def test_user_without_access_sees_the_git_error(office: Office) -> None:
 
 @pytest.mark.go
 async def test_get_fetches_the_private_modules_of_a_project(office: Office) -> None:
-    got = await office.types("get")
+    got = await office.run("get")
     assert got.status == 0, got
     assert "1 module from version control" in got.out
 
@@ -111,10 +111,10 @@ async def test_run_sets_gonoproxy_and_gonosumdb_for_team_patterns(
 ) -> None:
     (office.project / "env").write_text("GONOSUMDB=d.example\n")
     show = "import os; print(os.environ.get('GONOPROXY'), os.environ.get('GONOSUMDB'))"
-    before = await office.types("run", "--", sys.executable, "-c", show, **shell)
+    before = await office.run("run", "--", sys.executable, "-c", show, **shell)
     assert before.out.split() == [shell.get("GONOPROXY", "None"), shell.get("GONOSUMDB", "None")]
-    await office.shares("corp.example")
-    assert (await office.types("run", "--", sys.executable, "-c", show, **shell)).out == f"{expected}\n"
+    await office.create_team("corp.example")
+    assert (await office.run("run", "--", sys.executable, "-c", show, **shell)).out == f"{expected}\n"
 
 
 @pytest.mark.go
@@ -122,7 +122,7 @@ async def test_private_path_reaches_no_proxy_after_setup_even_if_the_node_is_dow
     home: Path, go_command: Path
 ) -> None:
     world = World(home)
-    need_git()
+    require_git()
     host = GitHost(home / "host")
     host.commit(SECRET.path, {"go.mod": f"module {SECRET.path}\n"}, SECRET.version)
     settings = {name: value for name, value in world.env.items() if name not in ("GOPROXY", "GOENV")}
@@ -143,7 +143,7 @@ async def test_private_path_reaches_no_proxy_after_setup_even_if_the_node_is_dow
 
 async def test_environment_with_unusual_bytes_is_accepted(office: Office) -> None:
     unusual = {"A\nB": "\x1b[2J", "ODD": os.fsdecode(b"\xff\xfe")}
-    assert (await office.types("run", "--", sys.executable, "-c", "", **unusual)).status == 0
+    assert (await office.run("run", "--", sys.executable, "-c", "", **unusual)).status == 0
 
 
 async def set_up(office: Office, *flags: str) -> str:
@@ -152,7 +152,7 @@ async def set_up(office: Office, *flags: str) -> str:
     if not file.exists():
         file.write_text(f"GOPROXY={office.world.upstream.url}\n")
     office.shell |= {"GOPROXY": "", "GOENV": str(file), "P2PMODS_LISTEN": node.api.removeprefix("http://")}
-    done = await office.types("setup", *flags)
+    done = await office.run("setup", *flags)
     assert done.status == 0, done
     return file.read_text()
 
@@ -165,29 +165,29 @@ async def test_plain_go_gets_private_modules_through_the_node_only_in_strict_mod
     office: Office, flags: list[str], shared: str
 ) -> None:
     await set_up(office, *flags)
-    await office.shares(shared)
+    await office.create_team(shared)
     env = {**os.environ, **office.world.env, **office.shell}
     await trio.run_process(["go", "get", str(SECRET)], env=env, cwd=office.project)
-    assert json.loads((await office.types("status", "--json")).out)["held"]["modules"] == len(flags)
+    assert json.loads((await office.run("status", "--json")).out)["held"]["modules"] == len(flags)
 
 
 @pytest.mark.go
 @pytest.mark.skipif(sys.platform == "darwin", reason="macOS may hide the environment of `go`")
 async def test_gonoproxy_is_set_only_while_the_node_is_the_only_proxy(office: Office) -> None:
     assert "GONOPROXY" not in await set_up(office, "--strict"), "no team shares a private module"
-    await office.shares(SECRET.path)
+    await office.create_team(SECRET.path)
     for flags in ([], ["--undo"]):
         assert "GONOPROXY=p2pmods" in await set_up(office, "--strict")
         assert "GONOPROXY" not in await set_up(office, *flags)
     await set_up(office, "--strict")
-    assert "GONOPROXY" not in (await office.types("doctor")).out
-    assert "go env -u GONOPROXY" in (await office.types("doctor", GOPROXY=office.world.upstream.url)).out
-    assert "go env -u GONOPROXY" in (await office.types("swarm", "leave", "team")).out
+    assert "GONOPROXY" not in (await office.run("doctor")).out
+    assert "go env -u GONOPROXY" in (await office.run("doctor", GOPROXY=office.world.upstream.url)).out
+    assert "go env -u GONOPROXY" in (await office.run("swarm", "leave", "team")).out
 
 
 @pytest.mark.go
 async def test_private_pattern_set_by_a_script_under_run_leaks_to_no_proxy(office: Office) -> None:
-    await office.shares("corp.example")
+    await office.create_team("corp.example")
     script = ["env", f"GOPRIVATE={SECRET.path}", "GONOSUMDB=", "go", "mod", "download", str(SECRET)]
-    done = await office.types("run", "--", *script, GOPRIVATE="")
+    done = await office.run("run", "--", *script, GOPRIVATE="")
     assert "1 module from version control" in done.err

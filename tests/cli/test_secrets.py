@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from tests.cli.commands.test_setup import go_env
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def _own_settings(home: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 def shown_by(*command: str, **env: str) -> str:
-    result = p2pmods_here(*command, env=env)
+    result = p2pmods_in_process(*command, env=env)
     output = result.out + result.err
     assert "hunter2" not in output, command
     assert "abc123" not in output, command
@@ -80,9 +80,9 @@ def test_password_is_preserved_in_go_settings(go_command: Path) -> None:
     assert go_env(go_command, "GOPROXY") == f"http://{os.environ['P2PMODS_LISTEN']}|{URLS[0]}"
     commands = json.loads(shown_by("setup", "--print", "--json"))
     assert commands["undo"][:3] == ["p2pmods", "setup", "--undo"]
-    assert p2pmods_here(*commands["undo"][1:]).status == 0
+    assert p2pmods_in_process(*commands["undo"][1:]).status == 0
     assert go_env(go_command, "GOPROXY") == URLS[0]
-    assert p2pmods_here(*commands["command"][1:]).status == 0
+    assert p2pmods_in_process(*commands["command"][1:]).status == 0
     assert go_env(go_command, "GOPROXY") == f"http://{os.environ['P2PMODS_LISTEN']}|{URLS[0]}"
 
 

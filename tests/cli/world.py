@@ -18,14 +18,14 @@ from p2pmods.gomod.zipcheck import check_module_zip
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
-from tests.cli.runner import Ended, p2pmods, p2pmods_here
+from tests.cli.runner import CommandResult, p2pmods, p2pmods_in_process
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
 GREET = ModuleVersion("example.com/greet", "v1.0.0")
-COLOUR = ModuleVersion("example.com/Colour/v2", "v2.3.1")
+COLOR = ModuleVersion("example.com/Colour/v2", "v2.3.1")
 NEWER = ModuleVersion("example.com/greet", "v1.1.0")
 
 
@@ -41,14 +41,14 @@ class World:
         self.home = home
         self.data = home / "data"
         self.sums: dict[ModuleVersion, str] = {}
-        for module in (GREET, COLOUR, NEWER):
+        for module in (GREET, COLOR, NEWER):
             self.add(module)
         self.log.grow(3)
 
     def add(self, module: ModuleVersion) -> None:
         """Publish a module with one package, whose constant `Name` is the module's path and version."""
         mod = f"module {module.path}\n\ngo 1.21\n".encode()
-        name = "colour" if module is COLOUR else "greet"
+        name = "colour" if module is COLOR else "greet"
         code = f'package {name}\n\nconst Name = "{module}"\n'.encode()
         data = make_module_zip(module, {"go.mod": mod, f"{name}.go": code})
         h1 = check_module_zip(module, len(data), lambda offset, length: data[offset : offset + length]).h1
@@ -83,12 +83,12 @@ class World:
             (directory / "go.sum").write_text("".join(self.sums[module] for module in modules))
         return directory
 
-    async def p2pmods(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> Ended:
+    async def p2pmods(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> CommandResult:
         """Run one command to completion while the proxy keeps serving.
 
         `up` and `run` handle signals, so they run in a separate process.
         """
-        call = p2pmods if arguments[0] in ("up", "run") else p2pmods_here
+        call = p2pmods if arguments[0] in ("up", "run") else p2pmods_in_process
         return await trio.to_thread.run_sync(lambda: call(*arguments, env={**self.env, **env}, cwd=cwd or self.home))
 
     @contextmanager

@@ -12,7 +12,7 @@ from p2pmods.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdo
 from p2pmods.upstream.net.reachability import HostReachability
 
 
-async def held_up(clock, rounds):
+async def lagging_work(clock, rounds):
     """Run for `rounds` iterations of the event loop, each of which takes a second."""
     for _ in range(rounds):
         await trio.lowlevel.checkpoint()
@@ -23,14 +23,14 @@ async def held_up(clock, rounds):
 @pytest.mark.parametrize(("rounds", "lasts"), [(0, 2), (3, 5 - 3 * TIME_SLICE)])
 async def test_timeout_is_extended_by_the_lag(autojump_clock, rounds, lasts):
     with lag_tolerant_timeout(2):
-        await held_up(autojump_clock, rounds)
+        await lagging_work(autojump_clock, rounds)
         await trio.sleep_forever()
     assert trio.current_time() == pytest.approx(lasts)
 
 
 async def test_timeout_expires_eventually_under_constant_lag(autojump_clock):
     with lag_tolerant_timeout(2) as scope:
-        await held_up(autojump_clock, 1000)
+        await lagging_work(autojump_clock, 1000)
     assert scope.cancelled_caught
     assert trio.current_time() <= 2 * MAX_EXTENSION_FACTOR + 1
 
@@ -43,7 +43,7 @@ async def test_timeouts_may_end_in_any_order_and_leave_no_state(autojump_clock):
     async with trio.open_nursery() as nursery:
         for seconds in (1, 3, 2):
             nursery.start_soon(wait, seconds)
-    await held_up(autojump_clock, 2)
+    await lagging_work(autojump_clock, 2)
     await wait(1)
     assert trio.current_time() == 6
 
@@ -52,14 +52,14 @@ async def test_lag_does_not_start_the_next_attempt_of_a_race(autojump_clock):
     async def second():
         return "second"
 
-    assert await race([Attempt(lambda: held_up(autojump_clock, 5), 1), Attempt(second)]) == "answered"
+    assert await race([Attempt(lambda: lagging_work(autojump_clock, 5), 1), Attempt(second)]) == "answered"
 
 
 async def test_lag_does_not_mark_the_network_as_down(autojump_clock):
     reachability = HostReachability()
     with fail_fast():
         await ConnectWatchdog(reachability, "host:443", unresponsive_timeout=1.5, connect_timeout=10).watch(
-            lambda: held_up(autojump_clock, 5)
+            lambda: lagging_work(autojump_clock, 5)
         )
         assert not reachability.is_offline
         with pytest.raises(ConnectTimeout):

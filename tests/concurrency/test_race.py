@@ -32,14 +32,14 @@ async def test_result_is_closed_if_the_caller_is_canceled_while_other_attempts_f
     assert (result, closed) == ((None, ["first"]) if is_cancelled else ("first", []))
 
 
-def after(seconds, outcome, *more, **named):
+def after(seconds, outcome, *args, **kwargs):
     async def call():
         await trio.sleep(seconds)
         if isinstance(outcome, type):
             raise outcome
         return outcome
 
-    return Attempt(call, *more, **named)
+    return Attempt(call, *args, **kwargs)
 
 
 @pytest.mark.parametrize(

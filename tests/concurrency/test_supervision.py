@@ -29,7 +29,7 @@ from p2pmods.protocol.membership.messages import TableDigests
 from p2pmods.protocol.roles.machine import Roles
 from p2pmods.store.store import Store
 from tests.mesh.test_two_nodes import download
-from tests.world import open_room, wait_met, wait_offered
+from tests.world import open_cluster, wait_met, wait_offered
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 
 async def test_failed_background_task_is_restarted_with_backoff(
-    autojump_clock: trio.testing.MockClock, faults: list[str]
+    autojump_clock: trio.testing.MockClock, internal_errors: list[str]
 ) -> None:
     start_times: list[float] = []
 
@@ -51,10 +51,10 @@ async def test_failed_background_task_is_restarted_with_backoff(
     async with trio.open_nursery() as nursery:
         await nursery.start(supervised, "work", work)
     assert [round(at - start_times[0]) for at in start_times] == [0, RESTART_DELAY, 3 * RESTART_DELAY]
-    assert "internal error in work: a fault of ours" in faults[0]
+    assert "internal error in work: a fault of ours" in internal_errors[0]
 
 
-async def test_failing_task_does_not_cancel_the_others(faults: list[str]) -> None:
+async def test_failing_task_does_not_cancel_the_others(internal_errors: list[str]) -> None:
     done = []
 
     async def fail(error: Exception) -> None:
@@ -66,10 +66,12 @@ async def test_failing_task_does_not_cancel_the_others(faults: list[str]) -> Non
         await trio.testing.wait_all_tasks_blocked()
         done.append(1)
     assert done
-    assert len(faults) == 2  # two errors come from the same line, and only one of them is logged
+    assert len(internal_errors) == 2  # two errors come from the same line, and only one of them is logged
 
 
-async def test_error_grouped_with_a_cancellation_is_caught_and_the_cancellation_propagates(faults: list[str]) -> None:
+async def test_error_grouped_with_a_cancellation_is_caught_and_the_cancellation_propagates(
+    internal_errors: list[str],
+) -> None:
     async def fail_when_cancelled() -> None:
         try:
             await trio.sleep_forever()
@@ -87,7 +89,7 @@ async def test_error_grouped_with_a_cancellation_is_caught_and_the_cancellation_
             await trio.testing.wait_all_tasks_blocked()
             scope.cancel()
     assert scope.cancelled_caught
-    assert len(faults) == 1
+    assert len(internal_errors) == 1
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), SystemExit(3)])
@@ -99,7 +101,7 @@ def test_keyboard_interrupt_and_system_exit_propagate(error: BaseException) -> N
     assert caught.value.exceptions == (error,)
 
 
-async def test_failing_callback_from_a_thread_is_contained(faults: list[str]) -> None:
+async def test_failing_callback_from_a_thread_is_contained(internal_errors: list[str]) -> None:
     token, done = trio.lowlevel.current_trio_token(), trio.Event()
 
     def fail() -> None:
@@ -108,19 +110,21 @@ async def test_failing_callback_from_a_thread_is_contained(faults: list[str]) ->
     await trio.to_thread.run_sync(call_soon, token, fail)
     await trio.to_thread.run_sync(call_soon, token, done.set)
     await done.wait()
-    assert len(faults) == 1
+    assert len(internal_errors) == 1
 
 
-def test_internal_error_is_logged_once_with_its_innermost_p2pmods_line(faults: list[str]) -> None:
+def test_internal_error_is_logged_once_with_its_innermost_p2pmods_line(internal_errors: list[str]) -> None:
     for _ in range(3):
         with error_boundary("reading"):
             parse_info(None)  # type: ignore[arg-type]
-    assert len(faults) == 1
-    assert re.search(r"^internal error in reading: .* \(gomod/info\.py:\d+\)$", faults[0])
+    assert len(internal_errors) == 1
+    assert re.search(r"^internal error in reading: .* \(gomod/info\.py:\d+\)$", internal_errors[0])
 
 
 @pytest.mark.parametrize("error", [StoreError("expected"), RuntimeError("a fault of ours")])
-async def test_failed_shared_work_fails_its_waiters_but_not_the_node(error: Exception, faults: list[str]) -> None:
+async def test_failed_shared_work_fails_its_waiters_but_not_the_node(
+    error: Exception, internal_errors: list[str]
+) -> None:
     async def make() -> int:
         await trio.lowlevel.checkpoint()
         raise error
@@ -131,7 +135,7 @@ async def test_failed_shared_work_fails_its_waiters_but_not_the_node(error: Exce
             with pytest.raises(type(error), match=str(error)):
                 await singleflight.get("key", make)
         assert len(singleflight) == 0
-    assert len(faults) == isinstance(error, RuntimeError)
+    assert len(internal_errors) == isinstance(error, RuntimeError)
 
 
 async def test_shared_work_continues_after_a_waiter_is_canceled() -> None:
@@ -151,7 +155,7 @@ async def test_shared_work_continues_after_a_waiter_is_canceled() -> None:
         assert await work.wait() == 42
 
 
-async def test_error_after_started_is_only_logged(faults: list[str]) -> None:
+async def test_error_after_started_is_only_logged(internal_errors: list[str]) -> None:
     proceed = trio.Event()
 
     async def work(*, task_status: trio.TaskStatus[int]) -> None:
@@ -162,7 +166,7 @@ async def test_error_after_started_is_only_logged(faults: list[str]) -> None:
     async with open_tasks() as tasks:
         assert await tasks.start(work) == 42
         proceed.set()
-    assert len(faults) == 1
+    assert len(internal_errors) == 1
 
 
 async def test_error_before_started_propagates_to_the_caller() -> None:
@@ -199,22 +203,22 @@ def _failing(work: Callable[..., object], times: int) -> tuple[Callable[..., obj
     """Return a wrapper of `work` whose first `times` calls raise, and a list that is empty once they all have."""
     remaining: list[object] = [None] * times
 
-    def fail(*args: object, **named: object) -> object:
+    def fail(*args: object, **kwargs: object) -> object:
         if remaining:
             remaining.pop()
             raise ValueError("a fault of ours")
-        return work(*args, **named)
+        return work(*args, **kwargs)
 
     return fail, remaining
 
 
 @pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(restart_delay=0.0)))
 async def test_internal_error_in_the_mesh_stops_neither_the_node_nor_the_mesh(
-    world: World, monkeypatch: pytest.MonkeyPatch, faults: list[str]
+    world: World, monkeypatch: pytest.MonkeyPatch, internal_errors: list[str]
 ) -> None:
     monkeypatch.setattr("p2pmods.concurrency.supervision.RESTART_DELAY", 0.0)
     world.publish()
-    async with open_room(world) as room:
+    async with open_cluster(world) as room:
         ann = await room.start("ann")
         await download(ann)
         await ann.wait_proven()
@@ -233,15 +237,15 @@ async def test_internal_error_in_the_mesh_stops_neither_the_node_nor_the_mesh(
         await wait_met(ann, bob)
         # After so many errors, either node may have temporarily banned the other as a home.
         assert (await download(bob))["zip"] in ("peer", "upstream")
-    assert faults
+    assert internal_errors
 
 
 @pytest.mark.parametrize("name", ["ingest_peer_metadata", "ingest_peer_zip", "claim"])
 async def test_internal_error_while_handling_peer_data_does_not_fail_the_build(
-    world: World, monkeypatch: pytest.MonkeyPatch, faults: list[str], name: str
+    world: World, monkeypatch: pytest.MonkeyPatch, internal_errors: list[str], name: str
 ) -> None:
     world.publish()
-    async with open_room(world) as room:
+    async with open_cluster(world) as room:
         ann = await room.start("ann")
         await download(ann)
         await ann.wait_proven()
@@ -253,4 +257,4 @@ async def test_internal_error_while_handling_peer_data_does_not_fail_the_build(
         monkeypatch.setattr(owner, name, failing)
         found = await download(bob)
         assert found["mod" if name == "ingest_peer_metadata" else "zip"] == "upstream"
-    assert faults
+    assert internal_errors

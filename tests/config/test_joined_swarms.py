@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 PEERS = (Address("192.168.1.5", 3072), Address("2001:db8::5", 40000))
 OFFICE = PrivateSwarm("office", bytes(range(32)), PEERS)
-LINE = format_invite(OFFICE)
+INVITE = format_invite(OFFICE)
 PUBLIC = SwarmSetting("public", None)
 names = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,20}[a-z0-9])?", fullmatch=True).filter(lambda name: name != "public")
 patterns = st.lists(st.from_regex(r"(\*\.)?[a-z]{1,9}\.example(/[A-Za-z0-9*?]{1,9})?", fullmatch=True), max_size=3)
@@ -58,7 +58,7 @@ def test_longest_invite_survives_line_wrapping_in_a_chat() -> None:
 
 
 def test_invite_without_patterns_uses_format_1() -> None:
-    code = LINE.partition(":")[2].upper()
+    code = INVITE.partition(":")[2].upper()
     assert base64.b32decode(code + "=" * (-len(code) % 8))[4] == 1
 
 
@@ -76,7 +76,7 @@ def test_team_saved_by_an_earlier_release_has_no_patterns(tmp_path: Path) -> Non
 
 
 def test_invite_is_one_lowercase_alphanumeric_word() -> None:
-    name, code = LINE.split(":")
+    name, code = INVITE.split(":")
     assert name == "office"
     assert code.isalnum()
     assert code.islower()
@@ -85,20 +85,20 @@ def test_invite_is_one_lowercase_alphanumeric_word() -> None:
 @pytest.mark.parametrize(
     "pasted",
     [
-        f"p2pmods swarm join {LINE}",
-        f"$ /opt/bin/p2pmods  swarm join {LINE}\n",
-        f"'{LINE}'",
-        f'"{LINE}"',
-        f"“{LINE}”",
-        f"\u2018{LINE}\u2019",
-        f"`{LINE}`",
-        f"**{LINE}**",
-        f"  {LINE[:40]}\n{LINE[40:]} ",
-        f"> p2pmods swarm join {LINE[:40]}\r\n> {LINE[40:]}",
-        f"{LINE[:30]}\u200b{LINE[30:]}\u00a0",
-        f"{LINE}.",
-        LINE.capitalize(),
-        LINE.upper(),
+        f"p2pmods swarm join {INVITE}",
+        f"$ /opt/bin/p2pmods  swarm join {INVITE}\n",
+        f"'{INVITE}'",
+        f'"{INVITE}"',
+        f"“{INVITE}”",
+        f"\u2018{INVITE}\u2019",
+        f"`{INVITE}`",
+        f"**{INVITE}**",
+        f"  {INVITE[:40]}\n{INVITE[40:]} ",
+        f"> p2pmods swarm join {INVITE[:40]}\r\n> {INVITE[40:]}",
+        f"{INVITE[:30]}\u200b{INVITE[30:]}\u00a0",
+        f"{INVITE}.",
+        INVITE.capitalize(),
+        INVITE.upper(),
     ],
 )
 def test_invite_is_parsed_as_people_paste_it(pasted: str) -> None:
@@ -114,16 +114,16 @@ def test_swarm_setting_value_is_accepted_as_an_invite() -> None:
     assert parse_invite(f"office:{OFFICE.secret.hex()}") == PrivateSwarm("office", OFFICE.secret)
 
 
-@given(st.integers(0, len(LINE) - 1))
+@given(st.integers(0, len(INVITE) - 1))
 def test_truncated_invite_is_rejected(length: int) -> None:
     with pytest.raises(UserError, match="invalid invite"):
-        parse_invite(LINE[:length])
+        parse_invite(INVITE[:length])
 
 
-@given(st.integers(0, len(LINE) - 1), st.sampled_from("abcxyz27:0189 é\x00"))
+@given(st.integers(0, len(INVITE) - 1), st.sampled_from("abcxyz27:0189 é\x00"))
 def test_changed_character_never_yields_another_team(at: int, letter: str) -> None:
     try:
-        found = parse_invite(LINE[:at] + letter + LINE[at + 1 :])
+        found = parse_invite(INVITE[:at] + letter + INVITE[at + 1 :])
     except UserError:
         return
     assert found == OFFICE
@@ -136,7 +136,7 @@ def test_arbitrary_text_is_rejected_with_one_error(text: str) -> None:
     assert is_one_error(str(refusal.value))
 
 
-def invitation_of(body: bytes) -> str:
+def invite_with_body(body: bytes) -> str:
     """Return an invite with a valid checksum, as an attacker or a later release could make."""
     return f"office:{base64.b32encode(_checksum('office', body) + body).decode().rstrip('=')}"
 
@@ -167,13 +167,13 @@ def invitation_of(body: bytes) -> str:
 )
 def test_crafted_invite_is_rejected(body: bytes) -> None:
     with pytest.raises(UserError) as refusal:
-        parse_invite(invitation_of(body))
+        parse_invite(invite_with_body(body))
     assert str(refusal.value) == INVALID_INVITE_MESSAGE
 
 
 def test_invite_from_a_newer_release_is_reported_as_such() -> None:
     with pytest.raises(UserError, match="newer version"):
-        parse_invite(invitation_of(b"\x03" + bytes(40)))
+        parse_invite(invite_with_body(b"\x03" + bytes(40)))
 
 
 def test_oversized_invite_is_rejected() -> None:

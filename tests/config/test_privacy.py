@@ -28,11 +28,11 @@ def environ(tmp_path):
     return {"GOENV": str(tmp_path / "env"), "PATH": "", "P2PMODS_DATA": str(tmp_path)}
 
 
-def privacy_of(environ, **flags):
+def make_privacy(environ, **flags):
     return Privacy(load_config(flags, environ, lambda: None), GoSettings(environ, monotonic=Clock()))
 
 
-def told(privacy, path=PATH):
+def visible_to(privacy, path=PATH):
     """Return the parties that `path` may be sent to."""
     lists = {"peers": privacy.is_private, "proxy": privacy.no_proxy.matches, "database": privacy.no_sumdb.matches}
     return {party for party, hides in lists.items() if not hides(path)}
@@ -42,92 +42,92 @@ EVERYBODY = {"peers", "proxy", "database"}
 
 
 def test_change_to_go_settings_applies_immediately(environ, tmp_path):
-    privacy = privacy_of(environ)
-    assert told(privacy) == EVERYBODY
+    privacy = make_privacy(environ)
+    assert visible_to(privacy) == EVERYBODY
     (tmp_path / "env").write_text("GOPRIVATE=*.corp.example\n")
-    assert told(privacy) == set()
-    assert told(privacy, "example.com/open") == EVERYBODY
+    assert visible_to(privacy) == set()
+    assert visible_to(privacy, "example.com/open") == EVERYBODY
 
 
 def test_gonoproxy_allows_a_private_path_to_reach_the_proxy(environ, tmp_path):
-    privacy = privacy_of(environ)
+    privacy = make_privacy(environ)
     (tmp_path / "env").write_text("GOPRIVATE=*.corp.example\nGONOPROXY=none\n")
-    assert told(privacy) == {"proxy"}
+    assert visible_to(privacy) == {"proxy"}
 
 
 def test_team_path_may_use_a_corporate_proxy_if_go_settings_allow(environ, tmp_path):
-    privacy = privacy_of(environ)
+    privacy = make_privacy(environ)
     privacy.shared = SharedPaths(swarms=(PrivateSwarm("office", bytes(32), patterns=Patterns("git.corp.example")),))
-    assert told(privacy) == set()
+    assert visible_to(privacy) == set()
     (tmp_path / "env").write_text("GOPRIVATE=*.corp.example\nGONOPROXY=none\n")
-    assert told(privacy) == {"proxy"}
+    assert visible_to(privacy) == {"proxy"}
 
 
 def test_team_path_stays_private_after_leaving_the_team(environ):
-    privacy = privacy_of(environ)
+    privacy = make_privacy(environ)
     privacy.set_shared(
         SharedPaths(swarms=(PrivateSwarm("office", bytes(32), patterns=Patterns("git.corp.example")),))
     )
     privacy.set_shared(SharedPaths())
-    assert told(privacy) == told(privacy_of(environ)) == set()
+    assert visible_to(privacy) == visible_to(make_privacy(environ)) == set()
     privacy.record_request(PATH)
-    assert told(privacy) == EVERYBODY, "requested while no list matches it"
+    assert visible_to(privacy) == EVERYBODY, "requested while no list matches it"
 
 
 def test_goprivate_with_spaces_still_protects_its_paths(environ, tmp_path):
     (tmp_path / "env").write_text("GOPRIVATE=a.example, git.corp.example\n")
-    privacy = privacy_of(environ)
-    assert told(privacy) == set()
+    privacy = make_privacy(environ)
+    assert visible_to(privacy) == set()
     assert "hint: set GOPRIVATE=a.example,git.corp.example" in privacy.to_json()["problems"][0]
 
 
 def test_private_setting_overrides_go_settings(environ, tmp_path):
     (tmp_path / "env").write_text("GOPRIVATE=git.corp.example\n")
-    assert told(privacy_of(environ, private="")) == EVERYBODY
-    assert told(privacy_of(environ, private="git.corp.example")) == set()
+    assert visible_to(make_privacy(environ, private="")) == EVERYBODY
+    assert visible_to(make_privacy(environ, private="git.corp.example")) == set()
 
 
 def test_path_private_in_a_shell_stays_private_after_the_command_exits(environ):
-    privacy = privacy_of(environ, private="other.example")
+    privacy = make_privacy(environ, private="other.example")
     privacy.sessions = lambda: [CORP]
     privacy.remember([CORP])
     privacy.record_request(PATH)  # The path is still private to a running command, whoever requests it.
-    assert told(privacy) == set()
+    assert visible_to(privacy) == set()
     privacy.sessions = tuple
-    assert told(privacy) == set()
-    assert told(privacy_of(environ)) == set(), "must survive a restart"
+    assert visible_to(privacy) == set()
+    assert visible_to(make_privacy(environ)) == set(), "must survive a restart"
 
 
 def test_request_makes_a_path_public_once_no_running_command_hides_it(environ):
-    privacy = privacy_of(environ)
+    privacy = make_privacy(environ)
     privacy.remember([PrivateLists(*[Patterns("*")] * 3)])
     privacy.record_request("example.com/open")
-    assert told(privacy, "example.com/open") == EVERYBODY
-    assert told(privacy) == set()
+    assert visible_to(privacy, "example.com/open") == EVERYBODY
+    assert visible_to(privacy) == set()
     privacy.remember([CORP])
     privacy.record_request(PATH)
     privacy.remember([CORP])
-    assert told(privacy) == set(), "a later command makes it private again"
+    assert visible_to(privacy) == set(), "a later command makes it private again"
 
 
 def test_corporate_proxy_still_receives_its_private_paths(environ):
     environ["P2PMODS_NO_PROXY"] = ""
-    privacy = privacy_of(environ, private="git.corp.example")
+    privacy = make_privacy(environ, private="git.corp.example")
     privacy.remember([PrivateLists(*[Patterns("git.corp.example,more.example")] * 3)])
-    assert told(privacy) == {"proxy"}
-    assert told(privacy, "more.example/x") == set(), "the settings do not cover this path"
+    assert visible_to(privacy) == {"proxy"}
+    assert visible_to(privacy, "more.example/x") == set(), "the settings do not cover this path"
 
 
 @pytest.mark.parametrize("text", ["", "{}x", '[{"private": 1}]', "[7]", '{"private": "x"}'])
 def test_everything_is_private_if_the_saved_lists_are_corrupt(environ, tmp_path, text):
     (tmp_path / "private.json").write_text(text)
-    assert told(privacy_of(environ)) == set()
+    assert visible_to(make_privacy(environ)) == set()
 
 
 def test_too_many_saved_lists_make_everything_private(environ, tmp_path):
-    privacy = privacy_of(environ)
+    privacy = make_privacy(environ)
     privacy.remember([PrivateLists(Patterns(f"h{i}.example")) for i in range(MAX_REMEMBERED_LISTS + 1)])
-    assert told(privacy) == set()
+    assert visible_to(privacy) == set()
     assert len(json.loads((tmp_path / "private.json").read_text())) == 1
 
 

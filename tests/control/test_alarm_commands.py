@@ -15,7 +15,9 @@ from tests.world import WIDGET, Client, World, zip_h1
 if TYPE_CHECKING:
     from pathlib import Path
 
-EVIL = make_module_zip(WIDGET, {"go.mod": b"module example.org/acme/widget\n", "widget.go": b"package evil\n"})
+TAMPERED_ZIP = make_module_zip(
+    WIDGET, {"go.mod": b"module example.org/acme/widget\n", "widget.go": b"package evil\n"}
+)
 ZIP = FileKey(WIDGET, FileKind.ZIP)
 
 
@@ -24,7 +26,7 @@ async def alarms(node: Client) -> list[dict[str, Any]]:
     return found
 
 
-async def shown(node: Client) -> tuple[int, bool]:
+async def alarm_count(node: Client) -> tuple[int, bool]:
     """Return the number of alarms in `status`, and whether the metric agrees."""
     count = len((await node.status())["alarms"])
     return count, f"\np2pmods_alarms {count}.0\n" in (await node.get("/-/metrics")).text
@@ -32,13 +34,13 @@ async def shown(node: Client) -> tuple[int, bool]:
 
 async def test_alarm_reports_both_hashes_the_record_and_the_source(world: World) -> None:
     world.publish()
-    world.upstream.files[f"/{ZIP.url_path}"] = EVIL
+    world.upstream.files[f"/{ZIP.url_path}"] = TAMPERED_ZIP
     async with world.node() as node:
         assert (await node.get(ZIP)).status_code == 403
         [alarm] = await alarms(node)
         assert await node.control("GET", f"alarms?id={alarm['short']}") == alarm
     facts = alarm["facts"]
-    assert (facts["stated"], facts["found"]) == (zip_h1(WIDGET, world.zips[WIDGET]), zip_h1(WIDGET, EVIL))
+    assert (facts["stated"], facts["found"]) == (zip_h1(WIDGET, world.zips[WIDGET]), zip_h1(WIDGET, TAMPERED_ZIP))
     assert (facts["database"], facts["record"], facts["tree"]) == (world.log.name, 0, 1)
     assert (facts["source"]["kind"], facts["source"]["id"]) == ("upstream", world.upstream.url)
     assert facts["served_to"] == []
@@ -46,20 +48,20 @@ async def test_alarm_reports_both_hashes_the_record_and_the_source(world: World)
 
 async def test_cleared_alarm_stays_cleared_until_the_bad_zip_is_seen_again(world: World, tmp_path: Path) -> None:
     world.publish()
-    world.upstream.files[f"/{ZIP.url_path}"] = EVIL
+    world.upstream.files[f"/{ZIP.url_path}"] = TAMPERED_ZIP
     async with world.node() as node:
         await node.get(ZIP)
         [alarm] = await alarms(node)
-        assert await shown(node) == (1, True)
+        assert await alarm_count(node) == (1, True)
         report = await node.control("POST", "clear", {"alarms": [alarm["short"]]})
         assert [item["id"] for item in report["cleared"]] == [alarm["id"]]
-        assert await shown(node) == (0, True)
+        assert await alarm_count(node) == (0, True)
         assert (await node.why(WIDGET))["alarms"] == []
-    assert (tmp_path / "node" / "evidence" / alarm["evidence"] / "refused.zip").read_bytes() == EVIL
+    assert (tmp_path / "node" / "evidence" / alarm["evidence"] / "refused.zip").read_bytes() == TAMPERED_ZIP
     async with world.node() as node:
-        assert await shown(node) == (0, True)
+        assert await alarm_count(node) == (0, True)
         await node.get(ZIP)
-        assert await shown(node) == (1, True)
+        assert await alarm_count(node) == (1, True)
 
 
 async def test_clearing_a_poisoned_version_serves_it_again(world: World) -> None:
@@ -68,7 +70,7 @@ async def test_clearing_a_poisoned_version_serves_it_again(world: World) -> None
         assert (await node.get(ZIP)).status_code == 200
         await node.wait_proven()
         proof = await node.node.prover.start(WIDGET).wait()
-        await node.node.prover.attach_proof(WIDGET, replace(proof, zip_h1=zip_h1(WIDGET, EVIL)))
+        await node.node.prover.attach_proof(WIDGET, replace(proof, zip_h1=zip_h1(WIDGET, TAMPERED_ZIP)))
         assert (await node.get(ZIP)).status_code == 403
         contradiction, poisoned = sorted(await alarms(node), key=lambda alarm: str(alarm["id"]))
         assert poisoned["id"] == f"poisoned:{WIDGET}"
@@ -96,11 +98,11 @@ async def test_sumdb_alarm_cannot_be_cleared_while_the_database_is_frozen(world:
         (tmp_path / "node" / "sumdb" / world.log.name / "frozen.json").unlink()
         report = await node.control("POST", "clear", {"alarms": [alarm["id"]]})
         assert ([item["id"] for item in report["frozen"]], report["cleared"]) == ([alarm["id"]], [])
-        assert await shown(node) == (1, True)
+        assert await alarm_count(node) == (1, True)
     async with world.node() as node:
         assert (await alarms(node))[0]["facts"]["frozen"] is False
         await node.control("POST", "clear", {"alarms": [alarm["id"]]})
-        assert await shown(node) == (0, True)
+        assert await alarm_count(node) == (0, True)
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,7 @@ def ago(days: float) -> str:
     return (NOW - timedelta(days=days)).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def have_seen_log(world: World, *, days: int, name: str = "node") -> None:
+def backdate_log(world: World, *, days: int, name: str = "node") -> None:
     """Make it look as if the node saw the log's current size `days` days ago."""
     file = world.directory / name / "sumdb" / world.log.name / "growth.json"
     file.parent.mkdir(parents=True, exist_ok=True)
@@ -57,10 +57,10 @@ def publish(world: World, *versions: str, days: float | None = None) -> None:
     for version in versions:
         world.publish(widget(version))
         if days is not None:
-            tell(world, version, ago(days))
+            set_info_time(world, version, ago(days))
 
 
-def tell(world: World, version: str, time: str | None) -> None:
+def set_info_time(world: World, version: str, time: str | None) -> None:
     world.upstream.files[f"{LIST.removesuffix('list')}{version}.info"] = format_info(Info(version, time))
 
 
@@ -72,7 +72,7 @@ async def listed(node: Client) -> str:
 
 async def test_version_with_a_young_record_is_hidden_regardless_of_its_info(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0")
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     publish(world, "v1.2.0")
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == "v1.0.0 v1.1.0"
@@ -87,7 +87,7 @@ async def test_version_with_a_young_record_is_hidden_regardless_of_its_info(worl
 
 async def test_version_without_a_record_is_hidden(world: World) -> None:
     publish(world, "v1.0.0")
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     world.publish(widget("v1.1.0"), recorded=False)
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == "v1.0.0"
@@ -108,7 +108,7 @@ async def test_info_time_is_used_until_a_tree_head_is_old_enough(world: World) -
 )
 async def test_future_or_missing_time_counts_as_young(world: World, time: str | None, expected: str) -> None:
     publish(world, "v1.0.0", "v1.1.0")
-    tell(world, "v1.1.0", time)
+    set_info_time(world, "v1.1.0", time)
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == expected
         if time is not None and "2999" in time:
@@ -116,7 +116,7 @@ async def test_future_or_missing_time_counts_as_young(world: World, time: str | 
             assert (await node.why(widget("v1.1.0")))["cooldown"]["until"] == until
 
 
-def dated(days: float) -> faults.Fault:
+def clock_ahead_by(days: float) -> faults.Fault:
     """Return a fault that makes the upstream's clock `days` days ahead of the local one."""
 
     async def answer(exchange: faults.Exchange) -> None:
@@ -130,13 +130,13 @@ def dated(days: float) -> faults.Fault:
 async def test_fast_local_clock_does_not_make_versions_older(world: World) -> None:
     publish(world, "v1.0.0", days=20)
     publish(world, "v1.1.0", days=9)
-    world.upstream.fault("/", dated(-5))
+    world.upstream.fault("/", clock_ahead_by(-5))
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == "v1.0.0"
 
 
 async def test_slow_local_clock_does_not_backdate_tree_heads(world: World) -> None:
-    world.upstream.fault("/", dated(5))
+    world.upstream.fault("/", clock_ahead_by(5))
     publish(world, "v1.0.0")
     async with world.node() as node:
         assert (await node.file(WIDGET, "mod")).status_code == 200
@@ -149,7 +149,7 @@ async def test_slow_local_clock_does_not_backdate_tree_heads(world: World) -> No
 @pytest.mark.limits(search=SearchLimits(age_timeout=0.5))
 async def test_failing_checksum_database_does_not_reveal_young_versions(world: World, trouble: faults.Fault) -> None:
     publish(world, "v1.0.0", "v1.1.0")
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     publish(world, "v1.2.0")
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == "v1.0.0 v1.1.0"
@@ -160,7 +160,7 @@ async def test_failing_checksum_database_does_not_reveal_young_versions(world: W
 
 async def test_retractions_in_the_hidden_latest_version_apply(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0", "v1.2.0")
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     world.publish(widget("v1.2.1"), mod=f"module {WIDGET.path}\n\nretract [v1.1.0, v1.2.1] // leaks\n".encode())
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == "v1.0.0"
@@ -168,7 +168,7 @@ async def test_retractions_in_the_hidden_latest_version_apply(world: World) -> N
 
 async def test_recent_patch_of_an_earlier_minor_version_is_hidden(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0", "v1.2.0-rc.1", "v1.2.1-rc.1", "v2.0.0+incompatible")
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     publish(world, "v1.0.1", "v1.2.0", "v2.0.1+incompatible", "v1.3.0-rc.1")
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == "v1.0.0 v1.1.0 v1.2.0-rc.1 v1.2.1-rc.1 v2.0.0+incompatible"
@@ -176,7 +176,7 @@ async def test_recent_patch_of_an_earlier_minor_version_is_hidden(world: World) 
 
 async def test_error_names_the_setting_when_all_versions_are_hidden(world: World) -> None:
     world.log.grow(1)
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     publish(world, "v0.1.0", "v0.2.0")
     until = (datetime.now(UTC) + timedelta(days=8)).date().isoformat()
     async with world.node(cooldown="7d") as node:
@@ -193,9 +193,9 @@ async def test_untagged_module_is_judged_by_its_newest_commit(world: World) -> N
     for version, status in ((old, 200), (young, 404)):
         publish(world, version)
         world.upstream.files[LIST] = b""
-        tell(world, version, None)
+        set_info_time(world, version, None)
         world.upstream.files[LATEST] = format_info(Info(version, ago(9 if version == old else 1)))
-        tell(world, version, ago(9 if version == old else 1))
+        set_info_time(world, version, ago(9 if version == old else 1))
         async with world.node(version[7:15], cooldown="7d") as node:
             assert ((await node.get(LIST)).status_code, (await node.get(LATEST)).status_code) == (status, status)
             assert (await node.file(widget(version), "zip")).status_code == 200
@@ -250,7 +250,7 @@ async def test_list_is_canonicalized_before_the_cooldown_applies(world: World) -
 
 async def test_cooldown_applies_to_the_cached_list_when_the_upstream_fails(world: World) -> None:
     publish(world, "v1.0.0")
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     publish(world, "v1.1.0")
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == "v1.0.0"
@@ -260,7 +260,7 @@ async def test_cooldown_applies_to_the_cached_list_when_the_upstream_fails(world
 
 async def test_offline_young_versions_are_hidden_and_cause_no_error(world: World) -> None:
     publish(world, "v1.0.0")
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     publish(world, "v1.1.0", "v1.2.0")
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == "v1.0.0"
@@ -286,7 +286,7 @@ async def test_offline_cached_info_is_used_until_a_tree_head_is_old_enough(world
 
 async def test_offline_list_fails_if_the_newest_visible_version_is_not_cached(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0")
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     publish(world, "v1.2.0")
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == "v1.0.0 v1.1.0"
@@ -299,7 +299,7 @@ async def test_offline_list_fails_if_the_newest_visible_version_is_not_cached(wo
 
 async def test_each_record_is_looked_up_once(world: World) -> None:
     publish(world, *(f"v1.{minor}.{patch}" for minor in range(20) for patch in range(3)))
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     publish(world, "v1.20.0")
     for _ in range(2):
         async with world.node(cooldown="7d") as node:
@@ -310,7 +310,7 @@ async def test_each_record_is_looked_up_once(world: World) -> None:
 
 async def test_why_reports_when_a_hidden_version_appears_and_the_evidence_for_its_age(world: World) -> None:
     publish(world, "v1.0.0")
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     publish(world, "v1.1.0")
     async with world.node(cooldown="7d") as node:
         today = datetime.now(UTC).date()
@@ -325,19 +325,19 @@ async def test_why_reports_when_a_hidden_version_appears_and_the_evidence_for_it
         assert (await node.why(WIDGET))["cooldown"] is None
 
 
-class Published:
+class DatedUpstream:
     """A fake upstream with versions of given ages in days. It counts the requests that it gets."""
 
     def __init__(self, ages: dict[str, float]) -> None:
         self.ages = ages
-        self.asked = 0
+        self.request_count = 0
 
     async def fetch_query(self, _path: str, version: str) -> tuple[bytes, Source]:
-        self.asked += 1
+        self.request_count += 1
         return format_info(Info(version, ago(self.ages[version]))), Source(SourceKind.UPSTREAM, "https://u", 0)
 
 
-def cooldown_of(days: int, published: Published) -> Cooldown:
+def make_cooldown(days: int, published: DatedUpstream) -> Cooldown:
     class NoFiles:
         async def get(self, key: object) -> object:
             raise FetchFailed(str(key), FailureVerdict.NOT_FOUND, [NotFound("upstream", "not there")])
@@ -356,23 +356,23 @@ def cooldown_of(days: int, published: Published) -> Cooldown:
 @pytest.mark.parametrize("young", [0, 1, 2, 5, 300, 19_999, 20_000])
 async def test_few_of_20_000_versions_are_looked_up(young: int) -> None:
     versions = [f"v1.0.{patch}" for patch in range(20_000)]
-    published = Published({version: 1 if i >= 20_000 - young else 99 for i, version in enumerate(versions)})
-    visible = await cooldown_of(7, published).old_enough(WIDGET.path, versions)
+    published = DatedUpstream({version: 1 if i >= 20_000 - young else 99 for i, version in enumerate(versions)})
+    visible = await make_cooldown(7, published).old_enough(WIDGET.path, versions)
     assert visible == versions[: 20_000 - young]
-    assert published.asked <= min(2 * young + 1, 300)
+    assert published.request_count <= min(2 * young + 1, 300)
 
 
 def test_toolchains_have_no_cooldown() -> None:
-    week = cooldown_of(7, Published({}))
+    week = make_cooldown(7, DatedUpstream({}))
     assert week.covers(WIDGET.path)
     assert not week.covers("golang.org/toolchain")
-    assert not cooldown_of(0, Published({})).covers(WIDGET.path)
+    assert not make_cooldown(0, DatedUpstream({})).covers(WIDGET.path)
 
 
 @pytest.mark.go
 async def test_go_chooses_only_versions_that_are_old_enough(world: World) -> None:
     publish(world, "v1.0.0", "v1.1.0", "v1.2.0")
-    have_seen_log(world, days=8)
+    backdate_log(world, days=8)
     world.publish(widget("v1.3.0"), mod=f"module {WIDGET.path}\n\nretract v1.2.0\n".encode())
     new = world.publish(ModuleVersion("example.org/brand/new", "v0.1.0"))
     project = world.directory / "project"

@@ -224,7 +224,7 @@ async def test_cached_only_sumdb_request_does_not_reach_the_upstream(world: Worl
         assert len(world.upstream.requests) == request_count
 
 
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 async def test_missing_info_is_synthesized_for_a_cached_module_and_not_stored(world: World) -> None:
     world.publish()
     world.upstream.fault("v1.0.0.info", faults.status(404))

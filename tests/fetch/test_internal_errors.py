@@ -28,7 +28,7 @@ from tests.world import WIDGET, World
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = pytest.mark.usefixtures("faults")
+pytestmark = pytest.mark.usefixtures("internal_errors")
 
 MOD = FileKey(WIDGET, FileKind.MOD)
 

@@ -9,7 +9,7 @@ from p2pmods.store.store import Store
 from tests.world import WIDGET
 
 
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 async def test_lookups_by_version_and_by_module_agree(world, tmp_path):
     world.publish()
     other = world.publish(type(WIDGET)(WIDGET.path, "v1.1.0"))

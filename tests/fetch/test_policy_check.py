@@ -23,10 +23,10 @@ from tests.api.test_go_sessions import go, project
 from tests.api.test_publishing import put
 from tests.fetch.test_prefetch import sums
 from tests.polling import wait_until
-from tests.world import WIDGET, noise, open_room, wait_met, wait_offered
+from tests.world import WIDGET, noise, open_cluster, wait_met, wait_offered
 
 KINDS: Final = ("info", "mod", "zip")
-OF_WIDGET: Final = f"{WIDGET.path}/@v/{WIDGET.version}."
+WIDGET_PREFIX: Final = f"{WIDGET.path}/@v/{WIDGET.version}."
 ZIP: Final = FileKey(WIDGET, FileKind.ZIP)
 OTHERS: Final = [ModuleVersion(f"example.org/other{number}", "v1.0.0") for number in range(6)]
 NOTICE: Final = "SECURITY ERROR\nThe module proxy considers this module to be malicious\nand will not serve it."
@@ -34,14 +34,14 @@ MALWARE: Final = faults.status(403, NOTICE)
 
 # A busy test machine must not make a verdict late. Tests of the deadline set their own limits.
 pytestmark = pytest.mark.limits(policy=PolicyLimits(verdict_wait=15))
-impatient = pytest.mark.limits(policy=PolicyLimits(verdict_wait=0.05))
+short_verdict_wait = pytest.mark.limits(policy=PolicyLimits(verdict_wait=0.05))
 
 
 @pytest.fixture
 async def lan(world):
     """A cluster whose upstream counts as a public mirror, until a test clears `world.internet`."""
     world.publish()
-    async with open_room(world) as cluster:
+    async with open_cluster(world) as cluster:
         yield cluster
 
 
@@ -67,7 +67,7 @@ def let_a_day_pass(node):
     node.node.store.verdicts._clock = lambda: time.time() + 25 * 3600
 
 
-def alarms_of(node):
+def open_alarms(node):
     return [alarm for alarm in node.node.store.alarms() if not alarm.acknowledged]
 
 
@@ -82,32 +82,32 @@ async def open_session(world, node, *modules):
 
 async def test_malware_from_a_peer_is_refused_and_that_peer_withdraws_it_too(world, lan):
     ann, bob = await two_nodes(lan)
-    world.upstream.fault(OF_WIDGET, MALWARE)
+    world.upstream.fault(WIDGET_PREFIX, MALWARE)
     response = await bob.file(WIDGET, "zip")
     assert response.status_code == 403
     assert f"the upstream has withdrawn {WIDGET} as malware" in response.text
     assert "considers this module to be malicious" in response.text
     assert "\nhint: " in response.text
-    await wait_until(lambda: alarms_of(ann))
+    await wait_until(lambda: open_alarms(ann))
     for node in (ann, bob):
-        assert [alarm.id for alarm in alarms_of(node)] == [f"malware:{WIDGET}"]
+        assert [alarm.id for alarm in open_alarms(node)] == [f"malware:{WIDGET}"]
         assert [(await node.file(WIDGET, kind)).status_code for kind in KINDS] == [403] * 3
         assert not list(node.node.store.modules.rglob("*.zip"))  # GOPROXY=file:// reads this directory
     await wait_until(lambda: ZIP not in ann.node.mesh.store_advertiser.offered())
     carl = await lan.start("carl", ann, upstream="off")
     await wait_met(ann, carl)
     session = await open_session(world, carl, WIDGET)
-    assert (await carl.get(f"/{session}/{OF_WIDGET}zip")).status_code != 200
+    assert (await carl.get(f"/{session}/{WIDGET_PREFIX}zip")).status_code != 200
 
 
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 async def test_malware_notice_for_a_go_mod_withdraws_the_whole_version(world):
     world.publish()
     async with world.node() as node:
         assert (await node.file(WIDGET, "zip")).status_code == 200
-        world.upstream.fault(OF_WIDGET + "mod", MALWARE)
+        world.upstream.fault(WIDGET_PREFIX + "mod", MALWARE)
         assert (await node.file(WIDGET, "mod")).status_code == 403
-        assert (await node.get(f"/cached-only/{OF_WIDGET}zip")).status_code == 403
+        assert (await node.get(f"/cached-only/{WIDGET_PREFIX}zip")).status_code == 403
 
 
 @pytest.mark.parametrize("is_corporate", [True, False])
@@ -116,18 +116,18 @@ async def test_blocked_zip_from_a_peer_is_refused_until_the_block_is_lifted(worl
     if is_corporate:
         world.internet.clear()
     ann, bob = await two_nodes(lan)
-    world.upstream.fault(OF_WIDGET + "zip", faults.status(status, "it has a known vulnerability"))
+    world.upstream.fault(WIDGET_PREFIX + "zip", faults.status(status, "it has a known vulnerability"))
     session = await open_session(world, bob, WIDGET)
     for prefix in (f"/{session}", ""):
-        response = await bob.get(f"{prefix}/{OF_WIDGET}zip")
+        response = await bob.get(f"{prefix}/{WIDGET_PREFIX}zip")
         assert response.status_code == 403
         assert "it has a known vulnerability" in response.text
-    await wait_until(lambda: alarms_of(ann))
-    assert (await ann.get(f"/cached-only/{OF_WIDGET}mod")).status_code == 200  # a module graph may still need it
+    await wait_until(lambda: open_alarms(ann))
+    assert (await ann.get(f"/cached-only/{WIDGET_PREFIX}mod")).status_code == 200  # a module graph may still need it
     world.upstream.clear_faults()
     assert (await ann.file(WIDGET, "zip")).headers["P2pmods-Source"] == "store"  # the block deleted nothing
     assert (await bob.file(WIDGET, "zip")).content == world.zips[WIDGET]
-    assert alarms_of(ann) == alarms_of(bob) == []
+    assert open_alarms(ann) == open_alarms(bob) == []
 
 
 async def test_corporate_proxy_with_an_allow_list_blocks_a_zip(world, lan):
@@ -142,16 +142,16 @@ async def test_metadata_of_malware_is_served_only_if_the_upstream_serves_it(worl
     async with world.node() as node:
         await download(node)
         let_a_day_pass(node)
-        world.upstream.fault(OF_WIDGET + "zip", MALWARE)
+        world.upstream.fault(WIDGET_PREFIX + "zip", MALWARE)
         assert (await node.file(WIDGET, "zip")).status_code == 403
         assert (await node.file(WIDGET, "mod")).headers["P2pmods-Source"] == "upstream"
-        world.upstream.fault(OF_WIDGET, faults.status(404))
+        world.upstream.fault(WIDGET_PREFIX, faults.status(404))
         assert (await node.file(WIDGET, "mod")).status_code == 403
 
 
 async def test_malware_stays_withdrawn_until_the_upstream_serves_it_again(world):
     world.publish()
-    world.upstream.fault(OF_WIDGET, MALWARE)
+    world.upstream.fault(WIDGET_PREFIX, MALWARE)
     async with world.node() as node:
         assert (await node.file(WIDGET, "zip")).status_code == 403
         await node.control("POST", "clear", {"alarms": [f"malware:{WIDGET}"]})
@@ -160,7 +160,7 @@ async def test_malware_stays_withdrawn_until_the_upstream_serves_it_again(world)
     async with world.node() as node:
         for fault in (faults.status(404), faults.status(500), faults.login_page()):
             world.upstream.clear_faults()
-            world.upstream.fault(OF_WIDGET, fault)
+            world.upstream.fault(WIDGET_PREFIX, fault)
             assert "as malware" in (await node.file(WIDGET, "zip")).text
         world.upstream.clear_faults()
         node.node.upstream.network_changed()  # ends the outage that the login page began
@@ -169,7 +169,7 @@ async def test_malware_stays_withdrawn_until_the_upstream_serves_it_again(world)
 
 async def test_malware_is_not_fetched_from_the_next_proxy_in_the_list(world):
     world.publish()
-    world.upstream.files[f"/second/{OF_WIDGET}zip"] = world.zips[WIDGET]
+    world.upstream.files[f"/second/{WIDGET_PREFIX}zip"] = world.zips[WIDGET]
     world.upstream.fault("/first/example.org/", MALWARE)
     async with world.node(upstream=f"{world.upstream.url}/first|{world.upstream.url}/second") as node:
         assert [(await node.file(WIDGET, "zip")).status_code for _ in range(2)] == [403, 403]
@@ -180,7 +180,7 @@ async def test_zip_in_the_module_cache_needs_a_verdict_too(world, tmp_path):
     cached = tmp_path / "modcache" / "cache" / "download" / ZIP.url_path
     cached.parent.mkdir(parents=True)
     cached.write_bytes(world.zips[WIDGET])
-    world.upstream.fault(OF_WIDGET, MALWARE)
+    world.upstream.fault(WIDGET_PREFIX, MALWARE)
     async with world.node(module_cache=str(tmp_path / "modcache")) as node:
         assert (await node.file(WIDGET, "zip")).status_code == 403
     assert cached.exists()
@@ -193,14 +193,14 @@ async def test_share_guest_gets_no_malware(world):
         url = (await node.control("POST", "share", {"open": True, "address": "127.0.0.1"}))["urls"][0]
         assert (await guest.get(f"{url}/{ZIP.url_path}")).status_code == 200
         let_a_day_pass(node)
-        world.upstream.fault(OF_WIDGET, MALWARE)
+        world.upstream.fault(WIDGET_PREFIX, MALWARE)
         assert (await guest.get(f"{url}/{ZIP.url_path}")).status_code == 404
 
 
 async def test_malware_notice_behind_a_redirect_counts(world, lan):
     _, bob = await two_nodes(lan)
     world.upstream.fault("/mirror/", MALWARE)
-    world.upstream.fault(OF_WIDGET + "zip", faults.redirect(f"{world.upstream.url}/mirror/{ZIP.url_path}"))
+    world.upstream.fault(WIDGET_PREFIX + "zip", faults.redirect(f"{world.upstream.url}/mirror/{ZIP.url_path}"))
     assert (await bob.file(WIDGET, "zip")).status_code == 403
 
 
@@ -214,7 +214,7 @@ async def test_go_stops_at_malware_and_the_alarm_names_every_project_that_uses_i
             await go(node, directory, "mod download")
     async with world.node() as node:
         let_a_day_pass(node)
-        world.upstream.fault(OF_WIDGET, MALWARE)
+        world.upstream.fault(WIDGET_PREFIX, MALWARE)
         assert (await node.file(WIDGET, "zip")).status_code == 403
         [alarm] = (await node.control("GET", "alarms"))["alarms"]
         assert alarm["what"] == f"the upstream has withdrawn {WIDGET} as malware; it is used by {older}"
@@ -222,7 +222,7 @@ async def test_go_stops_at_malware_and_the_alarm_names_every_project_that_uses_i
         build = await go(node, newer, "build .", check=False)
         assert build.returncode == 1
         assert b"as malware" in build.stderr
-        await wait_until(lambda: alarms_of(node))
+        await wait_until(lambda: open_alarms(node))
         [alarm] = (await node.control("GET", "alarms"))["alarms"]
         assert alarm["facts"]["projects"] == [str(older), str(newer)]
         assert str(newer) in "\n".join(format_alarm(alarm, world.directory))
@@ -231,7 +231,7 @@ async def test_go_stops_at_malware_and_the_alarm_names_every_project_that_uses_i
 # Failures that are not refusals
 
 
-@impatient
+@short_verdict_wait
 @pytest.mark.parametrize(
     "fault",
     [faults.status(401), faults.status(404), faults.status(407), faults.status(500), faults.hang()],
@@ -239,7 +239,7 @@ async def test_go_stops_at_malware_and_the_alarm_names_every_project_that_uses_i
 )
 async def test_failed_probe_does_not_break_the_build(world, lan, fault):
     _, bob = await two_nodes(lan)
-    world.upstream.fault(OF_WIDGET, fault)
+    world.upstream.fault(WIDGET_PREFIX, fault)
     assert (await bob.file(WIDGET, "zip")).headers["P2pmods-Source"] == "peer"
 
 
@@ -260,32 +260,32 @@ async def test_peers_keep_helping_when_the_upstream_refuses_everything(world, la
     ann, bob = await two_nodes(lan)
     world.upstream.fault(refused, fault)
     assert [(await bob.file(WIDGET, kind)).status_code for kind in KINDS] == [200] * 3
-    assert alarms_of(ann) == alarms_of(bob) == []
+    assert open_alarms(ann) == open_alarms(bob) == []
 
 
 @pytest.mark.parametrize("fault", [faults.status(403, "Request has expired"), MALWARE], ids=["expired", "notice"])
 async def test_refusal_by_the_storage_behind_a_redirect_is_not_a_verdict(world, lan, fault):
     _, bob = await two_nodes(lan)
     world.upstream.fault("/bucket/", fault)
-    world.upstream.fault(OF_WIDGET + "zip", faults.redirect(f"{world.upstream.url}/bucket/1234?signature=x"))
+    world.upstream.fault(WIDGET_PREFIX + "zip", faults.redirect(f"{world.upstream.url}/bucket/1234?signature=x"))
     assert (await bob.file(WIDGET, "zip")).status_code == 200
 
 
 @pytest.mark.parametrize("fault", [faults.status(500), faults.login_page()], ids=["error", "captive portal"])
 async def test_a_failed_probe_is_not_remembered_as_a_verdict(world, lan, fault):
     _, bob = await two_nodes(lan)
-    world.upstream.fault(OF_WIDGET, fault)
+    world.upstream.fault(WIDGET_PREFIX, fault)
     assert (await bob.file(WIDGET, "zip")).status_code == 200
     world.upstream.clear_faults()
     bob.node.upstream.network_changed()  # ends the outage that the login page began
-    world.upstream.fault(OF_WIDGET, MALWARE)
+    world.upstream.fault(WIDGET_PREFIX, MALWARE)
     assert (await bob.file(WIDGET, "zip")).status_code == 403
 
 
 # Slow responses
 
 
-def held_back(event, fault):
+def delayed_until(event, fault):
     async def answer(exchange):
         await event.wait()
         await fault(exchange)
@@ -293,13 +293,13 @@ def held_back(event, fault):
     return answer
 
 
-@impatient
+@short_verdict_wait
 async def test_late_refusal_still_raises_the_alarm(world, lan):
     _, bob = await two_nodes(lan)
-    world.upstream.fault(OF_WIDGET, held_back(served := trio.Event(), MALWARE))
+    world.upstream.fault(WIDGET_PREFIX, delayed_until(served := trio.Event(), MALWARE))
     assert (await bob.file(WIDGET, "zip")).status_code == 200
     served.set()
-    await wait_until(lambda: alarms_of(bob))
+    await wait_until(lambda: open_alarms(bob))
     assert (await bob.file(WIDGET, "zip")).status_code == 403
 
 
@@ -310,7 +310,7 @@ async def test_slow_probes_for_other_zips_do_not_disable_the_check(world):
         await download(node, *modules)
         let_a_day_pass(node)
         world.upstream.fault("/other", faults.hang())
-        world.upstream.fault(OF_WIDGET, MALWARE)
+        world.upstream.fault(WIDGET_PREFIX, MALWARE)
         async with trio.open_nursery() as nursery:
             for module in OTHERS:
                 nursery.start_soon(node.file, module, "zip")
@@ -341,7 +341,7 @@ async def test_a_verdict_lasts_a_day_and_survives_a_restart(world):
         assert (await node.file(WIDGET, "zip")).status_code == 200
         assert world.upstream.probes == []
         let_a_day_pass(node)
-        world.upstream.fault(OF_WIDGET, MALWARE)
+        world.upstream.fault(WIDGET_PREFIX, MALWARE)
         assert (await node.file(WIDGET, "zip")).status_code == 403
 
 
@@ -349,7 +349,7 @@ async def test_a_verdict_does_not_count_for_another_upstream(world):
     world.publish()
     async with world.node() as node:
         await download(node)
-    world.upstream.fault(OF_WIDGET, MALWARE)
+    world.upstream.fault(WIDGET_PREFIX, MALWARE)
     async with world.node(upstream=f"{world.upstream.url}/corporate") as node:
         assert (await node.file(WIDGET, "zip")).status_code == 403
 
@@ -459,7 +459,7 @@ async def test_a_false_report_withdraws_nothing(world, lan):
     await wait_until(lambda: world.upstream.probes)
     assert (await ann.file(WIDGET, "zip")).status_code == 200
     assert set(world.upstream.probes) == {f"/{ZIP.url_path}"}  # nothing about a zip that Ann does not have
-    assert alarms_of(ann) == []
+    assert open_alarms(ann) == []
 
 
 @pytest.mark.limits(policy=PolicyLimits(report_rate_per_peer=(1e-9, 2)))

@@ -17,7 +17,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.limits import UpstreamLimits
 from tests.mesh.transfer.test_by_hash import go_sum
 from tests.polling import wait_until
-from tests.unresponsive_host import on_linux, swallowing, url_of
+from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 
 if TYPE_CHECKING:
     from p2pmods.testing.upstream_faults import Exchange
@@ -30,19 +30,19 @@ def sums(world: World, modules: list[ModuleVersion]) -> str:
     return "".join(go_sum(world, module) for module in modules)
 
 
-class Line:
+class MeteredCheck:
     """A fake check for a metered connection, which returns only when the test answers it."""
 
     def __init__(self) -> None:
-        self._told = trio.Event()
+        self._answered = trio.Event()
         self._is_metered: bool | None = None
 
     def answer(self, *, metered: bool) -> None:
         self._is_metered = metered
-        self._told.set()
+        self._answered.set()
 
     async def __call__(self) -> bool | None:
-        await self._told.wait()
+        await self._answered.wait()
         return self._is_metered
 
 
@@ -62,7 +62,7 @@ class Command:
         url = f"{self.session['url']}/{FileKey(module, FileKind(kind)).url_path}"
         return (await self.node.http.get(url)).status_code
 
-    async def ahead(self, files: int) -> dict[str, int]:
+    async def wait_prefetched(self, files: int) -> dict[str, int]:
         """Wait until at least `files` files have been prefetched, and return the `ahead` section of the report."""
 
         async def report_if_enough() -> dict[str, int] | None:
@@ -81,10 +81,10 @@ async def test_first_request_starts_prefetching_files_of_the_same_kind(world: Wo
         command = await Command.begin(node, sums(world, modules), modules)
         assert world.upstream.requests == []
         assert await command.get(modules[0], "mod") == 200
-        await command.ahead(9)
+        await command.wait_prefetched(9)
         assert not any(path.endswith(".zip") for path in world.upstream.requests), "go may want none"
         assert await command.get(modules[0], "zip") == 200
-        await command.ahead(18)
+        await command.wait_prefetched(18)
         world.upstream.fault("", faults.status(404))
         for module in modules:
             assert (await command.get(module, "mod"), await command.get(module, "zip")) == (200, 200)
@@ -98,7 +98,7 @@ async def test_prefetching_is_limited_by_the_number_of_requests(world: World) ->
     async with world.node() as node:
         command = await Command.begin(node, sums(world, modules), modules)
         assert await command.get(modules[0], "zip") == 200
-        await command.ahead(BUDGET_PER_REQUEST[FileKind.ZIP])
+        await command.wait_prefetched(BUDGET_PER_REQUEST[FileKind.ZIP])
         report = await command.end()
         assert report["ahead"]["vain_files"] == BUDGET_PER_REQUEST[FileKind.ZIP]
 
@@ -109,7 +109,7 @@ async def test_rate_limited_prefetches_do_not_fail_the_build(world: World) -> No
         command = await Command.begin(node, sums(world, modules), modules)
         assert await command.get(modules[0], "mod") == 200
         world.upstream.fault(".mod", faults.status(429), times=100)
-        await command.ahead(1)
+        await command.wait_prefetched(1)
         world.upstream.clear_faults()
         assert {await command.get(module, "mod") for module in modules} == {200}
 
@@ -140,7 +140,7 @@ async def test_zips_that_go_sum_lists_but_the_build_does_not_use_are_not_prefetc
         command = await Command.begin(node, sums(world, unrelated), [needed])
         for kind in FileKind:
             assert await command.get(needed, kind) == 200
-        await command.ahead(29)
+        await command.wait_prefetched(29)
         report = await command.end()
         assert (report["modules"], report["ahead"]["vain_files"], world.asked(".zip")) == (1, 29, 1)
 
@@ -162,7 +162,7 @@ async def is_offline(node: Client) -> bool:
 @on_linux
 async def test_prefetching_resumes_when_an_unresponsive_upstream_recovers(world: World) -> None:
     modules = [world.publish(module) for module in MODULES[:20]]
-    with swallowing() as host:
+    with unresponsive_listener() as host:
         async with world.node(upstream=url_of(host)) as node, trio.open_nursery() as nursery:
             command = await Command.begin(node, sums(world, modules), [])
             async with trio.open_nursery() as requests:
@@ -171,7 +171,7 @@ async def test_prefetching_resumes_when_an_unresponsive_upstream_recovers(world:
                 host.listen(100)
                 await nursery.start(world.upstream.serve, trio.SocketListener(trio.socket.from_stdlib_socket(host)))
             assert await command.get(modules[1], "mod") == 200
-            await command.ahead(len(modules) - 2)
+            await command.wait_prefetched(len(modules) - 2)
             nursery.cancel_scope.cancel()
 
 
@@ -180,7 +180,7 @@ async def test_private_module_is_not_prefetched(world: World) -> None:
     async with world.node(private=modules[3].path, no_proxy="") as node:
         command = await Command.begin(node, sums(world, modules), modules)
         assert await command.get(modules[0], "mod") == 200
-        assert (await command.ahead(3))["files"] == 3
+        assert (await command.wait_prefetched(3))["files"] == 3
         assert world.asked(modules[3].path) == 0
 
 
@@ -189,7 +189,7 @@ async def test_private_module_is_not_prefetched(world: World) -> None:
 async def test_nothing_is_prefetched_on_a_metered_connection(
     world: World, monkeypatch: pytest.MonkeyPatch, mesh: bool, setting: str | None
 ) -> None:
-    monkeypatch.setattr(upload_policy, "is_metered", metered_check := Line())
+    monkeypatch.setattr(upload_policy, "is_metered", metered_check := MeteredCheck())
     modules = [world.publish(module) for module in MODULES[:10]]
     settings = {**(world.meshed() if mesh else {}), **({"metered": setting} if setting else {})}
     async with world.node(**settings) as node:
@@ -204,14 +204,14 @@ async def test_nothing_is_prefetched_on_a_metered_connection(
 async def test_prefetching_waits_for_the_metered_check_but_requests_do_not(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(upload_policy, "is_metered", metered_check := Line())
+    monkeypatch.setattr(upload_policy, "is_metered", metered_check := MeteredCheck())
     modules = [world.publish(module) for module in MODULES[:10]]
     async with world.node() as node:
         command = await Command.begin(node, sums(world, modules), modules)
         assert await command.get(modules[0], "zip") == 200
         assert world.asked(".zip") == 1
         metered_check.answer(metered=False)
-        await command.ahead(9)
+        await command.wait_prefetched(9)
         assert world.asked(".zip") == 10
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 MODULES = [ModuleVersion(f"example.org/m{number:03}", "v1.0.0") for number in range(20)]
 
 
-async def wait_asked(world: World, names: Iterable[str]) -> None:
+async def wait_requested(world: World, names: Iterable[str]) -> None:
     for name in names:
         await wait_until(partial(world.asked, name))
 
@@ -31,7 +31,7 @@ async def test_zip_request_prefetches_the_mod_and_info_files(world: World) -> No
     world.publish()
     async with world.node() as node:
         await get(node, WIDGET, "zip")
-        await wait_asked(world, ["widget/@v/v1.0.0.mod", "widget/@v/v1.0.0.info"])
+        await wait_requested(world, ["widget/@v/v1.0.0.mod", "widget/@v/v1.0.0.info"])
         await node.status()
         world.upstream.fault("", faults.status(404))
         await get(node, WIDGET, "mod", "info")
@@ -46,7 +46,7 @@ async def test_mod_download_prefetches_only_the_newest_version_of_each_path(worl
             await get(node, module, "mod")
         for kind in ("info", "zip"):
             await get(node, modules[0], kind)
-            await wait_asked(world, [f"{module.path}/@v/v1.0.0.{kind}" for module in modules])
+            await wait_requested(world, [f"{module.path}/@v/v1.0.0.{kind}" for module in modules])
             for module in modules:
                 await get(node, module, kind)
     assert world.asked("/v0.9.0.") == 1
@@ -77,7 +77,7 @@ async def test_requirements_of_an_unpruned_module_are_prefetched(world: World) -
     async with world.node() as node:
         await get(node, new, "mod")
         await get(node, old, "mod")
-        await wait_asked(world, [f"{below.path}/@v/v1.0.0.mod", f"{far.path}/@v/v1.0.0.mod"])
+        await wait_requested(world, [f"{below.path}/@v/v1.0.0.mod", f"{far.path}/@v/v1.0.0.mod"])
         await node.wait_proven()
     assert world.asked(other.path) == 0
 
@@ -92,7 +92,7 @@ async def test_go_mod_with_a_huge_number_of_requirements_causes_few_prefetches(w
     async with world.node() as node:
         await get(node, huge, "mod")
         await get(node, wide, "mod")
-        await wait_asked(world, [f"/e.org/{BUDGET_PER_REQUEST[FileKind.MOD] - 1}/"])
+        await wait_requested(world, [f"/e.org/{BUDGET_PER_REQUEST[FileKind.MOD] - 1}/"])
         assert (await node.file(ModuleVersion("e.org/7", "v1.0.0"), "mod")).status_code == 404
         await node.wait_proven()
     assert (

@@ -15,7 +15,7 @@ from tests.world import WIDGET, Client, World
 if TYPE_CHECKING:
     from pathlib import Path
 
-ASKED = [
+REQUEST_PATHS = [
     *(FileKey(WIDGET, kind).url_path for kind in FileKind),
     f"{WIDGET.path}/@v/list",
     f"{WIDGET.path}/@latest",
@@ -34,13 +34,13 @@ async def test_failure_is_forgotten_when_the_request_succeeds(world: World) -> N
     world.publish()
     world.upstream.fault("", faults.status(500))
     async with world.node() as node:
-        for path in ASKED:
+        for path in REQUEST_PATHS:
             assert (await node.get(f"/{path}")).status_code in (404, 503)
-        assert len(await failed(node)) == len(ASKED)
+        assert len(await failed(node)) == len(REQUEST_PATHS)
         await node.get(FileKey(GONE, FileKind.MOD))
         world.upstream.clear_faults()
         world.upstream.files[f"/{WIDGET.path}/@v/main.info"] = world.upstream.files[f"/{WIDGET.path}/@latest"]
-        for path in ASKED:
+        for path in REQUEST_PATHS:
             response = await node.get(f"/{path}")
             assert response.status_code == 200, (path, response.text)
         assert await failed(node) == [f"{GONE}.mod"]
@@ -71,7 +71,7 @@ async def test_prefix_probes_are_not_listed(world: World) -> None:
 
 
 @pytest.mark.go
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 @pytest.mark.parametrize("status", [404, 403, 500])
 @pytest.mark.parametrize(
     ("target", "listed"),
@@ -92,7 +92,7 @@ async def test_a_failed_go_get_lists_only_its_target(world: World, status: int, 
 
 
 @pytest.mark.go
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 async def test_a_failed_go_get_lists_the_module_that_caused_it(world: World) -> None:
     world.upstream.fault("/x/y/@v/", faults.status(500))
     async with world.node(sumdb="off") as node:
@@ -110,7 +110,7 @@ async def test_nested_modules_of_one_version_are_both_listed(world: World) -> No
 
 
 @pytest.mark.go
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 @pytest.mark.parametrize("package", ["", "/inner"])
 async def test_probes_are_not_listed_when_go_finds_the_module_in_its_own_cache(world: World, package: str) -> None:
     publish(world.upstream, PARENT)
@@ -123,7 +123,7 @@ async def test_probes_are_not_listed_when_go_finds_the_module_in_its_own_cache(w
 
 
 @pytest.mark.go
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 @pytest.mark.parametrize("query", ["v1.0.0", "latest"])
 async def test_a_go_get_that_succeeds_in_an_outage_lists_nothing(world: World, query: str) -> None:
     publish(world.upstream, PARENT)

@@ -9,12 +9,12 @@ import trio.testing
 from p2pmods.fetch.fetcher import Fetcher
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.testing import upstream_faults as faults
-from tests.fetch.test_policy_check import OF_WIDGET, open_session
+from tests.fetch.test_policy_check import WIDGET_PREFIX, open_session
 from tests.polling import wait_until
 from tests.world import WIDGET
 
 
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 @pytest.mark.parametrize("go_sum_first", [True, False])
 @pytest.mark.parametrize("has_mesh", [True, False])
 async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, monkeypatch, go_sum_first, has_mesh):
@@ -35,19 +35,19 @@ async def test_clients_with_and_without_a_go_sum_line_share_one_download(world, 
     async def request(path):
         bodies.append((await node.get(path)).raise_for_status().content)
 
-    world.upstream.fault(OF_WIDGET + "zip", delayed)
+    world.upstream.fault(WIDGET_PREFIX + "zip", delayed)
     async with world.node(**(world.meshed() if has_mesh else {})) as node:
-        paths = [f"/{await open_session(world, node, WIDGET)}/{OF_WIDGET}zip", f"/{OF_WIDGET}zip"]
+        paths = [f"/{await open_session(world, node, WIDGET)}/{WIDGET_PREFIX}zip", f"/{WIDGET_PREFIX}zip"]
         first, second = paths if go_sum_first else reversed(paths)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(request, first)
-            await wait_until(lambda: world.asked(OF_WIDGET + "zip"))
+            await wait_until(lambda: world.asked(WIDGET_PREFIX + "zip"))
             nursery.start_soon(request, second)
             await wait_until(lambda: len(searches) == 2)
             await trio.testing.wait_all_tasks_blocked()
             release.set()
     assert bodies == [world.zips[WIDGET]] * 2
-    assert world.asked(OF_WIDGET + "zip") == 1
+    assert world.asked(WIDGET_PREFIX + "zip") == 1
 
 
 @pytest.mark.parametrize("peer_first", [True, False])
@@ -68,13 +68,13 @@ async def test_home_downloads_a_go_mod_once_for_a_peer_and_for_its_own_prefetch(
         bodies.append((await get(fetchers[0], key)).body)
 
     monkeypatch.setattr(Fetcher, "__init__", remembered)
-    world.upstream.fault(OF_WIDGET + "mod", delayed)
+    world.upstream.fault(WIDGET_PREFIX + "mod", delayed)
     first, second = (Fetcher.get_for_peer, Fetcher.get) if peer_first else (Fetcher.get, Fetcher.get_for_peer)
     async with world.node(**world.meshed()), trio.open_nursery() as nursery:
         nursery.start_soon(request, first)
-        await wait_until(lambda: world.asked(OF_WIDGET + "mod"))
+        await wait_until(lambda: world.asked(WIDGET_PREFIX + "mod"))
         nursery.start_soon(request, second)
         await trio.testing.wait_all_tasks_blocked(0.05)
         release.set()
     assert bodies == [f"module {WIDGET.path}\n".encode()] * 2
-    assert world.asked(OF_WIDGET + "mod") == 1
+    assert world.asked(WIDGET_PREFIX + "mod") == 1

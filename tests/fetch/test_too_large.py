@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 GO_MOD = f"module {WIDGET.path}\n".encode()
 
 
-async def ask(world: World, size: int, limit: int) -> None:
+async def check_limit(world: World, size: int, limit: int) -> None:
     """Request the zip, in which something has `size`, and check that it is served only if that is within `limit`."""
     async with world.node() as node:
         response = await node.file(WIDGET, "zip")
@@ -40,7 +40,7 @@ async def test_zip_size_limit_is_exact(world: World, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(
         ResourceKind, "max_size", property(lambda want: size - missing if want is ResourceKind.ZIP else want.value[1])
     )
-    await ask(world, size, size - missing)
+    await check_limit(world, size, size - missing)
 
 
 def offer(world: World, *entries: CraftedEntry, ending: ArchiveDefects | None = None) -> None:
@@ -67,15 +67,15 @@ def zeros(name: str, size: int) -> CraftedEntry:
 @pytest.mark.parametrize("more", [0, 1])
 async def test_unpacked_size_limit_is_exact(world: World, more: int) -> None:
     offer(world, zeros("a", MAX_UNPACKED - 9), zeros("b", 9 + more))
-    await ask(world, MAX_UNPACKED + more, MAX_UNPACKED)
+    await check_limit(world, MAX_UNPACKED + more, MAX_UNPACKED)
 
 
 @pytest.mark.parametrize("more", [0, 1])
 async def test_go_mod_size_limit_is_exact(world: World, more: int) -> None:
     offer(world, CraftedEntry(f"{WIDGET}/go.mod".encode(), GO_MOD.ljust(MAX_GO_MOD + more)))
-    await ask(world, MAX_GO_MOD + more, MAX_GO_MOD)
+    await check_limit(world, MAX_GO_MOD + more, MAX_GO_MOD)
 
 
 async def test_zip_with_too_many_files_is_refused(world: World) -> None:
     offer(world, zeros("a", 1), ending=ArchiveDefects(count=ZIP_LIMITS.max_entries + 1))
-    await ask(world, ZIP_LIMITS.max_entries + 1, ZIP_LIMITS.max_entries)
+    await check_limit(world, ZIP_LIMITS.max_entries + 1, ZIP_LIMITS.max_entries)

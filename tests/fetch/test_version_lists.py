@@ -19,7 +19,7 @@ LATEST = "/example.org/acme/widget/@latest"
 NEWER = ModuleVersion(WIDGET.path, "v1.1.0")
 
 
-async def hold(node: Client, *modules: ModuleVersion) -> None:
+async def download(node: Client, *modules: ModuleVersion) -> None:
     for module in modules:
         for kind in FileKind:
             assert (await node.file(module, kind)).status_code == 200
@@ -57,7 +57,7 @@ async def test_parsing_a_long_list_does_not_block_other_requests(
         assert (await node.get(LIST)).status_code == 200
 
     async with world.node() as node, trio.open_nursery() as nursery:
-        await hold(node, WIDGET)
+        await download(node, WIDGET)
         monkeypatch.setattr(version_lists, "parse_list", parse_slowly)
         nursery.start_soon(request_list)
         await trio.to_thread.run_sync(parsing_started.wait)
@@ -76,7 +76,7 @@ async def test_offline_list_contains_the_cached_versions(world: World) -> None:
     world.publish()
     world.publish(NEWER)
     async with world.node() as node:
-        await hold(node, WIDGET, NEWER)
+        await download(node, WIDGET, NEWER)
         await node.file(ModuleVersion(WIDGET.path, "v1.1.0"), "mod")
     async with world.node(offline=True) as node:
         assert (await node.get(LIST)).text == "v1.0.0\nv1.1.0\n"
@@ -88,7 +88,7 @@ async def test_offline_error_names_the_newest_known_and_the_newest_cached_versio
     world.publish()
     world.publish(NEWER)
     async with world.node() as node:
-        await hold(node, WIDGET)
+        await download(node, WIDGET)
         for online_path in (LIST, LATEST):
             assert "v1.1.0" in (await node.get(online_path)).text
     async with world.node(offline=True) as node:
@@ -108,11 +108,11 @@ async def test_last_response_is_used_when_the_upstream_fails_but_is_online(world
         known = node.node.store.load_response(WIDGET.path, "list")
         assert known is not None
         world.upstream.fault("/@v/list", faults.status(500))
-        age(node, "list")
+        backdate(node, "list")
         assert (await node.get(LIST)).text == "v1.0.0\n"
 
 
-def age(node: Client, query: str) -> None:
+def backdate(node: Client, query: str) -> None:
     """Make the cached response two minutes older."""
     known = node.node.store.load_response(WIDGET.path, query)
     assert known is not None
@@ -123,7 +123,7 @@ def age(node: Client, query: str) -> None:
 async def test_deleted_repository_still_lists_its_cached_versions(world: World) -> None:
     world.publish()
     async with world.node() as node:
-        await hold(node, WIDGET)
+        await download(node, WIDGET)
         world.upstream.remove(WIDGET)
         for path in (LIST, LATEST):
             world.upstream.files.pop(path, None)
@@ -136,9 +136,9 @@ async def test_deleted_module_whose_newest_version_is_not_cached_is_not_found(wo
     world.publish()
     world.publish(NEWER)
     async with world.node() as node:
-        await hold(node, WIDGET)
+        await download(node, WIDGET)
         await node.get(LIST)
-        age(node, "list")
+        backdate(node, "list")
         world.upstream.fault("", faults.status(404))
         session = await node.control("POST", "sessions", {})
         response = await node.get(f"/{session['token']}{path}")
@@ -155,11 +155,11 @@ async def test_branch_falls_back_to_its_last_version_only_if_that_is_cached(worl
     async with world.node() as node:
         await node.get(branch)
         world.upstream.fault("", faults.status(404))
-        age(node, "main")
+        backdate(node, "main")
         refused = await node.get(branch)
         assert refused.status_code == 404
         world.upstream.clear_faults()
-        await hold(node, WIDGET)
+        await download(node, WIDGET)
         world.upstream.fault("", faults.status(404))
         assert (await node.get(branch)).json() == {"Version": "v1.0.0"}
 
@@ -171,7 +171,7 @@ async def test_branch_may_be_named_list_or_latest(world: World, branch: str) -> 
     query = f"/{WIDGET.path}/@v/{branch}.info"
     world.upstream.files[query] = world.upstream.files[f"/{WIDGET.path}/@v/v1.0.0.info"]
     async with world.node() as node:
-        await hold(node, WIDGET, NEWER)
+        await download(node, WIDGET, NEWER)
         for _ in range(2):
             assert (await node.get(query)).json()["Version"] == "v1.0.0"
             assert (await node.get(LIST)).text == "v1.0.0\nv1.1.0\n"
@@ -197,7 +197,7 @@ async def test_package_of_a_cached_module_is_not_found_while_the_upstream_fails(
     files = {"go.mod": f"module {WIDGET.path}\n".encode(), "cmd/x/main.go": b"package main\n"}
     world.upstream.add(WIDGET, make_module_zip(WIDGET, files))
     async with world.node(sumdb="off") as node:
-        await hold(node, WIDGET)
+        await download(node, WIDGET)
         world.upstream.fault("", faults.status(503))
         session = (await node.control("POST", "sessions", {"strict": True}))["token"]
         for package, status in (("cmd/x", 404), ("cmd", 404), ("other", 503)):

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 SHIM = 'os.path.exists(".tool-versions") or sys.exit("No version is set for command go")\n'
 
 
-def go_of(name: str) -> str:
+def fake_go(name: str) -> str:
     """Return a fake `go` script whose GOPROXY contains `name`."""
     table = {"GOPROXY": f"https://{name}.example", "GOPATH": "/go", "GOMODCACHE": "/go/pkg/mod"}
     return f"print(json.dumps({table!r}))"
@@ -30,7 +30,7 @@ def environ(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     """An environment in which a shim is the only `go`. The current directory is the project's."""
     for name in ("bin", "project", "elsewhere", "home", "data"):
         (tmp_path / name).mkdir()
-    script(tmp_path / "bin" / "go", SHIM + go_of("project"))
+    script(tmp_path / "bin" / "go", SHIM + fake_go("project"))
     (tmp_path / "project" / ".tool-versions").write_text("golang 1.26.0\n")
     monkeypatch.chdir(tmp_path / "project")
     return {"PATH": str(tmp_path / "bin"), "USERPROFILE" if EXE else "HOME": str(tmp_path / "home")}
@@ -74,9 +74,9 @@ def test_newest_managed_go_is_used_when_the_shim_fails(
     with pytest.raises(UserError, match="No version is set"):
         goproxy(environ)
     home = tmp_path / "home"
-    script(home / ".asdf/installs/golang/1.9.7/go/bin/go", go_of("asdf"))
-    script(home / ".goenv/versions/1.22.0/bin/go", go_of("goenv"))
-    script(home / ".local/share/mise/installs/go/1.21.13/bin/go", go_of("mise"))
+    script(home / ".asdf/installs/golang/1.9.7/go/bin/go", fake_go("asdf"))
+    script(home / ".goenv/versions/1.22.0/bin/go", fake_go("goenv"))
+    script(home / ".local/share/mise/installs/go/1.21.13/bin/go", fake_go("mise"))
     assert goproxy(environ) == "https://goenv.example"
 
 
@@ -111,7 +111,7 @@ def test_real_go_behind_a_shim_is_found(
 def test_go_runs_when_the_current_directory_was_deleted(
     environ: dict[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    script(tmp_path / "bin" / "go", go_of("any"))
+    script(tmp_path / "bin" / "go", fake_go("any"))
     monkeypatch.chdir(tmp_path / "elsewhere")
     (tmp_path / "elsewhere").rmdir()
     assert goproxy(environ) == "https://any.example"

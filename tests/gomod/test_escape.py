@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-def answer(function: Callable[[str], str], text: str) -> str | None:
+def result_or_none(function: Callable[[str], str], text: str) -> str | None:
     try:
         return function(text)
     except (InvalidPath, InvalidVersion):
@@ -33,10 +33,10 @@ def answer(function: Callable[[str], str], text: str) -> str | None:
 
 def test_paths_and_versions_are_escaped_and_unescaped_as_in_go() -> None:
     for text, escaped_path, unescaped_path, escaped_version, unescaped_version in rows("escapes"):
-        assert answer(escape_path, text) == escaped_path, text
-        assert answer(unescape_path, text) == unescaped_path, text
-        assert answer(escape_version, text) == escaped_version, text
-        assert answer(unescape_version, text) == unescaped_version, text
+        assert result_or_none(escape_path, text) == escaped_path, text
+        assert result_or_none(unescape_path, text) == unescaped_path, text
+        assert result_or_none(escape_version, text) == escaped_version, text
+        assert result_or_none(unescape_version, text) == unescaped_version, text
 
 
 def test_file_key_has_an_escaped_url_path() -> None:
@@ -46,7 +46,7 @@ def test_file_key_has_an_escaped_url_path() -> None:
 
 @given(st.from_regex(r"[a-z]{1,5}\.[a-z]{1,3}(/[A-Za-z0-9_.~-]{1,8}){0,3}", fullmatch=True))
 def test_path_round_trips_and_escapes_to_lowercase(path: str) -> None:
-    escaped = answer(escape_path, path)
+    escaped = result_or_none(escape_path, path)
     if escaped is not None:
         assert escaped == escaped.lower()
         assert unescape_path(escaped) == path
@@ -54,7 +54,7 @@ def test_path_round_trips_and_escapes_to_lowercase(path: str) -> None:
 
 @given(st.text(st.characters(max_codepoint=0x7F), max_size=20) | st.text(max_size=20))
 def test_version_round_trips(version: str) -> None:
-    escaped = answer(escape_version, version)
+    escaped = result_or_none(escape_version, version)
     if escaped is not None:
         assert "/" not in escaped
         assert unescape_version(escaped) == version
@@ -62,7 +62,7 @@ def test_version_round_trips(version: str) -> None:
 
 @given(st.text("aB!1/.é", max_size=12))
 def test_path_has_only_one_escaped_form(text: str) -> None:
-    path = answer(unescape_path, text)
+    path = result_or_none(unescape_path, text)
     assert path is None or escape_path(path) == text
 
 

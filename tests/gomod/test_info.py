@@ -19,7 +19,7 @@ AT = "2019-11-09T02:19:31Z"
 texts = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=12)
 
 
-def answer(data: bytes) -> Info | None:
+def parse_or_none(data: bytes) -> Info | None:
     try:
         return parse_info(data)
     except MalformedData:
@@ -28,7 +28,7 @@ def answer(data: bytes) -> Info | None:
 
 def test_every_accepted_info_is_read_the_same_by_go() -> None:
     for text, accepted, version, time in rows("infos"):
-        info = answer(text.encode())
+        info = parse_or_none(text.encode())
         if info is None:
             continue
         assert accepted, text
@@ -40,7 +40,9 @@ def test_every_accepted_info_is_read_the_same_by_go() -> None:
 
 def test_only_ambiguous_or_nonstandard_infos_are_rejected_here_but_accepted_by_go() -> None:
     rejected = {
-        text for text, accepted, version, _ in rows("infos") if accepted and version and answer(text.encode()) is None
+        text
+        for text, accepted, version, _ in rows("infos")
+        if accepted and version and parse_or_none(text.encode()) is None
     }
     assert {text[:60] for text in rejected} == {
         '{"Version":"v1.0.0","Version":"v2.0.0"}',
@@ -160,6 +162,6 @@ json_values = st.recursive(
 
 @given(st.binary(max_size=100) | json_values.map(lambda value: json.dumps(value).encode()))
 def test_parser_survives_any_bytes(data: bytes) -> None:
-    info = answer(data)
+    info = parse_or_none(data)
     if info is not None:
-        assert answer(format_info(info)) == info
+        assert parse_or_none(format_info(info)) == info

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
 
 PATH = "example.com/a"
-NONE = f"module {PATH}\n"
+SYNTHESIZED_MOD = f"module {PATH}\n"
 RETRACTS = f"module {PATH}\n\nretract (\n\tv1.2.0\n\t[v1.3.0, v1.9.0]\n)\n"
 
 
-async def taken(versions: str, mods: dict[str, str]) -> str:
+async def resolve(versions: str, mods: dict[str, str]) -> str:
     async def read_mod(module: ModuleVersion) -> bytes:
         assert module.path == PATH
         return mods.get(module.version, f"module {PATH}\n\ngo 1.21\n").encode()
@@ -36,7 +36,7 @@ async def taken(versions: str, mods: dict[str, str]) -> str:
         ("v1.0.0 v1.1.0", {}, "v1.1.0"),
         ("v1.0.0 v1.1.0-rc.1", {}, "v1.0.0"),
         ("v1.14.0 v2.0.3+incompatible", {}, "v1.14.0"),  # v1.14.0 has a go.mod, so the author means v1.
-        ("v1.14.0 v2.0.3+incompatible", {"v1.14.0": NONE}, "v2.0.3+incompatible"),
+        ("v1.14.0 v2.0.3+incompatible", {"v1.14.0": SYNTHESIZED_MOD}, "v2.0.3+incompatible"),
         ("v2.0.3+incompatible v3.0.0+incompatible", {}, "v3.0.0+incompatible"),
         ("v1.1.0 v1.2.0", {"v1.2.0": RETRACTS}, "v1.1.0"),
         ("v1.1.0 v1.2.0 v1.2.1", {"v1.2.0": RETRACTS}, "v1.2.1"),  # Only the highest version's retractions count.
@@ -45,7 +45,7 @@ async def taken(versions: str, mods: dict[str, str]) -> str:
     ],
 )
 async def test_latest_is_the_version_that_go_picks(versions: str, mods: dict[str, str], newest: str) -> None:
-    assert await taken(versions, mods) == newest
+    assert await resolve(versions, mods) == newest
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ async def test_only_the_deciding_go_mod_is_read() -> None:
 
     async def read_mod(module: ModuleVersion) -> bytes:
         read.append(module.version)
-        return NONE.encode()
+        return SYNTHESIZED_MOD.encode()
 
     assert await resolve_latest(PATH, b"v1.0.0\nv1.1.0-rc.1\n", read_mod) == "v1.0.0"
     assert read == ["v1.0.0"]
@@ -102,9 +102,9 @@ async def test_only_the_deciding_go_mod_is_read() -> None:
 
 async def test_empty_or_fully_retracted_list_is_an_error() -> None:
     with pytest.raises(MalformedData, match="no version"):
-        await taken("", {})
+        await resolve("", {})
     with pytest.raises(MalformedData, match=r"v1\.2\.0 retracts every version"):
-        await taken("v1.2.0", {"v1.2.0": RETRACTS})
+        await resolve("v1.2.0", {"v1.2.0": RETRACTS})
 
 
 PSEUDO = "v0.0.0-20240101000000-aaaaaaaaaaaa"
@@ -127,7 +127,7 @@ async def test_latest_endpoint_is_used_only_when_the_list_has_no_tag(
     listed: str | None, info: str | None, found: str | None
 ) -> None:
     files = {f"/{PATH}/@v/list": listed, f"/{PATH}/@latest": info and f'{{"Version":"{info}"}}'}
-    files |= {f"/{PATH}/@v/{version}.mod": NONE for version in ("v1.0.0", PSEUDO)}
+    files |= {f"/{PATH}/@v/{version}.mod": SYNTHESIZED_MOD for version in ("v1.0.0", PSEUDO)}
 
     def respond(request: httpx.Request) -> httpx.Response:
         body = files.get(request.url.path)

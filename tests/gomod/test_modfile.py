@@ -43,7 +43,7 @@ tool example.com/direct/cmd
 DIRECT = ModuleVersion("example.com/direct", "v1.2.3")
 
 
-def answer(text: str) -> ModFile | None:
+def parse_or_none(text: str) -> ModFile | None:
     try:
         return parse_go_mod(text.encode())
     except MalformedData:
@@ -52,7 +52,7 @@ def answer(text: str) -> ModFile | None:
 
 def test_go_mod_is_parsed_or_rejected_as_go_does_for_a_dependency() -> None:
     for text, path, go, requires in rows("modfiles"):
-        parsed = answer(text)
+        parsed = parse_or_none(text)
         assert (parsed is not None) == (requires is not None), text
         if parsed is not None:
             assert parsed.module_path == (path or ""), text

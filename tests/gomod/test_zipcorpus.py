@@ -87,6 +87,6 @@ def test_verdicts_match_the_current_go(tmp_path: Path) -> None:
     assert current == saved
 
 
-def _without_reasons(said: dict[str, Verdict]) -> dict[str, tuple[str, str]]:
+def _without_reasons(results: dict[str, Verdict]) -> dict[str, tuple[str, str]]:
     """Drop the error messages, whose wording may change. An empty hash already shows a rejection."""
-    return {name: (verdict["h1"], verdict["tree"]) for name, verdict in said.items()}
+    return {name: (verdict["h1"], verdict["tree"]) for name, verdict in results.items()}

@@ -17,7 +17,7 @@ from p2pmods.gomod.ziplimits import ZipLimits
 
 # Code points that fold together only in a newer Unicode version than that of folds.json. We treat them as colliding,
 # as newer versions of Go do.
-LATELY = {0xFB05, 0xFB06, 0x1FD3, 0x0390, 0x1FE3, 0x03B0}
+RECENT_FOLDS = {0xFB05, 0xFB06, 0x1FD3, 0x0390, 0x1FE3, 0x03B0}
 
 
 def go_folds() -> dict[int, int]:
@@ -41,7 +41,7 @@ def test_we_fold_nothing_together_that_go_tells_apart() -> None:
     folds = go_folds()
     seen: dict[str, int] = {}
     for code in known_code_points():
-        if code not in LATELY:
+        if code not in RECENT_FOLDS:
             least = folds.get(code, code)
             assert seen.setdefault(fold(chr(code)), least) == least, hex(code)
 

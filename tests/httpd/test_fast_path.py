@@ -16,7 +16,7 @@ from tests.httpd.world import HOST, serving
 KNOWN = {b"/a": prerender(text(200, "A")), b"/b": prerender(text(200, "B"))}
 
 
-def known(target, _ends):
+def fast_handler(target, _endpoints):
     return KNOWN.get(target)
 
 
@@ -54,7 +54,7 @@ REQUESTS = st.one_of(
 @given(st.lists(st.lists(REQUESTS, min_size=1, max_size=4).map(b"".join), min_size=1, max_size=6))
 def test_responses_are_identical_with_and_without_the_fast_path(writes: list[bytes]) -> None:
     async def responses(fast: bool) -> bytes:
-        hooks = {"fast": known} if fast else {}
+        hooks = {"fast": fast_handler} if fast else {}
         limits = ServerLimits(linger_timeout=5, max_target_size=100)
         async with (
             serving(handler, limits, body_limit=lambda _m, _p, _h: 100, **hooks) as world,
@@ -64,7 +64,7 @@ def test_responses_are_identical_with_and_without_the_fast_path(writes: list[byt
                 await client.send(data)
                 await trio.testing.wait_all_tasks_blocked(0.0005)
             await client.stream.send_eof()
-            return await client.rest()
+            return await client.read_to_eof()
 
     async def both() -> None:
         assert await responses(True) == await responses(False)
@@ -72,7 +72,7 @@ def test_responses_are_identical_with_and_without_the_fast_path(writes: list[byt
     trio.run(both)
 
 
-def learned(data: bytes, fast: FastHandler = known) -> FastPath:
+def learned(data: bytes, fast: FastHandler = fast_handler) -> FastPath:
     fast_path = FastPath(fast, 1000, "")
     fast_path.learn(data, {"host": "localhost"})
     return fast_path
@@ -114,10 +114,10 @@ def test_pipelined_responses_are_bounded() -> None:
 
 
 async def test_repeated_pair_of_pipelined_requests_gets_two_responses() -> None:
-    async with serving(handler, fast=known) as world, world.client() as client:
+    async with serving(handler, fast=fast_handler) as world, world.client() as client:
         for _ in range(3):
             await client.send(GET % b"a" + GET % b"b")
-            assert [(await client.answer()).body for _ in range(2)] == [b"A\n", b"B\n"]
+            assert [(await client.read_response()).body for _ in range(2)] == [b"A\n", b"B\n"]
             await trio.testing.wait_all_tasks_blocked()
 
 
@@ -127,10 +127,10 @@ async def test_disallowed_host_gets_no_prerendered_response() -> None:
     def admit(headers: dict[str, str]) -> Response | None:
         return None if is_host_allowed(headers.get("host"), allowed) else text(403, "this host name is not served")
 
-    async with serving(handler, fast=known, admit=admit) as world, world.client() as client:
+    async with serving(handler, fast=fast_handler, admit=admit) as world, world.client() as client:
         for _ in range(3):
             await client.send(b"GET /a HTTP/1.1\r\nHost: evil.example:3070\r\n\r\n")
-            assert (await client.answer()).status == 403
+            assert (await client.read_response()).status == 403
             assert (await client.get("/a")).status == 200
             assert (await client.get("/nothing", method="POST")).status == 404
         assert world.server.statistics().prerendered == 3
@@ -140,7 +140,7 @@ async def test_range_and_conditional_requests_bypass_the_fast_path() -> None:
     async def file(_request: Request) -> Response:
         return Response(200, [("ETag", '"x"')], b"A\n")
 
-    async with serving(file, fast=known) as world, world.client() as client:
+    async with serving(file, fast=fast_handler) as world, world.client() as client:
         for _ in range(2):
             assert (await client.get("/a")).body == b"A\n"
             for _ in range(2):

@@ -78,10 +78,10 @@ async def test_invalid_request_is_refused_and_the_connection_closes(name: str) -
     async with serving(hello, SMALL, body_limit=small_bodies) as world:
         async with world.client() as client:
             await client.send(data)
-            response = await client.answer()
+            response = await client.read_response()
             assert (response.status, response.headers["connection"]) == (status, "close")
             assert response.headers["content-type"] == "text/plain; charset=utf-8"
-            assert await client.rest() == b""
+            assert await client.read_to_eof() == b""
         assert await world.is_alive()
         assert world.errors == []
 
@@ -89,7 +89,7 @@ async def test_invalid_request_is_refused_and_the_connection_closes(name: str) -
 async def test_pending_responses_are_sent_before_the_refusal() -> None:
     async with serving(hello) as world, world.client() as client:
         await client.send(GET + HOST + b"\r\n" + b"GET /2 HTTP/1.1\r\n" + HOST + b"\r\n" + b"nonsense\r\n\r\n")
-        assert [(await client.answer()).status for _ in range(3)] == [200, 200, 400]
+        assert [(await client.read_response()).status for _ in range(3)] == [200, 200, 400]
 
 
 async def test_upgrade_is_declined_with_an_ordinary_response() -> None:
@@ -98,25 +98,25 @@ async def test_upgrade_is_declined_with_an_ordinary_response() -> None:
             b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAoAAAAAIAAAAA\r\n"
         )
         await client.send(GET + HOST + fields + b"\r\nPRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-        response = await client.answer()
+        response = await client.read_response()
         assert (response.status, response.headers["connection"]) == (200, "close")
-        assert await client.rest() == b""
+        assert await client.read_to_eof() == b""
 
 
 async def test_request_after_connection_close_is_ignored() -> None:
     async with serving(hello) as world, world.client() as client:
         await client.send(GET + HOST + b"Connection: close\r\n\r\n" + GET + HOST + b"\r\n")
-        assert (await client.answer()).headers["connection"] == "close"
-        assert await client.rest() == b""
+        assert (await client.read_response()).headers["connection"] == "close"
+        assert await client.read_to_eof() == b""
 
 
 async def test_http_1_0_client_is_served_and_may_keep_alive() -> None:
     async with serving(hello) as world, world.client() as client:
         await client.send(b"GET / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
-        assert (await client.answer()).headers["connection"] == "keep-alive"
+        assert (await client.read_response()).headers["connection"] == "keep-alive"
         await client.send(b"GET / HTTP/1.0\r\n\r\n")
-        assert (await client.answer()).headers["connection"] == "close"
-        assert await client.rest() == b""
+        assert (await client.read_response()).headers["connection"] == "close"
+        assert await client.read_to_eof() == b""
 
 
 async def test_failing_handler_gives_500_and_keeps_the_connection() -> None:
@@ -182,7 +182,7 @@ def test_arbitrary_bytes_never_crash_the_server(streams: list[bytes]) -> None:
                 async with world.client() as client:
                     await client.send(data)
                     await client.stream.send_eof()
-                    await client.rest()
+                    await client.read_to_eof()
             assert await world.is_alive()
             assert world.errors == []
 
@@ -197,7 +197,7 @@ async def test_failing_hook_gives_500(hook: str, asked: bytes) -> None:
     async with serving(hello, **{hook: fail}) as world:
         async with world.client() as client:
             await client.send(asked + (HOST + b"\r\n" if asked == GET else b"Content-Length: 1\r\n\r\nx"))
-            response = await client.answer()
+            response = await client.read_response()
         assert response.status == 500
         assert b"internal error at " in response.body
         assert world.errors

@@ -41,7 +41,7 @@ async def test_trickled_headers_time_out() -> None:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(drip)
-            assert (await client.answer()).status == 408
+            assert (await client.read_response()).status == 408
             answered.set()
             nursery.cancel_scope.cancel()
 
@@ -51,15 +51,15 @@ async def test_slow_client_can_read_the_408_before_the_connection_closes() -> No
         await client.send(b"GET / HTTP/1.1\r\nX: ")
         await trio.lowlevel.wait_readable(client.stream.socket)
         await client.send(bytes(12_000_000))
-        assert (await client.answer()).status == 408
+        assert (await client.read_response()).status == 408
 
 
 async def test_slow_body_times_out() -> None:
     limits = ServerLimits(body_timeout=SHORT)
     async with serving(hello, limits, body_limit=lambda _m, _p, _h: 10) as world, world.client() as client:
         await client.send(b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: 10\r\n\r\nabc")
-        assert (await client.answer()).status == 408
-        assert await client.rest() == b""
+        assert (await client.read_response()).status == 408
+        assert await client.read_to_eof() == b""
 
 
 async def test_client_timeouts_do_not_apply_to_the_handler() -> None:
@@ -75,7 +75,7 @@ async def test_client_timeouts_do_not_apply_to_the_handler() -> None:
 async def test_idle_connection_is_closed_without_a_response() -> None:
     async with serving(hello, ServerLimits(idle_timeout=SHORT)) as world, world.client() as client:
         assert (await client.get("/")).status == 200
-        assert await client.rest() == b""
+        assert await client.read_to_eof() == b""
         assert await world.is_alive()
 
 
@@ -102,8 +102,8 @@ async def test_a_client_that_does_not_read_is_dropped(
         for _ in range(12):
             yield bytes(1_000_000)
 
-    def fast(*asked: object) -> bytes | None:
-        return prerender(Response(200, [], bytes(12_000_000))) if kind == "ready" and b"/" in asked else None
+    def fast(*args: object) -> bytes | None:
+        return prerender(Response(200, [], bytes(12_000_000))) if kind == "ready" and b"/" in args else None
 
     async with serving(large, ServerLimits(stall_timeout=SHORT, linger_timeout=SHORT), fast=fast) as world:
         async with world.client() as client:
@@ -119,7 +119,7 @@ async def test_a_client_that_does_not_read_is_dropped(
 async def test_refused_client_is_disconnected_after_the_linger_timeout() -> None:
     async with serving(hello, ServerLimits(linger_timeout=SHORT)) as world, world.client() as client:
         await client.send(b"nonsense\r\n\r\n")
-        assert (await client.answer()).status == 400
+        assert (await client.read_response()).status == 400
         await world.server.wait_no_connections()
 
 
@@ -201,7 +201,7 @@ async def test_full_server_evicts_the_longest_idle_connection() -> None:
         await trio.testing.wait_all_tasks_blocked()
         assert await world.is_alive()
         assert world.server.statistics().rejected == 0
-        assert await first.rest() == b""
+        assert await first.read_to_eof() == b""
         assert (await second.get("/")).status == 200
 
 
@@ -217,9 +217,9 @@ async def test_server_full_of_busy_connections_rejects_new_ones() -> None:
         await busy.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
         await requested.wait()
         async with world.client() as client:
-            assert (await client.answer()).status == 503
+            assert (await client.read_response()).status == 503
         release.set()
-        assert (await busy.answer()).status == 200
+        assert (await busy.read_response()).status == 200
         assert world.server.statistics().rejected == 1
 
 
@@ -227,7 +227,7 @@ async def test_one_address_cannot_take_all_connections() -> None:
     async with serving(hello, ServerLimits(max_connections_per_client=1)) as world, world.client() as first:
         assert (await first.get("/")).status == 200
         async with world.client() as second:
-            assert (await second.answer()).status == 503
+            assert (await second.read_response()).status == 503
         assert (await first.get("/")).status == 200
 
 
@@ -239,7 +239,7 @@ async def test_connection_with_an_unread_request_is_not_idle() -> None:
         # Send synchronously, so that no task runs before the next line.
         first.stream.socket._sock.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
         assert not connection.is_idle
-        assert (await first.answer()).status == 200
+        assert (await first.read_response()).status == 200
 
 
 async def test_connection_evicted_before_its_first_request_gets_503() -> None:
@@ -247,7 +247,7 @@ async def test_connection_evicted_before_its_first_request_gets_503() -> None:
         await trio.testing.wait_all_tasks_blocked()
         assert await world.is_alive()
         await first.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
-        assert (await first.answer()).status == 503
+        assert (await first.read_response()).status == 503
 
 
 async def test_every_client_in_a_burst_gets_a_response() -> None:
@@ -257,7 +257,7 @@ async def test_every_client_in_a_burst_gets_a_response() -> None:
         async def request() -> None:
             async with world.client() as client:
                 await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
-                statuses.append((await client.answer()).status)
+                statuses.append((await client.read_response()).status)
 
         async with trio.open_nursery() as nursery:
             for _ in range(100):
@@ -322,13 +322,13 @@ async def test_shutdown_finishes_requests_in_progress_and_closes_idle_connection
         await busy.send(b"GET /slow HTTP/1.1\r\n" + HOST + b"\r\nGET /second HTTP/1.1\r\n" + HOST + b"\r\n")
         await requested.wait()
         world.stop()
-        assert await idle.rest() == b""
+        assert await idle.read_to_eof() == b""
         with pytest.raises(OSError, match="connect"):
             await trio.open_tcp_stream(*world.address)
         release.set()
-        response = await busy.answer()
+        response = await busy.read_response()
         assert (response.status, response.headers["connection"]) == (200, "close")
-        assert await busy.rest() == b""
+        assert await busy.read_to_eof() == b""
         await world.stopped.wait()
 
 
@@ -345,7 +345,7 @@ async def test_shutdown_waits_no_longer_than_its_timeout() -> None:
         await requested.wait()
         world.stop()
         await world.stopped.wait()
-        assert await client.rest() == b""
+        assert await client.read_to_eof() == b""
 
 
 async def test_error_during_shutdown_does_not_swallow_the_cancellation() -> None:
@@ -374,7 +374,7 @@ async def test_error_during_shutdown_does_not_swallow_the_cancellation() -> None
 
 async def test_broken_listener_stops_the_server() -> None:
     (plain,) = await listen("127.0.0.1", 0)
-    listener = Gone(fileno=plain.detach())
+    listener = BrokenListener(fileno=plain.detach())
     listener.setblocking(False)
     with pytest.RaisesGroup(OSError, flatten_subgroups=True), trio.fail_after(10):
         async with trio.open_nursery() as nursery:
@@ -383,7 +383,7 @@ async def test_broken_listener_stops_the_server() -> None:
                 await trio.sleep_forever()
 
 
-class Gone(socket.socket):
+class BrokenListener(socket.socket):
     """A listener whose network interface has disappeared."""
 
     def accept(self) -> tuple[socket.socket, tuple[str, int]]:

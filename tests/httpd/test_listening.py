@@ -21,20 +21,22 @@ if TYPE_CHECKING:
     from p2pmods.httpd.message import Request
 
 TCP_CONGESTION: int = getattr(socket, "TCP_CONGESTION", -1)
-choosing = pytest.mark.skipif(TCP_CONGESTION < 0, reason="this system has one congestion control for all")
+needs_congestion_option = pytest.mark.skipif(
+    TCP_CONGESTION < 0, reason="this system has one congestion control for all"
+)
 
 
 @dataclass
-class Choices:
+class CongestionControlSpy:
     made: list[bytes] = field(default_factory=list)
     forbidden: bool = False
 
 
-def control(sock: socket.socket) -> bytes:
+def congestion_control(sock: socket.socket) -> bytes:
     return sock.getsockopt(socket.IPPROTO_TCP, TCP_CONGESTION, 16).rstrip(b"\0")
 
 
-@choosing
+@needs_congestion_option
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.0.0.2", "::1"])
 async def test_loopback_connections_are_not_paced(host: str) -> None:
     try:
@@ -46,13 +48,13 @@ async def test_loopback_connections_are_not_paced(host: str) -> None:
             await trio.lowlevel.wait_readable(listener)
             accepted, _ = listener.accept()
             with accepted:
-                assert control(accepted) == b"reno"
+                assert congestion_control(accepted) == b"reno"
 
 
 @pytest.fixture
-def choices(monkeypatch: pytest.MonkeyPatch) -> Choices:
+def choices(monkeypatch: pytest.MonkeyPatch) -> CongestionControlSpy:
     """Record every congestion control that a socket requests from now on."""
-    choices = Choices()
+    choices = CongestionControlSpy()
 
     class Watched(socket.socket):
         def setsockopt(self, *arguments: Any) -> None:
@@ -66,17 +68,19 @@ def choices(monkeypatch: pytest.MonkeyPatch) -> Choices:
     return choices
 
 
-@choosing
+@needs_congestion_option
 @pytest.mark.parametrize(("host", "made"), [("127.0.0.1", [b"reno"]), ("0.0.0.0", [])])
-async def test_other_addresses_keep_the_system_default(host: str, made: list[bytes], choices: Choices) -> None:
+async def test_other_addresses_keep_the_system_default(
+    host: str, made: list[bytes], choices: CongestionControlSpy
+) -> None:
     (listener,) = await listen(host, 0)
     listener.close()
     assert choices.made == made
 
 
-@choosing
+@needs_congestion_option
 async def test_files_are_served_if_setting_the_congestion_control_is_forbidden(
-    tmp_path: Path, choices: Choices
+    tmp_path: Path, choices: CongestionControlSpy
 ) -> None:
     choices.forbidden = True
     await check_a_large_file_arrives(tmp_path / "large")
@@ -84,7 +88,7 @@ async def test_files_are_served_if_setting_the_congestion_control_is_forbidden(
 
 
 async def test_files_are_served_if_the_system_has_no_congestion_control_option(
-    tmp_path: Path, choices: Choices, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, choices: CongestionControlSpy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr(socket, "TCP_CONGESTION", raising=False)
     await check_a_large_file_arrives(tmp_path / "large")

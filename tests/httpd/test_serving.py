@@ -31,7 +31,7 @@ async def test_trailing_whitespace_is_stripped_from_header_values() -> None:
 
     async with serving(echo) as world, world.client() as client:
         await client.send(b"GET / HTTP/1.1\r\nHost:  a.example \t\r\nX: one two \r\nX:three\t\r\n\r\n")
-        assert (await client.answer()).body == b"['a.example', 'one two, three']\n"
+        assert (await client.read_response()).body == b"['a.example', 'one two, three']\n"
 
 
 async def test_pipelined_requests_get_responses_in_order() -> None:
@@ -42,7 +42,7 @@ async def test_pipelined_requests_get_responses_in_order() -> None:
 
     async with serving(slow_first) as world, world.client() as client:
         await client.send(b"".join(b"GET /%d HTTP/1.1\r\n%s\r\n" % (i, HOST) for i in range(400)))
-        assert [(await client.answer()).body for _ in range(400)] == [b"/%d\n" % i for i in range(400)]
+        assert [(await client.read_response()).body for _ in range(400)] == [b"/%d\n" % i for i in range(400)]
 
 
 async def test_request_body_is_received_with_content_length_or_chunked() -> None:
@@ -51,11 +51,11 @@ async def test_request_body_is_received_with_content_length_or_chunked() -> None
 
     async with serving(echo, body_limit=lambda _m, _p, _h: 10) as world, world.client() as client:
         await client.send(b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: 10\r\n\r\n0123456789")
-        assert (await client.answer()).body == b"0123456789"
+        assert (await client.read_response()).body == b"0123456789"
         await client.send(
             b"POST / HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n"
         )
-        assert (await client.answer()).body == b"abcde"
+        assert (await client.read_response()).body == b"abcde"
 
 
 async def test_large_body_is_accepted_if_the_route_allows_it() -> None:
@@ -66,7 +66,7 @@ async def test_large_body_is_accepted_if_the_route_allows_it() -> None:
         await client.send(
             b"POST / HTTP/1.1\r\n" + HOST + b"Content-Length: %d\r\n\r\n" % (16 << 20) + bytes(16 << 20)
         )
-        assert (await client.answer()).body == b"16777216\n"
+        assert (await client.read_response()).body == b"16777216\n"
 
 
 async def test_expect_100_continue_is_honored() -> None:
@@ -75,9 +75,9 @@ async def test_expect_100_continue_is_honored() -> None:
 
     async with serving(echo, body_limit=lambda _m, _p, _h: 10) as world, world.client() as client:
         await client.send(b"POST / HTTP/1.1\r\n" + HOST + b"Expect: 100-continue\r\nContent-Length: 2\r\n\r\n")
-        assert (await client.answer()).status == 100
+        assert (await client.read_response()).status == 100
         await client.send(b"ok")
-        assert (await client.answer()).body == b"ok"
+        assert (await client.read_response()).body == b"ok"
 
 
 async def test_iterator_body_is_streamed() -> None:
@@ -93,7 +93,7 @@ async def test_iterator_body_is_streamed() -> None:
         assert (await client.get("/")).body == b"one\ntwo\n"
         assert (await client.get("/")).body == b"one\ntwo\n"
         await client.send(b"GET / HTTP/1.0\r\n\r\n")
-        assert (await client.rest()).endswith(b"\r\n\r\none\ntwo\n")
+        assert (await client.read_to_eof()).endswith(b"\r\n\r\none\ntwo\n")
 
 
 def no_sendfile(patch: pytest.MonkeyPatch) -> None:
@@ -150,7 +150,7 @@ async def test_prerendered_responses_bypass_the_handler() -> None:
             assert (await client.get("/b")).body == b"B\n"
             assert (await client.get("/c")).body == b"no /c\n"
         await client.send(b"".join(b"GET /%s HTTP/1.1\r\n%s\r\n" % (n, HOST) for n in (b"a", b"b", b"c", b"a")))
-        assert [(await client.answer()).body for _ in range(4)] == [b"A\n", b"B\n", b"no /c\n", b"A\n"]
+        assert [(await client.read_response()).body for _ in range(4)] == [b"A\n", b"B\n", b"no /c\n", b"A\n"]
         assert world.server.statistics().prerendered == 9
         assert world.server.statistics().handled == 4
 
@@ -178,7 +178,7 @@ async def test_client_that_reads_late_gets_the_whole_body(
         for _ in range(2):
             await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
             await trio.testing.wait_all_tasks_blocked(0.01)
-            assert (await client.answer()).body == content
+            assert (await client.read_response()).body == content
 
 
 async def test_head_request_does_not_start_the_body_iterator() -> None:
@@ -218,4 +218,4 @@ async def test_prerendered_response_equals_the_normal_response() -> None:
     async with serving(plain) as world, world.client() as client:
         await client.send(b"GET / HTTP/1.1\r\n" + HOST + b"\r\n")
         await client.stream.send_eof()
-        assert await client.rest() == prerender(response)
+        assert await client.read_to_eof() == prerender(response)

@@ -64,7 +64,7 @@ async def test_a_request_whose_handler_keeps_downloading_is_finished(mock_clock:
         await started.wait()
         world.stop()
         mock_clock.autojump_threshold = 0.02
-        assert (await client.answer()).status == 200
+        assert (await client.read_response()).status == 200
 
 
 async def test_a_stalled_request_is_dropped_and_logged(mock_clock: MockClock) -> None:

@@ -13,53 +13,53 @@ PUT = b"PUT /file HTTP/1.1\r\n" + HOST
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
 
 
-class Kept:
+class FakeUpload:
     """An Upload that records its data, on a simulated disk with `free_bytes` of space."""
 
-    def __init__(self, limit: int = 100_000, room: int = 1 << 30) -> None:
+    def __init__(self, limit: int = 100_000, free_bytes: int = 1 << 30) -> None:
         self.limit = limit
-        self.room = room
+        self.free_bytes = free_bytes
         self.parts: list[bytes] = []
         self.discarded = 0
 
     def write(self, data: bytes, /) -> None:
         self.parts.append(data)
-        if sum(map(len, self.parts)) > self.room:
+        if sum(map(len, self.parts)) > self.free_bytes:
             raise StoreError("the disk is full")
 
     def discard(self) -> None:
         self.discarded += 1
 
-    def __call__(self, method: str, _path: str, _headers: Headers) -> Kept | int:
+    def __call__(self, method: str, _path: str, _headers: Headers) -> FakeUpload | int:
         return self if method == "PUT" else 0
 
 
-async def answer(request: Request) -> Response:
-    assert isinstance(request.upload, Kept)
+async def handler(request: Request) -> Response:
+    assert isinstance(request.upload, FakeUpload)
     assert request.upload.discarded == 0
     return text(201, f"{sum(map(len, request.upload.parts))} {len(request.body)}")
 
 
 async def test_upload_arrives_in_parts_and_closes_the_connection() -> None:
-    upload = Kept()
-    async with serving(answer, body_limit=upload) as world:
+    upload = FakeUpload()
+    async with serving(handler, body_limit=upload) as world:
         async with world.client() as client:
             await client.send(PUT + b"Content-Length: 100000\r\n\r\n" + bytes(100_000) + b"GET /2 HTTP/1.1\r\n\r\n")
-            response = await client.answer()
+            response = await client.read_response()
             assert (response.status, response.body, response.headers["connection"]) == (201, b"100000 0\n", "close")
-            assert await client.rest() == b""
+            assert await client.read_to_eof() == b""
         await world.server.wait_no_connections()
     assert max(map(len, upload.parts)) < 20_000
     assert upload.discarded == 1
 
 
 async def test_pipelined_second_upload_is_ignored() -> None:
-    upload = Kept()
+    upload = FakeUpload()
     put_head = PUT + b"Content-Length: 3\r\n\r\n"
-    async with serving(answer, body_limit=upload) as world, world.client() as client:
+    async with serving(handler, body_limit=upload) as world, world.client() as client:
         await client.send(put_head + b"abc" + put_head + b"def")
-        assert (await client.answer()).body == b"3 0\n"
-        assert await client.rest() == b""
+        assert (await client.read_response()).body == b"3 0\n"
+        assert await client.read_to_eof() == b""
     assert upload.parts == [b"abc"]
 
 
@@ -73,19 +73,19 @@ async def test_pipelined_second_upload_is_ignored() -> None:
     ids=["stated", "asked first", "in chunks"],
 )
 async def test_oversized_upload_is_refused_and_discarded(request_: bytes) -> None:
-    upload = Kept()
-    async with serving(answer, body_limit=upload) as world:
+    upload = FakeUpload()
+    async with serving(handler, body_limit=upload) as world:
         async with world.client() as client:
             await client.send(PUT + request_)
-            assert (await client.answer()).status == 413
+            assert (await client.read_response()).status == 413
         await world.server.wait_no_connections()
     assert upload.discarded == 1
 
 
 async def test_full_disk_gives_507_with_the_reason() -> None:
-    async with serving(answer, body_limit=Kept(room=10)) as world, world.client() as client:
+    async with serving(handler, body_limit=FakeUpload(free_bytes=10)) as world, world.client() as client:
         await client.send(PUT + b"Content-Length: 20\r\n\r\n" + bytes(20))
-        response = await client.answer()
+        response = await client.read_response()
         assert (response.status, response.body) == (507, b"the disk is full\n")
 
 
@@ -95,15 +95,15 @@ async def test_refusal_is_sent_before_the_body() -> None:
 
     async with serving(hello, body_limit=refuse) as world, world.client() as client:
         await client.send(PUT + b"Expect: 100-continue\r\nContent-Length: 20\r\n\r\n")
-        response = await client.answer()
+        response = await client.read_response()
         assert (response.status, response.headers["www-authenticate"]) == (401, "Basic")
 
 
 async def test_upload_times_out_if_a_mib_takes_too_long() -> None:
-    upload, limits = Kept(4 << 20), ServerLimits(body_timeout=0.3, linger_timeout=0.3)
-    async with serving(answer, limits, body_limit=upload) as world:
+    upload, limits = FakeUpload(4 << 20), ServerLimits(body_timeout=0.3, linger_timeout=0.3)
+    async with serving(handler, limits, body_limit=upload) as world:
         async with world.client() as client:
             await client.send(PUT + b"Content-Length: 2000000\r\n\r\n" + bytes(1_500_000))
-            assert (await client.answer()).status == 408
+            assert (await client.read_response()).status == 408
         await world.server.wait_no_connections()
     assert upload.discarded == 1

@@ -23,7 +23,7 @@ HOST = b"Host: localhost\r\n"
 
 
 @dataclass
-class Answer:
+class ClientResponse:
     status: int
     headers: dict[str, str]
     body: bytes
@@ -39,23 +39,23 @@ class Client:
     async def send(self, data: bytes) -> None:
         await self.stream.send_all(data)
 
-    async def get(self, target: str, *fields: str, method: str = "GET") -> Answer:
+    async def get(self, target: str, *fields: str, method: str = "GET") -> ClientResponse:
         extra = "".join(field + "\r\n" for field in fields).encode("latin-1")
         await self.send(f"{method} {target} HTTP/1.1\r\n".encode("latin-1") + HOST + extra + b"\r\n")
-        return await self.answer(bodiless=method == "HEAD")
+        return await self.read_response(bodiless=method == "HEAD")
 
-    async def answer(self, *, bodiless: bool = False) -> Answer:
+    async def read_response(self, *, bodiless: bool = False) -> ClientResponse:
         head = (await self._until(b"\r\n\r\n")).decode("latin-1")
         line, *fields = head.split("\r\n")
         headers = {name.lower(): value for name, _, value in (f.partition(": ") for f in fields if f)}
         status = int(line.split(" ")[1])
         if bodiless or status in (100, 204, 304):
-            return Answer(status, headers, b"")
+            return ClientResponse(status, headers, b"")
         if headers.get("transfer-encoding") == "chunked":
-            return Answer(status, headers, await self._chunks())
-        return Answer(status, headers, await self._exactly(int(headers["content-length"])))
+            return ClientResponse(status, headers, await self._chunks())
+        return ClientResponse(status, headers, await self._exactly(int(headers["content-length"])))
 
-    async def rest(self) -> bytes:
+    async def read_to_eof(self) -> bytes:
         """Return all remaining bytes up to the end of the connection."""
         data, self._buffer = self._buffer, b""
         try:

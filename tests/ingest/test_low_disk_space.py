@@ -20,11 +20,11 @@ from p2pmods.store import space
 from p2pmods.store.datadir import fs
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.testing.modzips import make_module_zip
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import p2pmods_in_process
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_pieces import received
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, World, noise, open_room, wait_met, wait_offered, zip_h1
+from tests.world import WIDGET, Client, World, noise, open_cluster, wait_met, wait_offered, zip_h1
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -109,7 +109,7 @@ async def test_get_uses_the_reserve_to_prepare_an_offline_build(world: World, di
     data = world.directory / "node"
     disk.low.add(data)
     async with world.node() as node:
-        result = await trio.to_thread.run_sync(p2pmods_here, "get", "--data", data, str(WIDGET))
+        result = await trio.to_thread.run_sync(p2pmods_in_process, "get", "--data", data, str(WIDGET))
         assert result.status == 0, result.err
         await wait_until(lambda: node.node.store.indexed_copies(ZIP))
         assert "new files are not cached" in (await node.status())["trouble"]
@@ -123,7 +123,9 @@ async def test_get_fails_when_the_disk_is_not_writable(world: World, monkeypatch
     async with world.node() as node:
         monkeypatch.setattr(fs, "create", full)
         monkeypatch.setattr(fs, "write_atomic", full)
-        result = await trio.to_thread.run_sync(p2pmods_here, "get", "--data", node.node.config.data, str(WIDGET))
+        result = await trio.to_thread.run_sync(
+            p2pmods_in_process, "get", "--data", node.node.config.data, str(WIDGET)
+        )
         monkeypatch.undo()
     assert result.status == 1
     assert "hint: run this again once the data directory is writable" in result.err
@@ -150,7 +152,7 @@ async def test_prefetching_stops_when_space_becomes_low(world: World, disk: Disk
     assert [path for path in world.upstream.requests if path.startswith(f"/{WIDGET.path}")] == [f"/{ZIP.url_path}"]
 
 
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 async def test_only_zips_that_the_module_cache_also_has_are_evicted(world: World, disk: Disk) -> None:
     unique = FileKey(world.publish(ModuleVersion("example.org/acme/other", "v1.0.0")), FileKind.ZIP)
     world.publish()
@@ -177,7 +179,7 @@ async def test_no_temporary_file_stays_open_in_a_mesh(
 ) -> None:
     world.publish(text=noise(size))
     disk.low.add(world.directory / "bob")
-    async with open_room(world) as cluster:
+    async with open_cluster(world) as cluster:
         ann = await cluster.start("ann")
         bob = await cluster.start("bob", ann)
         await wait_met(ann, bob)
@@ -206,7 +208,7 @@ async def test_peer_can_stream_an_uncached_download_and_the_file_is_closed_after
         await exchange.stream.send_all(exchange.response.body[-1:])
 
     world.upstream.fault("v1.0.0.zip", wait_for_reader, times=1)
-    async with open_room(world) as cluster:
+    async with open_cluster(world) as cluster:
         ann = await cluster.start("ann")
         bob = await cluster.start("bob", ann)
         await wait_met(ann, bob)

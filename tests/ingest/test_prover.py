@@ -34,7 +34,7 @@ EVIL = make_module_zip(WIDGET, {"go.mod": b"module example.org/acme/widget\n", "
 TOOLCHAIN = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.99.1.linux-amd64")
 
 
-async def sources(node: Client) -> dict[str, list[str]]:
+async def evidence_kinds(node: Client) -> dict[str, list[str]]:
     """Return the kinds of evidence that `p2pmods why` lists for each file of WIDGET."""
     why = await node.why(WIDGET)
     return {file["name"]: [item["kind"] for item in file["evidence"]] for file in why["files"]}
@@ -47,14 +47,14 @@ async def wait_for_alarms(node: Client) -> list[dict[str, Any]]:
     return await wait_until(alarms)
 
 
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 async def test_cached_public_files_are_verified_without_a_client_request(world: World) -> None:
     world.publish()
     async with world.node() as node:
         await node.file(WIDGET, "mod")
         await node.file(WIDGET, "zip")
         await node.wait_proven()
-        assert await sources(node) == {"mod": ["sumdb", "upstream"], "zip": ["sumdb", "upstream"]}
+        assert await evidence_kinds(node) == {"mod": ["sumdb", "upstream"], "zip": ["sumdb", "upstream"]}
 
 
 async def test_missing_proof_does_not_fail_the_build_and_is_fetched_after_a_restart(world: World) -> None:
@@ -63,14 +63,14 @@ async def test_missing_proof_does_not_fail_the_build_and_is_fetched_after_a_rest
     async with world.node() as node:
         assert (await node.file(WIDGET, "mod")).status_code == 200
         assert (await node.status())["held"]["unproven"] == 1
-        assert await sources(node) == {"mod": ["upstream"]}
+        assert await evidence_kinds(node) == {"mod": ["upstream"]}
     world.upstream.clear_faults()
     async with world.node() as node:
-        await forget_postponement(node)
+        await skip_backoff(node)
         await node.wait_proven()
 
 
-async def forget_postponement(node: Client) -> None:
+async def skip_backoff(node: Client) -> None:
     """Make the prover retry now, as if the backoff after a failed lookup had ended."""
     await trio.to_thread.run_sync(lambda: node.node.store.postpone_proofs({WIDGET: -1}))
     node.node.prover.wake()
@@ -132,7 +132,7 @@ async def test_late_mismatch_removes_the_file_and_names_the_clients_that_got_it(
     async with world.node() as node:
         assert (await node.file(WIDGET, "zip")).content == EVIL  # The `go` command checks the hash itself.
         world.upstream.clear_faults()
-        await forget_postponement(node)
+        await skip_backoff(node)
         alarms = await wait_for_alarms(node)
         assert "127.0.0.1" in alarms[0]["text"]
         assert (await node.file(WIDGET, "zip")).status_code == 403
@@ -250,7 +250,7 @@ async def test_zip_that_python_and_go_could_read_differently_is_rejected(world: 
         assert "invalid module zip" in response.text
 
 
-async def vetoing(node: Client, file: FileKey) -> str:
+async def session_with_wrong_hash(node: Client, file: FileKey) -> str:
     """Start a session whose go.sum lists a different hash for `file`, and return its token."""
     name = f"{file.module.version}/go.mod" if file.kind is FileKind.MOD else file.module.version
     go_sum = f"{file.module.path} {name} {zip_h1(WIDGET, EVIL)}\n"
@@ -263,7 +263,7 @@ async def test_go_sum_mismatch_rejects_the_file_only_for_that_command(world: Wor
     world.publish()
     file = FileKey(WIDGET, kind)
     async with world.node() as node:
-        token = await vetoing(node, file)
+        token = await session_with_wrong_hash(node, file)
         for _ in range(3):  # From the upstream, from the store, and from memory.
             refused = await node.get(f"/{token}/{file.url_path}")
             assert refused.status_code == 403
@@ -282,7 +282,7 @@ async def test_go_sum_is_checked_again_for_a_zip_that_is_refetched_while_being_o
         go_sum = f"{WIDGET.path} {WIDGET.version} {zip_h1(WIDGET, world.zips[WIDGET])}\n"
         token = (await node.control("POST", "sessions", {"go_sum": go_sum, "origin": "/src/go.sum"}))["token"]
         assert (await node.get(f"/{token}/{file.url_path}")).status_code == 200
-        assert (await sources(node))["zip"]  # The zip has been committed.
+        assert (await evidence_kinds(node))["zip"]  # The zip has been committed.
         world.upstream.add(WIDGET, EVIL)
         open_file = node.node.store.open_file
 
@@ -304,7 +304,7 @@ async def test_matching_go_sum_pins_a_file_that_the_database_does_not_list(world
         assert (await node.get(path)).status_code == 200
         report = await node.control("DELETE", f"sessions/{session['token']}")
         assert report["unproven"] == 0
-        assert "pin" in (await sources(node))["zip"]
+        assert "pin" in (await evidence_kinds(node))["zip"]
 
 
 async def test_a_forked_database_is_frozen_and_raises_the_alarm(world: World, tmp_path: Path) -> None:

@@ -41,12 +41,12 @@ def store(tmp_path: Path) -> Iterator[Store]:
     store.close()
 
 
-class Stormy:
+class BurstQueue:
     """A write-behind queue in the middle of a burst. `committed` lists the versions that reached the store."""
 
     def __init__(self, store: Store, nursery: trio.Nursery, commits: CommitLimits | None = None) -> None:
         self.committed: list[str] = []
-        self.some = trio.Event()
+        self.any_committed = trio.Event()
         burst = BurstDetector()
         for _ in range(BURST_FETCHES):
             burst.record_fetch(now=trio.current_time())
@@ -54,13 +54,13 @@ class Stormy:
 
     def _on_committed(self, verified: VerifiedFile) -> None:
         self.committed.append(verified.key.module.version)
-        self.some.set()
+        self.any_committed.set()
 
 
 @pytest.fixture
-async def stormy(request, store: Store, mock_clock: MockClock) -> AsyncIterator[Stormy]:
+async def burst_queue(request, store: Store, mock_clock: MockClock) -> AsyncIterator[BurstQueue]:
     async with trio.open_nursery() as nursery:
-        yield Stormy(store, nursery, **limits_of(request))
+        yield BurstQueue(store, nursery, **limits_of(request))
 
 
 async def test_slow_disk_delays_no_response_and_nothing_is_fetched_twice(
@@ -110,33 +110,33 @@ async def test_queue_is_flushed_on_shutdown(world: World, tmp_path: Path) -> Non
     assert not list((tmp_path / "node" / "tmp").glob("*.part"))
 
 
-async def test_commits_wait_until_the_burst_ends(stormy: Stormy, mock_clock: MockClock) -> None:
+async def test_commits_wait_until_the_burst_ends(burst_queue: BurstQueue, mock_clock: MockClock) -> None:
     for number in range(3):
-        assert (await stormy.write_behind.put(verified(number), GO_MOD)).body == GO_MOD
+        assert (await burst_queue.write_behind.put(verified(number), GO_MOD)).body == GO_MOD
     await trio.testing.wait_all_tasks_blocked()
-    assert stormy.committed == []
-    assert stormy.write_behind.get(verified(0).key) is not None
+    assert burst_queue.committed == []
+    assert burst_queue.write_behind.get(verified(0).key) is not None
     mock_clock.jump(IDLE_TIMEOUT)
-    await stormy.some.wait()
-    await stormy.write_behind.wait_empty()
-    assert sorted(stormy.committed) == ["v1.0.0", "v1.0.1", "v1.0.2"]
+    await burst_queue.any_committed.wait()
+    await burst_queue.write_behind.wait_empty()
+    assert sorted(burst_queue.committed) == ["v1.0.0", "v1.0.1", "v1.0.2"]
 
 
 @pytest.mark.limits(commits=CommitLimits(max_files=4))
-async def test_commits_start_during_a_burst_when_the_queue_is_half_full(stormy: Stormy) -> None:
+async def test_commits_start_during_a_burst_when_the_queue_is_half_full(burst_queue: BurstQueue) -> None:
     for number in range(2):
-        await stormy.write_behind.put(verified(number), GO_MOD)
-    await stormy.some.wait()
+        await burst_queue.write_behind.put(verified(number), GO_MOD)
+    await burst_queue.any_committed.wait()
 
 
-async def test_wait_empty_flushes_the_queue_during_a_burst(stormy: Stormy) -> None:
-    await stormy.write_behind.put(verified(0), GO_MOD)
-    await stormy.write_behind.wait_empty()
-    assert stormy.committed == ["v1.0.0"]
-    await stormy.write_behind.put(verified(1), GO_MOD)  # The flush applied only to the earlier file.
+async def test_wait_empty_flushes_the_queue_during_a_burst(burst_queue: BurstQueue) -> None:
+    await burst_queue.write_behind.put(verified(0), GO_MOD)
+    await burst_queue.write_behind.wait_empty()
+    assert burst_queue.committed == ["v1.0.0"]
+    await burst_queue.write_behind.put(verified(1), GO_MOD)  # The flush applied only to the earlier file.
     await trio.testing.wait_all_tasks_blocked()
-    assert stormy.committed == ["v1.0.0"]
-    await stormy.write_behind.wait_empty()
+    assert burst_queue.committed == ["v1.0.0"]
+    await burst_queue.write_behind.wait_empty()
 
 
 @pytest.mark.parametrize(
@@ -151,7 +151,7 @@ async def test_full_queue_applies_backpressure(
     field: str,
     limit: int,
 ) -> None:
-    burst_queue = Stormy(store, nursery, CommitLimits(**{field: limit}))
+    burst_queue = BurstQueue(store, nursery, CommitLimits(**{field: limit}))
     gate = threading.Event()
     commit = store.commit
 

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.testing.modzips import make_module_zip
-from simulations.bench.upstream import World, go_mod
-from simulations.lab.caddy_subsets import Material, rezip
+from simulations.bench.upstream import Publisher, go_mod
+from simulations.lab.caddy_subsets import FaultProjects, rezip
 from simulations.lab.synthetic_projects import write_project
 
 if TYPE_CHECKING:
@@ -19,13 +19,13 @@ SMALL: Final = (ModuleVersion("example.org/lab/one", "v1.0.0"), ModuleVersion("e
 SIZE: Final = 1_500_000  # Bytes in the large module.
 
 
-def made_up(directory: Path) -> Material:
+def synthetic_projects(directory: Path) -> FaultProjects:
     """Create both projects in `directory`."""
-    world = World()
+    world = Publisher()
     for module in (LARGE, *SMALL):
         size = SIZE if module is LARGE else 20_000
         files = {"go.mod": go_mod(module.path), "data.bin": random.Random(str(module)).randbytes(size)}
         world.publish(module, files["go.mod"], make_module_zip(module, files))
     project = write_project("with-large", directory, world, [LARGE, *SMALL])
     other = write_project("small", directory / "other", world, SMALL)
-    return Material(project, LARGE, other, rezip(project.modules, directory / "rezipped", [LARGE, *SMALL]))
+    return FaultProjects(project, LARGE, other, rezip(project.modules, directory / "rezipped", [LARGE, *SMALL]))

@@ -10,62 +10,62 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.gocmd.env import find_go
-from simulations.lab.fault_runner import Disturber
+from simulations.lab.fault_runner import FaultRunner
 from simulations.lab.faults import FAULTS, UNDISTURBED
-from simulations.lab.flash_crowd import Room
-from simulations.lab.machines import Machine, environ_of_machines
+from simulations.lab.flash_crowd import FlashCrowd
+from simulations.lab.machines import Machine, base_environ
 from simulations.lab.mirrors import mirror_named
-from simulations.lab.netns import open_lab, why_not
-from tests.lab.material import made_up
+from simulations.lab.netns import open_lab, unavailable_reason
+from tests.lab.material import synthetic_projects
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from simulations.lab.fault_runner import Verdict
+    from simulations.lab.fault_runner import FaultVerdict
     from simulations.lab.netns import Lab
 
 GO = find_go(os.environ)
 MACHINES = 3
-TIMED = ("time ", "taken over ")  # Rules that may fail on a busy machine.
+TIMING_RULES = ("time ", "taken over ")  # Rules that may fail on a busy machine.
 
 
-def reason() -> str:
+def skip_reason() -> str:
     """Return the reason why no lab can run here, or "" if one can."""
     if GO is None:
         return "no go command"
     if missing := [tool for tool in ("ip", "tc") if shutil.which(tool) is None]:
         return f"no {missing[0]} command"
-    return why_not() or ""
+    return unavailable_reason() or ""
 
 
-pytestmark = [pytest.mark.go, pytest.mark.skipif(bool(reason()), reason=reason())]
+pytestmark = [pytest.mark.go, pytest.mark.skipif(bool(skip_reason()), reason=skip_reason())]
 
 
 @pytest.fixture(scope="module")
-def verdicts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Verdict]:
+def verdicts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, FaultVerdict]:
     """The verdicts of an undisturbed run, and of one whose fetcher is killed."""
     directory = tmp_path_factory.mktemp("lab")
     assert GO is not None
-    environ = environ_of_machines(GO)
+    environ = base_environ(GO)
 
-    def machines(lab: Lab, place: Path) -> list[Machine]:
-        return [Machine(host, place / f"h{i}", GO, environ) for i, host in enumerate(lab.hosts)]
+    def machines(lab: Lab, base: Path) -> list[Machine]:
+        return [Machine(host, base / f"h{i}", GO, environ) for i, host in enumerate(lab.hosts)]
 
-    runner = Disturber(made_up(directory / "material"), environ, directory, MACHINES, 4.0, machines)
+    runner = FaultRunner(synthetic_projects(directory / "material"), environ, directory, MACHINES, 4.0, machines)
     killed = [fault for fault in FAULTS if fault.name == "fetcher-killed"]
     return {verdict.fault: verdict for verdict in runner.run(killed)}
 
 
-def check(verdict: Verdict) -> None:
+def check(verdict: FaultVerdict) -> None:
     assert verdict.problem == ""
-    assert {rule: why for rule, why in verdict.broken.items() if not rule.startswith(TIMED)} == {}
+    assert {rule: why for rule, why in verdict.broken.items() if not rule.startswith(TIMING_RULES)} == {}
 
 
-def test_cluster_downloads_one_copy_of_every_zip(verdicts: dict[str, Verdict]) -> None:
+def test_cluster_downloads_one_copy_of_every_zip(verdicts: dict[str, FaultVerdict]) -> None:
     check(verdicts[UNDISTURBED.name])
 
 
-def test_killed_fetcher_costs_at_most_a_second_copy_and_fails_no_build(verdicts: dict[str, Verdict]) -> None:
+def test_killed_fetcher_costs_at_most_a_second_copy_and_fails_no_build(verdicts: dict[str, FaultVerdict]) -> None:
     check(verdicts["fetcher-killed"])
     assert verdicts["fetcher-killed"].notes["killed"] in range(MACHINES)
 
@@ -80,9 +80,11 @@ def test_lab_leaves_no_namespaces_behind() -> None:
 def test_cluster_downloads_each_module_once_from_a_corporate_proxy(tmp_path: Path, mirror: str, swarm: str) -> None:
     assert GO is not None
     upstream = mirror_named(mirror, tmp_path / "mirror")
-    environ = {**environ_of_machines(GO), **upstream.environ}
+    environ = {**base_environ(GO), **upstream.environ}
     with open_lab(MACHINES, uplink_mbit=2.0) as lab:
         machines = [Machine(host, tmp_path / f"h{i}", GO, environ) for i, host in enumerate(lab.hosts)]
-        storm = Room(lab, machines, made_up(tmp_path / "material").project, environ, upstream, swarm).mesh()
+        storm = FlashCrowd(
+            lab, machines, synthetic_projects(tmp_path / "material").project, environ, upstream, swarm
+        ).mesh()
     assert storm.failures == []
     assert storm.copies <= 1.05

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from simulations.lab.fault_runner import Verdict, format_verdicts
+from simulations.lab.fault_runner import FaultVerdict, format_verdicts
 from simulations.lab.fault_scenario import Sent, StormReport
 from simulations.lab.faults import (
     BUILDS,
@@ -22,14 +22,14 @@ from simulations.lab.faults import (
 from simulations.lab.machines import Downloaded
 
 STORM = StormReport((Downloaded(10.0, ""), None, Downloaded(12.0, "")), Sent(2_500_000, 2_000_000, 1_000_000), 0.5)
-CALM = replace(STORM, downloads=(Downloaded(10.0, ""),), sent=Sent(1_500_000, 1_000_000, 1_000_000))
-AS_MUCH = replace(CALM, sent=STORM.sent)
+BASELINE = replace(STORM, downloads=(Downloaded(10.0, ""),), sent=Sent(1_500_000, 1_000_000, 1_000_000))
+BASELINE_WITH_SAME_BYTES = replace(BASELINE, sent=STORM.sent)
 FAILED = replace(STORM, downloads=(Downloaded(1.0, "go: first line\ngo: no such module"),))
-SEEN = Outcome(
+OUTCOME = Outcome(
     STORM,
     second=None,
     copies=2.0,
-    undisturbed=CALM,
+    undisturbed=BASELINE,
     taken_over=3.0,
     wrong=(),
     uplink=1_000_000.0,
@@ -43,39 +43,41 @@ def test_killed_machine_is_neither_expected_nor_waited_for() -> None:
 
 
 def test_failed_build_is_reported_by_its_last_line() -> None:
-    assert BUILDS.check(SEEN) == ""
-    assert BUILDS.check(replace(SEEN, storm=FAILED)) == "1 failed: go: no such module"
-    assert BUILDS.check(replace(SEEN, second=FAILED)) == "1 failed: go: no such module"
+    assert BUILDS.check(OUTCOME) == ""
+    assert BUILDS.check(replace(OUTCOME, storm=FAILED)) == "1 failed: go: no such module"
+    assert BUILDS.check(replace(OUTCOME, second=FAILED)) == "1 failed: go: no such module"
 
 
 @pytest.mark.parametrize(("plus", "holds"), [(1.0, True), (0.9, False)])
 def test_time_limit_allows_for_refetched_bytes(plus: float, holds: bool) -> None:
-    assert (within(plus=plus).check(SEEN) == "") == holds
+    assert (within(plus=plus).check(OUTCOME) == "") == holds
 
 
 def test_the_bound_may_be_a_multiple_of_the_undisturbed_time() -> None:
-    assert within(1.3).check(replace(SEEN, undisturbed=AS_MUCH)) == ""
-    assert within(1.1).check(replace(SEEN, undisturbed=AS_MUCH)) == "12.0 s, but the limit is 11.0 s"
+    assert within(1.3).check(replace(OUTCOME, undisturbed=BASELINE_WITH_SAME_BYTES)) == ""
+    assert (
+        within(1.1).check(replace(OUTCOME, undisturbed=BASELINE_WITH_SAME_BYTES)) == "12.0 s, but the limit is 11.0 s"
+    )
 
 
 def test_copy_takeover_and_corruption_rules() -> None:
-    assert copies_at_most(2).check(SEEN) == ""
-    assert copies_at_most(1.02).check(SEEN) == "2.000"
-    assert TAKEN_OVER.check(SEEN) == ""
-    assert TAKEN_OVER.check(replace(SEEN, taken_over=6.5)) == "after 6.5 s"
-    assert TAKEN_OVER.check(replace(SEEN, taken_over=None)) == "never"
-    assert "evil.zip" in NOTHING_WRONG.check(replace(SEEN, wrong=("h1: evil.zip",)))
-    assert SECOND_ONCE.check(replace(SEEN, second=replace(STORM, sent=Sent(9, 5, 5)))) == ""
-    assert SECOND_ONCE.check(replace(SEEN, second=STORM)) == "2.000"
+    assert copies_at_most(2).check(OUTCOME) == ""
+    assert copies_at_most(1.02).check(OUTCOME) == "2.000"
+    assert TAKEN_OVER.check(OUTCOME) == ""
+    assert TAKEN_OVER.check(replace(OUTCOME, taken_over=6.5)) == "after 6.5 s"
+    assert TAKEN_OVER.check(replace(OUTCOME, taken_over=None)) == "never"
+    assert "evil.zip" in NOTHING_WRONG.check(replace(OUTCOME, wrong=("h1: evil.zip",)))
+    assert SECOND_ONCE.check(replace(OUTCOME, second=replace(STORM, sent=Sent(9, 5, 5)))) == ""
+    assert SECOND_ONCE.check(replace(OUTCOME, second=STORM)) == "2.000"
 
 
 def test_table_shows_passed_failed_and_unrunnable_faults() -> None:
     rules = (BUILDS.name, TAKEN_OVER.name)
     shown = format_verdicts(
         [
-            Verdict("one", SEEN, rules, {TAKEN_OVER.name: "never"}, {}),
-            Verdict("two", replace(SEEN, storm=replace(STORM, cpu=0.71)), (), {}, {}),
-            Verdict("three", None, rules, {}, {}, "no such device"),
+            FaultVerdict("one", OUTCOME, rules, {TAKEN_OVER.name: "never"}, {}),
+            FaultVerdict("two", replace(OUTCOME, storm=replace(STORM, cpu=0.71)), (), {}, {}),
+            FaultVerdict("three", None, rules, {}, {}, "no such device"),
         ]
     ).splitlines()
     assert shown[1].split() == ["one", "2/2", "12.0", "s", "1.20", "2.000", "50%"]

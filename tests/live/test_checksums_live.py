@@ -90,7 +90,7 @@ async def test_real_records_are_proven_and_then_served_offline(tmp_path: Path, p
         assert await files.lookup(lookup_path(module))
 
 
-async def modules_of(client: httpx.AsyncClient, url: str) -> set[ModuleVersion]:
+async def prometheus_modules(client: httpx.AsyncClient, url: str) -> set[ModuleVersion]:
     """Return every module version in Prometheus's go.sum."""
     response = await client.get(f"{url}/github.com/prometheus/prometheus/@v/v0.304.0.zip")
     with zipfile.ZipFile(io.BytesIO(response.content)) as archive:
@@ -101,7 +101,7 @@ async def modules_of(client: httpx.AsyncClient, url: str) -> set[ModuleVersion]:
 
 async def test_the_proofs_of_a_cold_prometheus_build_take_seconds(tmp_path: Path, proxy_url: str) -> None:
     async with proxy_client() as client:
-        modules = await modules_of(client, proxy_url)
+        modules = await prometheus_modules(client, proxy_url)
         source = Proxy(client, proxy_url)
         async with open_node(tmp_path, source, key=KEY) as node:  # type: ignore[arg-type]
             started_at, cpu_at_start = time.monotonic(), time.process_time()

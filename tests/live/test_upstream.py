@@ -15,7 +15,7 @@ from p2pmods.upstream.goproxy_list import Upstream
 from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
-from tests.upstream.world import delivered
+from tests.upstream.world import accept_any
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -39,7 +39,7 @@ async def upstream() -> AsyncIterator[Upstream]:
 
 async def test_files_lists_and_the_checksum_database(upstream: Upstream) -> None:
     for kind in FileKind:
-        await upstream.fetch_file(FileKey(TEXT, kind), sink := BytesSink(), delivered)
+        await upstream.fetch_file(FileKey(TEXT, kind), sink := BytesSink(), accept_any)
         assert sink.size
     assert b"v0.3.0\n" in (await upstream.fetch_list(TEXT.path))[0]
     assert TEXT.path.encode() in await upstream.fetch_sumdb("sum.golang.org", f"lookup/{TEXT}")

@@ -25,7 +25,7 @@ from p2pmods.upstream.goproxy_list import UpstreamStatistics
 from tests.mesh.samples import captured_log
 from tests.polling import wait_until
 from tests.store.samples import put_all
-from tests.world import limits_of, noise, open_room, wait_met, wait_offered
+from tests.world import limits_of, noise, open_cluster, wait_met, wait_offered
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -42,34 +42,34 @@ def zip_of(module: ModuleVersion) -> FileKey:
     return FileKey(module, FileKind.ZIP)
 
 
-class Scene:
+class LimitedStore:
     """A store with one zip for each of MODULES, last requested in that order. None is in use."""
 
-    def __init__(self, store: Store, upkeep: MaintenanceLimits | None = None) -> None:
+    def __init__(self, store: Store, limits: MaintenanceLimits | None = None) -> None:
         self.now = 1_700_000_000.0
         self.store = store
         self.limit: int | None = None
-        self.is_cut_off = False
-        self.elsewhere: set[FileKey] = set()
-        self.asked: list[list[FileKey]] = []
-        self.calmed = 0
+        self.is_offline = False
+        self.on_peers: set[FileKey] = set()
+        self.queries: list[list[FileKey]] = []
+        self.idle_waits = 0
         self.disk_limiter = DiskLimiter(
             store,
             lambda: self.limit,
-            is_offline=lambda: self.is_cut_off,
+            is_offline=lambda: self.is_offline,
             locate=self.locate,
-            wait_idle=self.wait_calm,
+            wait_idle=self.wait_idle,
             clock=lambda: self.now,
-            limits=upkeep or MaintenanceLimits(),
+            limits=limits or MaintenanceLimits(),
         )
 
     async def locate(self, keys: Iterable[FileKey]) -> set[FileKey]:
-        self.asked.append(list(keys))
-        return self.elsewhere & set(self.asked[-1])
+        self.queries.append(list(keys))
+        return self.on_peers & set(self.queries[-1])
 
-    async def wait_calm(self) -> None:
+    async def wait_idle(self) -> None:
         await trio.lowlevel.checkpoint()
-        self.calmed += 1
+        self.idle_waits += 1
 
     def fill(self) -> None:
         for module in MODULES:
@@ -79,7 +79,7 @@ class Scene:
         self.now += IN_USE + 1
 
     @property
-    def held(self) -> int:
+    def used_bytes(self) -> int:
         return self.store.statistics().bytes
 
     @property
@@ -87,176 +87,181 @@ class Scene:
         """The indexes of the zips that are still stored."""
         return [number for number, module in enumerate(MODULES) if self.store.indexed_copies(zip_of(module))]
 
-    def let_go(self, zips: int) -> None:
+    def limit_to_evict(self, zips: int) -> None:
         """Set the limit so that exactly this many zips must be evicted."""
         size = self.store.indexed_copies(zip_of(MODULES[0]))[0].size
-        self.limit = int((self.held - (zips - 0.2) * size) / 0.6)
-        assert self.held > 0.8 * self.limit, "too few to pass high water"
+        self.limit = int((self.used_bytes - (zips - 0.2) * size) / 0.6)
+        assert self.used_bytes > 0.8 * self.limit, "too few to pass high water"
 
 
 @pytest.fixture
-def scene(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Scene]:
-    created: list[Scene] = []
+def limited(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LimitedStore]:
+    created: list[LimitedStore] = []
     limits = limits_of(request)
     store = Store.open(
         tmp_path / "data", clock=lambda: created[0].now if created else 0.0, limits=limits.get("store")
     )
-    created.append(Scene(store, limits.get("maintenance")))
+    created.append(LimitedStore(store, limits.get("maintenance")))
     created[0].fill()
     yield created[0]
     store.close()
 
 
-async def test_nothing_is_evicted_below_high_water_or_without_a_limit(scene: Scene) -> None:
-    for limit in (None, int(scene.held / 0.8) + 2):
-        scene.limit = limit
-        await scene.disk_limiter.check()
-        assert scene.zips == [0, 1, 2, 3, 4]
-        assert not scene.disk_limiter.is_stuck
-    assert scene.calmed == 0
+async def test_nothing_is_evicted_below_high_water_or_without_a_limit(limited: LimitedStore) -> None:
+    for limit in (None, int(limited.used_bytes / 0.8) + 2):
+        limited.limit = limit
+        await limited.disk_limiter.check()
+        assert limited.zips == [0, 1, 2, 3, 4]
+        assert not limited.disk_limiter.is_stuck
+    assert limited.idle_waits == 0
 
 
 async def test_least_recently_used_zips_are_evicted_and_logged_once(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
+    limited: LimitedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lines = captured_log(monkeypatch, disk_limiter)
-    scene.store.get_nowait(zip_of(MODULES[0]))
-    scene.now += IN_USE
-    scene.let_go(3)
-    used_bytes = scene.held
-    await scene.disk_limiter.check()
-    assert scene.zips == [0, 4]
-    assert scene.held <= 0.6 * (scene.limit or 0)
+    limited.store.get_nowait(zip_of(MODULES[0]))
+    limited.now += IN_USE
+    limited.limit_to_evict(3)
+    used_bytes = limited.used_bytes
+    await limited.disk_limiter.check()
+    assert limited.zips == [0, 4]
+    assert limited.used_bytes <= 0.6 * (limited.limit or 0)
     [line] = lines
     assert (line["files"], line["bytes"], line["held"], line["limit"]) == (
         3,
-        used_bytes - scene.held,
+        used_bytes - limited.used_bytes,
         used_bytes,
-        scene.limit,
+        limited.limit,
     )
     assert "disk_limit" in line["event"]
-    assert scene.asked == [], "the directory is not queried while the upstream is online"
+    assert limited.queries == [], "the directory is not queried while the upstream is online"
     lines.clear()
-    await scene.disk_limiter.check()
-    assert (scene.zips, lines) == ([0, 4], [])
+    await limited.disk_limiter.check()
+    assert (limited.zips, lines) == ([0, 4], [])
 
 
-async def test_zips_that_no_peer_has_are_evicted_last_while_offline(scene: Scene) -> None:
-    scene.is_cut_off = True
-    scene.elsewhere = {zip_of(MODULES[3]), zip_of(MODULES[4])}
-    scene.let_go(3)
-    await scene.disk_limiter.check()
-    assert scene.zips == [1, 2]
+async def test_zips_that_no_peer_has_are_evicted_last_while_offline(limited: LimitedStore) -> None:
+    limited.is_offline = True
+    limited.on_peers = {zip_of(MODULES[3]), zip_of(MODULES[4])}
+    limited.limit_to_evict(3)
+    await limited.disk_limiter.check()
+    assert limited.zips == [1, 2]
 
 
 @pytest.mark.limits(maintenance=MaintenanceLimits(locate_batch_size=2))
-async def test_directory_is_queried_in_batches_until_enough_is_found(scene: Scene) -> None:
-    scene.is_cut_off = True
-    scene.elsewhere = {zip_of(module) for module in MODULES}
-    scene.let_go(3)
-    await scene.disk_limiter.check()
-    assert scene.asked == [[zip_of(module) for module in MODULES[:2]], [zip_of(module) for module in MODULES[2:4]]]
-    assert scene.zips == [3, 4]
+async def test_directory_is_queried_in_batches_until_enough_is_found(limited: LimitedStore) -> None:
+    limited.is_offline = True
+    limited.on_peers = {zip_of(module) for module in MODULES}
+    limited.limit_to_evict(3)
+    await limited.disk_limiter.check()
+    assert limited.queries == [
+        [zip_of(module) for module in MODULES[:2]],
+        [zip_of(module) for module in MODULES[2:4]],
+    ]
+    assert limited.zips == [3, 4]
 
 
 async def test_directory_is_not_queried_when_the_module_cache_has_enough(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
+    limited: LimitedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    page, _ = scene.store.zips_page(None)
+    page, _ = limited.store.zips_page(None)
     cached = [replace(entry, in_module_cache=entry.key.module in MODULES[2:4]) for entry in page]
-    monkeypatch.setattr(scene.store, "zips_page", lambda _after: (cached, None))
+    monkeypatch.setattr(limited.store, "zips_page", lambda _after: (cached, None))
     evicted: list[FileKey] = []
 
     def evict(found: StoredZip, _reason: str) -> int:
         evicted.append(found.key)
         return found.size
 
-    monkeypatch.setattr(scene.store, "evict", evict)
-    scene.is_cut_off = True
-    scene.let_go(2)
-    await scene.disk_limiter.check()
-    assert (scene.asked, evicted) == ([], [zip_of(module) for module in MODULES[2:4]])
+    monkeypatch.setattr(limited.store, "evict", evict)
+    limited.is_offline = True
+    limited.limit_to_evict(2)
+    await limited.disk_limiter.check()
+    assert (limited.queries, evicted) == ([], [zip_of(module) for module in MODULES[2:4]])
 
 
 @pytest.mark.limits(maintenance=MaintenanceLimits(locate_timeout=0.0))
-async def test_eviction_proceeds_when_the_directory_times_out(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_eviction_proceeds_when_the_directory_times_out(
+    limited: LimitedStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
 
     async def never_respond(_keys: object) -> None:
         await trio.sleep_forever()
 
-    monkeypatch.setattr(scene.disk_limiter, "_locate", never_respond)
-    scene.is_cut_off = True
-    scene.let_go(2)
+    monkeypatch.setattr(limited.disk_limiter, "_locate", never_respond)
+    limited.is_offline = True
+    limited.limit_to_evict(2)
     with trio.fail_after(10):
-        await scene.disk_limiter.check()
-    assert scene.zips == [2, 3, 4]
+        await limited.disk_limiter.check()
+    assert limited.zips == [2, 3, 4]
 
 
 async def test_zips_in_use_are_kept_and_the_limiter_reports_being_stuck(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
+    limited: LimitedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lines = captured_log(monkeypatch, disk_limiter)
     for module in MODULES:
-        scene.store.get_nowait(zip_of(module))
-    scene.let_go(5)
-    scene.now += IN_USE - 1
-    await scene.disk_limiter.check()
-    assert (scene.zips, lines) == ([0, 1, 2, 3, 4], [])
-    assert scene.disk_limiter.is_stuck
-    scene.now += 1
-    await scene.disk_limiter.check()
-    assert scene.zips == []
+        limited.store.get_nowait(zip_of(module))
+    limited.limit_to_evict(5)
+    limited.now += IN_USE - 1
+    await limited.disk_limiter.check()
+    assert (limited.zips, lines) == ([0, 1, 2, 3, 4], [])
+    assert limited.disk_limiter.is_stuck
+    limited.now += 1
+    await limited.disk_limiter.check()
+    assert limited.zips == []
 
 
 @pytest.mark.limits(maintenance=MaintenanceLimits(evict_batch_size=1))
-async def test_zip_requested_during_eviction_is_kept(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_zip_requested_during_eviction_is_kept(limited: LimitedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     """A build requests a zip after it was chosen for eviction but before it is removed."""
 
     async def build() -> None:
         await trio.lowlevel.checkpoint()
-        if scene.zips == [1, 2, 3, 4]:
-            scene.store.get_nowait(zip_of(MODULES[1]))
+        if limited.zips == [1, 2, 3, 4]:
+            limited.store.get_nowait(zip_of(MODULES[1]))
 
-    monkeypatch.setattr(scene.disk_limiter, "_wait_idle", build)
-    scene.let_go(3)
-    await scene.disk_limiter.check()
-    assert scene.zips == [1, 3, 4]
+    monkeypatch.setattr(limited.disk_limiter, "_wait_idle", build)
+    limited.limit_to_evict(3)
+    await limited.disk_limiter.check()
+    assert limited.zips == [1, 3, 4]
 
 
 @pytest.mark.limits(maintenance=MaintenanceLimits(evict_batch_size=1))
-async def test_eviction_waits_for_a_burst_to_end(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_eviction_waits_for_a_burst_to_end(limited: LimitedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     is_over = trio.Event()
-    monkeypatch.setattr(scene.disk_limiter, "_wait_idle", is_over.wait)
-    scene.is_cut_off = True
-    scene.let_go(2)
+    monkeypatch.setattr(limited.disk_limiter, "_wait_idle", is_over.wait)
+    limited.is_offline = True
+    limited.limit_to_evict(2)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(scene.disk_limiter.check)
+        nursery.start_soon(limited.disk_limiter.check)
         await trio.testing.wait_all_tasks_blocked(0.05)
-        assert (scene.zips, scene.asked) == ([0, 1, 2, 3, 4], [])
+        assert (limited.zips, limited.queries) == ([0, 1, 2, 3, 4], [])
         is_over.set()
-    assert scene.zips == [2, 3, 4]
+    assert limited.zips == [2, 3, 4]
 
 
 async def test_failure_to_evict_one_zip_does_not_stop_the_others(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch
+    limited: LimitedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    evict = scene.store.evict
+    evict = limited.store.evict
 
     def fail(found: object, reason: str) -> int:
         if found.key == zip_of(MODULES[0]):  # type: ignore[attr-defined]
             raise StoreError("in use")
         return evict(found, reason)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(scene.store, "evict", fail)
-    scene.let_go(2)
+    monkeypatch.setattr(limited.store, "evict", fail)
+    limited.limit_to_evict(2)
     lines = captured_log(monkeypatch, disk_limiter)
-    await scene.disk_limiter.check()
-    assert scene.zips == [0, 2, 3, 4]
+    await limited.disk_limiter.check()
+    assert limited.zips == [0, 2, 3, 4]
     assert [line.get("files") for line in lines] == [None, 1]
 
 
 async def test_failing_index_is_retried_with_backoff(
-    scene: Scene, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+    limited: LimitedStore, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
     calls = 0
 
@@ -265,9 +270,9 @@ async def test_failing_index_is_retried_with_backoff(
         calls += 1
         raise StoreError("the disk is full")
 
-    monkeypatch.setattr(scene.disk_limiter, "check", check)
+    monkeypatch.setattr(limited.disk_limiter, "check", check)
     with trio.move_on_after(MaintenanceLimits().first_check_delay + 10 * MaintenanceLimits().check_interval):
-        await scene.disk_limiter.run()
+        await limited.disk_limiter.run()
     assert calls == 4  # After 0, 1, 3 and 7 intervals.
 
 
@@ -292,35 +297,35 @@ def test_upstream_counts_as_offline_without_a_response_in_the_last_hour(
     assert is_offline(UpstreamStatistics(state, is_captive, (), success, ()), now=10_000.0) is expected
 
 
-def test_copies_are_refused_when_they_do_not_fit_or_nothing_can_be_evicted(scene: Scene) -> None:
-    scene.limit = scene.held + 100
-    assert scene.disk_limiter.full_reason() is None
-    assert scene.disk_limiter.full_reason(99) is None
-    assert "disk_limit" in (scene.disk_limiter.full_reason(100) or "")
-    scene.disk_limiter.is_stuck = True
-    assert scene.disk_limiter.full_reason() is not None
-    scene.limit = scene.held * 2
-    assert scene.disk_limiter.full_reason() is None, "the store is below high water again"
-    scene.limit = None
-    assert scene.disk_limiter.full_reason(10**18) is None
+def test_copies_are_refused_when_they_do_not_fit_or_nothing_can_be_evicted(limited: LimitedStore) -> None:
+    limited.limit = limited.used_bytes + 100
+    assert limited.disk_limiter.full_reason() is None
+    assert limited.disk_limiter.full_reason(99) is None
+    assert "disk_limit" in (limited.disk_limiter.full_reason(100) or "")
+    limited.disk_limiter.is_stuck = True
+    assert limited.disk_limiter.full_reason() is not None
+    limited.limit = limited.used_bytes * 2
+    assert limited.disk_limiter.full_reason() is None, "the store is below high water again"
+    limited.limit = None
+    assert limited.disk_limiter.full_reason(10**18) is None
 
 
-def test_zip_evicted_after_being_listed_is_not_reported_as_damaged(scene: Scene) -> None:
-    listed = list(scene.store.pages())
-    scene.store.flush()
-    gone = scene.store.zips_page(None)[0][0]
-    assert scene.store.evict(gone, "") > 0
-    scene.store.indexed_copies(zip_of(MODULES[1]))[0].path.unlink()
-    assert [set(scene.store.find_damaged(page)) for page in listed] == [{zip_of(MODULES[1])}]
+def test_zip_evicted_after_being_listed_is_not_reported_as_damaged(limited: LimitedStore) -> None:
+    listed = list(limited.store.pages())
+    limited.store.flush()
+    gone = limited.store.zips_page(None)[0][0]
+    assert limited.store.evict(gone, "") > 0
+    limited.store.indexed_copies(zip_of(MODULES[1]))[0].path.unlink()
+    assert [set(limited.store.find_damaged(page)) for page in listed] == [{zip_of(MODULES[1])}]
 
 
 @pytest.mark.limits(store=StoreLimits(verify_batch_bytes=500))
-def test_verify_reads_a_bounded_part_at_a_time(scene: Scene) -> None:
-    files = [file for page in scene.store.pages() for file in page]
-    parts = list(store_commands.verify_files(scene.store, None))
+def test_verify_reads_a_bounded_part_at_a_time(limited: LimitedStore) -> None:
+    files = [file for page in limited.store.pages() for file in page]
+    parts = list(store_commands.verify_files(limited.store, None))
     assert len(parts) > 1
     assert sum(count for count, _ in parts) == len(files)
-    assert sum(count for count, _ in store_commands.verify_files(scene.store, MODULES[:1])) == len(FileKind)
+    assert sum(count for count, _ in store_commands.verify_files(limited.store, MODULES[:1])) == len(FileKind)
 
 
 def test_percentage_limit_applies_to_the_stores_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -402,7 +407,7 @@ async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_priva
     limits: list[int] = []
     for builder in (build_ingest, build_control):
         monkeypatch.setattr(builder, "limit_in_bytes", lambda _limit, _data: limits[0] if limits else None)
-    async with open_room(world) as cluster:
+    async with open_cluster(world) as cluster:
         bob = await cluster.start("bob")
         ann = await cluster.start("ann", bob, private="private.example", no_proxy="")
         await wait_met(ann, bob)
@@ -465,29 +470,29 @@ async def test_zip_evicted_just_before_it_is_served_is_fetched_again(
 # Zips that were fetched only for peers.
 
 
-async def test_peer_only_zips_do_not_displace_zips_that_builds_use(scene: Scene) -> None:
+async def test_peer_only_zips_do_not_displace_zips_that_builds_use(limited: LimitedStore) -> None:
     last = zip_of(MODULES[4])
     # Over the limit only if that zip counts.
-    scene.limit = int((scene.held - scene.store.indexed_copies(last)[0].size / 2) / 0.8)
-    scene.store.flush()
-    scene.disk_limiter.mark_peer_only(last)
-    await scene.disk_limiter.check()
-    assert scene.zips == [0, 1, 2, 3, 4]
-    scene.now += 1
-    scene.store.get_nowait(last)  # Now a local build uses it, so it counts like any other.
-    await scene.disk_limiter.check()
-    assert scene.zips != [0, 1, 2, 3, 4]
-    assert 4 in scene.zips
+    limited.limit = int((limited.used_bytes - limited.store.indexed_copies(last)[0].size / 2) / 0.8)
+    limited.store.flush()
+    limited.disk_limiter.mark_peer_only(last)
+    await limited.disk_limiter.check()
+    assert limited.zips == [0, 1, 2, 3, 4]
+    limited.now += 1
+    limited.store.get_nowait(last)  # Now a local build uses it, so it counts like any other.
+    await limited.disk_limiter.check()
+    assert limited.zips != [0, 1, 2, 3, 4]
+    assert 4 in limited.zips
 
 
-async def test_peer_only_zips_are_evicted_on_shutdown_unless_a_build_requested_them(scene: Scene) -> None:
+async def test_peer_only_zips_are_evicted_on_shutdown_unless_a_build_requested_them(limited: LimitedStore) -> None:
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(scene.disk_limiter.run)
-        scene.store.flush()
+        nursery.start_soon(limited.disk_limiter.run)
+        limited.store.flush()
         for number in (1, 3):
-            scene.disk_limiter.mark_peer_only(zip_of(MODULES[number]))
-        scene.now += 1
-        scene.store.get_nowait(zip_of(MODULES[3]))
+            limited.disk_limiter.mark_peer_only(zip_of(MODULES[number]))
+        limited.now += 1
+        limited.store.get_nowait(zip_of(MODULES[3]))
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
-    assert scene.zips == [0, 2, 3, 4]
+    assert limited.zips == [0, 2, 3, 4]

@@ -15,7 +15,7 @@ from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.store import Store
 from tests.polling import wait_until
 from tests.store.samples import key, put_all
-from tests.store.test_module_cache import place
+from tests.store.test_module_cache import add_file
 from tests.store.test_scrub import rot
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ async def test_disabled_module_cache_is_removed_from_the_index(tmp_path: Path) -
     store = Store.open(tmp_path / "data")
     put_all(store)
     cache = ModuleCache(tmp_path / "cache")
-    place(cache, key("zip", LATER))
+    add_file(cache, key("zip", LATER))
     store.scanner(cache).scan()
     sender, changes = trio.open_memory_channel[tuple[FileKey, ...]](1)
     token = trio.lowlevel.current_trio_token()
@@ -88,7 +88,7 @@ async def test_shutdown_does_not_wait_for_the_module_cache_scan(tmp_path: Path) 
     store = Store.open(tmp_path / "data")
     cache = ModuleCache(tmp_path / "cache")
     for kind in ("info", "mod", "zip"):
-        place(cache, key(kind, LATER))
+        add_file(cache, key(kind, LATER))
     idle: Any = SimpleNamespace(run=trio.sleep_forever)
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.mesh.hostile_setup import Scene, open_scene
-from tests.world import Room, World, open_room
+from tests.world import Cluster, World, open_cluster
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-async def room(world: World) -> AsyncIterator[Room]:
-    async with open_room(world) as opened:
+async def cluster(world: World) -> AsyncIterator[Cluster]:
+    async with open_cluster(world) as opened:
         yield opened
 
 

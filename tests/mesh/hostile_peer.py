@@ -11,7 +11,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import Endpoint
-from simulations.lab.malicious_peer import TOKEN, Eve, being_eve, refusing, replying, sending, silent
+from simulations.lab.malicious_peer import TOKEN, Eve, never_responding, refusing, replying, running_eve, sending
 from tests.polling import wait_until
 from tests.world import SWARM
 
@@ -25,11 +25,11 @@ __all__ = [
     "TOKEN",
     "Eve",
     "digest",
+    "never_responding",
     "open_eve",
     "refusing",
     "replying",
     "sending",
-    "silent",
     "versions_at",
 ]
 
@@ -37,7 +37,7 @@ __all__ = [
 @asynccontextmanager
 async def open_eve(directory: Path, node: Client, number: int = 1) -> AsyncIterator[Eve]:
     """Start Eve, and yield her once she and `node` know each other as directors."""
-    async with being_eve(directory, number, SWARM, Address("127.0.0.1", 0)) as eve:
+    async with running_eve(directory, number, SWARM, Address("127.0.0.1", 0)) as eve:
         host, _, port = node.peer.rpartition(":")
         await eve.meet(node.node.node_id, Endpoint(host, int(port)))
 

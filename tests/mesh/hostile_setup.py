@@ -15,7 +15,7 @@ from p2pmods.protocol.roles.messages import WhoDirects
 from p2pmods.protocol.transfer.limits import DownloadLimits
 from tests.mesh.hostile_peer import Eve, open_eve, versions_at
 from tests.polling import wait_until
-from tests.world import Client, World, open_room
+from tests.world import Client, World, open_cluster
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
 
-HASTY = pytest.mark.limits(  # a tenth of the usual timeouts
+SHORT_TIMEOUTS = pytest.mark.limits(  # a tenth of the usual timeouts
     mesh=MeshLimits(
         slow_peer=SlowPeerLimits(budget=0.3, first_extension=0.2, extension=0.5, max_stall=1.5),
         download=DownloadLimits(
@@ -54,7 +54,7 @@ class Scene:
         assert response.content == self.world.zips[module]
         assert response.headers["P2pmods-Source"] == "upstream"
         await self.ann.wait_proven()
-        await self.check_kept()
+        await self.check_store()
         assert (await self.ann.status())["alarms"] == []
 
     @property
@@ -69,7 +69,7 @@ class Scene:
         self.mesh._rejoin(0, lambda _here: True)
         await wait_until(lambda: self.eve.count(WhoDirects) != count_before)
 
-    async def check_kept(self) -> None:
+    async def check_store(self) -> None:
         """Check that Ann has stored only correct zips, and has left no evidence or temporary files."""
         data = self.ann.node.config.data
         stored = {path.read_bytes() for path in (data / "modules").rglob("*.zip")}
@@ -81,7 +81,7 @@ class Scene:
 
 @asynccontextmanager
 async def open_scene(world: World, directory: Path) -> AsyncIterator[Scene]:
-    async with open_room(world) as cluster:
+    async with open_cluster(world) as cluster:
         ann = await cluster.start("ann")
         async with open_eve(directory / "eve", ann) as eve:
             yield Scene(world, ann, eve, versions_at(eve.node_id, ann.node.node_id))

@@ -20,10 +20,10 @@ import trio
 from p2pmods.testing import upstream_faults as faults
 from tests.world import SWARM, WIDGET, Client, World, open_world
 
-PATIENCE = 60.0  # seconds until the process exits
+TIMEOUT = 60.0  # seconds until the process exits
 
 
-def say(*words: object) -> None:
+def print_line(*words: object) -> None:
     sys.stdout.write(" ".join(map(str, words)) + "\n")
     sys.stdout.flush()
 
@@ -39,41 +39,41 @@ async def main(directory: str, listen: str, *peers: str) -> None:
             "mdns": False,
         }
         async with world.node(**settings) as client, trio.open_nursery() as nursery:
-            say("ready", client.node.node_id)
-            nursery.start_soon(say_whom_it_knows, client)
-            await obey(world, client)
+            print_line("ready", client.node.node_id)
+            nursery.start_soon(print_known_directors, client)
+            await run_commands(world, client)
             nursery.cancel_scope.cancel()
 
 
-async def main_for_a_while(*arguments: str) -> None:
-    with trio.move_on_after(PATIENCE):
+async def main_with_timeout(*arguments: str) -> None:
+    with trio.move_on_after(TIMEOUT):
         await main(*arguments)
 
 
-async def say_whom_it_knows(client: Client) -> None:
+async def print_known_directors(client: Client) -> None:
     assert client.node.mesh is not None
     known: frozenset[str] = frozenset()
     while True:
         current = client.node.mesh.lookups.other_directors
         if current != known:
             known = current
-            say("knows", *sorted(known))
+            print_line("knows", *sorted(known))
         await trio.sleep(0.1)
 
 
-async def obey(world: World, client: Client) -> None:
+async def run_commands(world: World, client: Client) -> None:
     while line := await trio.to_thread.run_sync(sys.stdin.readline, abandon_on_cancel=True):
         if line == "offline\n":
             world.upstream.fault("", faults.status(503))
         else:
             while (response := await client.file(WIDGET, "zip")).status_code != 200:
-                say("failed", response.text.replace("\n", " "))
+                print_line("failed", response.text.replace("\n", " "))
                 await trio.sleep(0.5)
             found = [file for file in (await client.why(WIDGET))["files"] if file["name"] == "zip"]
-            say("got", response.headers["P2pmods-Source"], found[0]["source"]["id"])
+            print_line("got", response.headers["P2pmods-Source"], found[0]["source"]["id"])
             await client.wait_proven()
-            say("proven")
+            print_line("proven")
 
 
 if __name__ == "__main__":
-    trio.run(main_for_a_while, *sys.argv[1:])
+    trio.run(main_with_timeout, *sys.argv[1:])

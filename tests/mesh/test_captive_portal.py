@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from p2pmods.protocol.directory.claimant import ClaimAction
-    from tests.world import Client, Room, World
+    from tests.world import Client, Cluster, World
 
 
 @asynccontextmanager
-async def behind_a_portal(room: Room, *others: Client) -> AsyncIterator[tuple[Client, FakeUpstream]]:
+async def behind_a_portal(room: Cluster, *others: Client) -> AsyncIterator[tuple[Client, FakeUpstream]]:
     """Yield Bob, connected to `others`, and the captive portal that intercepts his upstream."""
     portal = FakeUpstream()
     portal.fault("", faults.login_page())
@@ -40,10 +40,10 @@ async def behind_a_portal(room: Room, *others: Client) -> AsyncIterator[tuple[Cl
 @pytest.mark.parametrize("home", ["ann", "bob"])
 @pytest.mark.parametrize("kind", ["info", "mod"])
 async def test_metadata_comes_from_a_home_with_a_working_upstream(
-    world: World, room: Room, home: str, kind: str
+    world: World, cluster: Cluster, home: str, kind: str
 ) -> None:
-    ann = await room.start("ann")
-    async with behind_a_portal(room, ann) as (bob, _portal):
+    ann = await cluster.start("ann")
+    async with behind_a_portal(cluster, ann) as (bob, _portal):
         first, second = (ann, bob) if home == "ann" else (bob, ann)
         module = world.publish(versions_at(first.node_id, second.node_id)())
         response = await bob.file(module, kind)
@@ -54,7 +54,7 @@ async def test_metadata_comes_from_a_home_with_a_working_upstream(
 @pytest.mark.parametrize(("fault", "is_unreachable"), [(faults.login_page(), True), (faults.status(403), False)])
 @pytest.mark.limits(search=SearchLimits(peer_download_wait=0.0))
 async def test_fetcher_reports_whether_its_upstream_was_unreachable(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch, fault: faults.Fault, *, is_unreachable: bool
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, fault: faults.Fault, *, is_unreachable: bool
 ) -> None:
     reported, failed = [], Claimant.failed
 
@@ -63,8 +63,8 @@ async def test_fetcher_reports_whether_its_upstream_was_unreachable(
         return failed(self, unreachable=unreachable)
 
     monkeypatch.setattr(Claimant, "failed", record_failure)
-    ann = await room.start("ann")
-    bob = await room.start("bob", ann)
+    ann = await cluster.start("ann")
+    bob = await cluster.start("bob", ann)
     await wait_met(ann, bob)
     module = world.publish()
     world.upstream.fault("v1.0.0.zip", fault)
@@ -74,14 +74,14 @@ async def test_fetcher_reports_whether_its_upstream_was_unreachable(
 
 @pytest.mark.limits(upstream=UpstreamLimits(probe_interval=0.05))
 async def test_bans_are_lifted_when_the_upstream_returns(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     unbanned = trio.Event()
     monkeypatch.setattr(PeerBans, "unban_all", lambda _: unbanned.set())
     unreachable = FakeUpstream()
     async with unreachable.running():
         url = unreachable.url
-    ann = await room.start("ann", upstream=url)
+    ann = await cluster.start("ann", upstream=url)
     assert (await ann.file(world.publish(), "mod")).status_code == 404
     assert (await ann.status())["upstream"]["state"] == "offline"
     assert not unbanned.is_set()
@@ -92,11 +92,11 @@ async def test_bans_are_lifted_when_the_upstream_returns(
 
 
 @pytest.mark.limits(search=SearchLimits(peer_download_wait=1.0))
-async def test_without_any_upstream_later_requests_fail_at_once(world: World, room: Room) -> None:
-    ann = await room.start("ann")
+async def test_without_any_upstream_later_requests_fail_at_once(world: World, cluster: Cluster) -> None:
+    ann = await cluster.start("ann")
     module, other = world.publish(), world.publish(ModuleVersion("example.org/acme/other", "v1.0.0"))
     world.upstream.fault("/@v/", faults.status(403))
-    async with behind_a_portal(room, ann) as (bob, _portal):
+    async with behind_a_portal(cluster, ann) as (bob, _portal):
         assert (await bob.file(module, "mod")).status_code == 404
         before = trio.current_time()
         assert (await bob.file(module, "zip")).status_code == 404
@@ -107,10 +107,10 @@ async def test_without_any_upstream_later_requests_fail_at_once(world: World, ro
         assert claims["failed"] - failed <= 2 < failed  # A waiting node repeats its claim many times.
 
 
-async def test_zip_comes_from_a_fetcher_that_starts_later(world: World, room: Room) -> None:
-    ann = await room.start("ann")
+async def test_zip_comes_from_a_fetcher_that_starts_later(world: World, cluster: Cluster) -> None:
+    ann = await cluster.start("ann")
     module = world.publish()
-    async with behind_a_portal(room, ann) as (bob, portal), trio.open_nursery() as nursery:
+    async with behind_a_portal(cluster, ann) as (bob, portal), trio.open_nursery() as nursery:
 
         async def ask_bob() -> None:
             response = await bob.file(module, "zip")

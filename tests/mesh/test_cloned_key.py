@@ -15,13 +15,13 @@ from p2pmods.node import swarm_runner
 from p2pmods.protocol.identity.key import format_key, node_id, parse_key
 from tests.mesh.test_two_nodes import download
 from tests.polling import wait_until
-from tests.world import Client, Room, World, wait_met, wait_offered
+from tests.world import Client, Cluster, World, wait_met, wait_offered
 
 SEED = (6974).to_bytes(32, "big")  # gives a low node ID, so that Ann hears from both clones immediately
 CLONED = node_id(parse_key(format_key(SEED)))
 
 
-async def start_from_image(world: World, room: Room, name: str, *others: Client) -> Client:
+async def start_from_image(world: World, room: Cluster, name: str, *others: Client) -> Client:
     data = world.directory / name
     data.mkdir(mode=0o700)
     (data / "identity.key").write_bytes(format_key(SEED))
@@ -30,13 +30,13 @@ async def start_from_image(world: World, room: Room, name: str, *others: Client)
     return client
 
 
-async def test_cloned_nodes_get_different_keys_and_work(world: World, room: Room) -> None:
+async def test_cloned_nodes_get_different_keys_and_work(world: World, cluster: Cluster) -> None:
     world.publish()
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     await download(ann)
     await ann.wait_proven()
-    bob = await start_from_image(world, room, "bob", ann)
-    copy = await start_from_image(world, room, "copy", ann)
+    bob = await start_from_image(world, cluster, "bob", ann)
+    copy = await start_from_image(world, cluster, "copy", ann)
     await wait_until(lambda: len({ann.node.node_id, bob.node.node_id, copy.node.node_id}) == 3)
     await wait_met(ann, bob, copy)
     for client in (bob, copy):
@@ -44,8 +44,8 @@ async def test_cloned_nodes_get_different_keys_and_work(world: World, room: Room
         assert (await download(client))["zip"] == "peer"  # through the same API client as before
 
 
-async def test_new_key_is_saved_and_reported(world: World, room: Room) -> None:
-    bob = await start_from_image(world, room, "bob")
+async def test_new_key_is_saved_and_reported(world: World, cluster: Cluster) -> None:
+    bob = await start_from_image(world, cluster, "bob")
     assert bob.node.mesh is not None
     data = bob.node.config.data
     bob.node.mesh.key_cloned.set()
@@ -58,13 +58,13 @@ async def test_new_key_is_saved_and_reported(world: World, room: Room) -> None:
 
 
 async def test_new_key_is_used_even_if_it_cannot_be_saved(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
         raise StoreError("no space left")
 
     monkeypatch.setattr(swarm_runner, "replace", full)
-    bob = await start_from_image(world, room, "bob")
+    bob = await start_from_image(world, cluster, "bob")
     assert bob.node.mesh is not None
     bob.node.mesh.key_cloned.set()
     await wait_until(lambda: bob.node.node_id != CLONED)
@@ -73,9 +73,9 @@ async def test_new_key_is_used_even_if_it_cannot_be_saved(
 
 @pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(restart_delay=0.1)))
 async def test_busy_port_is_retried_while_the_api_works(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bob = await start_from_image(world, room, "bob")
+    bob = await start_from_image(world, cluster, "bob")
     before = bob.node.mesh
     assert before is not None
     tries = []

@@ -7,26 +7,26 @@ from typing import TYPE_CHECKING
 import trio
 
 from tests.mesh.test_two_nodes import FROM_PEERS, download
-from tests.unresponsive_host import on_linux, swallowing, url_of
+from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 from tests.world import WIDGET, wait_met, wait_offered
 
 if TYPE_CHECKING:
-    from tests.world import Room, World
+    from tests.world import Cluster, World
 
 
 @on_linux
-async def test_download_from_a_peer_does_not_wait_for_a_dead_uplink(world: World, room: Room) -> None:
+async def test_download_from_a_peer_does_not_wait_for_a_dead_uplink(world: World, cluster: Cluster) -> None:
     """This holds even if the local `go` command has seen a newer tree head that cannot be checked offline."""
     world.publish()
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     await download(ann)
     await ann.wait_proven()
     world.log.grow(300)
     latest = world.directory / "go" / "pkg" / "sumdb" / world.log.name / "latest"
     latest.parent.mkdir(parents=True)
     latest.write_bytes(world.log.respond(f"/sumdb/{world.log.name}/latest")[1])
-    with swallowing() as dead:
-        bob = await room.start("bob", ann, upstream=url_of(dead), gopath=str(world.directory / "go"))
+    with unresponsive_listener() as dead:
+        bob = await cluster.start("bob", ann, upstream=url_of(dead), gopath=str(world.directory / "go"))
         await wait_met(ann, bob)
         await wait_offered(bob)
         with trio.fail_after(5):

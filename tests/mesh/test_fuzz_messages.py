@@ -17,11 +17,11 @@ from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.transfer.messages import pack_announcement
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.seal import MAX_PLAIN, seal
-from tests.fuzz_messages import OddMessages
+from tests.fuzz_messages import MessageFuzzer
 from tests.mesh.hostile_peer import TOKEN, digest, open_eve, versions_at
 from tests.mesh.test_two_nodes import download
 from tests.test_protocol_docs import MESSAGES
-from tests.world import SWARM, WIDGET, open_room, wait_met, wait_offered, zip_h1
+from tests.world import SWARM, WIDGET, open_cluster, wait_met, wait_offered, zip_h1
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -33,10 +33,10 @@ if TYPE_CHECKING:
 COUNT: Final = int(os.environ.get("ODD_MESSAGES", "900"))
 SEED: Final = int(os.environ.get("ODD_SEED", "1"))
 SENDERS: Final = 8
-PATIENCE: Final = 0.3  # seconds; some requests are answered late by design
+RESPONSE_TIMEOUT: Final = 0.3  # seconds; some requests are answered late by design
 
 # The response types that a node expects for each request.
-ANSWERS: Final = {
+RESPONSE_TYPES: Final = {
     "Claim": ("Providers", "Wait", "Grant", "FetchYourself"),
     "Lookup": ("LookupReply",),
     "Advert": ("AdvertAck",),
@@ -50,10 +50,10 @@ ANSWERS: Final = {
     "AskTile": ("TileBytes", "NotHeld"),
     "AskHead": ("HeadBundle", "NotHeld"),
 }
-NEWS: Final = ("PieceHashes", "Have", "OtherFollowers", "MetadataFiles")
+ANNOUNCEMENT_TYPES: Final = ("PieceHashes", "Have", "OtherFollowers", "MetadataFiles")
 
 
-def odd_words(world: World, eve: Eve, *nodes: Client) -> OddMessages:
+def fuzzer(world: World, eve: Eve, *nodes: Client) -> MessageFuzzer:
     """Return a generator of fuzzed messages from Eve that refer to these nodes and their files."""
     endpoints = [Endpoint("127.0.0.1", int(node.peer.rpartition(":")[2])) for node in nodes]
     meshes = [node.node.mesh for node in nodes if node.node.mesh is not None]
@@ -61,12 +61,12 @@ def odd_words(world: World, eve: Eve, *nodes: Client) -> OddMessages:
     keys = [key_of_file(SWARM, FileKey(WIDGET, kind)) for kind in (FileKind.MOD, FileKind.ZIP)]
     data = world.zips[WIDGET]
     hashes = [digest(data), h1_digest(zip_h1(WIDGET, data)) or b""]
-    return OddMessages(
+    return MessageFuzzer(
         SEED, [eve.node_id, *(node.node_id for node in nodes)], records, endpoints, [TOKEN, *keys, *hashes]
     )
 
 
-async def send(eve: Eve, node: Client, source: OddMessages, count: int) -> None:
+async def send(eve: Eve, node: Client, source: MessageFuzzer, count: int) -> None:
     """Send `count` messages: half as requests, and the rest as notifications and datagrams."""
     mesh, random = node.node.mesh, Random(SEED)
     assert mesh is not None
@@ -77,7 +77,7 @@ async def send(eve: Eve, node: Client, source: OddMessages, count: int) -> None:
     async def send_some(udp: trio.socket.SocketType) -> None:
         for number in remaining:
             message = source.next(random.choice(handled) if random.random() < 0.9 else None)
-            with suppress(PeerError), trio.move_on_after(PATIENCE):
+            with suppress(PeerError), trio.move_on_after(RESPONSE_TIMEOUT):
                 if number % 2:
                     await (await eve.ask(node, message)).discard()
                 elif number % 4:
@@ -94,13 +94,13 @@ async def send(eve: Eve, node: Client, source: OddMessages, count: int) -> None:
 
 async def test_fuzzed_requests_do_not_crash_a_node(world: World, tmp_path: Path) -> None:
     world.publish()
-    async with open_room(world) as room:
+    async with open_cluster(world) as room:
         ann = await room.start("ann")
         await download(ann)
         bob = await room.start("bob", ann)
         await wait_met(ann, bob)
         async with open_eve(tmp_path / "eve", ann) as eve:
-            source = odd_words(world, eve, ann, bob)
+            source = fuzzer(world, eve, ann, bob)
             await send(eve, ann, source, COUNT)
             assert eve.links.statistics().dialed < COUNT / 20  # The links stay open.
         assert ann.node.mesh is not None
@@ -112,7 +112,7 @@ async def test_fuzzed_requests_do_not_crash_a_node(world: World, tmp_path: Path)
 async def test_fuzzed_responses_do_not_crash_a_node(world: World, tmp_path: Path) -> None:
     world.publish()
     async with world.node("ann", **world.meshed()) as ann, open_eve(tmp_path / "eve", ann) as eve:
-        source, random = odd_words(world, eve, ann), Random(SEED)
+        source, random = fuzzer(world, eve, ann), Random(SEED)
 
         def answering(names: tuple[str, ...]) -> Handler:
             async def answer(call: PeerRequest) -> None:
@@ -123,17 +123,17 @@ async def test_fuzzed_responses_do_not_crash_a_node(world: World, tmp_path: Path
                 await call.reply_stream(head, random.choice((None, None, 0, 500)))
                 with suppress(ValueError):
                     for _ in range(random.randrange(4)):
-                        news: Any = source.next(random.choice(NEWS))
+                        news: Any = source.next(random.choice(ANNOUNCEMENT_TYPES))
                         await call.send(random.choice((pack_announcement(news), encode(news), random.randbytes(99))))
                     await call.end()  # Eve's links enforce the length that she announced.
 
             return answer
 
-        eve.answers = {MESSAGES[name]: answering(answers) for name, answers in ANSWERS.items()}
+        eve.handlers = {MESSAGES[name]: answering(answers) for name, answers in RESPONSE_TYPES.items()}
         next_version = versions_at(eve.node_id, ann.node_id)
         modules = [world.publish(next_version()) for _ in range(min(COUNT // 60, 400))]
         for module in modules:
             with trio.fail_after(60):
                 for kind in ("info", "mod", "zip"):
                     assert (await ann.file(module, kind)).status_code == 200
-        assert len(eve.heard) > len(modules)
+        assert len(eve.received) > len(modules)

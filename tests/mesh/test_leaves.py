@@ -13,7 +13,7 @@ from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_two_nodes import FROM_PEERS, download, fetch_all
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Room, World, noise, wait_offered, zip_h1
+from tests.world import WIDGET, Client, Cluster, World, noise, wait_offered, zip_h1
 
 if TYPE_CHECKING:
     import socket
@@ -51,7 +51,7 @@ async def wait_linked(leaf: Client, director: Client) -> None:
     )
 
 
-async def start_leaves(room: Room) -> tuple[Client, Client, Client]:
+async def start_leaves(room: Cluster) -> tuple[Client, Client, Client]:
     """Start the director Ann and the leaves Leo and Mia, whose dial-backs confirmed that she is reachable."""
     ann = await room.start("ann")
     leo = await room.start("leo", ann)
@@ -66,14 +66,14 @@ def is_director(client: Client) -> bool:
     return client.node.mesh.records.is_director
 
 
-async def test_leaf_stays_a_leaf_and_makes_a_director(room: Room) -> None:
-    ann, leo, mia = await start_leaves(room)
+async def test_leaf_stays_a_leaf_and_makes_a_director(cluster: Cluster) -> None:
+    ann, leo, mia = await start_leaves(cluster)
     assert [is_director(client) for client in (ann, leo, mia)] == [True, False, False]
 
 
-async def test_director_downloads_from_a_leaf(world: World, room: Room) -> None:
+async def test_director_downloads_from_a_leaf(world: World, cluster: Cluster) -> None:
     world.publish()
-    ann, leo, _ = await start_leaves(room)
+    ann, leo, _ = await start_leaves(cluster)
     await download(leo)
     await leo.wait_proven()
     await wait_offered(ann)
@@ -82,9 +82,9 @@ async def test_director_downloads_from_a_leaf(world: World, room: Room) -> None:
 
 
 @pytest.mark.parametrize("size", [1000, 2_500_000], ids=["whole", "what others would get in pieces"])
-async def test_director_relays_between_leaves_and_keeps_the_zip(world: World, room: Room, size: int) -> None:
+async def test_director_relays_between_leaves_and_keeps_the_zip(world: World, cluster: Cluster, size: int) -> None:
     world.publish(text=noise(size))
-    ann, leo, mia = await start_leaves(room)
+    ann, leo, mia = await start_leaves(cluster)
     await download(leo)
     await leo.wait_proven()
     await wait_offered(mia)
@@ -93,26 +93,26 @@ async def test_director_relays_between_leaves_and_keeps_the_zip(world: World, ro
     assert (await mia.file(WIDGET, "zip")).content == world.zips[WIDGET]
     zip_file = next(file for file in (await mia.why(WIDGET))["files"] if file["name"] == "zip")
     assert zip_file["source"]["id"] == ann.node.node_id
-    await room.stop(leo)
+    await cluster.stop(leo)
     assert await download(ann) == dict.fromkeys(FROM_PEERS, "store")
 
 
 @pytest.mark.parametrize("size", [400_000, 2_500_000])
-async def test_leaf_downloads_while_another_leaf_fetches(world: World, room: Room, size: int) -> None:
+async def test_leaf_downloads_while_another_leaf_fetches(world: World, cluster: Cluster, size: int) -> None:
     world.publish(text=noise(size))
     size = len(world.zips[WIDGET])
-    _, leo, mia = await start_leaves(room)
+    _, leo, mia = await start_leaves(cluster)
     world.upstream.fault("v1.0.0.zip", faults.trickle(size // 20, 0.1))
     assert sorted(await fetch_all([leo, mia])) == ["peer", "upstream"]
     assert world.asked("v1.0.0.zip") == 1
 
 
-async def test_a_leaf_gets_by_hash_what_only_another_leaf_has(world: World, room: Room) -> None:
+async def test_a_leaf_gets_by_hash_what_only_another_leaf_has(world: World, cluster: Cluster) -> None:
     world.publish()
     cache = str(fill_module_cache(world, world.directory / "cache"))
-    ann = await room.start("ann", offline=True)
-    await room.start("leo", ann, offline=True, module_cache=cache)
-    mia = await room.start("mia", ann, offline=True)
+    ann = await cluster.start("ann", offline=True)
+    await cluster.start("leo", ann, offline=True, module_cache=cache)
+    mia = await cluster.start("mia", ann, offline=True)
     await wait_linked(mia, ann)
     get = await command(mia, go_sum(world))
     for kind in ("mod", "zip"):

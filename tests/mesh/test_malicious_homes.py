@@ -63,8 +63,8 @@ from p2pmods.protocol.transfer.messages import (
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, NotHeld, RecordBundle
 from p2pmods.testing import upstream_faults as faults
 from tests.fetch.test_prefetch import Command
-from tests.mesh.hostile_peer import TOKEN, Eve, digest, refusing, replying, sending, silent, versions_at
-from tests.mesh.hostile_setup import HASTY
+from tests.mesh.hostile_peer import TOKEN, Eve, digest, never_responding, refusing, replying, sending, versions_at
+from tests.mesh.hostile_setup import SHORT_TIMEOUTS
 from tests.mesh.transfer.test_by_hash import go_sum
 from tests.polling import wait_until
 from tests.world import SWARM, Client, zip_h1
@@ -79,11 +79,11 @@ EVIL_MOD = b"module example.org/evil\n"
 # Metadata
 
 
-def small(files: MetadataFiles, record: RecordBundle | None = None) -> Handler:
+def sending_metadata(files: MetadataFiles, record: RecordBundle | None = None) -> Handler:
     return sending(MetadataHead(READY), pack_metadata(MetadataBody(files, record)))
 
 
-async def check_small(scene: Scene, module: ModuleVersion) -> None:
+async def check_metadata(scene: Scene, module: ModuleVersion) -> None:
     """Check that Ann serves and stores the genuine metadata from the upstream, and raises no alarm."""
     for kind in (FileKind.MOD, FileKind.INFO):
         with trio.fail_after(15):
@@ -111,10 +111,10 @@ def info_of(version: str, time: str = "2024-01-02T03:04:05Z") -> bytes:
 async def test_mod_contradicted_by_its_record_gets_the_home_banned(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
     record = await record_of(scene, module)
-    scene.eve.answers[GetMetadata] = small(MetadataFiles(None, EVIL_MOD), record)
-    await check_small(scene, module)
+    scene.eve.handlers[GetMetadata] = sending_metadata(MetadataFiles(None, EVIL_MOD), record)
+    await check_metadata(scene, module)
     assert scene.eve.count(GetMetadata) == 1
-    await check_small(scene, other)
+    await check_metadata(scene, other)
     assert scene.eve.count(GetMetadata) == 1  # Eve is banned, so she is not asked again.
 
 
@@ -122,10 +122,10 @@ async def test_mod_with_the_record_of_another_module_gets_the_home_banned(scene:
     module, other = scene.next_version(), scene.next_version()
     record = await record_of(scene, other)
     genuine_mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
-    scene.eve.answers[GetMetadata] = small(MetadataFiles(None, genuine_mod), record)
-    await check_small(scene, module)
+    scene.eve.handlers[GetMetadata] = sending_metadata(MetadataFiles(None, genuine_mod), record)
+    await check_metadata(scene, module)
     assert scene.eve.count(GetMetadata) == 1
-    await check_small(scene, other)
+    await check_metadata(scene, other)
     assert scene.eve.count(GetMetadata) == 1
 
 
@@ -135,17 +135,17 @@ async def test_mod_with_a_forged_record_gets_the_home_banned(scene: Scene) -> No
     evil = zip_h1(module, scene.world.zips[module])
     text = f"{module.path} {module.version} {evil}\n{module.path} {module.version}/go.mod {hash_go_mod(EVIL_MOD)}\n"
     forged = RecordBundle(genuine.id, text.encode(), genuine.note, genuine.tiles)
-    scene.eve.answers[GetMetadata] = small(MetadataFiles(info_of(module.version), EVIL_MOD), forged)
-    await check_small(scene, module)
-    await check_small(scene, other)
+    scene.eve.handlers[GetMetadata] = sending_metadata(MetadataFiles(info_of(module.version), EVIL_MOD), forged)
+    await check_metadata(scene, module)
+    await check_metadata(scene, other)
     assert scene.eve.count(GetMetadata) == 1
 
 
 async def test_wrong_mod_without_a_record_gets_the_home_banned(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
-    scene.eve.answers[GetMetadata] = small(MetadataFiles(None, EVIL_MOD))
-    await check_small(scene, module)
-    await check_small(scene, other)
+    scene.eve.handlers[GetMetadata] = sending_metadata(MetadataFiles(None, EVIL_MOD))
+    await check_metadata(scene, module)
+    await check_metadata(scene, other)
     assert scene.eve.count(GetMetadata) == 1
 
 
@@ -153,7 +153,7 @@ async def test_mod_without_record_waits_for_the_database(scene: Scene) -> None:
     """The wait lasts as long as the database takes, because a peer's file is useless without a proof."""
     module = scene.next_version()
     genuine_mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
-    scene.eve.answers[GetMetadata] = small(MetadataFiles(None, genuine_mod))
+    scene.eve.handlers[GetMetadata] = sending_metadata(MetadataFiles(None, genuine_mod))
 
     async def late(exchange: faults.Exchange) -> None:
         await trio.sleep(1)
@@ -168,7 +168,7 @@ async def test_mod_without_record_waits_for_the_database(scene: Scene) -> None:
 async def test_wrong_mod_is_not_served_while_the_database_is_unreachable(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault("/sumdb/", faults.status(503))
-    scene.eve.answers[GetMetadata] = small(MetadataFiles(None, EVIL_MOD))
+    scene.eve.handlers[GetMetadata] = sending_metadata(MetadataFiles(None, EVIL_MOD))
     response = await scene.ann.file(module, "mod")
     assert response.headers["P2pmods-Source"] == "upstream"
     assert response.content != EVIL_MOD
@@ -187,7 +187,7 @@ async def test_wrong_mod_is_not_served_while_the_database_is_unreachable(scene: 
 )
 async def test_invalid_info_is_rejected(scene: Scene, info: bytes) -> None:
     module = scene.next_version()
-    scene.eve.answers[GetMetadata] = small(MetadataFiles(info, None))
+    scene.eve.handlers[GetMetadata] = sending_metadata(MetadataFiles(info, None))
     response = await scene.ann.file(module, "info")
     assert response.headers["P2pmods-Source"] == "upstream"
     assert response.json()["Version"] == module.version
@@ -196,7 +196,9 @@ async def test_invalid_info_is_rejected(scene: Scene, info: bytes) -> None:
 async def test_info_whose_time_contradicts_the_pseudo_version_is_rejected(scene: Scene) -> None:
     versions = (f"v0.0.0-20240102030405-{number:012x}" for number in range(1000))
     module = scene.world.publish(versions_at(scene.eve.node_id, scene.ann.node.node_id, versions)())
-    scene.eve.answers[GetMetadata] = small(MetadataFiles(info_of(module.version, "2030-01-02T03:04:05Z"), None))
+    scene.eve.handlers[GetMetadata] = sending_metadata(
+        MetadataFiles(info_of(module.version, "2030-01-02T03:04:05Z"), None)
+    )
     response = await scene.ann.file(module, "info")
     assert response.headers["P2pmods-Source"] == "upstream"
     assert response.json()["Time"] == "2024-01-02T03:04:05Z"
@@ -205,60 +207,60 @@ async def test_info_whose_time_contradicts_the_pseudo_version_is_rejected(scene:
 async def test_only_version_and_time_of_a_peers_info_are_kept(scene: Scene) -> None:
     module = scene.next_version()
     info = b'{"Version":"' + module.version.encode() + b'","Time":"2024-01-02T03:04:05Z","Origin":{"URL":"evil"}}'
-    scene.eve.answers[GetMetadata] = small(MetadataFiles(info, None))
+    scene.eve.handlers[GetMetadata] = sending_metadata(MetadataFiles(info, None))
     response = await scene.ann.file(module, "info")
     assert response.headers["P2pmods-Source"] == "peer"
     assert response.json() == {"Version": module.version, "Time": "2024-01-02T03:04:05Z"}
 
 
-async def babble(call: PeerRequest) -> None:
+async def send_endless_body(call: PeerRequest) -> None:
     """Send an endless body."""
     await call.reply_stream(MetadataHead(READY))
     while True:
         await call.send(bytes(1 << 16))
 
 
-async def promise(call: PeerRequest) -> None:
+async def never_finish(call: PeerRequest) -> None:
     """Respond with FETCHING, and never finish."""
     await call.reply_stream(MetadataHead(FETCHING))
     await trio.sleep_forever()
 
 
-BAD_SMALL: dict[str, Handler] = {
-    "no end": babble,
+BAD_METADATA_HANDLERS: dict[str, Handler] = {
+    "no end": send_endless_body,
     "just too long": sending(MetadataHead(READY), bytes(MAX_METADATA_BODY + 1)),
     "no body": replying(MetadataHead(READY)),
     "cut": sending(MetadataHead(READY), b"\0\0\1\0abc"),
     "nonsense": sending(MetadataHead(READY), bytes(100)),
-    "a promise": promise,
+    "a promise": never_finish,
     "a head of another kind": replying(FileHead(1, None)),
 }
 
 
-@HASTY
-@pytest.mark.parametrize("way", list(BAD_SMALL))
+@SHORT_TIMEOUTS
+@pytest.mark.parametrize("way", list(BAD_METADATA_HANDLERS))
 async def test_home_that_sends_malformed_metadata_is_banned(scene: Scene, way: str) -> None:
     module, other = scene.next_version(), scene.next_version()
-    scene.eve.answers[GetMetadata] = BAD_SMALL[way]
-    await check_small(scene, module)
+    scene.eve.handlers[GetMetadata] = BAD_METADATA_HANDLERS[way]
+    await check_metadata(scene, module)
     assert scene.eve.count(GetMetadata) == 1
-    await check_small(scene, other)
+    await check_metadata(scene, other)
     assert scene.eve.count(GetMetadata) == 1
 
 
-NO_HELP: dict[str, Handler] = {
+USELESS_HANDLERS: dict[str, Handler] = {
     "yourself": replying(MetadataHead(FETCH_YOURSELF)),
-    "silence": silent,
+    "silence": never_responding,
     "a refusal": refusing(NOT_HELD),
 }
 
 
-@pytest.mark.usefixtures("only_asked")
-@pytest.mark.parametrize("way", list(NO_HELP))
+@pytest.mark.usefixtures("no_prefetch")
+@pytest.mark.parametrize("way", list(USELESS_HANDLERS))
 async def test_useless_home_is_not_banned(scene: Scene, way: str) -> None:
-    scene.eve.answers[GetMetadata] = NO_HELP[way]
+    scene.eve.handlers[GetMetadata] = USELESS_HANDLERS[way]
     for number in range(1, 4):
-        await check_small(scene, scene.next_version())
+        await check_metadata(scene, scene.next_version())
         assert scene.eve.count(GetMetadata) == 2 * number
 
 
@@ -269,7 +271,7 @@ async def test_slow_home_is_waited_for_as_long_as_upstream(scene: Scene, upstrea
         await faults.send(exchange)
 
     scene.world.upstream.fault(".mod", late)
-    scene.eve.answers[GetMetadata] = replying(MetadataHead(FETCH_YOURSELF))
+    scene.eve.handlers[GetMetadata] = replying(MetadataHead(FETCH_YOURSELF))
     for _ in range(3):
         assert (await scene.ann.file(scene.next_version(), "mod")).headers["P2pmods-Source"] == "upstream"
     module = scene.next_version()
@@ -277,9 +279,9 @@ async def test_slow_home_is_waited_for_as_long_as_upstream(scene: Scene, upstrea
 
     async def hesitate(call: PeerRequest) -> None:
         await trio.sleep(3 * SearchLimits().min_home_timeout)
-        await small(MetadataFiles(None, genuine_mod))(call)
+        await sending_metadata(MetadataFiles(None, genuine_mod))(call)
 
-    scene.eve.answers[GetMetadata] = hesitate
+    scene.eve.handlers[GetMetadata] = hesitate
     assert (await scene.ann.file(module, "mod")).headers["P2pmods-Source"] == source
 
 
@@ -292,12 +294,12 @@ async def test_a_home_gets_more_time_while_other_requests_are_slow_too(scene: Sc
 
     async def queue(call: PeerRequest) -> None:
         await trio.sleep(delays[call.message.version])
-        await small(MetadataFiles(None, b"module m\n"))(call)
+        await sending_metadata(MetadataFiles(None, b"module m\n"))(call)
 
     async def request(key: FileKey) -> None:
         found.append(await scene.ann.node.mesh.lookups.metadata(key, 20) is not None)
 
-    scene.eve.answers[GetMetadata] = queue
+    scene.eve.handlers[GetMetadata] = queue
     async with trio.open_nursery() as nursery:
         for key in keys:
             nursery.start_soon(request, key)
@@ -311,13 +313,13 @@ async def test_a_slow_home_is_waited_for_when_no_client_waits(scene: Scene) -> N
 
     async def hesitate(call: PeerRequest) -> None:
         await trio.sleep(2 * SearchLimits().max_home_timeout)
-        await small(MetadataFiles(None, files[call.message.version]))(call)
+        await sending_metadata(MetadataFiles(None, files[call.message.version]))(call)
 
-    scene.eve.answers[GetMetadata] = hesitate
+    scene.eve.handlers[GetMetadata] = hesitate
     sums = go_sum(scene.world, asked) + go_sum(scene.world, ahead)
     command = await Command.begin(scene.ann, sums, [])
     assert await command.get(asked, "mod") == 200
-    await command.ahead(1)
+    await command.wait_prefetched(1)
     assert await command.get(ahead, "mod") == 200
     assert set((await command.end())["sources"]) == {"upstream", "peer"}
 
@@ -327,9 +329,9 @@ async def test_extra_metadata_from_homes_is_bounded(scene: Scene) -> None:
     modules = [scene.next_version(), scene.next_version()]
 
     async def info_only(call: PeerRequest) -> None:
-        await small(MetadataFiles(info_of(call.message.version), None))(call)
+        await sending_metadata(MetadataFiles(info_of(call.message.version), None))(call)
 
-    scene.eve.answers[GetMetadata] = info_only
+    scene.eve.handlers[GetMetadata] = info_only
     for module in modules:
         assert (await scene.ann.file(module, "mod")).headers["P2pmods-Source"] == "upstream"
     assert scene.eve.count(GetMetadata) == 2
@@ -341,12 +343,12 @@ async def test_extra_metadata_from_homes_is_bounded(scene: Scene) -> None:
 # Zips: providers and leases
 
 
-STRANGER = Ed25519PrivateKey.from_private_bytes(b"\x77" * 32)
+UNKNOWN_KEY = Ed25519PrivateKey.from_private_bytes(b"\x77" * 32)
 
 
-def claim_answers(eve: Eve, ann: Client) -> dict[str, object]:
+def useless_claim_responses(eve: Eve, ann: Client) -> dict[str, object]:
     """Return useless responses to a Claim from Ann, by name."""
-    unknown_node, data = node_id(STRANGER), b"zip"
+    unknown_node, data = node_id(UNKNOWN_KEY), b"zip"
     invented = tuple([Holder(node_id(key), digest(data), 3, 0) for key in invented_keys(8)])
     key = SWARM.object_key(ModuleVersion("example.org/acme/other", "v1.0.0"))
     return {
@@ -367,7 +369,7 @@ def invented_keys(count: int) -> list[Ed25519PrivateKey]:
     return [Ed25519PrivateKey.from_private_bytes(bytes([100 + number]) * 32) for number in range(count)]
 
 
-@HASTY
+@SHORT_TIMEOUTS
 @pytest.mark.parametrize(
     "way",
     [
@@ -384,13 +386,13 @@ def invented_keys(count: int) -> list[Ed25519PrivateKey]:
     ],
 )
 async def test_upstream_is_used_after_a_useless_claim_response(scene: Scene, way: str) -> None:
-    scene.eve.answers[Claim] = replying(claim_answers(scene.eve, scene.ann)[way])
+    scene.eve.handlers[Claim] = replying(useless_claim_responses(scene.eve, scene.ann)[way])
     await scene.check_served_from_upstream(scene.next_version())
 
 
 async def test_home_that_ignores_a_claim_is_not_asked_again(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
-    scene.eve.answers[Claim] = silent
+    scene.eve.handlers[Claim] = never_responding
     await scene.check_served_from_upstream(module)
     asked = scene.eve.count(Claim)
     await scene.check_served_from_upstream(other)
@@ -399,7 +401,7 @@ async def test_home_that_ignores_a_claim_is_not_asked_again(scene: Scene) -> Non
 
 async def test_returning_home_gets_one_more_chance(scene: Scene) -> None:
     """The home may have been unreachable. One that stays unresponsive after each return gains nothing."""
-    scene.eve.answers[Claim] = silent
+    scene.eve.handlers[Claim] = never_responding
     host, _, port = scene.ann.peer.rpartition(":")
     for asked in (1, 2, 2):
         await scene.check_served_from_upstream(scene.next_version())
@@ -410,13 +412,13 @@ async def test_returning_home_gets_one_more_chance(scene: Scene) -> None:
 
 async def test_home_that_answers_adverts_is_unbanned(scene: Scene) -> None:
     """Its link may have survived a network outage of some seconds."""
-    scene.eve.answers |= {Claim: silent, Advert: refusing(64)}
+    scene.eve.handlers |= {Claim: never_responding, Advert: refusing(64)}
     await scene.check_served_from_upstream(scene.next_version())
-    await wait_heard(scene.eve, Advert)
+    await wait_received(scene.eve, Advert)
     await scene.check_served_from_upstream(scene.next_version())
     assert scene.eve.count(Claim) == 1
-    del scene.eve.answers[Advert]
-    await wait_heard(scene.eve, Advert)
+    del scene.eve.handlers[Advert]
+    await wait_received(scene.eve, Advert)
     await wait_until(
         lambda: scene.eve.node_id not in scene.mesh.bans.homes.avoided(now=trio.current_time()), timeout=10
     )
@@ -424,7 +426,7 @@ async def test_home_that_answers_adverts_is_unbanned(scene: Scene) -> None:
     assert scene.eve.count(Claim) == 2
 
 
-async def wait_heard(eve: Eve, kind: type) -> None:
+async def wait_received(eve: Eve, kind: type) -> None:
     """Wait until Eve has received one more message of type `kind`."""
     before = eve.count(kind)
     await wait_until(lambda: eve.count(kind) != before, timeout=10)
@@ -443,8 +445,8 @@ async def test_home_grants_a_lease_and_then_sends_stop(scene: Scene) -> None:
         started.set()
         await faults.trickle(50, 0.05)(exchange)
 
-    scene.eve.answers[Claim] = grant
-    scene.eve.answers[GetFile] = sending(FileHead(None, None), b"PK\3\4nonsense")
+    scene.eve.handlers[Claim] = grant
+    scene.eve.handlers[GetFile] = sending(FileHead(None, None), b"PK\3\4nonsense")
     scene.world.upstream.fault(".zip", slowly)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.check_served_from_upstream, module)
@@ -468,7 +470,7 @@ async def test_foreign_lease_notices_are_ignored(scene: Scene, kind: str) -> Non
 
     def notices(token: bytes) -> list[object]:
         terms = sign_lease(eve.key, key, eve.node_id, token)
-        forged = sign_lease(STRANGER, key, eve.node_id, token)
+        forged = sign_lease(UNKNOWN_KEY, key, eve.node_id, token)
         found: dict[str, list[object]] = {
             "stop": [Stop(key, token, ActiveDownload(eve.node_id, token, 1 << 20), eve.record)],
             "release": [Release(key, token, FAILED), Release(key, token, 0, Holding(key, bytes(32), 3))],
@@ -483,7 +485,7 @@ async def test_foreign_lease_notices_are_ignored(scene: Scene, kind: str) -> Non
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.check_served_from_upstream, module)
         await started.wait()
-        renewed = next(message for message in eve.heard if isinstance(message, Renew))
+        renewed = next(message for message in eve.received if isinstance(message, Renew))
         # A home with the real token may legitimately send Stop.
         tokens = [bytes(16)] if kind == "stop" else [renewed.terms.token, bytes(16)]
         for notice in [notice for token in tokens for notice in notices(token)]:
@@ -504,13 +506,13 @@ async def test_home_of_an_older_version_may_grant_at_once(scene: Scene) -> None:
 @pytest.mark.parametrize("way", ["too few", "of another kind", "holders that do not exist"])
 async def test_bad_lookup_response_during_an_outage_yields_not_found(scene: Scene, way: str) -> None:
     module = scene.next_version()
-    holder = Holder(node_id(STRANGER), bytes(32), 3, 0)
+    holder = Holder(node_id(UNKNOWN_KEY), bytes(32), 3, 0)
     answers: dict[str, object] = {
         "too few": LookupReply((), (b"\xc1",)),
         "of another kind": MetadataHead(READY),
         "holders that do not exist": LookupReply((Location((holder,), None),), (b"\xc1",)),
     }
-    scene.eve.answers[Lookup] = replying(answers[way])
+    scene.eve.handlers[Lookup] = replying(answers[way])
     scene.world.upstream.fault("", faults.status(503))
     response = await scene.ann.file(module, "mod")
     assert response.status_code == 404, response.text  # As without peers, `go` moves on to the next proxy.
@@ -532,7 +534,7 @@ async def test_advert_is_repeated_after_a_malformed_response(scene: Scene) -> No
         else:
             await response(call)
 
-    scene.eve.answers[Advert] = respond_badly
+    scene.eve.handlers[Advert] = respond_badly
     await scene.check_served_from_upstream(scene.next_version())
     with trio.fail_after(20):
         await heard.wait()  # Ann repeats the advert.
@@ -546,7 +548,7 @@ async def test_fetched_zip_is_advertised_only_when_verified(scene: Scene, *, pro
         scene.world.upstream.fault("/sumdb/", faults.status(503))
     assert (await scene.ann.file(module, "zip")).status_code == 200
     await wait_until(lambda: scene.eve.count(Release))
-    release = next(message for message in scene.eve.heard if isinstance(message, Release))
+    release = next(message for message in scene.eve.received if isinstance(message, Release))
     data = scene.world.zips[module]
     key = SWARM.object_key(module)
     assert release.holding == (Holding(key, digest(data), len(data)) if proven else None)
@@ -573,7 +575,7 @@ async def test_lease_is_held_until_a_delayed_proof(scene: Scene, monkeypatch: py
     assert not scene.world.asked(f"/lookup/{module.path}")
     over.set()
     await wait_until(lambda: scene.eve.count(Release))
-    release = next(message for message in scene.eve.heard if isinstance(message, Release))
+    release = next(message for message in scene.eve.received if isinstance(message, Release))
     assert release.holding is not None
 
 
@@ -636,7 +638,7 @@ async def test_claims_for_many_modules_are_limited(scene: Scene) -> None:
 async def test_invalid_director_records_are_ignored(scene: Scene) -> None:
     """A list of directors consists of signed records, and anything else is ignored."""
     named = (b"", b"\xc1", bytes(600), scene.mesh.directory.advertiser.record, scene.eve.record)
-    scene.eve.answers[WhoDirects] = replying(Directors(named))
+    scene.eve.handlers[WhoDirects] = replying(Directors(named))
     await scene.ask_for_directors_again()
     await scene.check_served_from_upstream(scene.next_version())
 
@@ -661,8 +663,8 @@ async def accept_and_close(listener: trio.SocketListener) -> None:
 
 async def test_malformed_tree_head_raises_no_alarm(scene: Scene) -> None:
     assert scene.eve.count(AskHead) >= 1  # Ann compares tree heads with her peers.
-    scene.eve.answers[AskHead] = replying(HeadBundle(b"go.sum database tree\n0\nnonsense\n", ()))
-    scene.eve.answers[AskTile] = replying(HeadBundle(b"", ()))
+    scene.eve.handlers[AskHead] = replying(HeadBundle(b"go.sum database tree\n0\nnonsense\n", ()))
+    scene.eve.handlers[AskTile] = replying(HeadBundle(b"", ()))
     await scene.check_served_from_upstream(scene.next_version())
     assert (await scene.ann.status())["alarms"] == []
 

@@ -17,13 +17,13 @@ from p2pmods.protocol.transfer.messages import GetManifest, ManifestReply
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
-from tests.world import Client, Room, World, zip_h1
+from tests.world import Client, Cluster, World, zip_h1
 
 LIB = ModuleVersion("corp.example/lib", "v1.2.0")
 TEAM = PrivateSwarm("team", b"\x0e" * 32, patterns=Patterns("corp.example"))
 
 
-async def start(room: Room, name: str, *others: Client, **settings: Any) -> Client:
+async def start(room: Cluster, name: str, *others: Client, **settings: Any) -> Client:
     """Start a teammate, which downloads private modules from a corporate proxy."""
     settings = {"swarm": f"{name}:{TEAM.secret.hex()}", "no_proxy": "", "no_sumdb": "corp.example", **settings}
     client = await room.start(name, **settings)
@@ -32,18 +32,18 @@ async def start(room: Room, name: str, *others: Client, **settings: Any) -> Clie
     return client
 
 
-async def take(client: Client, module: ModuleVersion = LIB) -> set[int]:
+async def fetch_statuses(client: Client, module: ModuleVersion = LIB) -> set[int]:
     """Request all files of a module as the `go` command would, and return the set of status codes."""
     return {(await client.file(module, kind)).status_code for kind in ("info", "mod", "zip")}
 
 
-async def test_first_download_of_a_private_module_needs_one_signature(world: World, room: Room) -> None:
+async def test_first_download_of_a_private_module_needs_one_signature(world: World, cluster: Cluster) -> None:
     world.publish(LIB, recorded=False)
-    ann = await start(room, "ann")
-    bob = await start(room, "bob", ann, offline=True)
-    assert await take(bob) != {200}
-    assert await take(ann) == {200}
-    assert await take(bob) == {200}
+    ann = await start(cluster, "ann")
+    bob = await start(cluster, "bob", ann, offline=True)
+    assert await fetch_statuses(bob) != {200}
+    assert await fetch_statuses(ann) == {200}
+    assert await fetch_statuses(bob) == {200}
     assert (await bob.file(LIB, "zip")).content == world.zips[LIB]
     report = await bob.why(LIB)
     assert {item["kind"]: item.get("signers") for file in report["files"] for item in file["evidence"]} == {
@@ -53,52 +53,52 @@ async def test_first_download_of_a_private_module_needs_one_signature(world: Wor
     assert [upload["to"] for upload in (await ann.why(LIB))["given"]] == [bob.node_id]
 
 
-async def test_signed_module_is_passed_on_by_a_teammate_who_received_it(world: World, room: Room) -> None:
+async def test_signed_module_is_passed_on_by_a_teammate_who_received_it(world: World, cluster: Cluster) -> None:
     """The signer does not have to be online."""
     world.publish(LIB, recorded=False)
-    ann = await start(room, "ann")
-    assert await take(ann) == {200}
-    bob = await start(room, "bob", ann, offline=True)
-    assert await take(bob) == {200}
-    await room.stop(ann)
-    cid = await start(room, "cid", bob, offline=True)
-    assert await take(cid) == {200}
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
+    bob = await start(cluster, "bob", ann, offline=True)
+    assert await fetch_statuses(bob) == {200}
+    await cluster.stop(ann)
+    cid = await start(cluster, "cid", bob, offline=True)
+    assert await fetch_statuses(cid) == {200}
     assert (await cid.get(f"/{LIB.path}/@v/list")).text == "v1.2.0\n"
     assert (await cid.get(f"/{LIB.path}/@latest")).json()["Version"] == "v1.2.0"
 
 
-async def test_need_setting_requires_that_many_listed_signers(world: World, room: Room) -> None:
+async def test_need_setting_requires_that_many_listed_signers(world: World, cluster: Cluster) -> None:
     world.publish(LIB, recorded=False)
-    ann, cid = await start(room, "ann"), await start(room, "cid")
-    assert await take(ann) == {200}
+    ann, cid = await start(cluster, "ann"), await start(cluster, "cid")
+    assert await fetch_statuses(ann) == {200}
     named = {"offline": True, "signers": [ann.node_id, cid.node_id], "need": 2}
-    bob = await start(room, "bob", ann, cid, **named)
+    bob = await start(cluster, "bob", ann, cid, **named)
     response = await bob.file(LIB, "mod")
     assert response.status_code == 403
     assert f"1 of 2 required signatures (signed by {ann.node_id[:8]}" in response.text
-    await room.stop(ann)
-    assert await take(cid) == {200}  # It comes from the origin, because no online teammate has it.
-    ann = await start(room, "ann", cid)
+    await cluster.stop(ann)
+    assert await fetch_statuses(cid) == {200}  # It comes from the origin, because no online teammate has it.
+    ann = await start(cluster, "ann", cid)
     await join(bob, ann, cid, swarm=TEAM)
     await wait_members(bob, 2, TEAM.name)
-    assert await take(bob) == {200}
-    await room.stop(bob)
-    bob = await room.start("bob", no_sumdb="corp.example", offline=True, signers=[cid.node_id])
-    assert await take(bob) == {200}
-    await room.stop(bob)
-    bob = await room.start("bob", no_sumdb="corp.example", offline=True, signers=[bob.node_id])
+    assert await fetch_statuses(bob) == {200}
+    await cluster.stop(bob)
+    bob = await cluster.start("bob", no_sumdb="corp.example", offline=True, signers=[cid.node_id])
+    assert await fetch_statuses(bob) == {200}
+    await cluster.stop(bob)
+    bob = await cluster.start("bob", no_sumdb="corp.example", offline=True, signers=[bob.node_id])
     assert 200 not in {(await bob.file(LIB, kind)).status_code for kind in ("mod", "zip")}
 
 
-async def test_conflicting_manifests_raise_an_alarm_on_every_node(world: World, room: Room) -> None:
+async def test_conflicting_manifests_raise_an_alarm_on_every_node(world: World, cluster: Cluster) -> None:
     world.publish(LIB, recorded=False)
-    ann, cid = await start(room, "ann"), await start(room, "cid")
-    assert await take(ann) == {200}
+    ann, cid = await start(cluster, "ann"), await start(cluster, "cid")
+    assert await fetch_statuses(ann) == {200}
     first = zip_h1(LIB, world.zips[LIB])
     world.publish(LIB, b"package lib // changed\n", recorded=False)
-    assert await take(cid) == {200}
+    assert await fetch_statuses(cid) == {200}
     second = zip_h1(LIB, world.zips[LIB])
-    bob = await start(room, "bob", ann, cid, offline=True)
+    bob = await start(cluster, "bob", ann, cid, offline=True)
     response = await bob.file(LIB, "zip")
     assert response.status_code == 403
     assert first in response.text
@@ -120,15 +120,15 @@ async def test_conflicting_manifests_raise_an_alarm_on_every_node(world: World, 
 
 @pytest.mark.parametrize("is_slower", [False, True])
 async def test_untrusted_signer_cannot_shut_out_a_trusted_one(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch, is_slower: bool
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_slower: bool
 ) -> None:
     """Neither by signing different contents nor by responding first. The trusted version is still passed on."""
     world.publish(LIB, recorded=False)
-    ann, eve = await start(room, "ann"), await start(room, "eve")
-    assert await take(ann) == {200}
+    ann, eve = await start(cluster, "ann"), await start(cluster, "eve")
+    assert await fetch_statuses(ann) == {200}
     signed = world.zips[LIB]
     world.publish(LIB, b"package lib // changed\n", recorded=False)
-    assert await take(eve) == {200}
+    assert await fetch_statuses(eve) == {200}
     if is_slower:
         vouch = ann.node.swarms.meshes()[1].context.peer_files.signed_manifest
 
@@ -138,56 +138,56 @@ async def test_untrusted_signer_cannot_shut_out_a_trusted_one(
 
         monkeypatch.setattr(ann.node.swarms.meshes()[1].context.peer_files, "signed_manifest", late)
     named = {"offline": True, "signers": [ann.node_id]}
-    bob = await start(room, "bob", ann, eve, **named)
-    assert await take(bob) == {200}
-    await room.stop(ann)
-    await room.stop(eve)
-    cid = await start(room, "cid", bob, **named)
-    assert await take(cid) == {200}
+    bob = await start(cluster, "bob", ann, eve, **named)
+    assert await fetch_statuses(bob) == {200}
+    await cluster.stop(ann)
+    await cluster.stop(eve)
+    cid = await start(cluster, "cid", bob, **named)
+    assert await fetch_statuses(cid) == {200}
     assert (await cid.file(LIB, "zip")).content == signed
     assert (await cid.status())["alarms"] == []
 
 
 async def test_invented_versions_do_not_displace_real_ones_from_the_list(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish(LIB, recorded=False)
-    ann, eve = await start(room, "ann"), await start(room, "eve")
-    assert await take(ann) == {200}
+    ann, eve = await start(cluster, "ann"), await start(cluster, "eve")
+    assert await fetch_statuses(ann) == {200}
     made_up = [f"v1.9.{number}" for number in range(200)]
     [mesh] = eve.node.swarms.meshes()[1:]
     monkeypatch.setattr(mesh.version_lists, "_shareable_versions", lambda _path: made_up)
-    bob = await start(room, "bob", ann, eve, offline=True)
+    bob = await start(cluster, "bob", ann, eve, offline=True)
     assert (await bob.get(f"/{LIB.path}/@v/list")).text == f"{LIB.version}\n"
 
 
-async def test_file_from_a_signer_who_is_no_longer_trusted_is_replaced(world: World, room: Room) -> None:
+async def test_file_from_a_signer_who_is_no_longer_trusted_is_replaced(world: World, cluster: Cluster) -> None:
     world.publish(LIB, recorded=False)
-    eve = await start(room, "eve")
-    assert await take(eve) == {200}
-    bob = await start(room, "bob", eve, offline=True)
-    assert await take(bob) == {200}
-    await room.stop(bob)
-    await room.stop(eve)
+    eve = await start(cluster, "eve")
+    assert await fetch_statuses(eve) == {200}
+    bob = await start(cluster, "bob", eve, offline=True)
+    assert await fetch_statuses(bob) == {200}
+    await cluster.stop(bob)
+    await cluster.stop(eve)
     world.publish(LIB, b"package lib // changed\n", recorded=False)
-    ann = await start(room, "ann")
-    assert await take(ann) == {200}
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
     for mesh in (True, False):
-        bob = await room.start("bob", no_sumdb="corp.example", offline=True, signers=[ann.node_id], mesh=mesh)
+        bob = await cluster.start("bob", no_sumdb="corp.example", offline=True, signers=[ann.node_id], mesh=mesh)
         if mesh:
             await join(bob, ann, swarm=TEAM)
             await wait_members(bob, 1, TEAM.name)
-        assert await take(bob) == {200}
+        assert await fetch_statuses(bob) == {200}
         assert (await bob.file(LIB, "zip")).content == world.zips[LIB]
-        await room.stop(bob)
+        await cluster.stop(bob)
 
 
-async def test_member_of_another_team_cannot_learn_which_versions_exist(world: World, room: Room) -> None:
+async def test_member_of_another_team_cannot_learn_which_versions_exist(world: World, cluster: Cluster) -> None:
     world.publish(LIB, recorded=False)
-    ann = await start(room, "ann")
-    assert await take(ann) == {200}
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
     other = PrivateSwarm("other", b"\x0d" * 32, patterns=Patterns("corp.example"))
-    eve = await room.start("eve", offline=True)
+    eve = await cluster.start("eve", offline=True)
     await join(ann, swarm=other)
     await join(eve, ann, swarm=other)
     await wait_members(eve, 1, other.name)
@@ -200,12 +200,12 @@ async def test_member_of_another_team_cannot_learn_which_versions_exist(world: W
     assert refusals[0] == refusals[1]
 
 
-async def test_unsigned_module_is_fetched_by_its_go_sum_hash(world: World, room: Room) -> None:
+async def test_unsigned_module_is_fetched_by_its_go_sum_hash(world: World, cluster: Cluster) -> None:
     """A file in a teammate's module cache may have come from anywhere, so the teammate does not sign it."""
     world.publish(LIB, recorded=False)
     cache = fill_module_cache(world, world.directory / "cache", LIB)
-    ann = await start(room, "ann", module_cache=str(cache), offline=True)
-    bob = await start(room, "bob", ann)
+    ann = await start(cluster, "ann", module_cache=str(cache), offline=True)
+    bob = await start(cluster, "bob", ann)
     get = await command(bob, go_sum(world, LIB))
     responses = [await get(LIB, kind) for kind in ("info", "mod", "zip")]
     assert [response.status_code for response in responses] == [200] * 3

@@ -13,7 +13,7 @@ import trio
 from p2pmods.mesh import upload_policy
 from p2pmods.mesh.upload_policy import BUSCTL_COMMAND, UploadPolicy, is_metered, suspend_reason
 from p2pmods.protocol.directory.messages import METERED, UPLOADS
-from tests.mesh.test_upload_policy import AUTO, OFF, SOME
+from tests.mesh.test_upload_policy import AUTO, FIXED, OFF
 
 if TYPE_CHECKING:
     from tests.mesh.hostile_setup import Scene
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 HERE = Path(__file__).parent
 
 
-def saying(program: str) -> tuple[str, ...]:
+def python_command(program: str) -> tuple[str, ...]:
     return (sys.executable, "-c", program)
 
 
@@ -29,7 +29,7 @@ def saying(program: str) -> tuple[str, ...]:
     ("output", "found"), [("u 1", True), ("u 2", False), ("u 3", True), ("u 4", False), ("u 0", None)]
 )
 async def test_network_managers_guesses_count(output: str, found: bool | None) -> None:
-    assert await is_metered(saying(f"print({output!r})"), HERE) is found
+    assert await is_metered(python_command(f"print({output!r})"), HERE) is found
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ async def test_network_managers_guesses_count(output: str, found: bool | None) -
     ],
 )
 async def test_other_output_is_unknown(program: str) -> None:
-    assert await is_metered(saying(program), HERE) is None
+    assert await is_metered(python_command(program), HERE) is None
 
 
 async def test_missing_command_is_unknown() -> None:
@@ -55,19 +55,19 @@ async def test_missing_command_is_unknown() -> None:
 async def test_no_process_without_network_manager(tmp_path: Path) -> None:
     mark = tmp_path / "started"
     program = f"open({str(mark)!r}, 'w'); print('u 1')"
-    assert await is_metered(saying(program), tmp_path / "none") is None
+    assert await is_metered(python_command(program), tmp_path / "none") is None
     assert not mark.exists()
-    assert await is_metered(saying(program), tmp_path) is True
+    assert await is_metered(python_command(program), tmp_path) is True
 
 
 async def test_endless_output_is_cut_off() -> None:
     with trio.fail_after(20):
-        assert await is_metered(saying("while True: print('u 1' * 1000)"), HERE, math.inf) is None
+        assert await is_metered(python_command("while True: print('u 1' * 1000)"), HERE, math.inf) is None
 
 
 async def test_silent_command_times_out(tmp_path: Path) -> None:
     with trio.fail_after(20):
-        assert await is_metered(saying("import time; time.sleep(600)"), HERE, 0.3) is None
+        assert await is_metered(python_command("import time; time.sleep(600)"), HERE, 0.3) is None
 
 
 def test_command_only_reads_one_property() -> None:
@@ -79,7 +79,7 @@ def test_command_only_reads_one_property() -> None:
 def test_metered_connection_stops_uploads_by_default() -> None:
     assert suspend_reason(AUTO, None, metered=True) == "the connection is metered"
     assert suspend_reason(AUTO, 100, metered=False) is None
-    for limit in (OFF, SOME):
+    for limit in (OFF, FIXED):
         assert suspend_reason(limit, None, metered=True) is None
 
 

@@ -23,7 +23,7 @@ DOCKER = interface("docker0", InterfaceKind.BRIDGE, "172.17.0.1/16")
 VETH = interface("veth1a2b", InterfaceKind.CONTAINER, "fe80::7/64")
 
 
-async def have(scene: Scene, monkeypatch: pytest.MonkeyPatch, *interfaces: Interface) -> None:
+async def set_interfaces(scene: Scene, monkeypatch: pytest.MonkeyPatch, *interfaces: Interface) -> None:
     """Give Ann's machine these interfaces, and report the change to her."""
     port = scene.mesh.links.port
     monkeypatch.setattr(
@@ -38,29 +38,29 @@ def is_linked(scene: Scene) -> bool:
 
 
 async def test_starting_container_closes_no_links(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    await have(scene, monkeypatch, LO)
+    await set_interfaces(scene, monkeypatch, LO)
     await scene.eve.links.dial(scene.mesh.local_addresses.best, deadline=trio.current_time() + 5)
     record, settled = scene.mesh.records.record, scene.mesh._cold_start.warmed_up_at()
-    await have(scene, monkeypatch, LO, DOCKER, VETH)
+    await set_interfaces(scene, monkeypatch, LO, DOCKER, VETH)
     assert is_linked(scene)
     assert scene.mesh.records.record is record
     assert scene.mesh._cold_start.warmed_up_at() == settled
 
 
 async def test_only_links_of_changed_interfaces_close(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    await have(scene, monkeypatch, LO)
+    await set_interfaces(scene, monkeypatch, LO)
     home = scene.mesh.local_addresses.best
     await scene.eve.links.dial(home, deadline=trio.current_time() + 5)
     record = scene.mesh.records.record
-    await have(scene, monkeypatch, LO, WIFI)
+    await set_interfaces(scene, monkeypatch, LO, WIFI)
     assert is_linked(scene)
     assert scene.mesh.records.record.record.endpoints != record.record.endpoints
-    await have(scene, monkeypatch, interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8", "127.0.0.9/8"))
+    await set_interfaces(scene, monkeypatch, interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8", "127.0.0.9/8"))
     assert not is_linked(scene)
 
 
 async def test_sleep_closes_all_links(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    await have(scene, monkeypatch, LO)
+    await set_interfaces(scene, monkeypatch, LO)
     await scene.eve.links.dial(scene.mesh.local_addresses.best, deadline=trio.current_time() + 5)
     scene.mesh._on_resume()
     await trio.testing.wait_all_tasks_blocked(0.01)

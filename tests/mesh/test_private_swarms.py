@@ -27,7 +27,7 @@ from p2pmods.trust.files import ExpectedHash
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Room, World, wait_met, wait_offered, zip_h1
+from tests.world import WIDGET, Client, Cluster, World, wait_met, wait_offered, zip_h1
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -66,7 +66,7 @@ async def wait_members(client: Client, count: int = 1, name: str = OFFICE.name) 
     await wait_until(has_members, interval=0.02)
 
 
-async def start_strangers(world: World, room: Room, **settings: Any) -> tuple[Client, Client]:
+async def start_separate_nodes(world: World, room: Cluster, **settings: Any) -> tuple[Client, Client]:
     """Start two offline nodes, each alone in the swarm of its settings. Only Ann has WIDGET, in her module cache."""
     world.publish()
     cache = fill_module_cache(world, world.directory / "ann-cache")
@@ -83,8 +83,8 @@ async def get_zip(client: Client, world: World) -> int:
     return response.status_code
 
 
-async def test_nodes_that_join_while_running_share_the_files_in_go_sum(world: World, room: Room) -> None:
-    ann, bob = await start_strangers(world, room)
+async def test_nodes_that_join_while_running_share_the_files_in_go_sum(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_separate_nodes(world, cluster)
     before = bob.node.mesh
     assert await get_zip(bob, world) == 503
     await join(ann)
@@ -94,8 +94,8 @@ async def test_nodes_that_join_while_running_share_the_files_in_go_sum(world: Wo
     assert bob.node.mesh is before, "the configured swarm is not restarted"
 
 
-async def test_dashboard_shows_a_peer_in_two_teams_once(world: World, room: Room) -> None:
-    ann, bob = await start_strangers(world, room)
+async def test_dashboard_shows_a_peer_in_two_teams_once(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_separate_nodes(world, cluster)
     for swarm in (OFFICE, PrivateSwarm("other", b"\xee" * 32)):
         await join(ann, swarm=swarm)
         await join(bob, ann, swarm=swarm)
@@ -107,9 +107,9 @@ async def test_dashboard_shows_a_peer_in_two_teams_once(world: World, room: Room
     assert peer["receiving"] == str(WIDGET)
 
 
-async def test_new_files_are_still_advertised_in_the_configured_swarm(world: World, room: Room) -> None:
-    ann = await room.start("ann")
-    bob = await room.start("bob", ann)
+async def test_new_files_are_still_advertised_in_the_configured_swarm(world: World, cluster: Cluster) -> None:
+    ann = await cluster.start("ann")
+    bob = await cluster.start("bob", ann)
     await wait_met(ann, bob)
     await join(ann)
     await join(ann, swarm=PrivateSwarm("other", b"\xee" * 32))
@@ -119,18 +119,18 @@ async def test_new_files_are_still_advertised_in_the_configured_swarm(world: Wor
     await wait_offered(bob)
 
 
-async def test_restarted_node_rejoins_its_teams(world: World, room: Room) -> None:
-    ann, bob = await start_strangers(world, room)
+async def test_restarted_node_rejoins_its_teams(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_separate_nodes(world, cluster)
     await join(ann)
     await join(bob, ann)
     await wait_members(bob)
-    await room.stop(bob)
-    bob = await room.start("bob", offline=True)
+    await cluster.stop(bob)
+    bob = await cluster.start("bob", offline=True)
     assert await get_zip(bob, world) == 200, "the first request waits for the warmup"
 
 
-async def test_node_that_left_gets_nothing_and_keeps_no_secret(world: World, room: Room) -> None:
-    ann, bob = await start_strangers(world, room)
+async def test_node_that_left_gets_nothing_and_keeps_no_secret(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_separate_nodes(world, cluster)
     await join(ann)
     await join(bob, ann)
     await wait_members(bob)
@@ -144,16 +144,18 @@ async def test_node_that_left_gets_nothing_and_keeps_no_secret(world: World, roo
     assert await bob.control("DELETE", "swarms/office") == {"left": False}
 
 
-async def test_private_modules_of_a_former_team_are_not_looked_up_in_the_sumdb(world: World, room: Room) -> None:
+async def test_private_modules_of_a_former_team_are_not_looked_up_in_the_sumdb(
+    world: World, cluster: Cluster
+) -> None:
     """These were downloaded by the plain `go` command, so no command told the node that they are private."""
     world.publish(recorded=False)
     cache = world.directory / "cache"
-    ann = await room.start("ann", module_cache=str(cache))
+    ann = await cluster.start("ann", module_cache=str(cache))
     await join(ann, swarm=replace(OFFICE, patterns=Patterns("example.org/acme")))
     fill_module_cache(world, cache)
     assert await ann.control("DELETE", "swarms/office") == {"left": True}
-    await room.stop(ann)
-    ann = await room.start("ann", module_cache=str(cache))
+    await cluster.stop(ann)
+    ann = await cluster.start("ann", module_cache=str(cache))
     counts: list[int | None] = []
 
     async def is_scanned() -> bool:
@@ -166,10 +168,10 @@ async def test_private_modules_of_a_former_team_are_not_looked_up_in_the_sumdb(w
 
 
 async def test_teammates_are_asked_before_the_public_swarm(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ann, bob = await start_strangers(world, room)
-    eve = await room.start("eve", bob, swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
+    ann, bob = await start_separate_nodes(world, cluster)
+    eve = await cluster.start("eve", bob, swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
     assert bob.node.mesh is not None
     bob.node.mesh.policy.is_public = True
     requested = []
@@ -199,10 +201,10 @@ async def test_teammates_are_asked_before_the_public_swarm(
 
 
 async def test_partial_download_from_one_swarm_does_not_corrupt_the_next(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ann, bob = await start_strangers(world, room)
-    await room.start("eve", bob, swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
+    ann, bob = await start_separate_nodes(world, cluster)
+    await cluster.start("eve", bob, swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
     await join(ann)
     await join(bob, ann)
     await wait_members(bob)
@@ -217,48 +219,48 @@ async def test_partial_download_from_one_swarm_does_not_corrupt_the_next(
     assert await get_zip(bob, world) == 200
 
 
-async def is_told_of_swarms(client: Client, sums: str | None) -> bool:
+async def suggests_a_team(client: Client, sums: str | None) -> bool:
     """Return whether the error of a build that lacks WIDGET ends with a hint to create a team."""
     response = await (await command(client, sums))(WIDGET, "zip")
     assert response.status_code == 503
     return "`p2pmods swarm create NAME`" in response.text.splitlines()[-1]
 
 
-async def test_team_hint_is_shown_only_to_a_node_without_teammates(world: World, room: Room) -> None:
+async def test_team_hint_is_shown_only_to_a_node_without_teammates(world: World, cluster: Cluster) -> None:
     world.publish()
-    ann = await room.start("ann", offline=True)
-    bob = await room.start("bob", ann, offline=True)
+    ann = await cluster.start("ann", offline=True)
+    bob = await cluster.start("bob", ann, offline=True)
     await wait_met(ann, bob)
     assert bob.node.mesh is not None
-    assert not await is_told_of_swarms(bob, go_sum(world)), "bob's configured swarm is a team"
+    assert not await suggests_a_team(bob, go_sum(world)), "bob's configured swarm is a team"
     bob.node.mesh.policy.is_public = True
-    assert await is_told_of_swarms(bob, go_sum(world))
-    assert not await is_told_of_swarms(bob, None), "without a hash nobody could help"
+    assert await suggests_a_team(bob, go_sum(world))
+    assert not await suggests_a_team(bob, None), "without a hash nobody could help"
     await join(bob)
-    assert not await is_told_of_swarms(bob, go_sum(world))
+    assert not await suggests_a_team(bob, go_sum(world))
 
 
-async def test_team_hint_is_not_shown_to_a_node_without_peers(world: World, room: Room) -> None:
-    _ann, bob = await start_strangers(world, room)
+async def test_team_hint_is_not_shown_to_a_node_without_peers(world: World, cluster: Cluster) -> None:
+    _ann, bob = await start_separate_nodes(world, cluster)
     assert bob.node.mesh is not None
     bob.node.mesh.policy.is_public = True
-    assert not await is_told_of_swarms(bob, go_sum(world))
+    assert not await suggests_a_team(bob, go_sum(world))
 
 
-async def test_non_member_cannot_get_what_teammates_get(world: World, room: Room) -> None:
-    ann, _ = await start_strangers(world, room)
+async def test_non_member_cannot_get_what_teammates_get(world: World, cluster: Cluster) -> None:
+    ann, _ = await start_separate_nodes(world, cluster)
     await join(ann)
     assert ann.node.mesh is not None
     ann.node.mesh.policy.is_public = True
-    eve = await room.start("eve", ann, swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
+    eve = await cluster.start("eve", ann, swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
     await wait_met(ann, eve)
     assert await get_zip(eve, world) == 503
     await join(eve, ann, swarm=PrivateSwarm("office", b"\xee" * 32))
     assert (await members(ann), await members(eve)) == (0, 0), "the name alone gives no access"
 
 
-async def test_private_paths_are_neither_requested_nor_uploaded(world: World, room: Room) -> None:
-    ann, bob = await start_strangers(world, room, private="example.org/acme")
+async def test_private_paths_are_neither_requested_nor_uploaded(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_separate_nodes(world, cluster, private="example.org/acme")
     await join(ann)
     await join(bob, ann)
     await wait_members(bob)
@@ -268,8 +270,8 @@ async def test_private_paths_are_neither_requested_nor_uploaded(world: World, ro
 TEAM = replace(OFFICE, patterns=Patterns("example.org/acme"))
 
 
-async def test_teammates_share_the_private_paths_of_their_team(world: World, room: Room) -> None:
-    ann, bob = await start_strangers(world, room)
+async def test_teammates_share_the_private_paths_of_their_team(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_separate_nodes(world, cluster)
     await join(ann, swarm=TEAM)
     await join(bob, ann, swarm=TEAM)
     await wait_members(bob)
@@ -277,12 +279,14 @@ async def test_teammates_share_the_private_paths_of_their_team(world: World, roo
     assert await get_zip(bob, world) == 200
 
 
-async def test_peer_outside_the_team_is_refused_as_if_the_file_were_not_cached(world: World, room: Room) -> None:
+async def test_peer_outside_the_team_is_refused_as_if_the_file_were_not_cached(
+    world: World, cluster: Cluster
+) -> None:
     """This holds for a member of another team, a peer in the configured swarm, and a teammate after the node has
     left.
     """
-    ann, bob = await start_strangers(world, room)
-    eve = await room.start("eve", ann, swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
+    ann, bob = await start_separate_nodes(world, cluster)
+    eve = await cluster.start("eve", ann, swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
     await wait_met(ann, eve)
     other = PrivateSwarm("other", b"\xee" * 32)
     for swarm in (other, TEAM):
@@ -308,10 +312,10 @@ async def test_peer_outside_the_team_is_refused_as_if_the_file_were_not_cached(w
 
 
 async def test_a_private_path_is_in_no_message_to_another_swarm(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ann, bob = await start_strangers(world, room)
-    eve = await room.start("eve", bob, swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
+    ann, bob = await start_separate_nodes(world, cluster)
+    eve = await cluster.start("eve", bob, swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
     await wait_met(bob, eve)
     await join(bob, swarm=TEAM)
     sent = []
@@ -319,10 +323,10 @@ async def test_a_private_path_is_in_no_message_to_another_swarm(
         request = mesh.links.request
 
         async def spy(
-            node: str, message: Any, *, swarm_name: str = mesh.swarm.name, ask: Any = request, **how: Any
+            node: str, message: Any, *, swarm_name: str = mesh.swarm.name, original: Any = request, **options: Any
         ) -> Any:
             sent.append((swarm_name, message))
-            return await ask(node, message, **how)
+            return await original(node, message, **options)
 
         monkeypatch.setattr(mesh.links, "request", spy)
     await join(ann, bob, swarm=TEAM)
@@ -336,17 +340,17 @@ async def test_a_private_path_is_in_no_message_to_another_swarm(
             assert not any(part in encode(message) for part in hidden), message
 
 
-async def test_private_path_is_never_sent_to_a_home(world: World, room: Room) -> None:
+async def test_private_path_is_never_sent_to_a_home(world: World, cluster: Cluster) -> None:
     """A home would pass it on to its upstream.
 
     Here the team is the first swarm, and an older member has no patterns.
     """
     world.publish()
-    bob = await room.start("bob", swarm="public", offline=True)
+    bob = await cluster.start("bob", swarm="public", offline=True)
     await join(bob, swarm=TEAM)
-    await room.stop(bob)
-    old = await room.start("old", swarm=f"office:{OFFICE.secret.hex()}")
-    bob = await room.start("bob", old, swarm="public", offline=True)
+    await cluster.stop(bob)
+    old = await cluster.start("old", swarm=f"office:{OFFICE.secret.hex()}")
+    bob = await cluster.start("bob", old, swarm="public", offline=True)
     await wait_met(old, bob)
     assert bob.node.mesh is not None
     assert bob.node.mesh.policy.may_ask(WIDGET.path)
@@ -354,31 +358,31 @@ async def test_private_path_is_never_sent_to_a_home(world: World, room: Room) ->
     assert (await bob.file(WIDGET, "mod")).status_code != 200
     assert world.asked("widget") == 0
     fill_module_cache(world, world.directory / "old-cache")
-    await room.stop(old)
+    await cluster.stop(old)
     cache = str(world.directory / "old-cache")
-    old = await room.start("old", bob, swarm=f"office:{OFFICE.secret.hex()}", module_cache=cache, offline=True)
+    old = await cluster.start("old", bob, swarm=f"office:{OFFICE.secret.hex()}", module_cache=cache, offline=True)
     await wait_met(old, bob)
     assert await get_zip(bob, world) == 200, "a cached file is still uploaded"
     assert world.asked("widget") == 0
 
 
-async def test_patterns_hide_their_paths_from_proxy_and_database(world: World, room: Room) -> None:
+async def test_patterns_hide_their_paths_from_proxy_and_database(world: World, cluster: Cluster) -> None:
     world.publish()
-    bob = await room.start("bob")
+    bob = await cluster.start("bob")
     await join(bob, swarm=TEAM)
     for _ in range(2):
         for suffix in ("@v/list", "@latest", "@v/v1.0.0.mod", "@v/v1.0.0.zip"):
             assert (await bob.get(f"/{WIDGET.path}/{suffix}")).status_code != 200
         await bob.get(f"/sumdb/sum.example.org/lookup/{WIDGET}")
         assert world.asked("widget") == 0
-        await room.stop(bob)
-        bob = await room.start("bob")
+        await cluster.stop(bob)
+        bob = await cluster.start("bob")
     await bob.control("DELETE", "swarms/office")
     assert (await bob.file(WIDGET, "zip")).status_code == 200
 
 
-async def test_private_setting_of_a_command_blocks_sharing_while_it_runs(world: World, room: Room) -> None:
-    ann, bob = await start_strangers(world, room)
+async def test_private_setting_of_a_command_blocks_sharing_while_it_runs(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_separate_nodes(world, cluster)
     await join(ann, swarm=TEAM)
     await join(bob, ann, swarm=TEAM)
     await wait_members(bob)
@@ -405,8 +409,8 @@ def open_session_body(private: Iterable[PrivateLists]) -> Any:
     return json.loads(json.dumps(sent[0]))
 
 
-async def test_private_setting_overrides_team_patterns_with_a_note(world: World, room: Room) -> None:
-    ann, bob = await start_strangers(world, room, private="example.org/acme/widget")
+async def test_private_setting_overrides_team_patterns_with_a_note(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_separate_nodes(world, cluster, private="example.org/acme/widget")
     result = await join(ann, swarm=TEAM)
     assert result["notes"] == ["example.org/acme/widget is not shared, because it matches the `private` setting"]
     await join(bob, ann, swarm=TEAM)
@@ -414,8 +418,8 @@ async def test_private_setting_overrides_team_patterns_with_a_note(world: World,
     assert await get_zip(bob, world) == 503
 
 
-async def test_pause_applies_to_all_swarms_including_those_joined_later(world: World, room: Room) -> None:
-    ann, bob = await start_strangers(world, room)
+async def test_pause_applies_to_all_swarms_including_those_joined_later(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_separate_nodes(world, cluster)
     await ann.control("POST", "pause", {"paused": True})
     await join(ann)
     await join(bob, ann)
@@ -458,9 +462,9 @@ async def test_pause_applies_to_all_swarms_including_those_joined_later(world: W
     ],
 )
 async def test_a_refused_swarm_changes_nothing(
-    room: Room, change: Callable[[dict[str, Any]], dict[str, Any]], status: int
+    cluster: Cluster, change: Callable[[dict[str, Any]], dict[str, Any]], status: int
 ) -> None:
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     await join(ann)
     before = await ann.status()
     response = await ann.http.post(
@@ -471,23 +475,25 @@ async def test_a_refused_swarm_changes_nothing(
     assert (await ann.status())["swarms"] == before["swarms"]
 
 
-async def test_team_that_later_becomes_the_configured_swarm_runs_once(world: World, room: Room) -> None:
-    ann = await room.start("ann")
+async def test_team_that_later_becomes_the_configured_swarm_runs_once(world: World, cluster: Cluster) -> None:
+    ann = await cluster.start("ann")
     await join(ann)
-    await room.stop(ann)
-    ann = await room.start("ann", swarm=f"office:{OFFICE.secret.hex()}")
+    await cluster.stop(ann)
+    ann = await cluster.start("ann", swarm=f"office:{OFFICE.secret.hex()}")
     assert [entry["name"] for entry in (await ann.status())["swarms"]] == ["office"]
 
 
-async def test_node_excluded_from_the_public_swarm_uses_its_team_as_first_swarm(world: World, room: Room) -> None:
+async def test_node_excluded_from_the_public_swarm_uses_its_team_as_first_swarm(
+    world: World, cluster: Cluster
+) -> None:
     world.publish()
-    ann = await room.start("ann", swarm="public")  # The tests' checksum database is not the public one.
+    ann = await cluster.start("ann", swarm="public")  # The tests' checksum database is not the public one.
     assert ann.node.mesh is None
     assert "\nhint: restart the node" in (await join(ann))["problem"]
-    await room.stop(ann)
-    ann = await room.start("ann", swarm="public")
+    await cluster.stop(ann)
+    ann = await cluster.start("ann", swarm="public")
     assert (await join(ann))["addresses"] == [ann.peer], "joining again is harmless"
-    bob = await room.start("bob", ann, swarm=f"office:{OFFICE.secret.hex()}")
+    bob = await cluster.start("bob", ann, swarm=f"office:{OFFICE.secret.hex()}")
     await wait_met(ann, bob)
     await download(ann)
     await ann.wait_proven()
@@ -503,11 +509,13 @@ async def test_join_without_a_mesh_saves_the_team_and_reports_the_reason(world: 
         assert (await ann.status())["swarms"] == [office]
 
 
-async def test_damaged_swarms_file_does_not_stop_the_node_and_is_not_overwritten(world: World, room: Room) -> None:
+async def test_damaged_swarms_file_does_not_stop_the_node_and_is_not_overwritten(
+    world: World, cluster: Cluster
+) -> None:
     data = world.directory / "ann"
     data.mkdir(mode=0o700)
     (data / "swarms.json").write_text("{")
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     response = await ann.http.post(
         "/-/api/v1/swarms", json=OFFICE.to_json(), headers={"Authorization": f"Bearer {ann.secret}"}
     )
@@ -515,8 +523,8 @@ async def test_damaged_swarms_file_does_not_stop_the_node_and_is_not_overwritten
     assert (data / "swarms.json").read_text() == "{"
 
 
-async def test_a_cloned_machine_gets_one_new_key_for_all_its_swarms(world: World, room: Room) -> None:
-    ann = await room.start("ann")
+async def test_a_cloned_machine_gets_one_new_key_for_all_its_swarms(world: World, cluster: Cluster) -> None:
+    ann = await cluster.start("ann")
     await join(ann)
     old_id = ann.node_id
 

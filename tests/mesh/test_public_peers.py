@@ -19,7 +19,19 @@ from p2pmods.mesh.links.sockets import ALPN, describe_connection_error, tls_cont
 from p2pmods.protocol.identity.certificate import issue_certificate
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.frames import PREFACE
-from tests.mesh.world import KEYS, OTHER_SWARM, SWARM, Echo, Want, ask, listening, place_of, read_all, soon, world
+from tests.mesh.world import (
+    KEYS,
+    OTHER_SWARM,
+    SWARM,
+    Echo,
+    GetBytes,
+    ask,
+    endpoint_of,
+    listening,
+    read_all,
+    soon,
+    world,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -38,7 +50,7 @@ async def tls_to(links: Links, context: ssl.SSLContext) -> trio.SSLStream[trio.S
     return trio.SSLStream(stream, context, https_compatible=True)
 
 
-async def ends(stream: trio.abc.Stream) -> bool:
+async def is_closed_by_peer(stream: trio.abc.Stream) -> bool:
     """Wait until the other side closes the connection, discarding anything that it sends first."""
     try:
         while await stream.receive_some():
@@ -54,7 +66,7 @@ async def test_other_swarm_is_refused_on_both_sides(tmp_path: Path) -> None:
         ann, eve = await w.start(), await w.start(swarm=OTHER_SWARM)
         for dialer, other in ((ann, eve), (eve, ann)):
             with pytest.raises(PeerError, match="not in this swarm"):
-                await dialer.dial(place_of(other), deadline=soon())
+                await dialer.dial(endpoint_of(other), deadline=soon())
         assert ann.linked() == eve.linked() == frozenset()
 
 
@@ -67,7 +79,7 @@ async def test_refusal_shows_at_the_first_read(tmp_path: Path) -> None:
         outsider.verify_mode = ssl.CERT_NONE
         stream = await tls_to(ann, outsider)
         await stream.do_handshake()
-        assert await ends(stream)
+        assert await is_closed_by_peer(stream)
         assert ann.statistics().failed == 1
 
 
@@ -80,7 +92,7 @@ async def test_without_a_certificate_there_is_no_link(tmp_path: Path) -> None:
         context.set_alpn_protocols([ALPN])
         stream = await tls_to(ann, context)
         await stream.do_handshake()
-        assert await ends(stream)
+        assert await is_closed_by_peer(stream)
         assert ann.linked() == frozenset()
 
 
@@ -103,7 +115,7 @@ async def test_member_with_another_protocol_is_refused(tmp_path: Path, alpn: str
         stream = await tls_to(ann, client_context(tmp_path, alpn=alpn))
         with contextlib.suppress(trio.BrokenResourceError):
             await stream.send_all(PREFACE)
-        assert await ends(stream)
+        assert await is_closed_by_peer(stream)
         assert ann.statistics().failed == 1
         assert ann.linked() == frozenset()
 
@@ -118,7 +130,7 @@ async def test_non_tls_connection_is_closed(tmp_path: Path, data: bytes) -> None
         await stream.send_all(data)
         if not data:
             await stream.send_eof()
-        assert await ends(stream)
+        assert await is_closed_by_peer(stream)
         assert await ask(bob, ann) == Echo("hello")
 
 
@@ -139,12 +151,12 @@ async def test_idle_connection_times_out_during_the_handshake(tmp_path: Path, st
     async with world(tmp_path) as w:
         ann = await w.start(limits=LinkLimits(handshake_timeout=0.05))
         if stage == "tcp":
-            assert await ends(await trio.open_tcp_stream("127.0.0.1", ann.port))
+            assert await is_closed_by_peer(await trio.open_tcp_stream("127.0.0.1", ann.port))
         else:
             stream = await tls_to(ann, client_context(tmp_path))
             with contextlib.suppress(trio.BrokenResourceError):  # A slow machine may time out during the handshake.
                 await stream.do_handshake()
-            assert await ends(stream)
+            assert await is_closed_by_peer(stream)
         assert ann.linked() == frozenset()
 
 
@@ -197,7 +209,7 @@ async def test_existing_link_survives_ten_thousand_connections(tmp_path: Path) -
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         await ask(bob, ann)
-        body = await bob.request(ann.node_id, Want(20_000_000), deadline=soon())
+        body = await bob.request(ann.node_id, GetBytes(20_000_000), deadline=soon())
         async with trio.open_nursery() as nursery:
             nursery.start_soon(flood_with, 10_000, ann)
             assert await read_all(body) == 20_000_000

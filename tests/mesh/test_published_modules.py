@@ -8,17 +8,17 @@ import httpx
 
 from tests.mesh.test_private_swarms import TEAM, join, wait_members
 from tests.mesh.transfer.test_by_hash import command, go_sum
-from tests.world import WIDGET, Room, World, quick_zip
+from tests.world import WIDGET, Cluster, World, quick_zip
 
 if TYPE_CHECKING:
     from typing import Any
 
 
-async def test_teammate_gets_a_published_module(world: World, room: Room) -> None:
+async def test_teammate_gets_a_published_module(world: World, cluster: Cluster) -> None:
     mod = f"module {WIDGET.path}\n".encode()
     data = world.zips[WIDGET] = quick_zip(WIDGET, {"go.mod": mod, "widget.go": b"package widget\n"})
-    ann = await room.start("ann", offline=True, swarm=f"anns:{TEAM.secret.hex()}")
-    bob = await room.start("bob", offline=True, swarm=f"bobs:{TEAM.secret.hex()}")
+    ann = await cluster.start("ann", offline=True, swarm=f"anns:{TEAM.secret.hex()}")
+    bob = await cluster.start("bob", offline=True, swarm=f"bobs:{TEAM.secret.hex()}")
     await join(ann, swarm=TEAM)
     await join(bob, ann, swarm=TEAM)
     await wait_members(bob)
@@ -32,7 +32,7 @@ async def test_teammate_gets_a_published_module(world: World, room: Room) -> Non
         "ann has signed it"
     )
     other = quick_zip(WIDGET, {"go.mod": mod, "widget.go": b"package widget // changed\n"})
-    cid = await room.start("cid", offline=True, swarm=f"cids:{TEAM.secret.hex()}")
+    cid = await cluster.start("cid", offline=True, swarm=f"cids:{TEAM.secret.hex()}")
     await join(cid, bob, swarm=TEAM)
     await wait_members(cid)
     refused = await cid.http.put(url, content=other, auth=httpx.BasicAuth("cid", cid.secret))

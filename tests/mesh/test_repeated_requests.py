@@ -18,17 +18,17 @@ from p2pmods.protocol.transfer.messages import ZIP, GetByHash, GetFile, GetManif
 from p2pmods.sharing.conflict_reports import ACCEPT_RATE_PER_PEER
 from p2pmods.store import pinned
 from p2pmods.trust.manifest import Manifest, sign_manifest
-from tests.mesh.test_manifests import LIB, TEAM, start, take
+from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.transfer.test_by_hash import fill_module_cache
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Room, World, noise, wait_met, zip_h1
+from tests.world import WIDGET, Client, Cluster, World, noise, wait_met, zip_h1
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-ASKED = 12
+REPEATS = 12
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def damage(cache: Path) -> None:
     path.write_bytes(data)
 
 
-async def ask(client: Client, other: Client, module: ModuleVersion, question: type) -> None:
+async def request_repeatedly(client: Client, other: Client, module: ModuleVersion, request_type: type) -> None:
     """Send a request of this type REPEATS times concurrently, and then REPEATS times in sequence."""
     [mesh, *_] = [*client.node.swarms.meshes()[1:], client.node.mesh]
     assert mesh is not None
@@ -64,21 +64,21 @@ async def ask(client: Client, other: Client, module: ModuleVersion, question: ty
             GetByHash: lambda: GetByHash(module.path, module.version, ZIP, bytes([number]) * 32),
             GetFile: lambda: GetFile(module.path, module.version, ZIP, 0),
             GetManifest: lambda: GetManifest(module.path, module.version),
-        }[question]()
+        }[request_type]()
         with suppress(PeerRefused):
             await mesh.links.request(other.node_id, message, deadline=trio.current_time() + 20)
 
     async with trio.open_nursery() as nursery:
-        for number in range(ASKED):
+        for number in range(REPEATS):
             nursery.start_soon(once, number)
-    for number in range(ASKED):
+    for number in range(REPEATS):
         await once(number)
 
 
 @pytest.mark.parametrize("has_ziphash", [True, False], ids=["with a .ziphash", "without"])
 @pytest.mark.parametrize("is_damaged", [False, True], ids=["whole", "damaged"])
 async def test_zip_is_read_at_most_once_for_requests_with_other_hashes(
-    world: World, room: Room, reads: list[FileKey], is_damaged: bool, has_ziphash: bool
+    world: World, cluster: Cluster, reads: list[FileKey], is_damaged: bool, has_ziphash: bool
 ) -> None:
     world.publish(text=noise(1 << 20))
     cache = fill_module_cache(world, world.directory / "cache")
@@ -86,20 +86,20 @@ async def test_zip_is_read_at_most_once_for_requests_with_other_hashes(
         damage(cache)
     if not has_ziphash:
         next(cache.rglob("*.ziphash")).unlink()
-    ann = await room.start("ann", module_cache=str(cache))
-    eve = await room.start("eve", ann)
+    ann = await cluster.start("ann", module_cache=str(cache))
+    eve = await cluster.start("eve", ann)
     await wait_met(ann, eve)
-    await ask(eve, ann, WIDGET, GetByHash)
+    await request_repeatedly(eve, ann, WIDGET, GetByHash)
     assert len(reads) == (0 if has_ziphash else 1)
 
 
 async def test_damaged_verified_zip_is_read_once_for_requests_by_name(
-    world: World, room: Room, reads: list[FileKey]
+    world: World, cluster: Cluster, reads: list[FileKey]
 ) -> None:
     world.publish(text=noise(1 << 20))
     cache = fill_module_cache(world, world.directory / "cache")
-    ann = await room.start("ann", module_cache=str(cache))
-    eve = await room.start("eve", ann)
+    ann = await cluster.start("ann", module_cache=str(cache))
+    eve = await cluster.start("eve", ann)
     await wait_met(ann, eve)
 
     async def is_offered() -> bool:
@@ -107,13 +107,13 @@ async def test_damaged_verified_zip_is_read_once_for_requests_by_name(
 
     await wait_until(is_offered, interval=0.02)
     damage(cache)
-    await ask(eve, ann, WIDGET, GetFile)
+    await request_repeatedly(eve, ann, WIDGET, GetFile)
     assert len(reads) == 1
     assert len((await ann.why(WIDGET))["refused"]) == 1
 
 
 async def test_damaged_private_zip_is_read_once_for_manifest_requests(
-    world: World, room: Room, reads: list[FileKey]
+    world: World, cluster: Cluster, reads: list[FileKey]
 ) -> None:
     world.publish(LIB, noise(1 << 20), recorded=False)
     cache = fill_module_cache(world, world.directory / "cache", LIB)
@@ -121,26 +121,26 @@ async def test_damaged_private_zip_is_read_once_for_manifest_requests(
     # `go` downloaded it from its repository.
     info.write_text(f'{{"Version":"{LIB.version}","Origin":{{"VCS":"git"}}}}')
     damage(cache)
-    ann = await start(room, "ann", module_cache=str(cache), offline=True)
-    eve = await start(room, "eve", ann, offline=True)
-    await ask(eve, ann, LIB, GetManifest)
+    ann = await start(cluster, "ann", module_cache=str(cache), offline=True)
+    eve = await start(cluster, "eve", ann, offline=True)
+    await request_repeatedly(eve, ann, LIB, GetManifest)
     assert len(reads) == 1
     log = (ann.node.config.data / "audit.jsonl").read_text()
     assert log.count('"refused"') <= 2, "once by the scan, and once for the first request"
     assert (await ann.status())["failures"] == [], "no local request has failed"
 
 
-async def test_why_lists_a_teammate_that_downloaded_part_of_a_private_zip(world: World, room: Room) -> None:
+async def test_why_lists_a_teammate_that_downloaded_part_of_a_private_zip(world: World, cluster: Cluster) -> None:
     """A partial download counts, because each file in a zip can be read without the others."""
     world.publish(LIB, noise(2 << 20), recorded=False)
-    ann = await start(room, "ann")
-    assert await take(ann) == {200}
-    eve = await start(room, "eve", ann, offline=True)
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
+    eve = await start(cluster, "eve", ann, offline=True)
     digest = h1_digest(zip_h1(LIB, world.zips[LIB]))
     assert digest is not None
     [mesh] = eve.node.swarms.meshes()[1:]
     request = GetByHash(LIB.path, LIB.version, ZIP, digest)
-    for _ in range(ASKED):
+    for _ in range(REPEATS):
         response = await mesh.links.request(ann.node_id, request, deadline=trio.current_time() + 20)
         async for piece in response:
             assert world.zips[LIB].startswith(piece)
@@ -156,7 +156,7 @@ def signed(module: ModuleVersion, seed: int) -> bytes:
     return sign_manifest(Manifest(module, h1, h1), parse_key(format_key(bytes([seed]) * 32))).note
 
 
-async def tell(eve: Client, ann: Client, modules: Iterable[ModuleVersion]) -> None:
+async def report_conflicts(eve: Client, ann: Client, modules: Iterable[ModuleVersion]) -> None:
     """Make Eve report to Ann that each of `modules` has been signed with two different contents."""
     [mesh] = eve.node.swarms.meshes()[1:]
     reports = [
@@ -183,53 +183,55 @@ async def wait_alarms(client: Client, count: int) -> list[str]:
     return await wait_until(alarm_ids, interval=0.02)
 
 
-async def test_fabricated_conflicts_raise_no_alarm_and_do_not_suppress_a_real_one(world: World, room: Room) -> None:
+async def test_fabricated_conflicts_raise_no_alarm_and_do_not_suppress_a_real_one(
+    world: World, cluster: Cluster
+) -> None:
     """This also holds at a member that does not use the module and only forwards the report."""
     world.publish(LIB, recorded=False)
-    ann = await start(room, "ann")
-    assert await take(ann) == {200}
-    eve = await start(room, "eve", ann, offline=True)
-    await tell(eve, ann, (ModuleVersion(LIB.path, f"v1.9.{number}") for number in range(100)))
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
+    eve = await start(cluster, "eve", ann, offline=True)
+    await report_conflicts(eve, ann, (ModuleVersion(LIB.path, f"v1.9.{number}") for number in range(100)))
     assert (await ann.status())["alarms"] == []
     assert not list((ann.node.config.data / "evidence").iterdir())
     world.publish(LIB, b"package lib // moved\n", recorded=False)
-    bob = await start(room, "bob")
-    assert await take(bob) == {200}
+    bob = await start(cluster, "bob")
+    assert await fetch_statuses(bob) == {200}
     await join(bob, ann, eve, swarm=TEAM)
     await wait_members(bob, 2, TEAM.name)
-    cid = await start(room, "cid", ann, bob, offline=True)
+    cid = await start(cluster, "cid", ann, bob, offline=True)
     assert (await cid.file(LIB, "zip")).status_code == 403
     for client in (ann, bob, cid):
         assert await wait_alarms(client, 1) == [f"signed:{LIB}"]
 
 
-async def test_alarms_from_one_member_are_rate_limited(world: World, room: Room) -> None:
-    ann = await start(room, "ann")
+async def test_alarms_from_one_member_are_rate_limited(world: World, cluster: Cluster) -> None:
+    ann = await start(cluster, "ann")
     modules = [ModuleVersion(LIB.path, f"v1.0.{number}") for number in range(int(ACCEPT_RATE_PER_PEER[1]) + 10)]
     for module in modules:
         world.publish(module, recorded=False)
         assert (await ann.file(module, "mod")).status_code == 200
-    eve, dan = await start(room, "eve", ann, offline=True), await start(room, "dan", ann, offline=True)
-    await tell(eve, ann, modules)
+    eve, dan = await start(cluster, "eve", ann, offline=True), await start(cluster, "dan", ann, offline=True)
+    await report_conflicts(eve, ann, modules)
     assert len(await wait_alarms(ann, int(ACCEPT_RATE_PER_PEER[1]))) == ACCEPT_RATE_PER_PEER[1]
-    await tell(dan, ann, modules)
+    await report_conflicts(dan, ann, modules)
     assert set(await wait_alarms(ann, len(modules))) == {f"signed:{module}" for module in modules}
 
 
-async def test_false_alarm_does_not_suppress_a_real_one(world: World, room: Room) -> None:
+async def test_false_alarm_does_not_suppress_a_real_one(world: World, cluster: Cluster) -> None:
     """This holds for the same version, and even after the false alarm was cleared."""
     world.publish(LIB, recorded=False)
-    ann = await start(room, "ann")
-    assert await take(ann) == {200}
-    eve = await start(room, "eve", ann, offline=True)
-    await tell(eve, ann, [LIB])
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
+    eve = await start(cluster, "eve", ann, offline=True)
+    await report_conflicts(eve, ann, [LIB])
     await ann.control("POST", "clear", {"alarms": await wait_alarms(ann, 1)})
     world.publish(LIB, b"package lib // moved\n", recorded=False)
-    bob = await start(room, "bob")
-    assert await take(bob) == {200}
+    bob = await start(cluster, "bob")
+    assert await fetch_statuses(bob) == {200}
     await join(bob, ann, swarm=TEAM)
     await wait_members(bob, 1, TEAM.name)
-    cid = await start(room, "cid", ann, bob, offline=True)
+    cid = await start(cluster, "cid", ann, bob, offline=True)
     assert (await cid.file(LIB, "zip")).status_code == 403
     assert await wait_alarms(ann, 1) == [f"signed:{LIB}"]
     [alarm] = (await ann.control("GET", "alarms"))["alarms"]
@@ -238,11 +240,11 @@ async def test_false_alarm_does_not_suppress_a_real_one(world: World, room: Room
 
 
 async def test_fabricated_versions_in_a_list_raise_no_alarm(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Two members sign each of the versions with different contents."""
-    ann = await start(room, "ann", offline=True)
-    eve, dan = await start(room, "eve", ann, offline=True), await start(room, "dan", ann, offline=True)
+    ann = await start(cluster, "ann", offline=True)
+    eve, dan = await start(cluster, "eve", ann, offline=True), await start(cluster, "dan", ann, offline=True)
     fabricated = [f"v1.9.{number}" for number in range(20)]
     for seed, client in enumerate((eve, dan), 1):
         [mesh] = client.node.swarms.meshes()[1:]

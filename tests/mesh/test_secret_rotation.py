@@ -18,18 +18,18 @@ from p2pmods.protocol.membership.messages import NewSecret
 from tests.mesh.test_private_swarms import OFFICE, TEAM, get_zip, join, members, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Room, World, noise, wait_met
+from tests.world import WIDGET, Client, Cluster, World, noise, wait_met
 
 if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
 
 
-def mesh_of(client: Client, name: str = OFFICE.name) -> Mesh:
+def team_mesh(client: Client, name: str = OFFICE.name) -> Mesh:
     """Return the team's mesh under its newest secret."""
     return [mesh for mesh in client.node.swarms.meshes()[1:] if mesh.swarm.name == name][-1]
 
 
-def kept(client: Client, name: str = OFFICE.name) -> PrivateSwarm:
+def saved_team(client: Client, name: str = OFFICE.name) -> PrivateSwarm:
     return read_joined_swarms(client.node.config.data)[name]
 
 
@@ -37,7 +37,7 @@ async def rotate(client: Client, without: str | None = None) -> Any:
     return (await client.control("POST", f"rotate/{OFFICE.name}", {"without": without}))["told"]
 
 
-async def start_team(world: World, room: Room) -> tuple[Client, Client, Client]:
+async def start_team(world: World, room: Cluster) -> tuple[Client, Client, Client]:
     """Start Ann, who has WIDGET, Bob and Eve in a team that shares its path. Their configured swarms are separate."""
     world.publish()
     cache = str(fill_module_cache(world, world.directory / "ann-cache"))
@@ -53,18 +53,18 @@ async def start_team(world: World, room: Room) -> tuple[Client, Client, Client]:
     return ann, bob, eve
 
 
-async def test_team_continues_and_the_revoked_member_gets_nothing(world: World, room: Room) -> None:
-    ann, bob, eve = await start_team(world, room)
+async def test_team_continues_and_the_revoked_member_gets_nothing(world: World, cluster: Cluster) -> None:
+    ann, bob, eve = await start_team(world, cluster)
     assert await rotate(bob, eve.node_id[:10]) == {ann.node_id: None}
-    assert kept(ann).secret == kept(bob).secret != OFFICE.secret
-    assert kept(ann).patterns == TEAM.patterns
+    assert saved_team(ann).secret == saved_team(bob).secret != OFFICE.secret
+    assert saved_team(ann).patterns == TEAM.patterns
     assert await get_zip(eve, world) == 503
     assert await get_zip(bob, world) == 200
     await wait_members(eve, 0)
     for client in (ann, bob):
         await wait_members(client, 1)
         await wait_one_mesh(client)
-    again = await room.start("mallory", swarm=f"mallorys:{OFFICE.secret.hex()}", offline=True)
+    again = await cluster.start("mallory", swarm=f"mallorys:{OFFICE.secret.hex()}", offline=True)
     await join(again, ann, bob, swarm=TEAM)
     assert await get_zip(again, world) == 503, "the old secret no longer works for anyone"
 
@@ -76,11 +76,11 @@ async def wait_one_mesh(client: Client) -> None:
     assert len(client.node.swarms.meshes()[1:]) == 1
 
 
-async def test_build_succeeds_during_rotations(world: World, room: Room) -> None:
+async def test_build_succeeds_during_rotations(world: World, cluster: Cluster) -> None:
     modules = [world.publish(ModuleVersion(WIDGET.path, f"v1.0.{i}")) for i in range(1, 40)]
     for module in modules:
         fill_module_cache(world, world.directory / "ann-cache", module)
-    ann, bob, eve = await start_team(world, room)
+    ann, bob, eve = await start_team(world, cluster)
     get = await command(bob, "".join(go_sum(world, module) for module in modules))
     statuses = []
 
@@ -96,12 +96,12 @@ async def test_build_succeeds_during_rotations(world: World, room: Room) -> None
 
 
 async def test_transfer_in_flight_finishes_under_the_old_secret(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     large = world.publish(ModuleVersion(WIDGET.path, "v2.0.0+incompatible"), noise(2_000_000))
     fill_module_cache(world, world.directory / "ann-cache", large)
-    ann, bob, _eve = await start_team(world, room)
-    old, resume = mesh_of(ann), trio.Event()
+    ann, bob, _eve = await start_team(world, cluster)
+    old, resume = team_mesh(ann), trio.Event()
     acquire = old.sender.rate_limiter.acquire
 
     async def stop_half_way(size: int) -> None:
@@ -128,8 +128,10 @@ async def test_transfer_in_flight_finishes_under_the_old_secret(
     assert old.sender.statistics().bytes == len(world.zips[large]), "once"
 
 
-async def test_member_revoked_by_a_second_rotation_gets_nothing_under_any_secret(world: World, room: Room) -> None:
-    ann, bob, eve = await start_team(world, room)
+async def test_member_revoked_by_a_second_rotation_gets_nothing_under_any_secret(
+    world: World, cluster: Cluster
+) -> None:
+    ann, bob, eve = await start_team(world, cluster)
     assert await rotate(ann) == {bob.node_id: None, eve.node_id: None}
     for client in (ann, bob):
         await wait_members(client, 2)
@@ -141,20 +143,20 @@ async def test_member_revoked_by_a_second_rotation_gets_nothing_under_any_secret
 
 
 @pytest.mark.limits(mesh=MeshLimits(members=MemberLimits(max_secrets=1)))
-async def test_rotations_are_rate_limited(world: World, room: Room) -> None:
+async def test_rotations_are_rate_limited(world: World, cluster: Cluster) -> None:
     """Otherwise a member could make the node open sockets without limit."""
-    ann, bob, _eve = await start_team(world, room)
+    ann, bob, _eve = await start_team(world, cluster)
     message = NewSecret(new_secret(OFFICE.secret), None, ())
     with pytest.raises(PeerRefused, match="rate limited"):
-        await mesh_of(bob).links.request(ann.node_id, message, deadline=trio.current_time() + 10)
-    assert kept(ann).secret == OFFICE.secret
+        await team_mesh(bob).links.request(ann.node_id, message, deadline=trio.current_time() + 10)
+    assert saved_team(ann).secret == OFFICE.secret
 
 
-async def test_offline_member_rejoins_with_the_new_invite(world: World, room: Room) -> None:
-    ann, bob, eve = await start_team(world, room)
-    await room.stop(bob)
+async def test_offline_member_rejoins_with_the_new_invite(world: World, cluster: Cluster) -> None:
+    ann, bob, eve = await start_team(world, cluster)
+    await cluster.stop(bob)
     assert await rotate(ann) == {eve.node_id: None}
-    bob = await room.start("bob", swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
+    bob = await cluster.start("bob", swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
     invite = PrivateSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
     assert (await bob.control("POST", "swarms", invite.to_json()))["problem"] is None
     await wait_members(bob, 2)
@@ -167,9 +169,9 @@ async def test_offline_member_rejoins_with_the_new_invite(world: World, room: Ro
 
 
 async def test_node_that_crashes_during_rotation_restarts_with_the_new_secret(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ann, bob, _eve = await start_team(world, room)
+    ann, bob, _eve = await start_team(world, cluster)
 
     written = trio.Event()
 
@@ -182,27 +184,27 @@ async def test_node_that_crashes_during_rotation_restarts_with_the_new_secret(
         nursery.start_soon(rotate, ann)
         await written.wait()
         nursery.cancel_scope.cancel()
-    await room.stop(ann)
+    await cluster.stop(ann)
     monkeypatch.undo()
-    ann = await room.start("ann", swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
-    assert kept(ann).secret != OFFICE.secret
+    ann = await cluster.start("ann", swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
+    assert saved_team(ann).secret != OFFICE.secret
     assert await members(ann) == 0
     invite = PrivateSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
     await bob.control("POST", "swarms", invite.to_json())
     await wait_members(ann, 1)
 
 
-async def test_older_member_keeps_the_old_secret_and_is_reported(world: World, room: Room) -> None:
-    ann, bob, eve = await start_team(world, room)
-    del mesh_of(eve).links._handlers[NewSecret]
+async def test_older_member_keeps_the_old_secret_and_is_reported(world: World, cluster: Cluster) -> None:
+    ann, bob, eve = await start_team(world, cluster)
+    del team_mesh(eve).links._handlers[NewSecret]
     outcomes = await rotate(ann)
     assert outcomes == {bob.node_id: None, eve.node_id: "its version of p2pmods does not support secret rotation"}
-    assert kept(eve).secret == OFFICE.secret
+    assert saved_team(eve).secret == OFFICE.secret
 
 
 @pytest.mark.parametrize("without", [None, "nobody", "own"])
-async def test_rejected_rotation_changes_nothing(world: World, room: Room, without: str | None) -> None:
-    ann = await room.start("ann")
+async def test_rejected_rotation_changes_nothing(world: World, cluster: Cluster, without: str | None) -> None:
+    ann = await cluster.start("ann")
     await join(ann)
     name = "other" if not without else OFFICE.name
     response = await ann.http.post(
@@ -214,17 +216,19 @@ async def test_rejected_rotation_changes_nothing(world: World, room: Room, witho
     problem = response.text.strip().partition("\nhint: ")[0]
     assert "\n" not in problem
     assert ("not rotated" if without else "cannot rotate") in problem
-    assert kept(ann).secret == OFFICE.secret
+    assert saved_team(ann).secret == OFFICE.secret
 
 
-async def test_member_can_rotate_only_its_own_team_and_only_to_a_successor_secret(world: World, room: Room) -> None:
+async def test_member_can_rotate_only_its_own_team_and_only_to_a_successor_secret(
+    world: World, cluster: Cluster
+) -> None:
     """The message names no team, so it applies to that of its link. A secret that is not a successor is refused."""
-    ann, bob, _eve = await start_team(world, room)
+    ann, bob, _eve = await start_team(world, cluster)
     other = PrivateSwarm("other", b"\xee" * 32)
     await join(ann, swarm=other)
     await join(bob, ann, swarm=other)
     await wait_members(bob, 1, "other")
-    links = mesh_of(bob, "other").links
+    links = team_mesh(bob, "other").links
 
     async def send_secret(secret: bytes, of: Any = links) -> Any:
         response = await of.request(ann.node_id, NewSecret(secret, None, ()), deadline=trio.current_time() + 10)
@@ -237,33 +241,33 @@ async def test_member_can_rotate_only_its_own_team_and_only_to_a_successor_secre
     assert await send_secret(following) == await send_secret(following), "repeating it is harmless"
     with pytest.raises(PeerError, match="has a different secret"):
         await send_secret(new_secret(other.secret))
-    assert (kept(ann, "other").secret, kept(ann)) == (following, TEAM)
+    assert (saved_team(ann, "other").secret, saved_team(ann)) == (following, TEAM)
 
 
 async def test_unreachable_member_reconnects_after_rotation(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ann, bob, eve = await start_team(world, room)
+    ann, bob, eve = await start_team(world, cluster)
     monkeypatch.setattr("p2pmods.mesh.secret_rotation.own_addresses", lambda _mesh: ())
     await rotate(ann)
     for client in (ann, bob, eve):
         await wait_members(client, 2)
 
 
-async def test_rotation_cannot_make_a_node_connect_to_a_non_member(world: World, room: Room) -> None:
-    ann, bob, _eve = await start_team(world, room)
+async def test_rotation_cannot_make_a_node_connect_to_a_non_member(world: World, cluster: Cluster) -> None:
+    ann, bob, _eve = await start_team(world, cluster)
     with socket.create_server(("127.0.0.1", 0)) as victim:
         victim.setblocking(False)
         message = NewSecret(new_secret(OFFICE.secret), None, (Endpoint(*victim.getsockname()),))
-        await mesh_of(bob).links.request(ann.node_id, message, deadline=trio.current_time() + 10)
+        await team_mesh(bob).links.request(ann.node_id, message, deadline=trio.current_time() + 10)
         await wait_one_mesh(ann)
         with pytest.raises(BlockingIOError):
             victim.accept()
 
 
-async def test_configured_swarm_cannot_be_rotated(world: World, room: Room) -> None:
-    ann = await room.start("ann")
-    bob = await room.start("bob", ann)
+async def test_configured_swarm_cannot_be_rotated(world: World, cluster: Cluster) -> None:
+    ann = await cluster.start("ann")
+    bob = await cluster.start("bob", ann)
     await wait_met(ann, bob)
     assert bob.node.mesh is not None
     with pytest.raises(PeerRefused, match="unsupported message"):
@@ -272,16 +276,16 @@ async def test_configured_swarm_cannot_be_rotated(world: World, room: Room) -> N
         )
 
 
-async def test_rotation_works_in_a_team_that_is_the_first_swarm(world: World, room: Room) -> None:
+async def test_rotation_works_in_a_team_that_is_the_first_swarm(world: World, cluster: Cluster) -> None:
     """See `with_fallback_swarm`."""
     world.publish()
     cache = str(fill_module_cache(world, world.directory / "ann-cache"))
     for name in ("ann", "bob"):
-        client = await room.start(name, swarm="public")
+        client = await cluster.start(name, swarm="public")
         await join(client, swarm=TEAM)
-        await room.stop(client)
-    ann = await room.start("ann", swarm="public", module_cache=cache, offline=True)
-    bob = await room.start("bob", ann, swarm="public", offline=True)
+        await cluster.stop(client)
+    ann = await cluster.start("ann", swarm="public", module_cache=cache, offline=True)
+    bob = await cluster.start("bob", ann, swarm="public", offline=True)
     await wait_met(ann, bob)
     before = bob.node.mesh
     assert await rotate(ann) == {bob.node_id: None}

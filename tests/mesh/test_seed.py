@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from tests.mesh.hostile_peer import Eve
     from tests.mesh.hostile_setup import Scene
-    from tests.world import Client, Room, World
+    from tests.world import Client, Cluster, World
 
 SMALL = ModuleVersion("example.org/acme/small", "v1.2.3")
 PLAIN = ModuleVersion("example.org/acme/plain", "v1.0.0")
@@ -54,10 +54,10 @@ async def seed_report(client: Client) -> dict[str, Any]:
     return report
 
 
-async def wait_report(seed: Client, is_so: Callable[[dict[str, Any]], bool]) -> None:
+async def wait_report(seed: Client, condition: Callable[[dict[str, Any]], bool]) -> None:
 
     async def is_satisfied() -> bool:
-        return is_so(await seed_report(seed))
+        return condition(await seed_report(seed))
 
     await wait_until(is_satisfied, interval=0.05)
 
@@ -65,15 +65,15 @@ async def wait_report(seed: Client, is_so: Callable[[dict[str, Any]], bool]) -> 
 async def wait_copied(seed: Client, *modules: ModuleVersion) -> None:
     """Wait until the seed has copied these zips and its queue is empty."""
     await wait_report(seed, lambda report: (report["copied"], report["waiting"]) == (len(modules), 0))
-    await wait_until(lambda: all(is_held(seed, module) for module in modules))
+    await wait_until(lambda: all(has_zip(seed, module) for module in modules))
 
 
-def is_held(client: Client, module: ModuleVersion) -> bool:
+def has_zip(client: Client, module: ModuleVersion) -> bool:
     """Return whether the node has the module's zip. It may have the metadata anyway, as its home."""
     return bool(client.node.store.indexed_copies(FileKey(module, FileKind.ZIP)))
 
 
-def named(client: Client) -> set[ModuleVersion]:
+def announced(client: Client) -> set[ModuleVersion]:
     """Return the modules whose zips this node announces to seeds."""
     assert client.node.mesh is not None
     return {key.module for key in client.node.mesh.replication._files if key.kind is FileKind.ZIP}
@@ -85,11 +85,11 @@ async def fetch(client: Client, module: ModuleVersion, *kinds: str) -> None:
         assert response.status_code == 200, response.text
 
 
-async def test_seed_serves_zips_of_a_laptop_that_left(world: World, room: Room) -> None:
+async def test_seed_serves_zips_of_a_laptop_that_left(world: World, cluster: Cluster) -> None:
     world.publish(WIDGET, noise(3 << 20))  # Large enough to be sent in pieces.
     world.publish(SMALL)
-    seed = await room.start("seed", seed=True, upstream="off")
-    ann = await room.start("ann", seed)
+    seed = await cluster.start("seed", seed=True, upstream="off")
+    ann = await cluster.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET)
     await fetch(ann, SMALL, "mod")
@@ -97,8 +97,8 @@ async def test_seed_serves_zips_of_a_laptop_that_left(world: World, room: Room) 
     await wait_copied(seed, WIDGET)
     assert world.asked(".zip") == 1
     assert len(world.upstream.requests) == request_count, world.upstream.requests[request_count:]
-    await room.stop(ann)
-    bob = await room.start("bob", seed, offline=True)
+    await cluster.stop(ann)
+    bob = await cluster.start("bob", seed, offline=True)
     await wait_met(seed, bob)
     for module, kinds in ((WIDGET, ("info", "mod", "zip")), (SMALL, ("mod",))):
         for kind in kinds:
@@ -112,11 +112,11 @@ async def test_seed_serves_zips_of_a_laptop_that_left(world: World, room: Room) 
 @pytest.mark.limits(
     search=SearchLimits(min_home_timeout=20.0, max_home_timeout=20.0)
 )  # Wait for the home's response even on a busy machine.
-async def test_seed_copies_a_go_mod_fetched_by_a_home(world: World, room: Room) -> None:
+async def test_seed_copies_a_go_mod_fetched_by_a_home(world: World, cluster: Cluster) -> None:
     """The home keeps it only in memory, so the node that requested it announces it."""
-    seed = await room.start("seed", seed=True, upstream="off")
-    ann = await room.start("ann", seed)
-    bob = await room.start("bob", seed, ann, upstream="off")
+    seed = await cluster.start("seed", seed=True, upstream="off")
+    ann = await cluster.start("ann", seed)
+    bob = await cluster.start("bob", seed, ann, upstream="off")
     await wait_met(seed, ann, bob)
     nodes = [node.node_id for node in (seed, ann, bob)]
     module = next(version for version in VERSIONS if first_home(version, nodes) == ann.node_id)
@@ -127,7 +127,7 @@ async def test_seed_copies_a_go_mod_fetched_by_a_home(world: World, room: Room) 
     assert world.asked(".mod") == 1
 
 
-async def entrust(eve: Eve, seed: Client, *names: str) -> object:
+async def request_replication(eve: Eve, seed: Client, *names: str) -> object:
     """Make Eve ask the seed to replicate `names`. Return the response, or the code of a refusal."""
     try:
         response = await eve.links.request(seed.node_id, Replicate(names), deadline=trio.current_time() + 10)
@@ -138,18 +138,18 @@ async def entrust(eve: Eve, seed: Client, *names: str) -> object:
 
 
 async def test_only_new_public_verified_files_are_copied(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before, private, plain = world.publish(), world.publish(SMALL), world.publish(PLAIN)
     unproven = world.publish(UNPROVEN, recorded=False)
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     await fetch(ann, before)
     await ann.wait_proven()
-    await room.stop(ann)
+    await cluster.stop(ann)
     world.limits = replace(world.limits, mesh=MeshLimits(seeds=SeedLimits(max_backlog_age=0.0)))
-    seed = await room.start("seed", seed=True, upstream="off", private=private.path)
-    ann = await room.start("ann", seed)
-    bob = await room.start("bob", seed, ann)
+    seed = await cluster.start("seed", seed=True, upstream="off", private=private.path)
+    ann = await cluster.start("ann", seed)
+    bob = await cluster.start("bob", seed, ann)
     await wait_met(seed, ann, bob)
     await wait_offered(bob, before)
     for module in (private, unproven, plain):
@@ -157,34 +157,34 @@ async def test_only_new_public_verified_files_are_copied(
     for module in (before, plain):
         await fetch(bob, module)
     await wait_copied(seed, plain)
-    assert {module for module in (before, private, unproven, plain) if is_held(seed, module)} == {plain}
+    assert {module for module in (before, private, unproven, plain) if has_zip(seed, module)} == {plain}
     # Nobody announces the module that Ann had before, or the ones that Bob got from her.
-    assert named(bob) == set()
-    assert named(ann) == {private, plain}
+    assert announced(bob) == set()
+    assert announced(ann) == {private, plain}
 
 
 @pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(first_try_delay=1000.0)))
-async def test_copy_queue_survives_a_restart(world: World, room: Room) -> None:
+async def test_copy_queue_survives_a_restart(world: World, cluster: Cluster) -> None:
     world.publish()
-    seed = await room.start("seed", seed=True)
-    ann = await room.start("ann", seed)
+    seed = await cluster.start("seed", seed=True)
+    ann = await cluster.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET)
     await wait_report(seed, lambda report: report["waiting"] == 1)
-    await room.stop(seed)
+    await cluster.stop(seed)
     world.limits = replace(world.limits, mesh=MeshLimits(seeds=SeedLimits(first_try_delay=0.0)))
-    seed = await room.start("seed", ann, seed=True)
+    seed = await cluster.start("seed", ann, seed=True)
     await wait_copied(seed, WIDGET)
-    await room.stop(seed)
-    seed = await room.start("seed", ann, seed=True)
+    await cluster.stop(seed)
+    seed = await cluster.start("seed", ann, seed=True)
     assert (await seed_report(seed))["copied"] == 1
     assert world.asked(".zip") == 1
 
 
-async def test_files_fetched_while_paused_are_announced_later(world: World, room: Room) -> None:
+async def test_files_fetched_while_paused_are_announced_later(world: World, cluster: Cluster) -> None:
     world.publish()
-    seed = await room.start("seed", seed=True)
-    ann = await room.start("ann", seed)
+    seed = await cluster.start("seed", seed=True)
+    ann = await cluster.start("ann", seed)
     await wait_met(seed, ann)
     await ann.control("POST", "pause", {"paused": True})
     await fetch(ann, WIDGET)
@@ -193,22 +193,22 @@ async def test_files_fetched_while_paused_are_announced_later(world: World, room
     await wait_copied(seed, WIDGET)
 
 
-async def test_restarted_node_announces_files_of_the_last_day(world: World, room: Room) -> None:
+async def test_restarted_node_announces_files_of_the_last_day(world: World, cluster: Cluster) -> None:
     world.publish()
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     await fetch(ann, WIDGET)
     await ann.wait_proven()
-    await room.stop(ann)
-    seed = await room.start("seed", seed=True)
-    await room.start("ann", seed)
+    await cluster.stop(ann)
+    seed = await cluster.start("seed", seed=True)
+    await cluster.start("ann", seed)
     await wait_copied(seed, WIDGET)
 
 
 @pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(first_retry_delay=0.3)))
-async def test_failed_copy_is_retried(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_copy_is_retried(world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     world.publish()
-    seed = await room.start("seed", seed=True)
-    ann = await room.start("ann", seed)
+    seed = await cluster.start("seed", seed=True)
+    ann = await cluster.start("ann", seed)
     await wait_met(seed, ann)
     assert ann.node.mesh is not None
     monkeypatch.setattr(
@@ -224,10 +224,10 @@ async def test_failed_copy_is_retried(world: World, room: Room, monkeypatch: pyt
 @pytest.mark.parametrize("reason", ["store", "in use", "disk", "paused"])
 @pytest.mark.limits(mesh=MeshLimits(seeds=SeedLimits(poll_interval=0.1)))
 async def test_full_or_paused_seed_postpones_copies(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch, reason: str
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, reason: str
 ) -> None:
     world.publish()
-    seed = await room.start("seed", seed=True)
+    seed = await cluster.start("seed", seed=True)
     assert seed.node.mesh is not None
     replicator = seed.node.commands.mesh_commands.replicator
     assert replicator is not None
@@ -242,7 +242,7 @@ async def test_full_or_paused_seed_postpones_copies(
         monkeypatch.setattr(shutil, "disk_usage", lambda _path: usage)
     else:
         await seed.control("POST", "pause", {"paused": True})
-    ann = await room.start("ann", seed)
+    ann = await cluster.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET)
     await wait_report(seed, lambda report: report["problem"] is not None)
@@ -262,14 +262,14 @@ async def test_full_or_paused_seed_postpones_copies(
     assert (await seed_report(seed))["problem"] is None
 
 
-async def test_copy_waits_for_disk_space(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_copy_waits_for_disk_space(world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     world.publish(WIDGET, noise(400_000))
     world.publish(SMALL)
-    seed = await room.start("seed", seed=True)
+    seed = await cluster.start("seed", seed=True)
     replicator = seed.node.commands.mesh_commands.replicator
     assert replicator is not None
     monkeypatch.setattr(replicator._disk_limiter, "_limit", lambda: 100_000)
-    ann = await room.start("ann", seed)
+    ann = await cluster.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET)
     await fetch(ann, SMALL)
@@ -281,19 +281,19 @@ async def test_copy_waits_for_disk_space(world: World, room: Room, monkeypatch: 
 async def test_ordinary_node_accepts_no_copies(scene: Scene) -> None:
     module = scene.next_version()
     await fetch(scene.ann, module)
-    assert await entrust(scene.eve, scene.ann, str(module)) == Code.UNKNOWN
+    assert await request_replication(scene.eve, scene.ann, str(module)) == Code.UNKNOWN
     assert (await scene.ann.status())["mesh"]["seed"] is None
     assert scene.mesh.records.seeds == frozenset()
     assert not scene.mesh.records.record.record.flags & SEED
 
 
-async def test_malformed_copy_requests_are_ignored(world: World, room: Room, tmp_path: Path) -> None:
+async def test_malformed_copy_requests_are_ignored(world: World, cluster: Cluster, tmp_path: Path) -> None:
     plain = world.publish(PLAIN)
-    seed = await room.start("seed", seed=True)
+    seed = await cluster.start("seed", seed=True)
     async with open_eve(tmp_path / "eve", seed) as eve:
         names = ("", "x", "../../etc@v1", "example.org/m@v1.0", "@", f"{plain}/go.mod/go.mod", "a" * 512)
-        assert await entrust(eve, seed, *names) == ReplicateAck(len(names))
-        assert await entrust(eve, seed, "example.org/nobody/has@v1.0.0") == ReplicateAck(1)
+        assert await request_replication(eve, seed, *names) == ReplicateAck(len(names))
+        assert await request_replication(eve, seed, "example.org/nobody/has@v1.0.0") == ReplicateAck(1)
         report = await seed_report(seed)
         assert (report["copied"], report["waiting"]) == (0, 1)
     assert seed.node.store.statistics().files == 0
@@ -301,26 +301,26 @@ async def test_malformed_copy_requests_are_ignored(world: World, room: Room, tmp
 
 
 async def test_remote_peer_cannot_fill_a_public_seed(
-    world: World, room: Room, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish()
-    seed = await room.start("seed", seed=True)
+    seed = await cluster.start("seed", seed=True)
     mesh = seed.node.mesh
     assert mesh is not None
     async with open_eve(tmp_path / "eve", seed) as eve:
         monkeypatch.setattr(mesh.policy, "is_public", True)
-        assert await entrust(eve, seed, str(WIDGET)) == ReplicateAck(1)
+        assert await request_replication(eve, seed, str(WIDGET)) == ReplicateAck(1)
         monkeypatch.setattr(
             mesh, "local_addresses", SimpleNamespace(is_local_or_internal=lambda host: host != "127.0.0.1")
         )
-        assert await entrust(eve, seed, str(WIDGET)) == FOREIGN_NETWORK
+        assert await request_replication(eve, seed, str(WIDGET)) == FOREIGN_NETWORK
 
 
-@pytest.mark.usefixtures("only_asked")
-async def test_public_seed_looks_up_without_credentials(world: World, room: Room) -> None:
+@pytest.mark.usefixtures("no_prefetch")
+async def test_public_seed_looks_up_without_credentials(world: World, cluster: Cluster) -> None:
     """The lookup is for a zip whose provider has no `.mod`, and so sends no record."""
     world.publish()
-    seed = await room.start("seed", seed=True)
+    seed = await cluster.start("seed", seed=True)
     replicator = seed.node.commands.mesh_commands.replicator
     assert replicator is not None
     started = trio.Event()
@@ -332,7 +332,7 @@ async def test_public_seed_looks_up_without_credentials(world: World, room: Room
         return refused
 
     replicator._peer_sumdb = SimpleNamespace(start=start)  # type: ignore[assignment]
-    ann = await room.start("ann", seed)
+    ann = await cluster.start("ann", seed)
     await wait_met(seed, ann)
     await fetch(ann, WIDGET, "zip")
     await ann.wait_proven()
@@ -341,24 +341,24 @@ async def test_public_seed_looks_up_without_credentials(world: World, room: Room
         await started.wait()
     await trio.testing.wait_all_tasks_blocked(0.05)
     assert world.asked("/lookup/") == looked_up
-    assert not is_held(seed, WIDGET)
+    assert not has_zip(seed, WIDGET)
 
 
 async def test_tampered_copy_is_not_stored_and_its_provider_is_banned(
-    world: World, room: Room, tmp_path: Path
+    world: World, cluster: Cluster, tmp_path: Path
 ) -> None:
-    seed = await room.start("seed", seed=True)
+    seed = await cluster.start("seed", seed=True)
     mesh = seed.node.mesh
     assert mesh is not None
     async with open_eve(tmp_path / "eve", seed) as eve:
         module = world.publish(versions_at(seed.node_id, eve.node_id)())
         other = make_module_zip(module, {"go.mod": b"module example.org/acme/widget\n"})
         key = key_of_file(SWARM, FileKey(module, FileKind.ZIP))
-        eve.answers[GetFile] = sending(FileHead(len(other), digest(other)), other, length=len(other))
+        eve.handlers[GetFile] = sending(FileHead(len(other), digest(other)), other, length=len(other))
         mesh.directory.server._provider_records.table.add(
             eve.node_id, Holding(key, digest(other), len(other)), now=0.0
         )
-        assert await entrust(eve, seed, str(module)) == ReplicateAck(1)
+        assert await request_replication(eve, seed, str(module)) == ReplicateAck(1)
         await wait_until(lambda: mesh.bans.is_banned(eve.node_id))
     report = await seed_report(seed)
     assert (report["copied"], report["waiting"]) == (0, 1)

@@ -36,7 +36,7 @@ from p2pmods.system.files import unlink
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.hostile_peer import TOKEN, Eve, digest, open_eve, versions_at
 from tests.polling import wait_until
-from tests.world import SWARM, WIDGET, Client, Room, World, noise
+from tests.world import SWARM, WIDGET, Client, Cluster, World, noise
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -59,15 +59,15 @@ async def refused(eve: Eve, node: Client, message: object) -> int:
     return caught.value.code
 
 
-def get(module: ModuleVersion, kind: int = ZIP, offset: int = 0, **named: Any) -> GetFile:
-    return GetFile(module.path, module.version, kind, offset, **named)
+def get(module: ModuleVersion, kind: int = ZIP, offset: int = 0, **options: Any) -> GetFile:
+    return GetFile(module.path, module.version, kind, offset, **options)
 
 
-def get_small(module: ModuleVersion, *, held_only: bool = True) -> GetMetadata:
+def get_metadata(module: ModuleVersion, *, held_only: bool = True) -> GetMetadata:
     return GetMetadata(module.path, module.version, MOD, held_only, 0, 8)
 
 
-async def hold(scene: Scene, module: ModuleVersion, *, proven: bool = True) -> None:
+async def cache_module(scene: Scene, module: ModuleVersion, *, proven: bool = True) -> None:
     """Make Ann download all files of the module from the upstream."""
     for kind in FileKind:
         assert (await scene.ann.get(FileKey(module, kind))).status_code == 200
@@ -77,7 +77,7 @@ async def hold(scene: Scene, module: ModuleVersion, *, proven: bool = True) -> N
 
 async def test_verified_file_is_served_from_any_offset(scene: Scene) -> None:
     module = scene.next_version()
-    await hold(scene, module)
+    await cache_module(scene, module)
     data = scene.world.zips[module]
     head = FileHead(len(data), digest(data))
     for request in (get(module), get(module, sha256=digest(data))):
@@ -91,8 +91,8 @@ async def test_verified_file_is_served_from_any_offset(scene: Scene) -> None:
 
 async def test_metadata_is_sent_with_its_checksum_record(scene: Scene) -> None:
     module = scene.next_version()
-    await hold(scene, module)
-    head, data = await body(scene.eve, scene.ann, get_small(module))
+    await cache_module(scene, module)
+    head, data = await body(scene.eve, scene.ann, get_metadata(module))
     metadata = unpack_metadata(data)
     assert head == MetadataHead(READY)
     mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
@@ -104,7 +104,7 @@ async def test_metadata_is_sent_with_its_checksum_record(scene: Scene) -> None:
 
 async def test_unsatisfiable_requests_are_refused(scene: Scene) -> None:
     module = scene.next_version()
-    await hold(scene, module)
+    await cache_module(scene, module)
     size = len(scene.world.zips[module])
     for request in (
         get(module, offset=size + 1),
@@ -118,26 +118,26 @@ async def test_unsatisfiable_requests_are_refused(scene: Scene) -> None:
 
 async def test_request_with_an_expired_lease_token_gets_the_cached_file(scene: Scene) -> None:
     module = scene.next_version()
-    await hold(scene, module)
+    await cache_module(scene, module)
     response = await scene.eve.ask(scene.ann, get(module, token=TOKEN))
     assert b"".join([piece async for piece in response]) == scene.world.zips[module]
 
 
 async def test_module_missing_from_the_sumdb_is_refused(scene: Scene) -> None:
     module = scene.world.publish(scene.versions(), recorded=False)
-    await hold(scene, module, proven=False)
+    await cache_module(scene, module, proven=False)
     for kind in (MOD, ZIP):
         assert await refused(scene.eve, scene.ann, get(module, kind)) == NOT_HELD
-    assert (await scene.eve.ask(scene.ann, get_small(module))).message == MetadataHead(FETCH_YOURSELF)
+    assert (await scene.eve.ask(scene.ann, get_metadata(module))).message == MetadataHead(FETCH_YOURSELF)
     assert scene.mesh.store_advertiser.offered() == {}
 
 
 async def test_unverified_file_is_refused_until_it_is_verified(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault("/sumdb/", faults.status(503))
-    await hold(scene, module, proven=False)
+    await cache_module(scene, module, proven=False)
     assert await refused(scene.eve, scene.ann, get(module)) == NOT_HELD
-    assert (await scene.eve.ask(scene.ann, get_small(module))).message == MetadataHead(FETCH_YOURSELF)
+    assert (await scene.eve.ask(scene.ann, get_metadata(module))).message == MetadataHead(FETCH_YOURSELF)
     scene.world.upstream.clear_faults()
     assert (await scene.ann.get(f"/sumdb/{scene.world.log.name}/lookup/{module}")).status_code == 200
     await trio.to_thread.run_sync(lambda: scene.ann.node.store.postpone_proofs({module: -1}))
@@ -148,10 +148,10 @@ async def test_unverified_file_is_refused_until_it_is_verified(scene: Scene) -> 
 
 async def test_paused_node_shares_and_advertises_nothing(scene: Scene) -> None:
     module = scene.next_version()
-    await hold(scene, module)
+    await cache_module(scene, module)
     await scene.ann.control("POST", "pause", {"paused": True})
     assert await refused(scene.eve, scene.ann, get(module)) == BUSY
-    assert (await scene.eve.ask(scene.ann, get_small(module, held_only=False))).message == MetadataHead(
+    assert (await scene.eve.ask(scene.ann, get_metadata(module, held_only=False))).message == MetadataHead(
         FETCH_YOURSELF
     )
 
@@ -159,27 +159,27 @@ async def test_paused_node_shares_and_advertises_nothing(scene: Scene) -> None:
 # Private paths.
 
 
-async def test_private_modules_leak_nothing(world: World, room: Room, tmp_path: Path) -> None:
+async def test_private_modules_leak_nothing(world: World, cluster: Cluster, tmp_path: Path) -> None:
     """Neither its bytes, its name nor the hash of its name leak, even if it is in the checksum database."""
     world.publish(SECRET)
     world.publish()
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     for kind in FileKind:
         assert (await ann.get(FileKey(SECRET, kind))).status_code == 200
     await ann.wait_proven()
-    await room.stop(ann)
-    ann = await room.start("ann", private="corp.example/*", no_sumdb="", no_proxy="")
+    await cluster.stop(ann)
+    ann = await cluster.start("ann", private="corp.example/*", no_sumdb="", no_proxy="")
     async with open_eve(tmp_path / "eve", ann) as eve:
         for number in (MOD, ZIP):
             assert await refused(eve, ann, get(SECRET, number)) == NOT_HELD
-        assert (await eve.ask(ann, get_small(SECRET))).message == MetadataHead(FETCH_YOURSELF)
+        assert (await eve.ask(ann, get_metadata(SECRET))).message == MetadataHead(FETCH_YOURSELF)
         unknown = ModuleVersion("example.org/unknown", "v1.0.0")
-        assert (await eve.ask(ann, get_small(unknown))).message == MetadataHead(FETCH_YOURSELF)
+        assert (await eve.ask(ann, get_metadata(unknown))).message == MetadataHead(FETCH_YOURSELF)
         world.upstream.fault(unknown.path, faults.pause(0, 0.3))
         outcomes = []
         for module in (unknown, SECRET):
             started_at = trio.current_time()
-            response = await eve.ask(ann, get_small(module, held_only=False))
+            response = await eve.ask(ann, get_metadata(module, held_only=False))
             with pytest.raises(PeerRefused) as caught:
                 _ = [piece async for piece in response]
             outcomes.append((response.message, caught.value.code, caught.value.text))
@@ -192,14 +192,14 @@ async def test_private_modules_leak_nothing(world: World, room: Room, tmp_path: 
             for kind in FileKind:
                 await ann.get(FileKey(other, kind))
             await ann.get(f"/{other.path}/@v/list")
-            check_unheard(eve, other)
+            check_not_leaked(eve, other)
         await ann.get(FileKey(WIDGET, FileKind.ZIP))  # Make sure that Eve receives some message.
-        assert eve.heard
-        check_unheard(eve, SECRET)
+        assert eve.received
+        check_not_leaked(eve, SECRET)
 
 
-def check_unheard(eve: Eve, module: ModuleVersion) -> None:
-    received = eve.bytes_heard()
+def check_not_leaked(eve: Eve, module: ModuleVersion) -> None:
+    received = eve.received_bytes()
     assert b"secret" not in received
     for name in (str(module), f"{module}/go.mod"):
         assert SWARM.directory_key(name) not in received
@@ -239,7 +239,7 @@ async def test_invalid_name_is_refused(scene: Scene) -> None:
 
 async def test_paths_are_case_sensitive(scene: Scene) -> None:
     module = scene.next_version()
-    await hold(scene, module)
+    await cache_module(scene, module)
     upper = ModuleVersion("example.org/ACME/widget", module.version)
     assert await refused(scene.eve, scene.ann, get(upper)) == NOT_HELD
 
@@ -276,7 +276,7 @@ async def test_out_of_bounds_message_reaches_no_handler(scene: Scene) -> None:
 @pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(max_files=3)))
 async def test_uploads_are_limited(scene: Scene) -> None:
     big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
-    await hold(scene, big)
+    await cache_module(scene, big)
     responses = [await scene.eve.ask(scene.ann, get(big)) for _ in range(3)]
     assert scene.mesh.sender.statistics().in_flight == 3
     assert await refused(scene.eve, scene.ann, get(big)) == BUSY
@@ -289,7 +289,7 @@ async def test_uploads_are_limited(scene: Scene) -> None:
 @pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(max_files_per_peer=2)))
 async def test_uploads_per_peer_are_limited(scene: Scene, tmp_path: Path) -> None:
     big = scene.world.publish(ModuleVersion("example.org/acme/big", "v1.0.0"), text=noise(8 << 20))
-    await hold(scene, big)
+    await cache_module(scene, big)
     responses = [await scene.eve.ask(scene.ann, get(big)) for _ in range(2)]  # Eve never reads these responses.
     assert await refused(scene.eve, scene.ann, get(big)) == BUSY
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
@@ -306,7 +306,7 @@ async def test_home_fetches_metadata_once_for_all_peers(scene: Scene) -> None:
     metadata: list[MetadataFiles] = []
 
     async def ask() -> None:
-        _, data = await body(scene.eve, scene.ann, get_small(module, held_only=False))
+        _, data = await body(scene.eve, scene.ann, get_metadata(module, held_only=False))
         metadata.append(unpack_metadata(data).files)
 
     async with trio.open_nursery() as nursery:
@@ -319,7 +319,7 @@ async def test_home_fetches_metadata_once_for_all_peers(scene: Scene) -> None:
 
 async def test_home_reports_missing_files(scene: Scene) -> None:
     module = ModuleVersion("example.org/none", "v1.0.0")
-    assert await refused(scene.eve, scene.ann, get_small(module, held_only=False)) == NOT_HELD
+    assert await refused(scene.eve, scene.ann, get_metadata(module, held_only=False)) == NOT_HELD
 
 
 @pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(metadata_fetch_timeout=0.2)))
@@ -327,7 +327,7 @@ async def test_home_reports_a_slow_upstream(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault(".mod", faults.hang())
     with trio.fail_after(10):
-        assert await refused(scene.eve, scene.ann, get_small(module, held_only=False)) == NOT_HELD
+        assert await refused(scene.eve, scene.ann, get_metadata(module, held_only=False)) == NOT_HELD
 
 
 @pytest.mark.limits(for_peers=PeerFetchLimits(proof_timeout=0.2))
@@ -335,21 +335,21 @@ async def test_home_waits_for_the_proof_only_briefly(scene: Scene) -> None:
     module = scene.next_version()
     scene.world.upstream.fault("/lookup/", faults.hang())
     with trio.fail_after(10):
-        assert await refused(scene.eve, scene.ann, get_small(module, held_only=False)) == NOT_HELD
+        assert await refused(scene.eve, scene.ann, get_metadata(module, held_only=False)) == NOT_HELD
 
 
 async def test_home_sends_nothing_unverified(scene: Scene) -> None:
     module = scene.world.publish(scene.versions(), recorded=False)
-    assert await refused(scene.eve, scene.ann, get_small(module, held_only=False)) == NOT_HELD
+    assert await refused(scene.eve, scene.ann, get_metadata(module, held_only=False)) == NOT_HELD
 
 
 async def test_cached_only_request_fetches_nothing(scene: Scene) -> None:
     module = scene.next_version()
-    assert (await scene.eve.ask(scene.ann, get_small(module))).message == MetadataHead(FETCH_YOURSELF)
+    assert (await scene.eve.ask(scene.ann, get_metadata(module))).message == MetadataHead(FETCH_YOURSELF)
     assert scene.world.asked(module.version) == 0
 
 
-def put_in_place(scene: Scene, kind: str, data: bytes | None = None) -> None:
+def replace_files(scene: Scene, kind: str, data: bytes | None = None) -> None:
     """Replace each file of a kind as a restore would: new inode and time, and new bytes if `data` is given."""
     for path in (scene.ann.node.config.data / "modules").rglob(f"*.{kind}"):
         copy = path.with_suffix(".copy")
@@ -361,26 +361,26 @@ def put_in_place(scene: Scene, kind: str, data: bytes | None = None) -> None:
 @pytest.mark.parametrize("large", [False, True], ids=["small", "large"])
 async def test_copied_store_is_verified_again_and_shared(scene: Scene, *, large: bool) -> None:
     module = scene.world.publish(scene.versions(), text=noise(4 << 20) if large else b"package widget\n")
-    await hold(scene, module)
+    await cache_module(scene, module)
     good = scene.world.zips[module]
     for kind in ("zip", "mod", "info"):
-        put_in_place(scene, kind)
-    _, data = await body(scene.eve, scene.ann, get_small(module))
+        replace_files(scene, kind)
+    _, data = await body(scene.eve, scene.ann, get_metadata(module))
     assert unpack_metadata(data).files.mod == f"module {module.path}\n".encode()
     if large:
         name = ObjectName(module.path, module.version, digest(good), None)
         response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
         assert isinstance(response.message, FollowAck)
         await response.discard()
-        put_in_place(scene, "zip")
+        replace_files(scene, "zip")
     head, data = await body(scene.eve, scene.ann, get(module))
     assert (head, data) == (FileHead(len(good), digest(good)), good)
 
 
 async def test_changed_files_are_not_shared(scene: Scene) -> None:
     module = scene.next_version()
-    await hold(scene, module)
-    put_in_place(scene, "zip", b"PK\3\4 something else")
-    put_in_place(scene, "mod", b"module evil.example/other\n")
+    await cache_module(scene, module)
+    replace_files(scene, "zip", b"PK\3\4 something else")
+    replace_files(scene, "mod", b"module evil.example/other\n")
     assert await refused(scene.eve, scene.ann, get(module)) == NOT_HELD
-    assert await body(scene.eve, scene.ann, get_small(module)) == (MetadataHead(FETCH_YOURSELF), b"")
+    assert await body(scene.eve, scene.ann, get_metadata(module)) == (MetadataHead(FETCH_YOURSELF), b"")

@@ -11,7 +11,7 @@ from p2pmods.mesh.directory.zip_claim import UPSTREAM_FOR_ALL
 from p2pmods.protocol.directory.lease import sign_lease
 from p2pmods.protocol.directory.messages import LEFT, Claim, Grant, Release
 from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_two_nodes import ask_in_vain, start_room
+from tests.mesh.test_two_nodes import request_until_stopped, start_nodes
 from tests.mesh.transfer.test_pieces import publish_large, received
 from tests.polling import wait_until
 from tests.world import WIDGET
@@ -19,7 +19,7 @@ from tests.world import WIDGET
 if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
     from tests.mesh.hostile_setup import Scene
-    from tests.world import Client, Room, World
+    from tests.world import Client, Cluster, World
 
 
 def slowly(size: int, seconds: float) -> faults.Fault:
@@ -31,17 +31,17 @@ async def wait_fetching(client: Client) -> None:
     await wait_until(lambda: len(client.node.mesh.incoming_files))
 
 
-async def wait_received(client: Client, least: int) -> None:
-    await wait_until(lambda: received(client) >= least)
+async def wait_received(client: Client, min_bytes: int) -> None:
+    await wait_until(lambda: received(client) >= min_bytes)
 
 
 @pytest.mark.parametrize("is_large", [True, False], ids=["pieces", "whole"])
-async def test_leaving_fetcher_finishes_a_nearly_complete_zip(world: World, room: Room, is_large: bool) -> None:
+async def test_leaving_fetcher_finishes_a_nearly_complete_zip(world: World, cluster: Cluster, is_large: bool) -> None:
     size = publish_large(world) if is_large else len(world.zips[world.publish(text=b"package widget\n")])
-    ann, bob = await start_room(room, 2)
+    ann, bob = await start_nodes(cluster, 2)
     world.upstream.fault("v1.0.0.zip", slowly(size, 1.5))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ask_in_vain, ann)
+        nursery.start_soon(request_until_stopped, ann)
         await wait_until(lambda: world.asked("v1.0.0.zip"))
         responses: list[Any] = []
 
@@ -50,14 +50,14 @@ async def test_leaving_fetcher_finishes_a_nearly_complete_zip(world: World, room
 
         nursery.start_soon(ask)
         await wait_received(bob, 1)
-        await room.stop(ann)
+        await cluster.stop(ann)
     [response] = responses
     assert response.headers["P2pmods-Source"] == "peer"
     assert response.content == world.zips[WIDGET]
     assert world.asked("v1.0.0.zip") == 1
 
 
-async def test_leaving_fetcher_releases_its_lease(scene: Scene, room: Room, world: World) -> None:
+async def test_leaving_fetcher_releases_its_lease(scene: Scene, cluster: Cluster, world: World) -> None:
     module = scene.next_version()
     world.upstream.fault(f"{module.version}.zip", faults.hang())
 
@@ -65,19 +65,19 @@ async def test_leaving_fetcher_releases_its_lease(scene: Scene, room: Room, worl
         key = scene.mesh.swarm.object_key(module)
         await call.reply(Grant(sign_lease(scene.eve.key, key, call.peer, b"t" * 16)))
 
-    scene.eve.answers[Claim] = grant
+    scene.eve.handlers[Claim] = grant
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.ann.file, module, "zip")
         await wait_until(lambda: world.asked(f"{module.version}.zip"))
         await scene.ann.node.swarms.graceful_leave()
-        releases = await wait_until(lambda: [m for m in scene.eve.heard if isinstance(m, Release)], timeout=5)
+        releases = await wait_until(lambda: [m for m in scene.eve.received if isinstance(m, Release)], timeout=5)
         nursery.cancel_scope.cancel()
     assert [(release.token, release.reason) for release in releases] == [(b"t" * 16, LEFT)]
 
 
-async def test_waiting_node_takes_over_the_lease(world: World, room: Room) -> None:
+async def test_waiting_node_takes_over_the_lease(world: World, cluster: Cluster) -> None:
     size = publish_large(world)
-    ann, bob = await start_room(room, 2)
+    ann, bob = await start_nodes(cluster, 2)
     world.upstream.fault("v1.0.0.zip", slowly(size, 60), times=1)
     responses: list[Any] = []
 
@@ -85,11 +85,11 @@ async def test_waiting_node_takes_over_the_lease(world: World, room: Room) -> No
         responses.append(await bob.file(WIDGET, "zip"))
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ask_in_vain, ann)
+        nursery.start_soon(request_until_stopped, ann)
         await wait_fetching(ann)
         nursery.start_soon(ask)
         await wait_received(bob, 1)
-        await room.stop(ann)
+        await cluster.stop(ann)
     assert [response.content for response in responses] == [world.zips[WIDGET]]
     assert bob.node.mesh is not None
     assert {outcome: count for outcome, count in bob.node.mesh.zip_claims.outcomes.items() if count} == {
@@ -97,7 +97,7 @@ async def test_waiting_node_takes_over_the_lease(world: World, room: Room) -> No
     }
 
 
-async def test_network_change_ends_shared_incoming_files(scene: Scene, room: Room, world: World) -> None:
+async def test_network_change_ends_shared_incoming_files(scene: Scene, cluster: Cluster, world: World) -> None:
     """Readers are notified at once, without waiting for the claim to choose another source."""
     module = scene.next_version()
     world.upstream.fault(f"{module.version}.zip", faults.hang())
@@ -111,7 +111,7 @@ async def test_network_change_ends_shared_incoming_files(scene: Scene, room: Roo
         key = scene.mesh.swarm.object_key(module)
         await call.reply(Grant(sign_lease(scene.eve.key, key, call.peer, b"t" * 16)))
 
-    scene.eve.answers[Claim] = grant_once
+    scene.eve.handlers[Claim] = grant_once
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.ann.file, module, "zip")
         await wait_fetching(scene.ann)

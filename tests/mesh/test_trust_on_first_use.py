@@ -13,7 +13,7 @@ from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.testing import upstream_faults as faults
 from tests.api.test_publishing import put
-from tests.mesh.test_manifests import LIB, TEAM, start, take
+from tests.mesh.test_manifests import LIB, TEAM, fetch_statuses, start
 from tests.mesh.test_private_swarms import join, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache
 from tests.polling import wait_until
@@ -22,7 +22,7 @@ from tests.world import zip_h1
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from tests.world import Client, Room, World
+    from tests.world import Client, Cluster, World
 
 MOVED = f"module {LIB.path}\n\n// moved\n".encode()
 
@@ -41,10 +41,10 @@ async def wait_signed(client: Client) -> None:
     await wait_until(lambda: client.node.store.manifests.has(LIB))
 
 
-async def take_alone(room: Room, name: str, bob: Client) -> None:
+async def download_then_join(room: Cluster, name: str, bob: Client) -> None:
     """Start a new member that downloads the version from its origin and then connects to Bob."""
     client = await start(room, name)
-    assert await take(client) == {200}
+    assert await fetch_statuses(client) == {200}
     await join(bob, client, swarm=TEAM)
     await wait_members(bob, 1, TEAM.name)
 
@@ -67,20 +67,22 @@ def fill_cache(world: World, directory: Path) -> None:
     ],
 )
 async def test_moved_tag_is_not_mixed_with_what_a_teammate_signed(
-    world: World, room: Room, first: str, second: str, source: str, trusts_ann: bool
+    world: World, cluster: Cluster, first: str, second: str, source: str, trusts_ann: bool
 ) -> None:
     world.publish(LIB, recorded=False)
-    ann = await start(room, "ann")
-    assert await take(ann) == {200}
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
     cache = world.directory / "bob-cache"
-    bob = await start(room, "bob", ann, module_cache=str(cache), **({"signers": [ann.node_id]} if trusts_ann else {}))
+    bob = await start(
+        cluster, "bob", ann, module_cache=str(cache), **({"signers": [ann.node_id]} if trusts_ann else {})
+    )
     assert (await bob.file(LIB, first)).headers["P2pmods-Source"] == "peer"
-    await room.stop(ann)
+    await cluster.stop(ann)
     move_tag(world)
     if source == "module cache":
         fill_cache(world, cache)
     if source == "member":
-        await take_alone(room, "cid", bob)
+        await download_then_join(cluster, "cid", bob)
     response = await bob.file(LIB, second)
     assert response.status_code == 403
     assert "was first cached as" in response.text
@@ -93,13 +95,13 @@ async def test_moved_tag_is_not_mixed_with_what_a_teammate_signed(
     assert (await bob.file(LIB, second)).status_code != 200, "only for that command"
 
 
-async def test_signed_go_mod_alone_determines_which_zip_is_accepted(world: World, room: Room) -> None:
+async def test_signed_go_mod_alone_determines_which_zip_is_accepted(world: World, cluster: Cluster) -> None:
     world.publish(LIB, recorded=False)
-    ann = await start(room, "ann")
+    ann = await start(cluster, "ann")
     assert (await ann.file(LIB, "mod")).status_code == 200
-    bob = await start(room, "bob", ann)
+    bob = await start(cluster, "bob", ann)
     assert (await bob.file(LIB, "mod")).headers["P2pmods-Source"] == "peer"
-    await room.stop(ann)
+    await cluster.stop(ann)
     first = world.zips[LIB]
     move_tag(world)
     assert (await bob.file(LIB, "zip")).status_code == 403
@@ -110,66 +112,68 @@ async def test_signed_go_mod_alone_determines_which_zip_is_accepted(world: World
 
 @pytest.mark.parametrize(("first", "second"), [("mod", "zip"), ("zip", "mod")])
 async def test_content_from_the_origin_is_not_mixed_with_content_signed_later(
-    world: World, room: Room, first: str, second: str
+    world: World, cluster: Cluster, first: str, second: str
 ) -> None:
     """It is not mixed with what the origin serves later, either."""
     world.publish(LIB, recorded=False)
-    bob = await start(room, "bob")
+    bob = await start(cluster, "bob")
     assert (await bob.file(LIB, first)).status_code == 200
     await wait_signed(bob)
     move_tag(world)
     response = await bob.file(LIB, second)
     assert response.status_code == 403
     assert "signed by this node" in response.text
-    await take_alone(room, "ann", bob)
+    await download_then_join(cluster, "ann", bob)
     assert (await bob.file(LIB, second)).status_code == 403
     assert await alarms(bob) == [f"signed:{LIB}"]
 
 
-async def test_content_in_the_module_cache_is_not_mixed_with_signed_content(world: World, room: Room) -> None:
+async def test_content_in_the_module_cache_is_not_mixed_with_signed_content(world: World, cluster: Cluster) -> None:
     world.publish(LIB, recorded=False)
     cache = fill_module_cache(world, world.directory / "cache", LIB)
     next(cache.rglob("*.zip")).unlink()
     move_tag(world)
-    ann = await start(room, "ann")
-    assert await take(ann) == {200}
-    bob = await start(room, "bob", ann, module_cache=str(cache), offline=True)
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
+    bob = await start(cluster, "bob", ann, module_cache=str(cache), offline=True)
     assert (await bob.file(LIB, "mod")).headers["P2pmods-Source"] == "module-cache"
     response = await bob.file(LIB, "zip")
     assert (response.status_code, "differs from the one signed by" in response.text) == (403, True)
     assert await alarms(bob) == [f"signed:{LIB}"]
 
 
-async def test_version_signed_by_a_teammate_cannot_be_published_with_other_content(world: World, room: Room) -> None:
+async def test_version_signed_by_a_teammate_cannot_be_published_with_other_content(
+    world: World, cluster: Cluster
+) -> None:
     world.publish(LIB, recorded=False)
-    ann = await start(room, "ann")
-    assert await take(ann) == {200}
-    bob = await start(room, "bob", ann)
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
+    bob = await start(cluster, "bob", ann)
     assert (await bob.file(LIB, "mod")).status_code == 200
-    await room.stop(ann)
+    await cluster.stop(ann)
     world.publish(LIB, b"package lib // other\n", recorded=False)
     assert (await put(bob, world.zips[LIB])).status_code == 409
 
 
-async def test_untrusted_signer_cannot_block_publishing(world: World, room: Room) -> None:
+async def test_untrusted_signer_cannot_block_publishing(world: World, cluster: Cluster) -> None:
     world.publish(LIB, recorded=False)
-    eve = await start(room, "eve")
-    assert await take(eve) == {200}
-    bob = await start(room, "bob", eve, signers=[eve.node_id[::-1]])
+    eve = await start(cluster, "eve")
+    assert await fetch_statuses(eve) == {200}
+    bob = await start(cluster, "bob", eve, signers=[eve.node_id[::-1]])
     world.publish(LIB, b"package lib // other\n", recorded=False)
     assert (await put(bob, world.zips[LIB])).status_code == 201
 
 
-async def test_other_content_is_accepted_after_rm(world: World, room: Room) -> None:
+async def test_other_content_is_accepted_after_rm(world: World, cluster: Cluster) -> None:
     world.publish(LIB, recorded=False)
-    ann = await start(room, "ann")
-    assert await take(ann) == {200}
-    bob = await start(room, "bob", ann)
+    ann = await start(cluster, "ann")
+    assert await fetch_statuses(ann) == {200}
+    bob = await start(cluster, "bob", ann)
     assert (await bob.file(LIB, "mod")).status_code == 200
-    await room.stop(ann)
+    await cluster.stop(ann)
     move_tag(world)
     assert (await bob.file(LIB, "zip")).status_code == 403
     await bob.control("POST", "rm", {"modules": [str(LIB)]})
     await bob.control("POST", "allow", {"modules": [str(LIB)]})
-    assert await take(bob) == {200}
+    assert await fetch_statuses(bob) == {200}
     assert (await bob.file(LIB, "mod")).content == MOVED

@@ -24,8 +24,8 @@ from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.testing import upstream_faults as faults
-from tests.mesh.hostile_setup import HASTY
-from tests.world import SWARM, WIDGET, Client, Room, World, noise, wait_met, wait_offered
+from tests.mesh.hostile_setup import SHORT_TIMEOUTS
+from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, wait_met, wait_offered
 
 if TYPE_CHECKING:
     from p2pmods.config.values import Address
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 KINDS = ("info", "mod", "zip")
 
 
-async def start_pair(room: Room, *, proven: bool = True) -> tuple[Client, Client]:
+async def start_pair(room: Cluster, *, proven: bool = True) -> tuple[Client, Client]:
     """Start Ann, who has WIDGET, and then Bob, and wait until they are connected."""
     ann = await room.start("ann")
     await download(ann)
@@ -67,18 +67,18 @@ def files_asked(world: World, module: ModuleVersion = WIDGET) -> list[str]:
     return [path for path in world.upstream.requests if path.startswith(stem)]
 
 
-async def test_second_node_downloads_only_from_the_first(world: World, room: Room) -> None:
+async def test_second_node_downloads_only_from_the_first(world: World, cluster: Cluster) -> None:
     world.publish()
-    _ann, bob = await start_pair(room)
+    _ann, bob = await start_pair(cluster)
     requests = files_asked(world)
     assert await download(bob) == FROM_PEERS
     assert files_asked(world) == requests
     assert (await bob.file(WIDGET, "zip")).content == world.zips[WIDGET]
 
 
-async def test_why_names_the_peer_and_the_proof(world: World, room: Room) -> None:
+async def test_why_names_the_peer_and_the_proof(world: World, cluster: Cluster) -> None:
     world.publish()
-    ann, bob = await start_pair(room)
+    ann, bob = await start_pair(cluster)
     await download(bob)
     why = await bob.why(WIDGET)
     assert {file["name"] for file in why["files"]} == set(KINDS)
@@ -88,19 +88,19 @@ async def test_why_names_the_peer_and_the_proof(world: World, room: Room) -> Non
     assert evidence == {"info": ["peer"], "mod": ["sumdb"], "zip": ["sumdb"]}
 
 
-async def test_only_version_and_time_of_an_info_are_shared(world: World, room: Room) -> None:
+async def test_only_version_and_time_of_an_info_are_shared(world: World, cluster: Cluster) -> None:
     world.publish()
     origin = {"VCS": "git", "URL": "https://ann:secret@example.org/acme/widget"}
     info = Info(WIDGET.version, "2024-01-02T03:04:05Z", origin)
     world.upstream.add(WIDGET, world.zips[WIDGET], info=info)
-    ann, bob = await start_pair(room)
+    ann, bob = await start_pair(cluster)
     assert "Origin" in (await ann.file(WIDGET, "info")).json()
     assert (await bob.file(WIDGET, "info")).json() == {"Version": "v1.0.0", "Time": "2024-01-02T03:04:05Z"}
 
 
-async def test_second_node_gets_files_and_proof_offline(world: World, room: Room) -> None:
+async def test_second_node_gets_files_and_proof_offline(world: World, cluster: Cluster) -> None:
     world.publish()
-    _ann, bob = await start_pair(room)
+    _ann, bob = await start_pair(cluster)
     world.upstream.fault("", faults.status(503))
     assert await download(bob) == FROM_PEERS
     assert (await bob.status())["held"]["unproven"] == 0
@@ -113,10 +113,10 @@ async def test_second_node_gets_files_and_proof_offline(world: World, room: Room
 
 @pytest.mark.limits(search=SearchLimits(upstream_head_start=0.0))
 async def test_peers_are_asked_while_the_upstream_is_slow(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish()
-    _ann, bob = await start_pair(room)
+    _ann, bob = await start_pair(cluster)
 
     async def no_home(self: PeerFetcher, key: FileKey, upstream_latency: float) -> None:
         return None
@@ -126,12 +126,12 @@ async def test_peers_are_asked_while_the_upstream_is_slow(
     assert (await bob.file(WIDGET, "mod")).headers["P2pmods-Source"] == "peer"
 
 
-@HASTY
+@SHORT_TIMEOUTS
 async def test_slow_verification_does_not_cause_an_upstream_download(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.publish()
-    _ann, bob = await start_pair(room)
+    _ann, bob = await start_pair(cluster)
     world.upstream.fault("", faults.status(503))
     expected_hashes = Prover.expected_hashes
 
@@ -143,22 +143,22 @@ async def test_slow_verification_does_not_cause_an_upstream_download(
     assert await download(bob) == FROM_PEERS
 
 
-async def test_offline_lookup_is_answered_by_a_peer(world: World, room: Room) -> None:
+async def test_offline_lookup_is_answered_by_a_peer(world: World, cluster: Cluster) -> None:
     world.publish()
-    _ann, bob = await start_pair(room)
+    _ann, bob = await start_pair(cluster)
     world.upstream.fault("", faults.status(503))
     lookup = await bob.get(f"/sumdb/{world.log.name}/lookup/{WIDGET}")
     assert lookup.status_code == 200
     assert f"{WIDGET.path} {WIDGET.version} h1:" in lookup.text
 
 
-async def test_files_travel_from_node_to_node(world: World, room: Room) -> None:
+async def test_files_travel_from_node_to_node(world: World, cluster: Cluster) -> None:
     world.publish()
-    ann, bob = await start_pair(room)
+    ann, bob = await start_pair(cluster)
     await download(bob)
-    cat = await room.start("cat", bob)
+    cat = await cluster.start("cat", bob)
     await wait_met(bob, cat)
-    await room.stop(ann)
+    await cluster.stop(ann)
     await wait_offered(cat)
     world.upstream.fault("", faults.status(503))
     assert await download(cat) == FROM_PEERS
@@ -166,29 +166,29 @@ async def test_files_travel_from_node_to_node(world: World, room: Room) -> None:
     assert sources == {bob.node.node_id}
 
 
-async def test_another_secret_is_another_swarm(world: World, room: Room) -> None:
+async def test_another_secret_is_another_swarm(world: World, cluster: Cluster) -> None:
     world.publish()
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     await download(ann)
     await ann.wait_proven()
-    eve = await room.start("eve", ann, swarm=f"tests:{'66' * 32}")
+    eve = await cluster.start("eve", ann, swarm=f"tests:{'66' * 32}")
     assert await download(eve) == dict.fromkeys(KINDS, "upstream")
     assert (await ann.status())["peers"] == []
 
 
-async def test_without_checksum_database_there_is_no_mesh(world: World, room: Room) -> None:
+async def test_without_checksum_database_there_is_no_mesh(world: World, cluster: Cluster) -> None:
     world.publish()
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     await download(ann)
-    off = await room.start("off", ann, sumdb="off")
+    off = await cluster.start("off", ann, sumdb="off")
     assert await download(off) == dict.fromkeys(KINDS, "upstream")
     assert (await off.status())["peers"] == []
     assert (await ann.status())["peers"] == []
 
 
-async def test_lone_node_works(world: World, room: Room) -> None:
+async def test_lone_node_works(world: World, cluster: Cluster) -> None:
     world.publish()
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     assert await download(ann) == dict.fromkeys(KINDS, "upstream")
     assert len(files_asked(world)) == 3
 
@@ -196,16 +196,16 @@ async def test_lone_node_works(world: World, room: Room) -> None:
 # What may be shared.
 
 
-async def test_modules_missing_from_the_sumdb_are_not_shared(world: World, room: Room) -> None:
+async def test_modules_missing_from_the_sumdb_are_not_shared(world: World, cluster: Cluster) -> None:
     world.publish(recorded=False)
-    _, bob = await start_pair(room, proven=False)
+    _, bob = await start_pair(cluster, proven=False)
     assert await download(bob) == dict.fromkeys(KINDS, "upstream")
 
 
-async def test_files_are_not_shared_before_they_are_verified(world: World, room: Room) -> None:
+async def test_files_are_not_shared_before_they_are_verified(world: World, cluster: Cluster) -> None:
     world.publish()
     world.upstream.fault("/sumdb/", faults.status(503))
-    ann, bob = await start_pair(room, proven=False)
+    ann, bob = await start_pair(cluster, proven=False)
     assert (await ann.status())["held"]["unproven"] == 2
     assert await download(bob) == dict.fromkeys(KINDS, "upstream")
 
@@ -213,7 +213,7 @@ async def test_files_are_not_shared_before_they_are_verified(world: World, room:
 # Concurrent requests for the same zip.
 
 
-async def start_room(room: Room, count: int) -> list[Client]:
+async def start_nodes(room: Cluster, count: int) -> list[Client]:
     nodes = [await room.start("n0")]
     for number in range(1, count):
         nodes.append(await room.start(f"n{number}", nodes[0]))
@@ -236,9 +236,9 @@ async def fetch_all(nodes: list[Client], module: ModuleVersion = WIDGET) -> list
     return [sources[number] for number in range(len(nodes))]
 
 
-async def test_five_nodes_share_one_upstream_request(world: World, room: Room) -> None:
+async def test_five_nodes_share_one_upstream_request(world: World, cluster: Cluster) -> None:
     world.publish()
-    nodes = await start_room(room, 5)
+    nodes = await start_nodes(cluster, 5)
     world.upstream.fault("v1.0.0.zip", faults.late(0.5))  # Make all nodes claim it during the download.
     sources = await fetch_all(nodes)
     assert sorted(sources) == ["peer"] * 4 + ["upstream"]
@@ -247,23 +247,25 @@ async def test_five_nodes_share_one_upstream_request(world: World, room: Room) -
 
 @pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(max_warmup_duration=15.0, warmup_quiet_period=1.5)))
 async def test_starting_nodes_connect_before_going_upstream(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(swarm_runner, "PROCESS_START", time.monotonic())
     world.publish()
-    ann = await room.start("ann")
-    bob = await room.start("bob", ann)
+    ann = await cluster.start("ann")
+    bob = await cluster.start("bob", ann)
     assert sorted(await fetch_all([ann, bob])) == ["peer", "upstream"]
 
 
-def look_elsewhere(listen: Address | None, port: int) -> tuple[LocalAddresses, int]:
+def addresses_on_wifi(listen: Address | None, port: int) -> tuple[LocalAddresses, int]:
     """Return the same addresses on different interfaces."""
     addresses, flags = read_local_addresses(listen, port)
     return replace(addresses, kinds=frozenset({InterfaceKind.WIFI}), interfaces=()), flags
 
 
 @pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(max_warmup_duration=15.0, warmup_quiet_period=1.5)))
-async def test_request_survives_a_network_change(world: World, room: Room, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_request_survives_a_network_change(
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     changes = []
     run = MachineWatch.run
 
@@ -273,20 +275,20 @@ async def test_request_survives_a_network_change(world: World, room: Room, monke
 
     monkeypatch.setattr(MachineWatch, "run", run_and_record)
     world.publish()
-    _ann, bob = await start_pair(room)
+    _ann, bob = await start_pair(cluster)
     requests = files_asked(world)
     start = trio.current_time()
-    monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", look_elsewhere)
+    monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", addresses_on_wifi)
     changes[-1]()
     assert await download(bob) == FROM_PEERS
     assert trio.current_time() - start >= 1.5  # The warmup runs even if peers are found meanwhile.
     assert files_asked(world) == requests
 
 
-async def test_waiting_node_receives_while_bytes_arrive(world: World, room: Room) -> None:
+async def test_waiting_node_receives_while_bytes_arrive(world: World, cluster: Cluster) -> None:
     world.publish(text=noise(400_000))
     size = len(world.zips[WIDGET])
-    nodes = await start_room(room, 4)
+    nodes = await start_nodes(cluster, 4)
     world.upstream.fault("v1.0.0.zip", faults.trickle(size // 20, 0.05))
     start = trio.current_time()
     sources = await fetch_all(nodes)
@@ -296,10 +298,10 @@ async def test_waiting_node_receives_while_bytes_arrive(world: World, room: Room
 
 
 @pytest.mark.parametrize("is_home", [False, True], ids=["a claimant", "the home itself"])
-async def test_stopped_fetcher_costs_one_more_request(world: World, room: Room, *, is_home: bool) -> None:
+async def test_stopped_fetcher_costs_one_more_request(world: World, cluster: Cluster, *, is_home: bool) -> None:
     world.publish(text=noise(400_000))
-    nodes = await start_room(room, 4)
-    home = home_of(WIDGET, nodes)
+    nodes = await start_nodes(cluster, 4)
+    home = first_home(WIDGET, nodes)
     nodes = sorted(nodes, key=lambda node: (node is home) is not is_home)
     begun = trio.Event()
 
@@ -310,9 +312,9 @@ async def test_stopped_fetcher_costs_one_more_request(world: World, room: Room, 
     world.upstream.fault("v1.0.0.zip", stall, times=1)
     async with trio.open_nursery() as nursery:
         fetcher = nodes[0]
-        nursery.start_soon(ask_in_vain, fetcher)
+        nursery.start_soon(request_until_stopped, fetcher)
         await begun.wait()
-        nursery.start_soon(room.stop, fetcher)
+        nursery.start_soon(cluster.stop, fetcher)
         sources = await fetch_all(nodes[1:])
     check_taken_over(world, sources)
 
@@ -320,10 +322,10 @@ async def test_stopped_fetcher_costs_one_more_request(world: World, room: Room, 
 @pytest.mark.limits(
     mesh=MeshLimits(slow_peer=SlowPeerLimits(first_extension=0.1, extension=0.3))
 )  # Shorter than the upstream's pause.
-async def test_peers_respect_the_retry_after_of_the_upstream(world: World, room: Room) -> None:
+async def test_peers_respect_the_retry_after_of_the_upstream(world: World, cluster: Cluster) -> None:
     world.publish()
     world.upstream.fault("v1.0.0.zip", faults.status(429, retry_after="5"), times=1)
-    nodes = await start_room(room, 3)
+    nodes = await start_nodes(cluster, 3)
     assert sorted(await fetch_all(nodes)) == ["peer", "peer", "upstream"]
     assert world.asked("v1.0.0.zip") == 2  # The refused request and its retry.
 
@@ -334,32 +336,32 @@ def check_taken_over(world: World, sources: list[str]) -> None:
     assert world.asked("v1.0.0.zip") == 2
 
 
-def home_of(module: ModuleVersion, nodes: list[Client]) -> Client:
+def first_home(module: ModuleVersion, nodes: list[Client]) -> Client:
     """Return the first home of the module's zip."""
     best = homes(SWARM.object_key(module), [node.node.node_id for node in nodes])[0]
     return next(node for node in nodes if node.node.node_id == best)
 
 
-async def ask_in_vain(node: Client) -> None:
+async def request_until_stopped(node: Client) -> None:
     """Make a request that fails because the node stops."""
     with suppress(httpx.TransportError):
         await node.file(WIDGET, "zip")
 
 
-async def test_stopped_home_does_not_block_a_zip(world: World, room: Room) -> None:
+async def test_stopped_home_does_not_block_a_zip(world: World, cluster: Cluster) -> None:
     world.publish()
-    nodes = await start_room(room, 3)
-    home = home_of(WIDGET, nodes)
+    nodes = await start_nodes(cluster, 3)
+    home = first_home(WIDGET, nodes)
     rest = [node for node in nodes if node is not home]
-    await room.stop(home)
+    await cluster.stop(home)
     sources = await fetch_all(rest)
     assert sorted(sources) == ["peer", "upstream"]
     assert world.asked("v1.0.0.zip") == 1
 
 
-async def test_upstream_failure_is_reported_by_every_node(world: World, room: Room) -> None:
+async def test_upstream_failure_is_reported_by_every_node(world: World, cluster: Cluster) -> None:
     world.publish()
-    nodes = await start_room(room, 2)
+    nodes = await start_nodes(cluster, 2)
     world.upstream.fault("v1.0.0.zip", faults.status(404))
     for node in nodes:
         response = await node.file(WIDGET, "zip")
@@ -371,12 +373,12 @@ async def test_upstream_failure_is_reported_by_every_node(world: World, room: Ro
 
 @pytest.mark.parametrize("is_far", [False, True])
 async def test_session_report_counts_providers_by_kind(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch, is_far: bool
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_far: bool
 ) -> None:
     world.publish()
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     await ann.file(WIDGET, "zip")
-    bob = await room.start("bob", ann)
+    bob = await cluster.start("bob", ann)
     await wait_met(ann, bob)
     await wait_offered(ann)
     session = await bob.control("POST", "sessions", {})
@@ -389,15 +391,15 @@ async def test_session_report_counts_providers_by_kind(
         monkeypatch.setattr(type(mesh.local_addresses), "is_loopback_only", False)
         monkeypatch.setattr(type(mesh.context.names), "display_names", lambda *_: {})
         monkeypatch.setattr(mesh, "_may_see_name", lambda *_: False)
-    await room.stop(ann)  # A peer that has since left still counts.
+    await cluster.stop(ann)  # A peer that has since left still counts.
     report = await bob.control("DELETE", f"sessions/{session['token']}")
     assert report["givers"] == {"colleagues": int(not is_far), "strangers": int(is_far), "teammates": int(not is_far)}
 
 
 @pytest.mark.limits(search=SearchLimits(max_home_timeout=0.0))
-async def test_node_without_an_upstream_waits_for_a_slow_home(world: World, room: Room) -> None:
-    ann = await room.start("ann")
-    bob = await room.start("bob", ann, upstream="off")
+async def test_node_without_an_upstream_waits_for_a_slow_home(world: World, cluster: Cluster) -> None:
+    ann = await cluster.start("ann")
+    bob = await cluster.start("bob", ann, upstream="off")
     await wait_met(ann, bob)
     for number in range(6):  # Cover both nodes as the home.
         module = world.publish(ModuleVersion(WIDGET.path, f"v1.0.{number}"))

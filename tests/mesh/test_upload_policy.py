@@ -42,7 +42,7 @@ from p2pmods.protocol.transfer.messages import (
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, NotHeld
 from tests.mesh.hostile_peer import digest
 from tests.mesh.samples import interface
-from tests.mesh.test_shared_files import body, hold, refused
+from tests.mesh.test_shared_files import body, cache_module, refused
 from tests.world import noise, wait_offered
 
 if TYPE_CHECKING:
@@ -51,25 +51,25 @@ if TYPE_CHECKING:
     from p2pmods.mesh.discovery.interfaces import Interface
     from tests.mesh.hostile_setup import Scene
 
-AUTO, OFF, SOME = UploadLimit(None, True), UploadLimit(None, False), UploadLimit(1e6, False)
-WIRE, AIR = (
+AUTO, OFF, FIXED = UploadLimit(None, True), UploadLimit(None, False), UploadLimit(1e6, False)
+ETHERNET, WIFI = (
     interface("eth0", InterfaceKind.WIRED, "10.0.0.1/24"),
     interface("wlan0", InterfaceKind.WIFI, "10.0.1.1/24"),
 )
-OTHER_AIR = interface("wlan1", InterfaceKind.WIFI, "10.0.2.1/24", is_used=False)
+UNUSED_WIFI = interface("wlan1", InterfaceKind.WIFI, "10.0.2.1/24", is_used=False)
 
 
 @pytest.mark.parametrize(
     ("limit", "interfaces", "rate"),
     [
-        (AUTO, [WIRE], None),
-        (AUTO, [AIR], WIFI_RATE),
-        (AUTO, [WIRE, AIR], None),
-        (AUTO, [OTHER_AIR], None),
+        (AUTO, [ETHERNET], None),
+        (AUTO, [WIFI], WIFI_RATE),
+        (AUTO, [ETHERNET, WIFI], None),
+        (AUTO, [UNUSED_WIFI], None),
         (AUTO, [], None),
-        (OFF, [AIR], None),
-        (SOME, [WIRE], 1e6),
-        (SOME, [AIR], 1e6),
+        (OFF, [WIFI], None),
+        (FIXED, [ETHERNET], 1e6),
+        (FIXED, [WIFI], 1e6),
     ],
 )
 def test_wifi_is_capped_and_ethernet_is_not(
@@ -80,14 +80,14 @@ def test_wifi_is_capped_and_ethernet_is_not(
 
 def test_low_battery_stops_uploads_by_default() -> None:
     assert suspend_reason(AUTO, 49, metered=False) == "the battery is at 49%"
-    for limit, charge in ((AUTO, 50), (AUTO, None), (OFF, 1), (SOME, 1)):
+    for limit, charge in ((AUTO, 50), (AUTO, None), (OFF, 1), (FIXED, 1)):
         assert suspend_reason(limit, charge, metered=False) is None
 
 
-def supply(place: Path, **words: str) -> None:
-    place.mkdir(parents=True)
-    for name, text in words.items():
-        (place / name).write_text(f"{text}\n")
+def supply(directory: Path, **attributes: str) -> None:
+    directory.mkdir(parents=True)
+    for name, text in attributes.items():
+        (directory / name).write_text(f"{text}\n")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="/sys is Linux's")
@@ -111,7 +111,7 @@ def can_upload(scene: Scene) -> bool:
 
 async def test_nothing_is_shared_over_a_vpn(scene: Scene) -> None:
     module = scene.next_version()
-    await hold(scene, module)
+    await cache_module(scene, module)
     data = scene.world.zips[module]
     requests = [
         GetFile(module.path, module.version, ZIP, 0),
@@ -130,7 +130,7 @@ async def test_nothing_is_shared_over_a_vpn(scene: Scene) -> None:
 @pytest.mark.parametrize("how", ["over a VPN", "paused", "on a weak battery"])
 async def test_paused_node_does_not_reveal_its_files(scene: Scene, how: str) -> None:
     module = scene.next_version()
-    await hold(scene, module)
+    await cache_module(scene, module)
     await wait_offered(scene.ann, module)
     name = scene.world.log.name
     requests = [
@@ -163,14 +163,14 @@ async def test_stored_files_are_not_revealed_over_a_vpn(scene: Scene) -> None:
     """Eve is the home of some of the files."""
     scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
     module = scene.next_version()
-    await hold(scene, module)
+    await cache_module(scene, module)
     await wait_offered(scene.ann, module)  # Ann is its home too, so she finds her own offer.
-    messages = [message for message in scene.eve.heard if isinstance(message, Advert | Release)]
+    messages = [message for message in scene.eve.received if isinstance(message, Advert | Release)]
     assert not any(isinstance(message, Advert) or message.holding for message in messages)
 
 
 async def test_explicit_upload_limit_allows_vpns(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    addresses = select_addresses([WIRE, interface("tun0", InterfaceKind.VPN, "10.8.0.5/24")], "", 1)
+    addresses = select_addresses([ETHERNET, interface("tun0", InterfaceKind.VPN, "10.8.0.5/24")], "", 1)
     monkeypatch.setattr("p2pmods.mesh.mesh.read_local_addresses", lambda _listen, _port: (addresses, 0))
     mesh = scene.mesh
     mesh._publish_addresses(mesh._read_local_addresses())
@@ -182,7 +182,7 @@ async def test_explicit_upload_limit_allows_vpns(scene: Scene, monkeypatch: pyte
 
 async def test_node_reports_why_it_does_not_share(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     module = scene.next_version()
-    await hold(scene, module)
+    await cache_module(scene, module)
     mesh = scene.mesh
     reconsidered = []
     monkeypatch.setattr(upload_policy, "battery_charge", lambda: 20)
@@ -206,7 +206,7 @@ async def test_node_reports_why_it_does_not_share(scene: Scene, monkeypatch: pyt
 async def test_node_that_does_not_share_sends_no_pieces(scene: Scene) -> None:
     """Pieces go neither to new followers nor to existing ones."""
     module = scene.world.publish(scene.versions(), text=noise(8 * PIECE_THRESHOLD))
-    await hold(scene, module)
+    await cache_module(scene, module)
     name = ObjectName(module.path, module.version, hashlib.sha256(scene.world.zips[module]).digest(), None)
     response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
     await anext(response)

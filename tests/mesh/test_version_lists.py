@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.protocol.transfer.messages import Versions
 from p2pmods.testing import upstream_faults as faults
-from tests.world import WIDGET, Client, Room, World, wait_met, wait_offered
+from tests.world import WIDGET, Client, Cluster, World, wait_met, wait_offered
 
 if TYPE_CHECKING:
     import pytest
@@ -19,7 +19,7 @@ NEXT = ModuleVersion(WIDGET.path, "v1.1.0")
 INVENTED = "v9.0.0"
 
 
-async def start_pair(world: World, room: Room) -> tuple[Client, Client]:
+async def start_pair(world: World, room: Cluster) -> tuple[Client, Client]:
     """Start Ann, who has WIDGET, and Bob, who has nothing, and make the upstream's lists fail."""
     world.publish()
     ann = await room.start("ann")
@@ -34,39 +34,39 @@ async def start_pair(world: World, room: Room) -> tuple[Client, Client]:
     return ann, bob
 
 
-async def test_list_contains_what_neighbors_can_deliver(world: World, room: Room) -> None:
-    _ann, bob = await start_pair(world, room)
+async def test_list_contains_what_neighbors_can_deliver(world: World, cluster: Cluster) -> None:
+    _ann, bob = await start_pair(world, cluster)
     response = await bob.get(LIST)
     assert (response.status_code, response.text) == (200, "v1.0.0\n")
     latest = await bob.get("/example.org/acme/widget/@latest")
     assert latest.json()["Version"] == "v1.0.0"
 
 
-async def test_cooldown_applies_to_versions_from_neighbors(world: World, room: Room) -> None:
+async def test_cooldown_applies_to_versions_from_neighbors(world: World, cluster: Cluster) -> None:
     world.log.grow(1)
-    ann, _bob = await start_pair(world, room)
+    ann, _bob = await start_pair(world, cluster)
     growth = world.directory / "eve" / "sumdb" / world.log.name / "growth.json"
     growth.parent.mkdir(parents=True)
     growth.write_text('{"sizes": {"2026-01-01": 1}}')  # WIDGET's record was added later.
-    eve = await room.start("eve", ann, cooldown="7d")
+    eve = await cluster.start("eve", ann, cooldown="7d")
     await wait_met(ann, eve)
     await wait_offered(eve)
     assert "hides all versions" in (await eve.get(LIST)).text
 
 
 async def test_versions_unknown_to_the_database_are_not_listed(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fabricated_list(self: NeighborVersions, path: str) -> list[str]:
         return ["v1.0.0", INVENTED, "no version", "v2.0.0"]
 
-    _ann, bob = await start_pair(world, room)
+    _ann, bob = await start_pair(world, cluster)
     monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighborVersions.ask", fabricated_list)
     assert (await bob.get(LIST)).text == "v1.0.0\n"
 
 
-async def test_unverified_versions_are_not_listed(world: World, room: Room) -> None:
-    ann, bob = await start_pair(world, room)
+async def test_unverified_versions_are_not_listed(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_pair(world, cluster)
     world.publish(NEXT, recorded=False)
     for kind in ("info", "mod", "zip"):
         assert (await ann.file(NEXT, kind)).status_code == 200
@@ -74,15 +74,15 @@ async def test_unverified_versions_are_not_listed(world: World, room: Room) -> N
     assert NEXT.version not in (await bob.get(LIST)).text.splitlines()
 
 
-async def test_neighbors_are_not_asked_while_the_upstream_works(world: World, room: Room) -> None:
-    _ann, bob = await start_pair(world, room)
+async def test_neighbors_are_not_asked_while_the_upstream_works(world: World, cluster: Cluster) -> None:
+    _ann, bob = await start_pair(world, cluster)
     world.upstream.clear_faults()
     world.upstream.remove(WIDGET)
     assert (await bob.get(LIST)).text == ""
 
 
 async def test_private_paths_are_not_sent_to_neighbors(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     requested: list[str] = []
 
@@ -91,8 +91,8 @@ async def test_private_paths_are_not_sent_to_neighbors(
         return []
 
     world.publish()
-    ann = await room.start("ann")
-    bob = await room.start("bob", ann, private="example.org/acme/*")
+    ann = await cluster.start("ann")
+    bob = await cluster.start("bob", ann, private="example.org/acme/*")
     await wait_met(ann, bob)
     world.upstream.fault("/@v/list", faults.status(500))
     monkeypatch.setattr("p2pmods.mesh.directory.neighbor_queries.NeighborVersions.ask", record)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 SWARM = Swarm("test", bytes(32))
 OTHER_SWARM = Swarm("test", bytes(31) + b"\1")
-SOON = 30.0  # seconds; longer than anything here should take
+TIMEOUT = 30.0  # seconds; longer than anything here should take
 
 
 @message(240)
@@ -40,19 +40,19 @@ class Echo:
 
 
 @message(241)
-class Want:
+class GetBytes:
     """A request for a body of `size` bytes."""
 
     size: int
 
 
 @message(242)
-class Unheard:
+class Unhandled:
     """A request that has no handler unless a test registers one."""
 
 
 def soon() -> float:
-    return trio.current_time() + SOON
+    return trio.current_time() + TIMEOUT
 
 
 def key_of(number: int) -> Ed25519PrivateKey:
@@ -70,7 +70,7 @@ class World:
     directory: Path
     nursery: trio.Nursery
     nodes: list[Links] = field(default_factory=list)
-    places: dict[str, list[Endpoint]] = field(default_factory=dict)
+    endpoints: dict[str, list[Endpoint]] = field(default_factory=dict)
     numbers: itertools.count[int] = field(default_factory=itertools.count)
 
     async def start(
@@ -88,15 +88,15 @@ class World:
             swarm,
             key or KEYS[next(self.numbers)],
             listeners=[listener],
-            addresses=lambda peer: self.places.get(peer, []),
+            addresses=lambda peer: self.endpoints.get(peer, []),
             directory=self.directory,
             limits=limits or LinkLimits(),
             budget=budget,
         )
         links.on(Echo, echo)
-        links.on(Want, send_wanted)
+        links.on(GetBytes, send_bytes)
         if is_known:
-            self.places[links.node_id] = [place_of(links)]
+            self.endpoints[links.node_id] = [endpoint_of(links)]
         self.nodes.append(links)
         await self.nursery.start(links.run)
         return links
@@ -105,7 +105,7 @@ class World:
 @asynccontextmanager
 async def world(directory: Path) -> AsyncIterator[World]:
     async with trio.open_nursery() as nursery:
-        with trio.fail_after(SOON):
+        with trio.fail_after(TIMEOUT):
             yield World(directory, nursery)
         nursery.cancel_scope.cancel()
 
@@ -116,7 +116,7 @@ def listening(host: str = "127.0.0.1") -> socket.socket:
     return listener
 
 
-def place_of(links: Links, host: str = "127.0.0.1") -> Endpoint:
+def endpoint_of(links: Links, host: str = "127.0.0.1") -> Endpoint:
     return Endpoint(host, links.port)
 
 
@@ -124,7 +124,7 @@ async def echo(call: PeerRequest) -> None:
     await call.reply(call.message)
 
 
-async def send_wanted(call: PeerRequest) -> None:
+async def send_bytes(call: PeerRequest) -> None:
     size = call.message.size
     await call.reply_stream(call.message, size)
     while size:
@@ -139,5 +139,5 @@ async def ask(links: Links, peer: Links, text: str = "hello") -> Any:
     return (await links.request(peer.node_id, Echo(text), deadline=soon())).message
 
 
-async def read_all(answer: PeerResponse) -> int:
-    return sum([len(chunk) async for chunk in answer])
+async def read_all(response: PeerResponse) -> int:
+    return sum([len(chunk) async for chunk in response])

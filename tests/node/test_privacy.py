@@ -23,12 +23,12 @@ def environ(tmp_path, monkeypatch):
     return {"GOENV": str(tmp_path / "env"), "PATH": str(tmp_path / "empty")}
 
 
-async def ask_for_secret(node, before=""):
+async def request_secret(node, prefix=""):
     """Request the private module in every way that `go` can, and check that each file request fails."""
-    path = f"{before}/{SECRET.path}"
+    path = f"{prefix}/{SECRET.path}"
     for what in ("@v/list", "@latest", "@v/main.info", "@v/v1.0.0.info", "@v/v1.0.0.mod", "@v/v1.0.0.zip"):
         assert (await node.get(f"{path}/{what}")).status_code != 200
-    await node.get(f"{before}/sumdb/sum.example.org/lookup/{SECRET}")
+    await node.get(f"{prefix}/sumdb/sum.example.org/lookup/{SECRET}")
 
 
 async def test_path_made_private_by_go_env_w_at_runtime_is_not_leaked(tmp_path, environ):
@@ -37,7 +37,7 @@ async def test_path_made_private_by_go_env_w_at_runtime_is_not_leaked(tmp_path, 
         world.publish()
         assert (await node.file(WIDGET, "zip")).status_code == 200
         (tmp_path / "env").write_text("GOPRIVATE=git.corp.example\n")
-        await ask_for_secret(node)
+        await request_secret(node)
         assert (await node.status())["private"]["patterns"] == "git.corp.example"
         assert world.asked("widget") > 0
         assert world.asked("secret") == 0
@@ -47,12 +47,12 @@ async def test_path_that_is_private_for_one_command_is_not_leaked(tmp_path, envi
     async with open_world(tmp_path) as world, world.node(environ=environ) as node:
         world.publish(SECRET)
         session = await node.control("POST", "sessions", {"private": [LISTS]})
-        await ask_for_secret(node, f"/{session['token']}")
-        await ask_for_secret(node)
+        await request_secret(node, f"/{session['token']}")
+        await request_secret(node)
         assert world.asked("secret") == 0
 
 
-async def hold_unproven(node):
+async def cache_unverified(node):
     """Cache a private module through a corporate proxy, without looking it up in the checksum database."""
     session = await node.control("POST", "sessions", {"private": [LISTS | {"no_proxy": ""}]})
     for kind in ("info", "mod", "zip"):
@@ -67,7 +67,7 @@ async def test_module_cached_while_private_is_not_looked_up_later(tmp_path, envi
         for i in range(2):  # the verification queue is rebuilt at the next start
             async with world.node(environ=environ) as node:
                 if not i:
-                    await hold_unproven(node)
+                    await cache_unverified(node)
                 other = world.publish(ModuleVersion(WIDGET.path, f"v1.{i}.0"))
                 await node.file(other, "zip")
                 await node.wait_proven()
@@ -78,7 +78,7 @@ async def test_module_cached_while_private_is_not_looked_up_later(tmp_path, envi
 async def test_formerly_private_module_is_verified_once_it_is_requested_as_public(tmp_path, environ):
     async with open_world(tmp_path) as world, world.node(environ=environ) as node:
         world.publish(SECRET)
-        await hold_unproven(node)
+        await cache_unverified(node)
         await node.control("POST", "prove", {"modules": [str(SECRET)]})
         assert world.asked("lookup/git.corp") == 0
         await node.get(f"/{SECRET.path}/@v/list")

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
 
-MANY = 10_000  # more task steps than any startup takes
-HANGS = 20.0  # seconds after which the node counts as hung
+MAX_STEPS = 10_000  # more task steps than any startup takes
+HANG_TIMEOUT = 20.0  # seconds after which the node counts as hung
 
 
 class StopAt(trio.abc.Instrument):
@@ -34,9 +34,9 @@ class StopAt(trio.abc.Instrument):
             self.scope.cancel()
 
 
-def config_of(place: Path, *, mesh: bool) -> Config:
+def make_config(directory: Path, *, mesh: bool) -> Config:
     flags = {
-        "data": str(place / "data"),
+        "data": str(directory / "data"),
         "listen": "127.0.0.1:0",
         "upstream": "off",
         "sumdb": "sum.golang.org",
@@ -47,7 +47,7 @@ def config_of(place: Path, *, mesh: bool) -> Config:
         "peer_listen": "127.0.0.1:0",
         "swarm": f"starting:{'5a' * 32}",
     }
-    return load_config(flags, {"P2PMODS_GOPATH": str(place / "gopath")}, lambda: None)
+    return load_config(flags, {"P2PMODS_GOPATH": str(directory / "gopath")}, lambda: None)
 
 
 def start_and_stop(config: Config, stop: StopAt) -> list[BaseException | None]:
@@ -71,17 +71,17 @@ def start_and_stop(config: Config, stop: StopAt) -> list[BaseException | None]:
     # a trio deadline could not end a task that is shielded forever
     thread = threading.Thread(target=run, daemon=True)
     thread.start()
-    thread.join(HANGS)
+    thread.join(HANG_TIMEOUT)
     return outcomes
 
 
 @pytest.mark.parametrize("mesh", [False, True], ids=["alone", "in a mesh"])
 def test_node_stops_cleanly_at_every_step_of_its_startup(tmp_path: Path, mesh: bool) -> None:
-    config = config_of(tmp_path, mesh=mesh)
-    for number in range(1, MANY):
+    config = make_config(tmp_path, mesh=mesh)
+    for number in range(1, MAX_STEPS):
         stop = StopAt(number)
         assert start_and_stop(config, stop) == [None], number
         assert not (config.data / NODE_FILE).exists()
         if stop.steps < number:
             break
-    assert 10 < number < MANY
+    assert 10 < number < MAX_STEPS

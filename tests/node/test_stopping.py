@@ -14,29 +14,29 @@ from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_pieces import received
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Room, World, noise, open_room, wait_met, wait_offered
+from tests.world import WIDGET, Client, Cluster, World, noise, open_cluster, wait_met, wait_offered
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
     from trio.testing import MockClock
 
-STILL = 0.2  # Real seconds of inactivity after which the mock clock jumps to the next deadline.
+AUTOJUMP_THRESHOLD = 0.2  # Real seconds of inactivity after which the mock clock jumps to the next deadline.
 
 
 @pytest.fixture
-async def room(world: World) -> AsyncIterator[Room]:
-    async with open_room(world) as opened:
+async def cluster(world: World) -> AsyncIterator[Cluster]:
+    async with open_cluster(world) as opened:
         yield opened
 
 
-async def ask_in_vain(node: Client) -> None:
+async def request_zip_and_fail(node: Client) -> None:
     with pytest.raises(httpx.TransportError):
         await node.file(WIDGET, "zip")
 
 
 async def test_stopping_node_abandons_its_download_and_releases_the_lease(
-    mock_clock: MockClock, world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    mock_clock: MockClock, world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mock_clock.rate = 1.0
     releases: list[tuple[str, int]] = []
@@ -54,56 +54,56 @@ async def test_stopping_node_abandons_its_download_and_releases_the_lease(
         await faults.stall(100_000)(exchange)
 
     world.upstream.fault("v1.0.0.zip", stall)
-    ann = await room.start("ann")
-    bob = await room.start("bob", ann)
+    ann = await cluster.start("ann")
+    bob = await cluster.start("bob", ann)
     await wait_met(ann, bob)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ask_in_vain, ann)
+        nursery.start_soon(request_zip_and_fail, ann)
         await download_started.wait()
         mock_clock.rate = 0.0
-        mock_clock.autojump_threshold = STILL
+        mock_clock.autojump_threshold = AUTOJUMP_THRESHOLD
         started = trio.current_time()
-        await room.stop(ann)
+        await cluster.stop(ann)
         assert trio.current_time() - started <= 2.5
         mock_clock.autojump_threshold = float("inf")
         mock_clock.rate = 1.0
     assert releases == [(ann.node_id, LEFT)] * 2  # one release to ann's own home, and one to bob's
 
 
-async def test_node_without_uploads_stops_immediately(mock_clock: MockClock, world: World, room: Room) -> None:
+async def test_node_without_uploads_stops_immediately(mock_clock: MockClock, world: World, cluster: Cluster) -> None:
     mock_clock.rate = 1.0
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     mock_clock.rate = 0.0
-    mock_clock.autojump_threshold = STILL
+    mock_clock.autojump_threshold = AUTOJUMP_THRESHOLD
     started = trio.current_time()
-    await room.stop(ann)
+    await cluster.stop(ann)
     assert trio.current_time() - started < 0.5
     mock_clock.autojump_threshold = float("inf")
 
 
-async def test_slow_peer_delays_shutdown_by_two_seconds_at_most(mock_clock: MockClock, room: Room) -> None:
+async def test_slow_peer_delays_shutdown_by_two_seconds_at_most(mock_clock: MockClock, cluster: Cluster) -> None:
     mock_clock.rate = 1.0
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     assert ann.node.mesh is not None
     mock_clock.rate = 0.0
-    mock_clock.autojump_threshold = STILL
+    mock_clock.autojump_threshold = AUTOJUMP_THRESHOLD
     started = trio.current_time()
     with ann.node.mesh.sender.busy():
-        await room.stop(ann)
+        await cluster.stop(ann)
     assert 2.0 <= trio.current_time() - started <= 2.5
     mock_clock.autojump_threshold = float("inf")
 
 
 @pytest.mark.parametrize(("size", "rate"), [(1_200_000, 300 << 10), (3_000_000, 700 << 10)], ids=["whole", "pieces"])
 async def test_upload_in_flight_is_finished_before_shutdown(
-    mock_clock: MockClock, world: World, room: Room, size: int, rate: int
+    mock_clock: MockClock, world: World, cluster: Cluster, size: int, rate: int
 ) -> None:
     mock_clock.rate = 1.0
     world.publish(text=noise(size))
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     await download(ann)
     await ann.wait_proven()
-    bob = await room.start("bob", ann)
+    bob = await cluster.start("bob", ann)
     await wait_met(ann, bob)
     await wait_offered(bob)
     assert ann.node.mesh is not None
@@ -112,9 +112,9 @@ async def test_upload_in_flight_is_finished_before_shutdown(
         nursery.start_soon(bob.file, WIDGET, "zip")
         await wait_until(lambda: received(bob))
         mock_clock.rate = 0.0
-        mock_clock.autojump_threshold = STILL
+        mock_clock.autojump_threshold = AUTOJUMP_THRESHOLD
         started = trio.current_time()
-        await room.stop(ann)
+        await cluster.stop(ann)
         assert 0.2 < trio.current_time() - started < 1.9
         mock_clock.autojump_threshold = float("inf")
         mock_clock.rate = 1.0

@@ -20,13 +20,13 @@ async def test_unresponsive_resolver_does_not_exhaust_the_default_thread_pool(
 ) -> None:
     real_getaddrinfo, finished = socket.getaddrinfo, threading.Event()
 
-    def getaddrinfo(host: Any, *question: Any) -> Any:
+    def getaddrinfo(host: Any, *args: Any) -> Any:
         if host == "silent.example.com":  # trio first checks whether the host is an IP address
             raise socket.gaierror(socket.EAI_NONAME, "not an address")
         if host == b"silent.example.com":
             finished.wait(20)
-            return real_getaddrinfo("127.0.0.1", *question)
-        return real_getaddrinfo(host, *question)
+            return real_getaddrinfo("127.0.0.1", *args)
+        return real_getaddrinfo(host, *args)
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     threads = trio.to_thread.current_default_thread_limiter()

@@ -36,8 +36,8 @@ class Case:
     """A PeerFiles on top of a fake store, fake uncommitted files and a fake checksum database."""
 
     directory: Path
-    held: list[StoredFile] = field(default_factory=list)
-    coming: dict[FileKey, FetchResult] = field(default_factory=dict)
+    stored: list[StoredFile] = field(default_factory=list)
+    uncommitted: dict[FileKey, FetchResult] = field(default_factory=dict)
     proof: Any = None
     start: Any = None  # Replaces the checksum database client's `start`.
     fetch: Any = None  # Replaces the fetcher's `get_for_peer`.
@@ -45,7 +45,7 @@ class Case:
     @property
     def peer_files(self) -> PeerFiles:
         store: Any = SimpleNamespace(
-            indexed_copies=lambda key: [file for file in self.held if file.key == key],
+            indexed_copies=lambda key: [file for file in self.stored if file.key == key],
             open_file=lambda stored: os.open(stored.path, os.O_RDONLY),
         )
         sumdb: Any = SimpleNamespace(
@@ -55,22 +55,24 @@ class Case:
             reply=lambda _question: NotHeld(),
             start=self.start,
         )
-        fetcher: Any = SimpleNamespace(get_uncommitted=self.coming.get, get_for_peer=self.fetch)
+        fetcher: Any = SimpleNamespace(get_uncommitted=self.uncommitted.get, get_for_peer=self.fetch)
         policy = SharingPolicy("sum.example.org", lambda path: path.startswith("corp.example/"), is_public=True)
         manifest_signer = SimpleNamespace(signed_manifest=None, handle_conflict=None)  # Only private modules use it.
         return PeerFiles(store, sumdb, policy, None, fetcher, manifest_signer)  # type: ignore[arg-type]
 
-    def hold(self, kind: FileKind, data: bytes, *, proven: bool, module: ModuleVersion = WIDGET) -> None:
-        path = self.directory / f"{len(self.held)}"
+    def add_stored(self, kind: FileKind, data: bytes, *, proven: bool, module: ModuleVersion = WIDGET) -> None:
+        path = self.directory / f"{len(self.stored)}"
         path.write_bytes(data)
         source = Source(SourceKind.UPSTREAM, "u", 0.0)
         evidence = (PROOF,) if proven else (FromUpstream("u"),)
         key = FileKey(module, kind)
-        self.held.append(StoredFile(key, path, len(data), SHA, "h1:right", source, evidence, "f"))
+        self.stored.append(StoredFile(key, path, len(data), SHA, "h1:right", source, evidence, "f"))
 
-    def expect(self, kind: FileKind, data: bytes, *, proven: bool, module: ModuleVersion = WIDGET) -> None:
+    def add_uncommitted(self, kind: FileKind, data: bytes, *, proven: bool, module: ModuleVersion = WIDGET) -> None:
         key = FileKey(module, kind)
-        self.coming[key] = FetchResult(key, SourceKind.UPSTREAM, len(data), SHA, "h1:right", proven, True, data, None)
+        self.uncommitted[key] = FetchResult(
+            key, SourceKind.UPSTREAM, len(data), SHA, "h1:right", proven, True, data, None
+        )
 
     def open(self, kind: FileKind = FileKind.ZIP, sha256: str | None = None, module: ModuleVersion = WIDGET) -> Any:
         """Return the bytes that a peer would get."""
@@ -80,7 +82,7 @@ class Case:
         with file:
             return file.read(0, file.size)
 
-    def small(self, kind: int = MOD) -> MetadataFiles | None:
+    def metadata(self, kind: int = MOD) -> MetadataFiles | None:
         found = self.peer_files.cached_metadata(GetMetadata(WIDGET.path, WIDGET.version, kind, True, 0, 8))
         return None if found is None else found.files
 
@@ -95,18 +97,18 @@ def proof(zip_h1: str = "h1:right", mod_h1: str = "h1:right") -> Any:
 
 
 def test_verified_file_is_served_with_or_without_its_hash(case: Case) -> None:
-    case.hold(FileKind.ZIP, b"zip", proven=True)
+    case.add_stored(FileKind.ZIP, b"zip", proven=True)
     assert case.open() == case.open(sha256=SHA) == b"zip"
     assert case.open(sha256=OTHER_SHA) is None
 
 
 def test_unverified_file_is_not_served(case: Case) -> None:
-    case.hold(FileKind.ZIP, b"zip", proven=False)
+    case.add_stored(FileKind.ZIP, b"zip", proven=False)
     assert case.open() is None
 
 
 def test_uncommitted_file_is_served_once_it_is_verified(case: Case) -> None:
-    case.expect(FileKind.ZIP, b"zip", proven=False)
+    case.add_uncommitted(FileKind.ZIP, b"zip", proven=False)
     assert case.open() is None
     case.proof = proof(zip_h1="h1:another")
     assert case.open() is None
@@ -114,23 +116,23 @@ def test_uncommitted_file_is_served_once_it_is_verified(case: Case) -> None:
     assert case.open() == case.open(sha256=SHA) == b"zip"
     assert case.open(sha256=OTHER_SHA) is None
     case.proof = None
-    case.expect(FileKind.ZIP, b"zip", proven=True)
+    case.add_uncommitted(FileKind.ZIP, b"zip", proven=True)
     assert case.open() == b"zip"
 
 
 def test_private_module_is_never_served(case: Case) -> None:
-    case.hold(FileKind.ZIP, b"zip", proven=True, module=SECRET)
-    case.expect(FileKind.ZIP, b"zip", proven=True, module=SECRET)
+    case.add_stored(FileKind.ZIP, b"zip", proven=True, module=SECRET)
+    case.add_uncommitted(FileKind.ZIP, b"zip", proven=True, module=SECRET)
     assert case.open(module=SECRET) is None
 
 
 def test_unreadable_copy_is_skipped(case: Case) -> None:
-    case.hold(FileKind.ZIP, b"zip", proven=True)
-    case.hold(FileKind.ZIP, b"zip too", proven=True)
+    case.add_stored(FileKind.ZIP, b"zip", proven=True)
+    case.add_stored(FileKind.ZIP, b"zip too", proven=True)
     peer_files = case.peer_files
 
     def fail_first(stored: StoredFile) -> int:
-        if stored is case.held[0]:
+        if stored is case.stored[0]:
             raise StoreError("it changed")
         return os.open(stored.path, os.O_RDONLY)
 
@@ -142,29 +144,29 @@ def test_unreadable_copy_is_skipped(case: Case) -> None:
 
 
 def test_info_is_reduced_to_version_and_time_and_needs_a_verified_mod(case: Case) -> None:
-    case.hold(FileKind.INFO, INFO_BODY, proven=False)
-    assert case.small(INFO) is None
-    case.hold(FileKind.MOD, b"module m\n", proven=True)
+    case.add_stored(FileKind.INFO, INFO_BODY, proven=False)
+    assert case.metadata(INFO) is None
+    case.add_stored(FileKind.MOD, b"module m\n", proven=True)
     info = b'{"Version":"v1.0.0","Time":"2024-01-02T03:04:05Z"}'
-    assert case.small(INFO) == case.small(MOD) == MetadataFiles(info, b"module m\n")
+    assert case.metadata(INFO) == case.metadata(MOD) == MetadataFiles(info, b"module m\n")
 
 
 def test_info_is_also_served_if_the_record_is_cached(case: Case) -> None:
-    case.expect(FileKind.INFO, INFO_BODY, proven=False)
+    case.add_uncommitted(FileKind.INFO, INFO_BODY, proven=False)
     case.proof = proof()
-    assert case.small(INFO) == MetadataFiles(b'{"Version":"v1.0.0","Time":"2024-01-02T03:04:05Z"}', None)
-    assert case.small(MOD) is None
+    assert case.metadata(INFO) == MetadataFiles(b'{"Version":"v1.0.0","Time":"2024-01-02T03:04:05Z"}', None)
+    assert case.metadata(MOD) is None
 
 
 def test_malformed_info_is_omitted(case: Case) -> None:
-    case.hold(FileKind.INFO, b"<!DOCTYPE html>", proven=False)
-    case.hold(FileKind.MOD, b"module m\n", proven=True)
-    assert case.small(MOD) == MetadataFiles(None, b"module m\n")
+    case.add_stored(FileKind.INFO, b"<!DOCTYPE html>", proven=False)
+    case.add_stored(FileKind.MOD, b"module m\n", proven=True)
+    assert case.metadata(MOD) == MetadataFiles(None, b"module m\n")
 
 
 def test_mod_too_large_for_a_metadata_reply_is_omitted(case: Case) -> None:
-    case.hold(FileKind.MOD, b"module m\n" + bytes(MAX_METADATA), proven=True)
-    assert case.small(MOD) is None
+    case.add_stored(FileKind.MOD, b"module m\n" + bytes(MAX_METADATA), proven=True)
+    assert case.metadata(MOD) is None
     assert len(case.open(FileKind.MOD)) > MAX_METADATA  # It can still be downloaded as a file.
 
 
@@ -182,7 +184,7 @@ async def test_proof_is_looked_up_in_parallel_with_the_fetch(tmp_path: Path) -> 
     async def fetch(key: FileKey) -> None:
         await lookup_started.wait()
         case.proof = SimpleNamespace(mod_h1="h1:right")
-        case.expect(key.kind, b"module example.com/widget\n", proven=True)
+        case.add_uncommitted(key.kind, b"module example.com/widget\n", proven=True)
 
     case.start, case.fetch = start, fetch
     with trio.fail_after(5):
@@ -194,7 +196,7 @@ async def test_proof_is_looked_up_in_parallel_with_the_fetch(tmp_path: Path) -> 
 @pytest.mark.parametrize("is_recorded", [True, False])
 async def test_changed_file_is_verified_again_only_if_its_record_is_cached(case: Case, *, is_recorded: bool) -> None:
     """The record may have been lost with part of the data directory. A peer's request must not cause a lookup."""
-    case.hold(FileKind.MOD, b"module m\n", proven=True)
+    case.add_stored(FileKind.MOD, b"module m\n", proven=True)
     case.proof = proof() if is_recorded else None
     peer_files, requests = case.peer_files, []
 

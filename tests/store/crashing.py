@@ -63,7 +63,7 @@ def kill_everywhere(template: Path, results: Path) -> None:
 
 def killed_in_child(template: Path, data: Path, step: str, count: int, after: bool) -> bool:
     """Run a commit in a child. Return False if it finished before the `count`th call of `step`."""
-    shell_copy(template, data)
+    copy_template(template, data)
     child = os.fork()
     if child == 0:
         store = Store.open(data)
@@ -74,7 +74,7 @@ def killed_in_child(template: Path, data: Path, step: str, count: int, after: bo
     return os.WIFSIGNALED(status)
 
 
-def shell_copy(template: Path, data: Path) -> None:
+def copy_template(template: Path, data: Path) -> None:
     import shutil
 
     shutil.copytree(template, data)

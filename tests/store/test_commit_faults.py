@@ -17,14 +17,14 @@ import trio
 
 from p2pmods.errors import StoreError
 from p2pmods.store.store import Store
-from tests.disks import place_of
+from tests.disks import patch_target
 from tests.store.crashing import STEPS
 from tests.store.samples import content_of, key, put, put_all, verified
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-MOST = 5  # approximate number of calls per system call to inject a fault into, each in its own process
+MAX_INJECTIONS = 5  # approximate number of calls per system call to inject a fault into, each in its own process
 REPOSITORY = Path(__file__).parents[2]
 
 
@@ -112,7 +112,7 @@ def occurrences(template: Path, tmp_path: Path, names: tuple[str, ...]) -> dict[
     found = {}
     for name in names:
         inside = range(calls[:first].count(name) + 1, calls[:last].count(name) + 1)
-        found[name] = inside[:: max(1, len(inside) // MOST)]
+        found[name] = inside[:: max(1, len(inside) // MAX_INJECTIONS)]
     return found
 
 
@@ -155,9 +155,9 @@ class Fault:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, step: str, count: int, number: int) -> None:
         self.hit = False
         self._calls = 0
-        self._real: Callable[..., Any] = getattr(*place_of(step))
+        self._real: Callable[..., Any] = getattr(*patch_target(step))
         self._count, self._number = count, number
-        monkeypatch.setattr(*place_of(step), self)
+        monkeypatch.setattr(*patch_target(step), self)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         self._calls += 1

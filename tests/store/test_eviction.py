@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from tests.store.conftest import Clock
 
 OTHER = ModuleVersion("example.com/other", "v0.1.0")
-GREEN = ModuleVersion("example.com/acme/widget", "v1.3.0")
-CAME = 1000.0  # the arrival time in tests.store.samples.UPSTREAM
+NEWER = ModuleVersion("example.com/acme/widget", "v1.3.0")
+ARRIVED_AT = 1000.0  # the arrival time in tests.store.samples.UPSTREAM
 
 
 def zips(store: Store) -> dict[ModuleVersion, StoredZip]:
@@ -46,7 +46,7 @@ def in_module_cache(tmp_path: Path, store: Store, *files: FileKey, note: str = "
     return cache
 
 
-def take_stock(store: Store, cache: ModuleCache) -> None:
+def index_module_cache(store: Store, cache: ModuleCache) -> None:
     scanner = store.scanner(cache)
     scanner.scan()
     scanner.verify()
@@ -55,11 +55,11 @@ def take_stock(store: Store, cache: ModuleCache) -> None:
 @pytest.mark.limits(store=StoreLimits(page_size=1))
 def test_eviction_candidates_are_the_stored_zips_across_pages(store: Store) -> None:
     assert zips(store) == {}
-    for module in (WIDGET, OTHER, GREEN):
+    for module in (WIDGET, OTHER, NEWER):
         put_all(store, module)
     put(store, key("mod", ModuleVersion("example.com/mod", "v1.0.0")))
     found = zips(store)
-    assert set(found) == {WIDGET, OTHER, GREEN}
+    assert set(found) == {WIDGET, OTHER, NEWER}
     stored = store.indexed_copies(key("zip"))[0]
     assert (found[WIDGET].size, found[WIDGET].sha256, found[WIDGET].in_module_cache) == (
         stored.size,
@@ -85,11 +85,11 @@ async def test_unverified_zip_is_not_a_candidate(store: Store, data: Path) -> No
 async def test_last_use_is_the_last_request_or_else_the_arrival(store: Store, clock: Clock) -> None:
     for module in (WIDGET, OTHER):
         put_all(store, module)
-    assert zips(store)[WIDGET].last_used == CAME
+    assert zips(store)[WIDGET].last_used == ARRIVED_AT
     assert await store.get(key("zip")) is not None
     requested_at, clock.now = clock.now, clock.now + 500
     assert store.indexed_copies(key("zip", OTHER)), "a lookup for a peer does not count as a request"
-    assert (zips(store)[WIDGET].last_used, zips(store)[OTHER].last_used) == (requested_at, CAME)
+    assert (zips(store)[WIDGET].last_used, zips(store)[OTHER].last_used) == (requested_at, ARRIVED_AT)
 
 
 async def test_request_that_triggers_verification_updates_the_last_use(store: Store, clock: Clock) -> None:
@@ -139,13 +139,13 @@ async def test_only_the_same_zip_in_the_module_cache_counts(
     cache = in_module_cache(tmp_path, store, key("zip"), note=note)
     store.scanner(cache).scan()
     assert not zips(store)[WIDGET].in_module_cache, "nothing has verified it yet"
-    take_stock(store, cache)
+    index_module_cache(store, cache)
     assert zips(store)[WIDGET].in_module_cache is is_cached
 
 
 async def test_eviction_removes_only_the_zip(store: Store, data: Path) -> None:
     put_all(store, proven=True)
-    put_all(store, GREEN)
+    put_all(store, NEWER)
     before, generation, found = store.statistics(), store.generation, zips(store)[WIDGET]
     assert store.evict(found, "no room") == found.size
     assert await store.get(key("zip")) is None
@@ -153,7 +153,7 @@ async def test_eviction_removes_only_the_zip(store: Store, data: Path) -> None:
     for kind in ("info", "mod"):
         assert read(store, key(kind)) == content_of(key(kind))
     for kind in FileKind:
-        assert read(store, FileKey(GREEN, kind)) == content_of(FileKey(GREEN, kind))
+        assert read(store, FileKey(NEWER, kind)) == content_of(FileKey(NEWER, kind))
     after = store.statistics()
     assert (after.files, after.bytes) == (before.files - 1, before.bytes - found.size)
     assert store.generation > generation, "cached responses must be invalidated"
@@ -207,7 +207,7 @@ def test_zip_replaced_after_listing_is_not_evicted(store: Store) -> None:
 async def test_the_module_cache_is_never_touched(store: Store, tmp_path: Path) -> None:
     put_all(store)
     cache = in_module_cache(tmp_path, store, key("zip"), key("zip", OTHER))
-    take_stock(store, cache)
+    index_module_cache(store, cache)
     assert set(zips(store)) == {WIDGET}, "a zip that only the module cache has is no candidate"
     assert store.evict(zips(store)[WIDGET], "") > 0
     [remaining] = store.indexed_copies(key("zip"))
@@ -218,7 +218,7 @@ async def test_the_module_cache_is_never_touched(store: Store, tmp_path: Path) -
 @pytest.mark.parametrize("how", ["gone", "changed"])
 async def test_zip_is_not_evicted_if_its_module_cache_copy_changed(store: Store, tmp_path: Path, how: str) -> None:
     put_all(store)
-    take_stock(store, in_module_cache(tmp_path, store, key("zip")))
+    index_module_cache(store, in_module_cache(tmp_path, store, key("zip")))
     found = zips(store)[WIDGET]
     path = store.indexed_copies(key("zip"))[1].path
     if how == "gone":
@@ -234,7 +234,7 @@ async def test_evicting_a_hard_link_keeps_the_module_cache_copy_valid(store: Sto
     cache = in_module_cache(tmp_path, store, key("zip"))
     path = cache.find(key("zip"))
     assert path is not None
-    take_stock(store, cache)
+    index_module_cache(store, cache)
     source = Source(SourceKind.MODULE_CACHE, "", 5.0)
     store.commit(verified(key("zip"), path.read_bytes(), source=source), path)
     if path.stat().st_nlink != 2:
@@ -335,7 +335,7 @@ def test_zip_from_version_control_is_flagged(store: Store) -> None:
     with store.temp() as temp:
         temp.write(data)
         temp.sync()
-        store.commit(verified(file, data, source=Source(SourceKind.VCS, "code.example", CAME)), temp)
+        store.commit(verified(file, data, source=Source(SourceKind.VCS, "code.example", ARRIVED_AT)), temp)
     assert {module: candidate.is_from_vcs for module, candidate in zips(store).items()} == {
         WIDGET: False,
         OTHER: True,
@@ -345,6 +345,8 @@ def test_zip_from_version_control_is_flagged(store: Store) -> None:
 def test_published_zip_is_never_a_candidate(store: Store) -> None:
     put_all(store)
     file = key("zip", OTHER)
-    store.commit(verified(file, content_of(file), source=Source(SourceKind.PUBLISHED, "ann", CAME)), content_of(file))
+    store.commit(
+        verified(file, content_of(file), source=Source(SourceKind.PUBLISHED, "ann", ARRIVED_AT)), content_of(file)
+    )
     assert set(zips(store)) == {WIDGET}
     assert store.zip(file) is None

@@ -25,7 +25,7 @@ NOW = 1_700_000_000.0
 IN_USE = StoreLimits().in_use_duration
 
 
-def held(number: int, *, size: int = 100, hours: float = 2.0, is_cached: bool = False) -> StoredZip:
+def stored_zip(number: int, *, size: int = 100, hours: float = 2.0, is_cached: bool = False) -> StoredZip:
     """Return zip number `number`, last used `hours` ago."""
     key = FileKey(ModuleVersion("example.com/a", f"v1.{number}.0"), FileKind.ZIP)
     return StoredZip(key, size, f"{number:064x}", NOW - hours * 3600, is_cached)
@@ -39,32 +39,44 @@ def test_eviction_starts_above_high_water_and_frees_down_to_low_water() -> None:
 
 
 def test_zips_in_the_module_cache_come_first_then_least_recently_used() -> None:
-    zips = [held(1, hours=3), held(2, hours=9), held(3, hours=2, is_cached=True), held(4, hours=5, is_cached=True)]
+    zips = [
+        stored_zip(1, hours=3),
+        stored_zip(2, hours=9),
+        stored_zip(3, hours=2, is_cached=True),
+        stored_zip(4, hours=5, is_cached=True),
+    ]
     assert eviction_order(zips, now=NOW, in_use_duration=IN_USE) == [zips[3], zips[2], zips[1], zips[0]]
 
 
 def test_zips_from_version_control_come_last() -> None:
-    zips = [replace(held(1, hours=90), is_from_vcs=True), held(2, hours=2), held(3, hours=3)]
+    zips = [replace(stored_zip(1, hours=90), is_from_vcs=True), stored_zip(2, hours=2), stored_zip(3, hours=3)]
     assert eviction_order(zips, now=NOW, in_use_duration=IN_USE) == [zips[2], zips[1], zips[0]]
 
 
 @pytest.mark.parametrize("hours", [0.0, 0.5, 0.999, -0.1, -100.0])
 def test_zips_used_within_the_hour_or_in_the_future_are_never_evicted(hours: float) -> None:
     assert (
-        eviction_order([held(1, hours=hours), held(2, hours=hours, is_cached=True)], now=NOW, in_use_duration=IN_USE)
+        eviction_order(
+            [stored_zip(1, hours=hours), stored_zip(2, hours=hours, is_cached=True)], now=NOW, in_use_duration=IN_USE
+        )
         == []
     )
-    assert eviction_order([held(1, hours=1.0)], now=NOW, in_use_duration=IN_USE) != []
+    assert eviction_order([stored_zip(1, hours=1.0)], now=NOW, in_use_duration=IN_USE) != []
 
 
 def test_last_copies_come_last_unless_in_the_module_cache() -> None:
-    zips = [held(1, hours=9), held(2, hours=8), held(3, hours=7, is_cached=True), held(4, hours=6)]
+    zips = [
+        stored_zip(1, hours=9),
+        stored_zip(2, hours=8),
+        stored_zip(3, hours=7, is_cached=True),
+        stored_zip(4, hours=6),
+    ]
     ordered = defer_last_copies(eviction_order(zips, now=NOW, in_use_duration=IN_USE), {zips[1].key, zips[3].key})
     assert ordered == [zips[2], zips[1], zips[3], zips[0]]
 
 
 def test_selection_is_the_shortest_sufficient_prefix() -> None:
-    zips = [held(1, size=10), held(2, size=30), held(3, size=5)]
+    zips = [stored_zip(1, size=10), stored_zip(2, size=30), stored_zip(3, size=5)]
     assert select_by_size(zips, 0) == []
     assert select_by_size(zips, 10) == zips[:1]
     assert select_by_size(zips, 11) == zips[:2]
@@ -73,7 +85,7 @@ def test_selection_is_the_shortest_sufficient_prefix() -> None:
 
 ZIPS = st.lists(
     st.builds(
-        lambda number, size, hours, is_cached: held(number, size=size, hours=hours, is_cached=is_cached),
+        lambda number, size, hours, is_cached: stored_zip(number, size=size, hours=hours, is_cached=is_cached),
         st.integers(0, 10**6),
         st.integers(0, 500 << 20),
         st.floats(-100, 10**5),
@@ -118,7 +130,7 @@ def test_selection_is_always_safe_sufficient_and_ordered(
 
 
 def test_ties_are_ordered_deterministically() -> None:
-    zips = [held(number) for number in range(5)]
+    zips = [stored_zip(number) for number in range(5)]
     assert eviction_order(reversed(zips), now=NOW, in_use_duration=IN_USE) == eviction_order(
         zips, now=NOW, in_use_duration=IN_USE
     )

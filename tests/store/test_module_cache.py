@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
 
 CASED = ModuleVersion("github.com/Azure/SDK", "v1.0.0-RC1")
-OWN = Source(SourceKind.MODULE_CACHE, "/home/ann/go/pkg/mod", 1.0)
+MODULE_CACHE_SOURCE = Source(SourceKind.MODULE_CACHE, "/home/ann/go/pkg/mod", 1.0)
 
 
 @pytest.fixture
@@ -30,11 +30,11 @@ def module_cache(tmp_path: Path) -> ModuleCache:
     cache = ModuleCache(tmp_path / "gomodcache")
     for module in (WIDGET, CASED):
         for kind in FileKind:
-            place(cache, FileKey(module, kind))
+            add_file(cache, FileKey(module, kind))
     return cache
 
 
-def place(cache: ModuleCache, file: FileKey, data: bytes | None = None) -> Path:
+def add_file(cache: ModuleCache, file: FileKey, data: bytes | None = None) -> Path:
     path = cache.download / file.url_path
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(content_of(file) if data is None else data)
@@ -111,10 +111,10 @@ def test_commit_from_the_module_cache_does_not_modify_it(
     before = snapshot(module_cache)
     path = module_cache.find(key("zip"))
     assert path is not None
-    stored = store.commit(verified(key("zip"), content_of(key("zip")), source=OWN), path)
+    stored = store.commit(verified(key("zip"), content_of(key("zip")), source=MODULE_CACHE_SOURCE), path)
     assert (stored.path.stat().st_ino == path.stat().st_ino) == (how == "hard link")
     assert stored.path.read_bytes() == content_of(key("zip"))
-    assert stored.evidence == (FromModuleCache(OWN.id),)
+    assert stored.evidence == (FromModuleCache(MODULE_CACHE_SOURCE.id),)
     assert snapshot(module_cache) == before
     assert not list((store.modules.parent / "tmp").iterdir())
 
@@ -122,7 +122,7 @@ def test_commit_from_the_module_cache_does_not_modify_it(
 async def test_stored_link_survives_go_clean(store: Store, module_cache: ModuleCache) -> None:
     path = module_cache.find(key("zip"))
     assert path is not None
-    store.commit(verified(key("zip"), content_of(key("zip")), source=OWN), path)
+    store.commit(verified(key("zip"), content_of(key("zip")), source=MODULE_CACHE_SOURCE), path)
     path.unlink()
     assert await store.get(key("zip")) is not None
 
@@ -130,7 +130,7 @@ async def test_stored_link_survives_go_clean(store: Store, module_cache: ModuleC
 async def test_a_write_through_the_shared_inode_is_noticed(store: Store, module_cache: ModuleCache) -> None:
     path = module_cache.find(key("zip"))
     assert path is not None
-    store.commit(verified(key("zip"), content_of(key("zip")), source=OWN), path)
+    store.commit(verified(key("zip"), content_of(key("zip")), source=MODULE_CACHE_SOURCE), path)
     with path.open("r+b") as stream:
         stream.write(b"evil")
     os.utime(path, (1, 1))
@@ -138,9 +138,9 @@ async def test_a_write_through_the_shared_inode_is_noticed(store: Store, module_
 
 
 def test_file_changed_after_its_check_is_not_committed(store: Store, module_cache: ModuleCache) -> None:
-    path = place(module_cache, key("mod"), b"module example.com/evil\n")
+    path = add_file(module_cache, key("mod"), b"module example.com/evil\n")
     with pytest.raises(HashMismatch):
-        store.commit(verified(key("mod"), content_of(key("mod")), source=OWN), path)
+        store.commit(verified(key("mod"), content_of(key("mod")), source=MODULE_CACHE_SOURCE), path)
     assert store.get_nowait(key("mod")) is None
     assert not list((store.modules.parent / "tmp").iterdir())
 
@@ -148,7 +148,7 @@ def test_file_changed_after_its_check_is_not_committed(store: Store, module_cach
 def test_file_modified_during_the_commit_is_rejected(
     store: Store, module_cache: ModuleCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    path = place(module_cache, key("mod"))
+    path = add_file(module_cache, key("mod"))
 
     def hash_then_append(descriptor: int) -> str:
         found = hash_file(descriptor)
@@ -159,7 +159,7 @@ def test_file_modified_during_the_commit_is_rejected(
     monkeypatch.setattr(commit, "hash_file", hash_then_append)
     monkeypatch.setattr(quarantine, "_copy", None)  # Force a hard link, because a copy would not see the write.
     with pytest.raises(StoreError, match="changed while it was being read"):
-        store.commit(verified(key("mod"), content_of(key("mod")), source=OWN), path)
+        store.commit(verified(key("mod"), content_of(key("mod")), source=MODULE_CACHE_SOURCE), path)
     assert store.get_nowait(key("mod")) is None
 
 
@@ -207,9 +207,9 @@ def test_the_scan_follows_what_go_adds_and_removes(store: Store, module_cache: M
     scanner.scan()
     scanner.verify()
     (module_cache.download / key("zip").url_path).unlink()
-    changed = place(module_cache, key("mod"), b"module example.com/acme/widget // other\n")
+    changed = add_file(module_cache, key("mod"), b"module example.com/acme/widget // other\n")
     os.utime(changed, (1, 1))
-    broken = place(module_cache, key("zip", ModuleVersion("example.com/new", "v0.1.0")), b"PK junk")
+    broken = add_file(module_cache, key("zip", ModuleVersion("example.com/new", "v0.1.0")), b"PK junk")
     report = scanner.scan()
     assert (report.new, report.deleted) == (2, 1)
     assert scanner.verify() == 2

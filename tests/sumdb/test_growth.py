@@ -8,7 +8,7 @@ from p2pmods.errors import MalformedData
 from p2pmods.sumdb.growth import MAX_DAYS, MAX_GROWTH, LogGrowth, format_growth, parse_growth
 
 TODAY = 740_000
-SEEN = LogGrowth({TODAY - 9: 100, TODAY - 5: 200, TODAY: 300})
+GROWTH = LogGrowth({TODAY - 9: 100, TODAY - 5: 200, TODAY: 300})
 
 
 @pytest.mark.parametrize(
@@ -16,11 +16,11 @@ SEEN = LogGrowth({TODAY - 9: 100, TODAY - 5: 200, TODAY: 300})
     [(0, TODAY - 9), (99, TODAY - 9), (100, TODAY - 5), (199, TODAY - 5), (299, TODAY), (300, None)],
 )
 def test_record_is_dated_by_the_first_head_that_contains_it(record: int, first_day: int | None) -> None:
-    assert SEEN.first_day(record, today=TODAY) == first_day
+    assert GROWTH.first_day(record, today=TODAY) == first_day
 
 
 def test_clock_that_was_behind_backdates_nothing() -> None:
-    back = SEEN.with_head(301, 719_163)  # A day in 1970.
+    back = GROWTH.with_head(301, 719_163)  # A day in 1970.
     assert back.first_day(0, today=TODAY) == TODAY - 9
     assert back.first_day(250, today=TODAY) == TODAY
 
@@ -32,8 +32,8 @@ def test_clock_that_was_ahead_does_not_hide_later_heads() -> None:
 
 
 def test_the_largest_head_of_a_day_counts() -> None:
-    assert SEEN.with_head(250, TODAY) is SEEN
-    assert SEEN.with_head(350, TODAY).first_day(340, today=TODAY) == TODAY
+    assert GROWTH.with_head(250, TODAY) is GROWTH
+    assert GROWTH.with_head(350, TODAY).first_day(340, today=TODAY) == TODAY
 
 
 def test_history_is_limited_to_max_days() -> None:
@@ -46,7 +46,7 @@ def test_history_is_limited_to_max_days() -> None:
 
 
 def test_growth_round_trips() -> None:
-    assert parse_growth(format_growth(SEEN)) == SEEN
+    assert parse_growth(format_growth(GROWTH)) == GROWTH
 
 
 @pytest.mark.parametrize(

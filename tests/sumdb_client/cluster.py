@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.interface import DatabaseAlarm
     from tests.sumdb_client.world import LogSource
 
-    Lie = Callable[[object, object], object]
+    Tamper = Callable[[object, object], object]
 
 
 @dataclass
-class Room:
+class Cluster:
     """Checksum database clients that use each other as peers.
 
     `nodes` has the clients by node ID. `tampering` maps a node to a function that alters its replies. Nodes in `away`
@@ -35,10 +35,10 @@ class Room:
     """
 
     nodes: dict[str, CachingSumdbClient] = field(default_factory=dict)
-    lies: dict[str, Lie] = field(default_factory=dict)
+    tampering: dict[str, Tamper] = field(default_factory=dict)
     away: set[str] = field(default_factory=set)
-    questions: list[object] = field(default_factory=list)
-    blamed: list[PeerError] = field(default_factory=list)
+    requests: list[object] = field(default_factory=list)
+    banned: list[PeerError] = field(default_factory=list)
     alarms: list[DatabaseAlarm] = field(default_factory=list)
     limits: SumdbLimits = field(default_factory=SumdbLimits)
 
@@ -62,7 +62,7 @@ class Room:
                 nursery=nursery,
                 gopath=gopath,
                 on_alarm=self.alarms.append,
-                peers=partial(Seat, self, node_id),
+                peers=partial(ClusterPeers, self, node_id),
                 may_share_path=lambda path: path != private,
                 limits=self.limits,
             )
@@ -72,26 +72,26 @@ class Room:
 
 
 @dataclass
-class Seat:
+class ClusterPeers:
     """One node's view of the cluster, as a PeerSumdbSource."""
 
-    room: Room
+    cluster: Cluster
     node_id: str
 
     async def candidates(self, module: ModuleVersion | None) -> Sequence[str]:
-        if self.node_id in self.room.away:
+        if self.node_id in self.cluster.away:
             return ()
-        return [other for other in self.room.nodes if other != self.node_id and other not in self.room.away]
+        return [other for other in self.cluster.nodes if other != self.node_id and other not in self.cluster.away]
 
     async def ask(self, node_id: str, request: SumdbRequest) -> object:
         await trio.lowlevel.checkpoint()
         decoded = decode(encode(request))
-        self.room.questions.append(decoded)
-        if node_id not in self.room.nodes:
+        self.cluster.requests.append(decoded)
+        if node_id not in self.cluster.nodes:
             raise PeerError(node_id, "is gone")
-        reply: object = self.room.nodes[node_id].reply(decoded)
-        tamper = self.room.lies.get(node_id)
+        reply: object = self.cluster.nodes[node_id].reply(decoded)
+        tamper = self.cluster.tampering.get(node_id)
         return decode(encode(reply if tamper is None else tamper(decoded, reply)))
 
     def ban(self, error: PeerError) -> None:
-        self.room.blamed.append(error)
+        self.cluster.banned.append(error)

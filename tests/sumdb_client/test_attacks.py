@@ -23,41 +23,41 @@ if TYPE_CHECKING:
 from tests.sumdb_client.world import H1, TOML
 
 
-def the_wrong_key(log: ForkableLog) -> None:
+def wrong_key(log: ForkableLog) -> None:
     log.sign_with(make_signer(log.name, b"\7" * 32))
 
 
-def an_empty_lookup(log: ForkableLog) -> None:
+def empty_lookup(log: ForkableLog) -> None:
     log.replace("lookup/", b"")
 
 
-def a_login_page(log: ForkableLog) -> None:
+def login_page(log: ForkableLog) -> None:
     log.replace("lookup/", b"<!doctype html>\n\n<form>\n")
 
 
-def an_oversize_lookup(log: ForkableLog) -> None:
+def oversize_lookup(log: ForkableLog) -> None:
     log.change("lookup/", lambda response: (200, response[1] + b"x" * (64 << 10)))
 
 
-def another_records_text(log: ForkableLog) -> None:
+def wrong_record_text(log: ForkableLog) -> None:
     other = log.respond("lookup/example.com/filler@v0.299.0")[1]
     log.replace("lookup/", other)
 
 
-def an_invented_hash(log: ForkableLog) -> None:
+def forged_hash(log: ForkableLog) -> None:
     log.change("lookup/", lambda response: (200, response[1].replace(H1.encode(), b"h1:" + b"B" * 43 + b"=")))
 
 
-def a_line_more(log: ForkableLog) -> None:
+def extra_line(log: ForkableLog) -> None:
     line = f"\n{TOML.path} {TOML.version} h1:{'C' * 43}=\n\n".encode()
     log.change("lookup/", lambda response: (200, response[1].replace(b"\n\n", line, 1)))
 
 
-def another_id(log: ForkableLog) -> None:
+def wrong_id(log: ForkableLog) -> None:
     log.change("lookup/", lambda response: (200, response[1].replace(b"300", b"299", 1)))
 
 
-def an_id_beyond_the_tree(log: ForkableLog) -> None:
+def id_beyond_the_tree(log: ForkableLog) -> None:
     log.change("lookup/", lambda response: (200, response[1].replace(b"300", b"99999", 1)))
 
 
@@ -73,43 +73,43 @@ def flipped_bits_in_high_tiles(log: ForkableLog) -> None:
     log.flip("tile/8/1/", bit=77)
 
 
-def a_forged_tile(log: ForkableLog) -> None:
+def forged_tile(log: ForkableLog) -> None:
     log.replace("tile/8/0/001", b"\0" * 8192)
 
 
-def an_oversize_tile(log: ForkableLog) -> None:
+def oversize_tile(log: ForkableLog) -> None:
     log.change("tile/8/0/", lambda response: (200, response[1] + b"\0" * 32))
 
 
-def a_short_tile(log: ForkableLog) -> None:
+def short_tile(log: ForkableLog) -> None:
     log.change("tile/8/0/", lambda response: (200, response[1][:-32]))
 
 
-def a_missing_tile(log: ForkableLog) -> None:
+def missing_tile(log: ForkableLog) -> None:
     log.omit("tile/8/0/001")
 
 
-def tiles_that_fail(log: ForkableLog) -> None:
+def failing_tiles(log: ForkableLog) -> None:
     log.fail("tile/", 503)
 
 
 ATTACKS = [
-    the_wrong_key,
-    an_empty_lookup,
-    a_login_page,
-    an_oversize_lookup,
-    another_records_text,
-    an_invented_hash,
-    a_line_more,
-    another_id,
-    an_id_beyond_the_tree,
+    wrong_key,
+    empty_lookup,
+    login_page,
+    oversize_lookup,
+    wrong_record_text,
+    forged_hash,
+    extra_line,
+    wrong_id,
+    id_beyond_the_tree,
     flipped_bits_in_lookups,
     flipped_bits_in_low_tiles,
-    a_forged_tile,
-    an_oversize_tile,
-    a_short_tile,
-    a_missing_tile,
-    tiles_that_fail,
+    forged_tile,
+    oversize_tile,
+    short_tile,
+    missing_tile,
+    failing_tiles,
 ]
 
 

@@ -22,9 +22,9 @@ from p2pmods.sumdb_client.limits import SumdbLimits
 from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 from p2pmods.testing.sumdb import ForkableLog
 from tests.sumdb.reference import GoClient
-from tests.sumdb_client.cluster import Room
+from tests.sumdb_client.cluster import Cluster
 from tests.sumdb_client.test_growth import base
-from tests.sumdb_client.world import H1, LIMITS, TOML, LogSource, client_of, install_client, open_node, until
+from tests.sumdb_client.world import H1, LIMITS, TOML, LogSource, direct_client, install_client, open_node, poll_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -39,17 +39,17 @@ def fork_of(log: ForkableLog, at: int, size: int) -> ForkableLog:
     return fork
 
 
-def show(log: ForkableLog, head: bytes) -> None:
+def serve_head(log: ForkableLog, head: bytes) -> None:
     """Make every lookup response carry `head` from now on."""
     honest = log.head()
     log.change("lookup/", lambda response: (response[0], response[1].replace(honest, head)))
 
 
-def tiles_asked(source: LogSource) -> int:
+def tile_requests(source: LogSource) -> int:
     return sum(request.startswith("tile/") for request in source.requests)
 
 
-def assert_evidence_convinces(data: Path, log: ForkableLog) -> None:
+def assert_evidence_proves_fork(data: Path, log: ForkableLog) -> None:
     """Assert that the evidence and the public key alone prove that the database signed two logs."""
     evidence = data / "evidence"
     verifier = parse_verifier(log.verifier_key)
@@ -74,11 +74,11 @@ async def test_forked_head_with_a_record_freezes_the_database(data: Path, source
     async with open_node(data, source) as node:
         await node.prove(LAST)
         source.log.grow(300)
-        show(source.log, fork_of(source.log, 100, size).head())
+        serve_head(source.log, fork_of(source.log, 100, size).head())
         with pytest.raises(SumdbSecurityError):
             await node.prove(EARLY)
         assert node.statistics().state == "frozen"
-    assert_evidence_convinces(data, source.log)
+    assert_evidence_proves_fork(data, source.log)
 
 
 async def test_forked_head_with_a_record_that_advances_the_tree_is_detected(data: Path, source: LogSource) -> None:
@@ -87,18 +87,18 @@ async def test_forked_head_with_a_record_that_advances_the_tree_is_detected(data
         await node.prove(LAST)
         newest = source.log.grow(300)[-1]
         source.log.grow(1)
-        show(source.log, fork_of(source.log, 650, 901).head())
+        serve_head(source.log, fork_of(source.log, 650, 901).head())
         with pytest.raises(SumdbSecurityError):
             await node.prove(newest)
-    assert_evidence_convinces(data, source.log)
+    assert_evidence_proves_fork(data, source.log)
 
 
 async def test_forked_head_with_the_first_record_is_detected(data: Path, source: LogSource) -> None:
-    show(source.log, fork_of(source.log, 100, 400).head())
+    serve_head(source.log, fork_of(source.log, 100, 400).head())
     async with open_node(data, source) as node:
         with pytest.raises(SumdbSecurityError):
             await node.prove(EARLY)
-    assert_evidence_convinces(data, source.log)
+    assert_evidence_proves_fork(data, source.log)
 
 
 async def test_forked_head_with_an_out_of_range_record_is_detected(data: Path, source: LogSource) -> None:
@@ -124,7 +124,7 @@ async def test_forked_latest_head_is_detected(
             source.log.change("tile/", lambda _: fork.respond(source.log.requests[-1]))
         with pytest.raises(SumdbSecurityError):
             await node.tile("8/0/002.p/200")  # The tile is beyond our head, so the node fetches the latest head.
-    assert_evidence_convinces(data, source.log)
+    assert_evidence_proves_fork(data, source.log)
 
 
 @pytest.mark.parametrize("size", [290, 601, 700])
@@ -139,7 +139,7 @@ async def test_forked_head_of_the_local_go_command_is_detected(
         install_client(GoClient(fork.verifier_key, NotImplemented, latest=fork.head()), tmp_path, tmp_path / "mod")
         await node.sync_with_go()
         assert len(alarms) == 1
-    assert_evidence_convinces(data, source.log)
+    assert_evidence_proves_fork(data, source.log)
 
 
 async def test_forked_head_in_the_module_cache_is_detected_offline(
@@ -147,7 +147,7 @@ async def test_forked_head_in_the_module_cache_is_detected_offline(
 ) -> None:
     """The `go` command was once shown the fork, and its cached lookup responses remain."""
     fork = fork_of(source.log, 350, 500)
-    install_client(await client_of(fork, EARLY), tmp_path / "unread", tmp_path)
+    install_client(await direct_client(fork, EARLY), tmp_path / "unread", tmp_path)
     async with open_node(data, source) as node:
         await node.prove(TOML)
         await node.prove(ModuleVersion("example.com/filler", "v0.500.0"))
@@ -159,7 +159,7 @@ async def test_forked_head_in_the_module_cache_is_detected_offline(
 
 @pytest.mark.parametrize("size", [290, 601, 700])
 async def test_forked_head_with_a_peers_record_is_detected(tmp_path: Path, source: LogSource, size: int) -> None:
-    cluster = Room()
+    cluster = Cluster()
     async with (
         cluster.open("provider", tmp_path / "provider", source) as provider,
         cluster.open("requester", tmp_path / "requester", source) as requester,
@@ -173,8 +173,8 @@ async def test_forked_head_with_a_peers_record_is_detected(tmp_path: Path, sourc
         with pytest.raises(SumdbSecurityError):
             await requester.receive(EARLY, forked, "provider")
         assert len(cluster.alarms) == 1
-        assert not cluster.blamed  # A peer cannot forge such a head.
-    assert_evidence_convinces(tmp_path / "requester", source.log)
+        assert not cluster.banned  # A peer cannot forge such a head.
+    assert_evidence_proves_fork(tmp_path / "requester", source.log)
 
 
 # Heads that cannot be checked yet.
@@ -192,11 +192,11 @@ def forged(log: ForkableLog) -> None:
     log.flip("tile/8/0/000", bit=9)
 
 
-def another_branchs(log: ForkableLog) -> None:
+def from_another_fork(log: ForkableLog) -> None:
     log.replace("tile/8/0/000", fork_of(log, 100, 300).respond("tile/8/0/000")[1])
 
 
-@pytest.mark.parametrize("trouble", [unreachable, broken, forged, another_branchs])
+@pytest.mark.parametrize("trouble", [unreachable, broken, forged, from_another_fork])
 @pytest.mark.parametrize("is_forked", [False, True])
 async def test_head_is_checked_once_its_tiles_become_available(
     data: Path, source: LogSource, mock_clock: trio.testing.MockClock, trouble: object, *, is_forked: bool
@@ -204,7 +204,7 @@ async def test_head_is_checked_once_its_tiles_become_available(
     alarms = []
     async with open_node(data, source, alarms=alarms) as node, trio.open_nursery() as nursery:
         await node.prove(LAST)
-        show(source.log, (fork_of(source.log, 100, 200) if is_forked else source.log).head(200))
+        serve_head(source.log, (fork_of(source.log, 100, 200) if is_forked else source.log).head(200))
         trouble(source.log)
         assert (await node.prove(TOML)).zip_h1 == H1  # Our own tree proves the record.
         statistics = node.statistics()
@@ -212,10 +212,10 @@ async def test_head_is_checked_once_its_tiles_become_available(
         assert "1 signed tree head " in str(statistics.problem)
         source.requests.clear()
         await nursery.start(node.run)
-        await until(lambda: bool(source.requests))  # It retries at once, and again after a minute.
+        await poll_until(lambda: bool(source.requests))  # It retries at once, and again after a minute.
         assert not alarms
         source.log.clear_faults()
-        await until(lambda: node.statistics().problem is None, lambda: mock_clock.jump(LIMITS.retry_interval))
+        await poll_until(lambda: node.statistics().problem is None, lambda: mock_clock.jump(LIMITS.retry_interval))
         assert len(alarms) == is_forked
         nursery.cancel_scope.cancel()
 
@@ -235,9 +235,9 @@ async def test_latest_head_with_mismatching_tiles_is_checked_once_the_log_grows_
         source.log.clear_faults()
         source.log.grow(100)
         await nursery.start(node.run)
-        await until(lambda: bool(alarms), lambda: mock_clock.jump(LIMITS.retry_interval))
+        await poll_until(lambda: bool(alarms), lambda: mock_clock.jump(LIMITS.retry_interval))
         nursery.cancel_scope.cancel()
-    assert_evidence_convinces(data, source.log)
+    assert_evidence_proves_fork(data, source.log)
 
 
 async def test_peer_head_seen_offline_is_checked_once_the_upstream_is_back(data: Path, source: LogSource) -> None:
@@ -248,7 +248,7 @@ async def test_peer_head_seen_offline_is_checked_once_the_upstream_is_back(data:
         assert await node.check_peer_head(fork_of(source.log, 100, 200).head(), "ann") == PeerHeadResult.LATER
         source.online = True
         await nursery.start(node.run)
-        await until(lambda: bool(alarms))
+        await poll_until(lambda: bool(alarms))
         nursery.cancel_scope.cancel()
 
 
@@ -256,7 +256,7 @@ async def test_heads_in_the_module_cache_are_checked_with_its_tiles_without_rate
     data: Path, source: LogSource, tmp_path: Path
 ) -> None:
     source.log.roll_back(450)
-    client = await client_of(source.log, EARLY)
+    client = await direct_client(source.log, EARLY)
     source.log.clear_faults()
     await client.lookup(lookup_path(LAST))
     install_client(client, tmp_path / "unread", tmp_path)
@@ -280,7 +280,7 @@ async def test_unchecked_heads_are_bounded(data: Path, source: LogSource) -> Non
 
 
 async def test_heads_with_one_peers_records_cost_one_attempt(tmp_path: Path, source: LogSource) -> None:
-    cluster, upstream = Room(), LogSource(source.log)
+    cluster, upstream = Cluster(), LogSource(source.log)
     async with (
         cluster.open("provider", tmp_path / "provider", source) as provider,
         cluster.open("requester", tmp_path / "requester", upstream) as requester,
@@ -297,7 +297,7 @@ async def test_heads_with_one_peers_records_cost_one_attempt(tmp_path: Path, sou
         assert upstream.requests == ["tile/8/0/000"]
 
 
-class Hanging(LogSource):
+class HangingSource(LogSource):
     """A source that never responds to a request for the first tile."""
 
     async def fetch_sumdb(self, name: str, endpoint: str, *, url: str | None = None) -> bytes:
@@ -308,37 +308,37 @@ class Hanging(LogSource):
 
 
 async def test_build_waits_only_once_for_a_hanging_tile(data: Path, log: ForkableLog) -> None:
-    source = Hanging(log)
+    source = HangingSource(log)
     async with open_node(data, source, limits=SumdbLimits(upstream_head_start=0.5)) as node:
         await node.prove(LAST)
         started = trio.current_time()
         for number in range(301, 341):
-            show(log, log.head(number - 200))
+            serve_head(log, log.head(number - 200))
             await node.prove(ModuleVersion("example.com/filler", f"v0.{number}.0"))
         assert trio.current_time() - started < 40 * 0.5 / 2
         assert source.requests.count("tile/8/0/000") == 1
 
 
-class Waiting(LogSource):
+class OrderedSource(LogSource):
     """A source that withholds the record's tile until the tile for the head check has been requested."""
 
     async def fetch_sumdb(self, name: str, endpoint: str, *, url: str | None = None) -> bytes:
         if endpoint == "tile/8/0/001":
-            await until(lambda: "tile/8/0/000" in self.requests)
+            await poll_until(lambda: "tile/8/0/000" in self.requests)
         return await super().fetch_sumdb(name, endpoint, url=url)
 
 
 async def test_head_is_checked_in_parallel_with_the_record(data: Path, log: ForkableLog) -> None:
-    async with open_node(data, Waiting(log)) as node:
+    async with open_node(data, OrderedSource(log)) as node:
         await node.prove(LAST)
-        show(log, log.head(200))
+        serve_head(log, log.head(200))
         assert (await node.prove(TOML)).zip_h1 == H1
 
 
 # The cost of checking heads.
 
 
-async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, unjudged: bool) -> int:
+async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, expect_unchecked: bool) -> int:
     """Prove one record per head, each arriving with that head, and return the number of tile requests."""
     source, newest, sizes = LogSource(log), log.head(), iter(heads)
     log.change("lookup/", lambda response: (response[0], response[1].replace(newest, log.head(next(sizes)))))
@@ -350,26 +350,26 @@ async def prove_all(log: ForkableLog, data: Path, heads: list[int], *, unjudged:
             for number in range(len(heads)):
                 nursery.start_soon(node.prove, ModuleVersion("example.com/filler", f"v0.{number}.0"))
         assert node.statistics().state == "ok"
-        assert (node.statistics().problem is not None) == unjudged
-        return tiles_asked(source)
+        assert (node.statistics().problem is not None) == expect_unchecked
+        return tile_requests(source)
 
 
 async def test_older_heads_that_end_in_the_same_tile_share_one_request(data: Path) -> None:
     log = base(65_400).fork()
-    requests = await prove_all(log, data, [65_000 - 3 * number for number in range(512)], unjudged=False)
+    requests = await prove_all(log, data, [65_000 - 3 * number for number in range(512)], expect_unchecked=False)
     assert requests <= 2 + 7  # Two of the tiles are for the records.
 
 
 async def test_scattered_heads_are_rate_limited(data: Path) -> None:
     log = base(65_400).fork()
-    requests = await prove_all(log, data, [2_000 + 256 * number for number in range(240)], unjudged=True)
+    requests = await prove_all(log, data, [2_000 + 256 * number for number in range(240)], expect_unchecked=True)
     assert requests <= 1 + LIMITS.record_head_rate_limit[1]
 
 
 async def test_missing_tiles_are_not_requested_repeatedly(data: Path) -> None:
     log = base(65_400).fork()
     log.omit("tile/8/0/100")
-    requests = await prove_all(log, data, [25_601 + number % 200 for number in range(256)], unjudged=True)
+    requests = await prove_all(log, data, [25_601 + number % 200 for number in range(256)], expect_unchecked=True)
     assert requests <= 1 + 2 * LIMITS.record_head_rate_limit[1]
 
 
@@ -393,9 +393,9 @@ async def test_fork_among_many_heads_is_detected(data: Path, source: LogSource) 
     async with open_node(data, source) as node:
         await node.prove(LAST)
         for number in range(50):
-            show(source.log, source.log.head(599 - 10 * number))
+            serve_head(source.log, source.log.head(599 - 10 * number))
             await node.prove(ModuleVersion("example.com/filler", f"v0.{number}.0"))
-        show(source.log, fork_of(source.log, 100, 200).head())
+        serve_head(source.log, fork_of(source.log, 100, 200).head())
         with pytest.raises(SumdbSecurityError):
             await node.prove(EARLY)
 
@@ -422,7 +422,7 @@ async def test_head_signed_by_another_key_raises_no_alarm(data: Path, source: Lo
     impostor.grow(400)
     async with open_node(data, source, alarms=alarms) as node:
         await node.prove(LAST)
-        show(source.log, impostor.head())
+        serve_head(source.log, impostor.head())
         with pytest.raises(SumdbError):
             await node.prove(EARLY)
         assert not alarms

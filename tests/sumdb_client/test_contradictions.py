@@ -23,10 +23,10 @@ if TYPE_CHECKING:
 
     from p2pmods.sumdb_client.interface import DatabaseAlarm
 
-from tests.sumdb_client.world import TOML, client_of
+from tests.sumdb_client.world import TOML, direct_client
 
 
-async def frozen(data: Path, source: LogSource, alarms: list[DatabaseAlarm], module: ModuleVersion) -> str:
+async def expect_freeze(data: Path, source: LogSource, alarms: list[DatabaseAlarm], module: ModuleVersion) -> str:
     """Try to prove `module` from a forked database, and return the reason in the resulting alarm."""
     async with open_node(data, source, alarms=alarms) as node:
         with pytest.raises(SumdbSecurityError):
@@ -44,7 +44,7 @@ async def test_fork_freezes_the_database_and_saves_both_notes(data: Path, source
     source.log = source.log.fork(400)
     newer = source.log.grow(400)[-1]
     alarms: list[DatabaseAlarm] = []
-    assert "does not contain" in await frozen(data, source, alarms, newer)
+    assert "does not contain" in await expect_freeze(data, source, alarms, newer)
     evidence = {path.name: path.read_bytes() for path in (data / "evidence").iterdir()}
     assert original_head in evidence.values()
     assert source.log.head() in evidence.values()
@@ -64,7 +64,7 @@ async def test_evidence_contains_the_tiles_of_the_fork(data: Path, source: LogSo
         await node.supported()
     source.log = source.log.fork(400)
     newer = source.log.grow(400)[-1]
-    await frozen(data, source, [], newer)
+    await expect_freeze(data, source, [], newer)
     tiles = next((data / "evidence").glob("*-tiles.json"))
     for path, text in json.loads(tiles.read_text()).items():
         assert source.log.respond(f"tile/{path}")[1].hex() == text
@@ -75,7 +75,7 @@ async def test_two_trees_of_the_same_size_freeze_the_database(data: Path, source
         await node.supported()
     source.log = source.log.fork(400)
     source.log.grow(201)
-    assert "different root" in await frozen(data, source, [], TOML)
+    assert "different root" in await expect_freeze(data, source, [], TOML)
 
 
 async def test_older_forked_head_with_a_record_is_detected(data: Path, source: LogSource) -> None:
@@ -129,8 +129,8 @@ def test_reference_client_detects_a_fork() -> None:
     fork.grow(300)
 
     async def scenario() -> None:
-        client = await client_of(log, ModuleVersion("example.com/filler", "v0.1.0"))
-        client.remote = (await client_of(fork)).remote
+        client = await direct_client(log, ModuleVersion("example.com/filler", "v0.1.0"))
+        client.remote = (await direct_client(fork)).remote
         client.cache.clear()
         with pytest.raises(SecurityError):
             await client.lookup("example.com/filler@v0.2.0")
@@ -138,7 +138,7 @@ def test_reference_client_detects_a_fork() -> None:
     trio.run(scenario)
 
 
-async def catch(data: Path, source: LogSource) -> ForkableLog:
+async def freeze_with_fork(data: Path, source: LogSource) -> ForkableLog:
     """Let the node in `data` prove TOML, then show it a fork of the log. Return the fork."""
     fork = source.log.fork(400)
     fork.grow(100)
@@ -151,10 +151,10 @@ async def catch(data: Path, source: LogSource) -> ForkableLog:
 async def test_frozen_database_accepts_nothing_new_from_any_source(
     data: Path, source: LogSource, tmp_path: Path, mock_clock: trio.testing.MockClock
 ) -> None:
-    await catch(data, source)
+    await freeze_with_fork(data, source)
     newest = source.log.grow(300)[-1]
     early = ModuleVersion("example.com/filler", "v0.3.0")
-    install_client(await client_of(source.log, newest), tmp_path / "gopath", tmp_path / "mod")
+    install_client(await direct_client(source.log, newest), tmp_path / "gopath", tmp_path / "mod")
     async with (
         open_node(tmp_path / "other", source) as other,
         open_node(data, source, gopath=tmp_path / "gopath") as node,
@@ -182,7 +182,7 @@ async def test_frozen_database_accepts_nothing_new_from_any_source(
 
 
 async def test_deleting_the_alarm_file_resumes_the_stored_branch(data: Path, source: LogSource) -> None:
-    await catch(data, source)
+    await freeze_with_fork(data, source)
     (data / "sumdb" / source.log.name / "frozen.json").unlink()
     newest = source.log.grow(300)[-1]
     async with open_node(data, source) as node:
@@ -190,7 +190,7 @@ async def test_deleting_the_alarm_file_resumes_the_stored_branch(data: Path, sou
 
 
 async def test_deleting_the_database_directories_allows_the_other_branch(data: Path, source: LogSource) -> None:
-    name, source.log = source.log.name, await catch(data, source)
+    name, source.log = source.log.name, await freeze_with_fork(data, source)
     newest = source.log.grow(500)[-1]
     (data / "sumdb" / name / "frozen.json").unlink()
     async with open_node(data, source) as node:

@@ -13,7 +13,7 @@ from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord
 from p2pmods.sumdb.note import has_all_signatures, parse_verifier
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb.second_key import SECOND_KEYS, key_hash, signed_message
-from tests.sumdb_client.cluster import Room
+from tests.sumdb_client.cluster import Cluster
 from tests.sumdb_client.world import H1, TOML, LogSource, file_client, go_client, open_node
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ async def test_unknown_signature_is_neither_stored_nor_served(data: Path, source
 
 
 async def test_unknown_signature_is_not_sent_to_peers(tmp_path: Path, source: LogSource) -> None:
-    cluster, log = Room(), source.log
+    cluster, log = Cluster(), source.log
     async with cluster.open("provider", tmp_path, source) as provider:
         await provider.prove(TOML)
         assert len(encode(provider.reply(AskHead(log.name, None)))) < 300
@@ -93,10 +93,10 @@ async def test_a_head_that_lacks_the_second_signature_is_replaced(
     monkeypatch.setitem(SECOND_KEYS, log.verifier_key, second)
     log.grow(1)
 
-    def sign(answer: SumdbResponse) -> SumdbResponse:
-        signed = signed_message(log.name, answer[1].partition(b"\n\n")[0] + b"\n", bytes(8))
+    def sign(response: SumdbResponse) -> SumdbResponse:
+        signed = signed_message(log.name, response[1].partition(b"\n\n")[0] + b"\n", bytes(8))
         signature = key_hash(log.name, second) + bytes(8) + key.sign(signed)
-        return answer[0], answer[1] + f"— {log.name} {b64encode(signature).decode()}\n".encode()
+        return response[0], response[1] + f"— {log.name} {b64encode(signature).decode()}\n".encode()
 
     log.change("latest", sign)
     async with open_node(data, source) as node:

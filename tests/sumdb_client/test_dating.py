@@ -30,7 +30,7 @@ def _no_threads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(trio.to_thread, "run_sync", run_inline)
 
 
-async def ask_for_days(data: Path, source: LogSource, days: int, *, is_dating: bool) -> SumdbFiles:
+async def run_for_days(data: Path, source: LogSource, days: int, *, track_growth: bool) -> SumdbFiles:
     """Run a node for `days` from the start of 2026, while the log grows by a record a day. Return its files."""
     files = SumdbFiles(data, source.log.name, clock=lambda: 1_767_225_600 + trio.current_time() - started_at)
     started_at = trio.current_time()
@@ -41,7 +41,7 @@ async def ask_for_days(data: Path, source: LogSource, days: int, *, is_dating: b
             source=source,
             nursery=nursery,
             files=files,
-            track_growth=is_dating,
+            track_growth=track_growth,
             limits=LIMITS,
         )
         await nursery.start(sumdb.run)
@@ -56,7 +56,7 @@ async def test_head_is_fetched_every_day(tmp_path: Path, autojump_clock: trio.te
     log = ForkableLog("sum.example.org")
     log.grow(5)
     source = LogSource(log)
-    files = await ask_for_days(tmp_path, source, 3, is_dating=True)
+    files = await run_for_days(tmp_path, source, 3, track_growth=True)
     assert [files.growth.sizes.get(files.today - ago) for ago in (3, 2, 1)] == [5, 6, 7]
     assert source.requests.count("latest") <= 5
     reopened = SumdbFiles(tmp_path, log.name)
@@ -65,7 +65,7 @@ async def test_head_is_fetched_every_day(tmp_path: Path, autojump_clock: trio.te
 
 async def test_no_head_is_fetched_without_a_cooldown(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
     source = LogSource(ForkableLog("sum.example.org"))
-    await ask_for_days(tmp_path, source, 2, is_dating=False)
+    await run_for_days(tmp_path, source, 2, track_growth=False)
     assert source.requests == []
 
 
@@ -75,6 +75,6 @@ async def test_unreachable_database_is_retried_once_an_hour(
     log = ForkableLog("sum.example.org")
     log.fail("latest", 500)
     source = LogSource(log)
-    files = await ask_for_days(tmp_path, source, 1, is_dating=True)
+    files = await run_for_days(tmp_path, source, 1, track_growth=True)
     assert 20 <= source.requests.count("latest") <= 25
     assert not files.growth.sizes

@@ -15,7 +15,7 @@ import pytest
 from p2pmods.gomod.h1 import hash1, hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.testing.sumdb import ForkableLog
-from tests.sumdb_client.cluster import Room
+from tests.sumdb_client.cluster import Cluster
 from tests.sumdb_client.world import LogSource, open_node
 
 if TYPE_CHECKING:
@@ -156,7 +156,7 @@ async def test_module_cache_filled_without_a_go_sum_is_served_back_to_go(tmp_pat
 
 async def test_records_from_peers_satisfy_go_with_any_head_offline(tmp_path: Path, log: ForkableLog) -> None:
     """Ben's `go` command has an old head. Ann's node advances and checks Ben's head, then both go offline."""
-    cluster, ann_source, ben_source = Room(), LogSource(log), LogSource(log)
+    cluster, ann_source, ben_source = Cluster(), LogSource(log), LogSource(log)
     data = tmp_path / "ben"
     old, new = (ModuleVersion(f"example.com/{name}", "v1.0.0") for name in ("old", "new"))
     for module in (old, new):
@@ -179,7 +179,7 @@ async def test_records_from_peers_satisfy_go_with_any_head_offline(tmp_path: Pat
         ann_source.online = ben_source.online = False
         for module in (old, new):
             assert (await ben.prove(module)).zip_h1
-    assert any(cluster.questions)
+    assert any(cluster.requests)
     for module in (old, new, HELLO):
         other_user = Go(tmp_path / "stranger", log.verifier_key, tmp_path / "strangers")
         for go in (user(tmp_path, log, "fresh"), other_user):

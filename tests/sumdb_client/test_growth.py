@@ -40,13 +40,13 @@ def base(size: int) -> ForkableLog:
 
 
 @dataclass
-class World:
+class Scenario:
     """One node, a log and some users. Each method in STEPS is an event that can happen to them."""
 
     directory: Path
     log: ForkableLog
     modules: list[ModuleVersion]
-    held: set[ModuleVersion] = field(default_factory=set)
+    cached: set[ModuleVersion] = field(default_factory=set)
     clients: list[GoClient] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -72,13 +72,13 @@ class World:
 
     async def prove(self, node: CachingSumdbClient, number: int) -> None:
         await node.prove(self.pick(number))
-        self.held.add(self.pick(number))
+        self.cached.add(self.pick(number))
 
     async def look_up(self, node: CachingSumdbClient, number: int) -> None:
         """Let a user download a module through the node. A record in the user's own cache is not requested."""
         module, client = self.pick(number // CLIENTS), self.clients[number % CLIENTS]
         if f"lookup/{lookup_path(module)}" not in client.cache:
-            self.held.add(module)
+            self.cached.add(module)
         await client.lookup(lookup_path(module))
 
     async def look_up_elsewhere(self, node: CachingSumdbClient, number: int) -> None:
@@ -105,7 +105,7 @@ class World:
     async def check_all(self, node: CachingSumdbClient) -> None:
         """Go offline, and check that every client can look up every cached record."""
         self.source.online = False
-        for module in self.held:
+        for module in self.cached:
             assert node.cached_proof(module)
             for client in self.clients:
                 for cleaned in (False, True):
@@ -118,25 +118,25 @@ class World:
                 files.latest = client.latest
                 assert await files.lookup(lookup_path(module))
         everything = file_client(self.data, self.log)
-        for module in self.held:
+        for module in self.cached:
             assert await everything.lookup(lookup_path(module))
 
 
 STEPS = ("grow", "prove", "look_up", "look_up", "look_up_elsewhere", "clean_module_cache", "new_process", "restart")
 
 
-async def play(world: World, story: list[tuple[str, int]]) -> None:
+async def play(scenario: Scenario, steps: list[tuple[str, int]]) -> None:
     at = 0
-    while at < len(story):
-        async with world.open() as node:
-            world.connect(node)
-            while at < len(story) and story[at][0] != "restart":
-                await getattr(world, story[at][0])(node, story[at][1])
+    while at < len(steps):
+        async with scenario.open() as node:
+            scenario.connect(node)
+            while at < len(steps) and steps[at][0] != "restart":
+                await getattr(scenario, steps[at][0])(node, steps[at][1])
                 at += 1
         at += 1
-    async with world.open() as node:
-        world.connect(node)
-        await world.check_all(node)
+    async with scenario.open() as node:
+        scenario.connect(node)
+        await scenario.check_all(node)
 
 
 @given(
@@ -144,12 +144,12 @@ async def play(world: World, story: list[tuple[str, int]]) -> None:
     st.lists(st.tuples(st.sampled_from(STEPS), st.integers(0, 200)), min_size=1, max_size=25),
 )
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-def test_no_history_breaks_a_client(size: int, story: list[tuple[str, int]]) -> None:
+def test_no_history_breaks_a_client(size: int, steps: list[tuple[str, int]]) -> None:
     directory = Path(tempfile.mkdtemp())
     try:
         log = base(size).fork()
-        scenario = World(directory, log, log.grow(3))
-        trio.run(play, scenario, story)
+        scenario = Scenario(directory, log, log.grow(3))
+        trio.run(play, scenario, steps)
     finally:
         shutil.rmtree(directory)
 
@@ -157,7 +157,7 @@ def test_no_history_breaks_a_client(size: int, story: list[tuple[str, int]]) -> 
 @pytest.mark.parametrize(("size", "growth"), [(300, 1), (300, 255), (300, 256), (300, 257), (65_400, 70)])
 async def test_each_client_of_a_growing_log_keeps_working_offline(tmp_path: Path, size: int, growth: int) -> None:
     log = base(size).fork()
-    scenario = World(tmp_path, log, log.grow(3))
+    scenario = Scenario(tmp_path, log, log.grow(3))
     async with scenario.open() as node:
         scenario.connect(node)
         for number in range(CLIENTS):

@@ -17,18 +17,18 @@ from tests.sumdb_client.world import (
     LIMITS,
     TOML,
     LogSource,
-    client_of,
+    direct_client,
     file_client,
     go_client,
     install_client,
     open_node,
-    until,
+    poll_until,
 )
 
 
 async def test_a_module_cache_alone_is_enough_offline(source: LogSource, data: Path, tmp_path: Path) -> None:
     """A module cache that was filled without a go.sum is enough to serve the `go` command offline."""
-    install_client(await client_of(source.log, TOML), tmp_path / "gopath", tmp_path / "mod")
+    install_client(await direct_client(source.log, TOML), tmp_path / "gopath", tmp_path / "mod")
     source.online = False
     async with open_node(data, source, gopath=tmp_path / "gopath", module_cache=tmp_path / "mod") as node:
         assert (await node.prove(TOML)).zip_h1 == H1
@@ -46,7 +46,7 @@ async def test_a_cache_filled_while_the_log_grew_serves_all_its_records(
     source: LogSource, data: Path, tmp_path: Path, *, with_head: bool
 ) -> None:
     modules = [TOML]
-    client = await client_of(source.log, TOML)
+    client = await direct_client(source.log, TOML)
     for count in (1, 100, 300, 5, 70):
         modules.append(source.log.grow(count)[-1])
         await client.lookup(lookup_path(modules[-1]))
@@ -63,7 +63,7 @@ async def test_a_cache_filled_while_the_log_grew_serves_all_its_records(
 async def test_corrupt_record_in_the_module_cache_is_not_trusted(
     source: LogSource, data: Path, tmp_path: Path
 ) -> None:
-    client = await client_of(source.log, TOML)
+    client = await direct_client(source.log, TOML)
     client.cache[f"lookup/{lookup_path(TOML)}"] = client.cache[f"lookup/{lookup_path(TOML)}"].replace(
         b"h1:A", b"h1:B"
     )
@@ -77,7 +77,7 @@ async def test_corrupt_record_in_the_module_cache_is_not_trusted(
 
 
 async def test_node_adopts_the_go_commands_head_at_startup(source: LogSource, data: Path, tmp_path: Path) -> None:
-    install_client(await client_of(source.log, TOML), tmp_path, tmp_path / "mod")
+    install_client(await direct_client(source.log, TOML), tmp_path, tmp_path / "mod")
     source.online = False
     async with (
         open_node(data, source, gopath=tmp_path, module_cache=tmp_path / "mod") as node,
@@ -95,8 +95,8 @@ async def test_running_node_checks_the_go_commands_head_every_minute(
         await node.prove(TOML)
         await nursery.start(node.run)
         newer = source.log.grow(500)[-1]
-        install_client(await client_of(source.log, newer), tmp_path, tmp_path / "mod")
-        await until(lambda: node.statistics().tree_size == 1101, lambda: mock_clock.jump(LIMITS.retry_interval))
+        install_client(await direct_client(source.log, newer), tmp_path, tmp_path / "mod")
+        await poll_until(lambda: node.statistics().tree_size == 1101, lambda: mock_clock.jump(LIMITS.retry_interval))
         nursery.cancel_scope.cancel()
 
 
@@ -104,7 +104,7 @@ async def test_tiles_for_a_cleaned_clients_head_are_fetched_while_online(
     source: LogSource, data: Path, tmp_path: Path
 ) -> None:
     """`go clean -modcache` deletes the tiles but keeps the head, which may later be needed offline."""
-    client = await client_of(source.log, TOML)
+    client = await direct_client(source.log, TOML)
     client.cache.clear()
     install_client(client, tmp_path, tmp_path / "mod")
     source.log.grow(1000)
@@ -124,7 +124,7 @@ async def test_node_advances_for_a_client_with_a_newer_head(source: LogSource, d
     async with open_node(data, source, gopath=tmp_path) as node:
         await node.prove(TOML)
         newer = source.log.grow(500)[-1]
-        client = await client_of(source.log, newer)
+        client = await direct_client(source.log, newer)
         client.cache.clear()
         client.restart()
         client.remote = go_client(node, source.log.verifier_key).remote
@@ -167,7 +167,7 @@ async def test_problem_is_cleared_when_the_node_reaches_the_head_another_way(
 
 
 async def test_gopath_may_be_a_list(source: LogSource, data: Path, tmp_path: Path) -> None:
-    client = await client_of(source.log, TOML)
+    client = await direct_client(source.log, TOML)
     install_client(client, tmp_path / "first", tmp_path / "mod")
     source.online = False
     gopath = Path(f"{tmp_path / 'first'}{os.pathsep}{tmp_path / 'second'}")

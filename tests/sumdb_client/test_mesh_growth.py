@@ -23,7 +23,7 @@ from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb_client.limits import SumdbLimits
 from tests.sumdb.reference import BuildFails, GoClient
-from tests.sumdb_client.cluster import Room
+from tests.sumdb_client.cluster import Cluster
 from tests.sumdb_client.test_growth import base
 from tests.sumdb_client.test_peer_source import ATTACKS
 from tests.sumdb_client.world import LogSource, file_client, go_client, install_client
@@ -38,13 +38,13 @@ CLIENTS = 2  # Per node. Client 0 is the one whose GOPATH the node reads.
 
 
 @dataclass
-class Household:
+class Machine:
     """One node's data directory, upstream connection and users."""
 
     data: Path
     source: LogSource
     clients: list[GoClient] = field(default_factory=list)
-    held: set[ModuleVersion] = field(default_factory=set)
+    cached: set[ModuleVersion] = field(default_factory=set)
 
     @property
     def gopath(self) -> Path:
@@ -52,27 +52,27 @@ class Household:
 
 
 @dataclass
-class Street:
+class Scenario:
     """Three machines that are each other's peers, and one log. Each method in STEPS is an event that can happen."""
 
     directory: Path
     log: ForkableLog
     modules: list[ModuleVersion]
     # In reality the steps are far apart in time.
-    room: Room = field(default_factory=lambda: Room(limits=SumdbLimits(head_ttl=0)))
-    houses: dict[str, Household] = field(default_factory=dict)
+    cluster: Cluster = field(default_factory=lambda: Cluster(limits=SumdbLimits(head_ttl=0)))
+    machines: dict[str, Machine] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         for name in NAMES:
-            self.houses[name] = Household(self.directory / name / "data", LogSource(self.log))
+            self.machines[name] = Machine(self.directory / name / "data", LogSource(self.log))
 
     def pick(self, number: int) -> ModuleVersion:
         return self.modules[number % len(self.modules)]
 
     async def open(self, stack: AsyncExitStack) -> None:
-        for name, machine in self.houses.items():
+        for name, machine in self.machines.items():
             node = await stack.enter_async_context(
-                self.room.open(name, machine.data, machine.source, gopath=machine.gopath)
+                self.cluster.open(name, machine.data, machine.source, gopath=machine.gopath)
             )
             fresh = [go_client(node, self.log.verifier_key) for _ in range(CLIENTS)]
             for new, old in zip(fresh, machine.clients, strict=False):
@@ -85,22 +85,22 @@ class Street:
 
     async def prove(self, name: str, number: int) -> None:
         """Prove a record. This must succeed online, whichever peers are malicious, and may fail offline."""
-        machine, module = self.houses[name], self.pick(number)
+        machine, module = self.machines[name], self.pick(number)
         try:
-            await self.room.nodes[name].prove(module)
+            await self.cluster.nodes[name].prove(module)
         except SumdbSecurityError:
             raise
         except (SourceError, SumdbError):
             assert not machine.source.online
             return
-        machine.held.add(module)
+        machine.cached.add(module)
 
     async def look_up(self, name: str, number: int) -> None:
         """Let a user download a module. This may fail only if the node cannot get the record."""
-        machine, module = self.houses[name], self.pick(number // CLIENTS)
+        machine, module = self.machines[name], self.pick(number // CLIENTS)
         client = machine.clients[number % CLIENTS]
         in_cache = f"lookup/{lookup_path(module)}" in client.cache
-        node = self.room.nodes[name]
+        node = self.cluster.nodes[name]
         try:
             await client.lookup(lookup_path(module))
         except BuildFails:
@@ -108,22 +108,22 @@ class Street:
             assert node.cached_proof(module) is None
             return
         if not in_cache:
-            machine.held.add(module)
+            machine.cached.add(module)
 
     async def look_up_elsewhere(self, name: str, number: int) -> None:
         """Let user 0 build on another network, after which the node sees the new head."""
-        client = self.houses[name].clients[0]
+        client = self.machines[name].clients[0]
         through_node, client.remote = client.remote, self.ask_database
         await client.lookup(lookup_path(self.pick(number)))
         client.remote = through_node
-        install_client(client, self.houses[name].gopath, self.directory / "unused")
-        node = self.room.nodes[name]
+        install_client(client, self.machines[name].gopath, self.directory / "unused")
+        node = self.cluster.nodes[name]
         await node.sync_with_go()
         if node.statistics().problem:  # The head cannot be checked now, so reset this user.
-            assert not self.houses[name].source.online
+            assert not self.machines[name].source.online
             client.latest, client.cache = b"", {}
             client.restart()
-            shutil.rmtree(self.houses[name].gopath)
+            shutil.rmtree(self.machines[name].gopath)
 
     async def ask_database(self, path: str) -> bytes:
         status, body = self.log.respond(path)
@@ -132,22 +132,22 @@ class Street:
         return body
 
     async def switch_internet(self, name: str, number: int) -> None:
-        self.houses[name].source.online = not self.houses[name].source.online
+        self.machines[name].source.online = not self.machines[name].source.online
 
     async def meet(self, name: str, number: int) -> None:
         other = NAMES[number % len(NAMES)]
-        if self.room.nodes[other].statistics().tree_size is not None:
-            await self.room.nodes[name].check_peer_head(await self.room.nodes[other].latest(), other)
+        if self.cluster.nodes[other].statistics().tree_size is not None:
+            await self.cluster.nodes[name].check_peer_head(await self.cluster.nodes[other].latest(), other)
 
     async def hand_over(self, name: str, number: int) -> None:
         """Send a record along with a file, tampering with it if the sender is malicious."""
         other, module = NAMES[number % len(NAMES)], self.pick(number // len(NAMES))
-        node = self.room.nodes[name]
+        node = self.cluster.nodes[name]
         size = node.statistics().tree_size or 0
         request = AskRecord(self.log.name, module.path, module.version, size, 8)
-        bundle = self.room.nodes[other].reply(request)
-        if other in self.room.lies:
-            bundle = self.room.lies[other](request, bundle)  # type: ignore[assignment]
+        bundle = self.cluster.nodes[other].reply(request)
+        if other in self.cluster.tampering:
+            bundle = self.cluster.tampering[other](request, bundle)  # type: ignore[assignment]
         if not isinstance(bundle, RecordBundle):
             return
         try:
@@ -155,44 +155,44 @@ class Street:
         except SourceError:
             return
         except PeerError:
-            assert other in self.room.lies
+            assert other in self.cluster.tampering
             return
-        self.houses[name].held.add(module)
+        self.machines[name].cached.add(module)
 
     async def toggle_tampering(self, name: str, number: int) -> None:
         """Toggle whether a node tampers with its replies."""
-        if self.room.lies.pop(name, None) is None:
-            self.room.lies[name] = list(ATTACKS.values())[number % len(ATTACKS)]
+        if self.cluster.tampering.pop(name, None) is None:
+            self.cluster.tampering[name] = list(ATTACKS.values())[number % len(ATTACKS)]
 
     async def clean_module_cache(self, name: str, number: int) -> None:
-        self.houses[name].clients[number % CLIENTS].cache.clear()
+        self.machines[name].clients[number % CLIENTS].cache.clear()
 
     async def new_process(self, name: str, number: int) -> None:
-        self.houses[name].clients[number % CLIENTS].restart()
+        self.machines[name].clients[number % CLIENTS].restart()
 
     async def check_all(self) -> None:
         """Disconnect all nodes from the upstream and from each other, then check every client."""
-        assert not self.room.alarms
-        assert all(error.node_id in NAMES for error in self.room.blamed)
-        self.room.away.update(NAMES)
-        for name, machine in self.houses.items():
+        assert not self.cluster.alarms
+        assert all(error.node_id in NAMES for error in self.cluster.banned)
+        self.cluster.away.update(NAMES)
+        for name, machine in self.machines.items():
             machine.source.online = False
-            await self.check(self.room.nodes[name], machine)
+            await self.check(self.cluster.nodes[name], machine)
 
-    async def check(self, node: CachingSumdbClient, house: Household) -> None:
-        for module in house.held:
+    async def check(self, node: CachingSumdbClient, machine: Machine) -> None:
+        for module in machine.cached:
             assert node.cached_proof(module)
-            for client in house.clients:
+            for client in machine.clients:
                 for cleaned in (False, True):
                     client.restart()
                     if cleaned:
                         client.cache = {}
                     assert await client.lookup(lookup_path(module))
-                files = file_client(house.data, self.log)
+                files = file_client(machine.data, self.log)
                 files.latest = client.latest
                 assert await files.lookup(lookup_path(module))
-        everything = file_client(house.data, self.log)
-        for module in house.held:
+        everything = file_client(machine.data, self.log)
+        for module in machine.cached:
             assert await everything.lookup(lookup_path(module))
 
 
@@ -203,19 +203,19 @@ STEPS = (
 Step = tuple[str, str, int]
 
 
-async def play(street: Street, story: list[Step]) -> None:
+async def play(scenario: Scenario, steps: list[Step]) -> None:
     at = 0
-    while at < len(story):
+    while at < len(steps):
         async with AsyncExitStack() as stack:
-            await street.open(stack)
-            while at < len(story) and story[at][0] != "restart":
-                step, name, number = story[at]
-                await getattr(street, step)(name, number)
+            await scenario.open(stack)
+            while at < len(steps) and steps[at][0] != "restart":
+                step, name, number = steps[at]
+                await getattr(scenario, step)(name, number)
                 at += 1
         at += 1
     async with AsyncExitStack() as stack:
-        await street.open(stack)
-        await street.check_all()
+        await scenario.open(stack)
+        await scenario.check_all()
 
 
 @given(
@@ -223,11 +223,11 @@ async def play(street: Street, story: list[Step]) -> None:
     st.lists(st.tuples(st.sampled_from(STEPS), st.sampled_from(NAMES), st.integers(0, 200)), min_size=1, max_size=40),
 )
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-def test_no_history_of_a_mesh_breaks_a_client(size: int, story: list[Step]) -> None:
+def test_no_history_of_a_mesh_breaks_a_client(size: int, steps: list[Step]) -> None:
     directory = Path(tempfile.mkdtemp())
     try:
         log = base(size).fork()
-        trio.run(play, Street(directory, log, log.grow(3)), story)
+        trio.run(play, Scenario(directory, log, log.grow(3)), steps)
     finally:
         shutil.rmtree(directory)
 
@@ -238,7 +238,7 @@ async def test_nodes_that_exchanged_heads_online_share_all_records_offline(
     tmp_path: Path, size: int, growth: int
 ) -> None:
     log = base(size).fork()
-    scenario = Street(tmp_path, log, log.grow(1))
+    scenario = Scenario(tmp_path, log, log.grow(1))
     async with AsyncExitStack() as stack:
         await scenario.open(stack)
         for number, name in enumerate(NAMES):
@@ -248,11 +248,11 @@ async def test_nodes_that_exchanged_heads_online_share_all_records_offline(
         for name in NAMES:
             for number in range(len(NAMES)):
                 await scenario.meet(name, number)
-        for machine in scenario.houses.values():
+        for machine in scenario.machines.values():
             machine.source.online = False
         for number, name in enumerate(NAMES):
             for module in range(len(NAMES)):
                 await scenario.prove(name, module)
-                assert scenario.pick(module) in scenario.houses[name].held, (name, module)
+                assert scenario.pick(module) in scenario.machines[name].cached, (name, module)
                 await scenario.look_up(name, CLIENTS * module + number % CLIENTS)
         await scenario.check_all()

@@ -30,7 +30,7 @@ def tiles_on_disk(data: Path) -> int:
     return sum(path.is_file() for path in (data / "modules").rglob("tile/**/*"))
 
 
-def leads(node: CachingSumdbClient, size: int) -> set[str]:
+def tiles_sent_for(node: CachingSumdbClient, size: int) -> set[str]:
     """Return the paths of the tiles that `node` sends to a peer whose tree has this size."""
     reply = node.reply(AskHead(node.name, size))
     assert isinstance(reply, HeadBundle)
@@ -40,9 +40,9 @@ def leads(node: CachingSumdbClient, size: int) -> set[str]:
 async def test_tiles_for_an_older_head_are_fetched_once(data: Path, source: LogSource) -> None:
     async with open_node(data, source) as node:
         await node.prove(TOML)
-        assert "8/0/000" not in leads(node, 200)
+        assert "8/0/000" not in tiles_sent_for(node, 200)
         assert await node.check_peer_head(source.log.head(200), "ann") == PeerHeadResult.JOINED
-        assert "8/0/000" in leads(node, 200)
+        assert "8/0/000" in tiles_sent_for(node, 200)
         request_count = len(source.requests)
         assert await node.check_peer_head(source.log.head(200), "ben") == PeerHeadResult.KNOWN
         # This head needs the same tiles.

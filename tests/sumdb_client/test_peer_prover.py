@@ -32,29 +32,29 @@ if TYPE_CHECKING:
 class Upstream:
     """An upstream with separate sources for requests with this user's credentials and for anonymous ones."""
 
-    own: LogSource
-    anybody: LogSource
+    authenticated: LogSource
+    public: LogSource
 
     async def fetch_sumdb(
         self, name: str, endpoint: str, *, url: str | None = None, anonymous: bool = False
     ) -> bytes:
-        return await (self.anybody if anonymous else self.own).fetch_sumdb(name, endpoint, url=url)
+        return await (self.public if anonymous else self.authenticated).fetch_sumdb(name, endpoint, url=url)
 
 
 @dataclass
-class Views:
+class Clients:
     """A node's main checksum database client, and its client for peers."""
 
     upstream: Upstream
-    own: CachingSumdbClient
-    others: PeerSumdbClient
-    fetched: MemorySumdbCache
+    main: CachingSumdbClient
+    for_peers: PeerSumdbClient
+    memory_cache: MemorySumdbCache
     alarms: list[DatabaseAlarm] = field(default_factory=list)
 
 
 @asynccontextmanager
-async def open_views(data: Path, source: LogSource, **smaller: int) -> AsyncIterator[Views]:
-    limits = PeerFetchLimits(**smaller)
+async def open_clients(data: Path, source: LogSource, **overrides: int) -> AsyncIterator[Clients]:
+    limits = PeerFetchLimits(**overrides)
     upstream: Any = Upstream(source, LogSource(source.log))
     key, alarms = source.log.verifier_key, []
     memory_cache = MemorySumdbCache(SumdbFiles(data, source.log.name).root, limits.max_cache_bytes)
@@ -82,36 +82,36 @@ async def open_views(data: Path, source: LogSource, **smaller: int) -> AsyncIter
             may_share_path=lambda _path: True,
             limits=limits,
         )
-        yield Views(upstream, main, for_peers, memory_cache, alarms)
+        yield Clients(upstream, main, for_peers, memory_cache, alarms)
         nursery.cancel_scope.cancel()
 
 
 async def test_proof_for_peers_stays_in_memory_and_is_reused_by_the_main_client(
     data: Path, source: LogSource
 ) -> None:
-    async with open_views(data, source) as clients:
-        proof = await clients.others.start(TOML).wait()
+    async with open_clients(data, source) as clients:
+        proof = await clients.for_peers.start(TOML).wait()
         request = AskRecord(source.log.name, TOML.path, TOML.version, 0, 8)
-        assert isinstance(clients.others.reply(request), RecordBundle)
-        assert isinstance(clients.others.reply(AskTile(source.log.name, 0, 1, 256)), TileBytes)
-        assert clients.own.reply(request) == NotHeld()
+        assert isinstance(clients.for_peers.reply(request), RecordBundle)
+        assert isinstance(clients.for_peers.reply(AskTile(source.log.name, 0, 1, 256)), TileBytes)
+        assert clients.main.reply(request) == NotHeld()
         assert tiles_on_disk(data) == 0
         assert source.requests == []
-        request_count = len(clients.upstream.anybody.requests)
-        assert await clients.own.prove(TOML) == proof  # Now a local build needs the record.
+        request_count = len(clients.upstream.public.requests)
+        assert await clients.main.prove(TOML) == proof  # Now a local build needs the record.
         assert tiles_on_disk(data) > 0
         assert source.requests == []
-        assert len(clients.upstream.anybody.requests) == request_count
-    async with open_views(data, source) as clients:
-        assert clients.own.cached_proof(TOML) == proof
+        assert len(clients.upstream.public.requests) == request_count
+    async with open_clients(data, source) as clients:
+        assert clients.main.cached_proof(TOML) == proof
 
 
 async def test_peer_client_starts_from_the_main_clients_head(data: Path, source: LogSource) -> None:
-    async with open_views(data, source) as clients:
+    async with open_clients(data, source) as clients:
         first, second = source.log.grow(2)
-        await clients.own.prove(first)
-        assert (await clients.others.start(second).wait()).tree == source.log.size
-        assert [path.partition("/")[0] for path in clients.upstream.anybody.requests] == ["lookup"]
+        await clients.main.prove(first)
+        assert (await clients.for_peers.start(second).wait()).tree == source.log.size
+        assert [path.partition("/")[0] for path in clients.upstream.public.requests] == ["lookup"]
 
 
 async def test_memory_cache_evicts_the_least_recently_used(data: Path, source: LogSource) -> None:
@@ -125,41 +125,41 @@ async def test_memory_cache_evicts_the_least_recently_used(data: Path, source: L
 
 
 async def test_peer_client_is_replaced_after_many_advances(data: Path, source: LogSource) -> None:
-    async with open_views(data, source, max_tree_heads=3) as clients:
+    async with open_clients(data, source, max_tree_heads=3) as clients:
         for _ in range(10):
-            await clients.others.start(source.log.grow(1)[0]).wait()
-            assert clients.others._client is not None
-            assert clients.others._client.statistics().heads <= 4
+            await clients.for_peers.start(source.log.grow(1)[0]).wait()
+            assert clients.for_peers._client is not None
+            assert clients.for_peers._client.statistics().heads <= 4
 
 
 async def test_public_peers_heads_are_checked_anonymously(data: Path, source: LogSource) -> None:
-    async with open_views(data, source) as clients:
-        assert await clients.own.check_peer_head(source.log.head(), "ann") == PeerHeadResult.KNOWN
+    async with open_clients(data, source) as clients:
+        assert await clients.main.check_peer_head(source.log.head(), "ann") == PeerHeadResult.KNOWN
         source.log.grow(300)
-        assert await clients.own.check_peer_head(source.log.head(), "ben") == PeerHeadResult.ADVANCED
-        assert await clients.own.check_peer_head(source.log.head(200), "carl") == PeerHeadResult.JOINED
+        assert await clients.main.check_peer_head(source.log.head(), "ben") == PeerHeadResult.ADVANCED
+        assert await clients.main.check_peer_head(source.log.head(200), "carl") == PeerHeadResult.JOINED
         assert source.requests == []
 
 
 async def test_fork_found_by_the_peer_client_freezes_both_clients(data: Path, source: LogSource) -> None:
-    async with open_views(data, source) as clients:
-        await clients.own.prove(TOML)
+    async with open_clients(data, source) as clients:
+        await clients.main.prove(TOML)
         fork = source.log.fork(at=100)
-        clients.upstream.anybody.log = fork
+        clients.upstream.public.log = fork
         with pytest.raises(SumdbSecurityError):
-            await clients.others.start(fork.grow(700)[-1]).wait()
+            await clients.for_peers.start(fork.grow(700)[-1]).wait()
         assert len(clients.alarms) == 1
-        assert clients.own.statistics().state == "frozen"
+        assert clients.main.statistics().state == "frozen"
         with pytest.raises(SumdbSecurityError):
-            await clients.own.prove(source.log.grow(1)[0])
+            await clients.main.prove(source.log.grow(1)[0])
         with pytest.raises(SumdbError, match="frozen"):
-            await clients.others.start(source.log.grow(1)[0]).wait()
+            await clients.for_peers.start(source.log.grow(1)[0]).wait()
         assert list((data / "evidence").iterdir())
 
 
 async def test_lookup_beyond_the_concurrency_limit_fails_at_once(data: Path, source: LogSource) -> None:
-    async with open_views(data, source, max_in_flight=1) as clients:
-        first, second = clients.others.start(TOML), clients.others.start(source.log.grow(1)[0])
+    async with open_clients(data, source, max_in_flight=1) as clients:
+        first, second = clients.for_peers.start(TOML), clients.for_peers.start(source.log.grow(1)[0])
         with pytest.raises(SumdbError, match="too many lookups"):
             await second.wait()
         assert (await first.wait()).record_id == 300

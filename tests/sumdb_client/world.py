@@ -80,7 +80,7 @@ async def open_node(
         nursery.cancel_scope.cancel()
 
 
-async def until(condition: Callable[[], bool], again: Callable[[], None] = lambda: None) -> None:
+async def poll_until(condition: Callable[[], bool], advance: Callable[[], None] = lambda: None) -> None:
     """Wait for a condition that depends on worker threads, calling `advance` between checks.
 
     Unlike `wait_until`, this does not sleep, so it works with a mock clock.
@@ -88,7 +88,7 @@ async def until(condition: Callable[[], bool], again: Callable[[], None] = lambd
     for _ in range(5000):
         if condition():
             return
-        again()
+        advance()
         await trio.testing.wait_all_tasks_blocked(0.001)
     pytest.fail("the condition never became true")
 
@@ -139,7 +139,7 @@ def install_client(client: GoClient, gopath: Path, module_cache: Path) -> None:
         target.write_bytes(data)
 
 
-async def client_of(log: ForkableLog, *modules: ModuleVersion) -> GoClient:
+async def direct_client(log: ForkableLog, *modules: ModuleVersion) -> GoClient:
     """Return a reference client that has looked up `modules` directly in the database."""
 
     async def remote(path: str) -> bytes:

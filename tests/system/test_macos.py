@@ -12,11 +12,11 @@ import pytest
 from p2pmods.cli.doctor.node_checks import check_mdns, check_peers
 from p2pmods.cli.service.managers import service_manager
 from p2pmods.system import macos
-from tests.mesh.discovery.test_mdns import announced, heard, here, tag  # noqa: F401 - a fixture
+from tests.mesh.discovery.test_mdns import announced, loopback_addresses, next_hint, tag  # noqa: F401 - a fixture
 from tests.polling import wait_until
 
 
-def be_darwin(monkeypatch, release):
+def simulate_macos(monkeypatch, release):
     monkeypatch.setattr(macos, "sys", SimpleNamespace(platform="darwin"))
     monkeypatch.setattr(platform, "release", lambda: release)
 
@@ -27,20 +27,20 @@ class Denied(socket.socket):
 
 
 async def test_doctor_names_the_permission_and_discovery_works_once_granted(monkeypatch, tag):  # noqa: F811
-    be_darwin(monkeypatch, "24.1.0")
+    simulate_macos(monkeypatch, "24.1.0")
     monkeypatch.setattr(macos, "socket", SimpleNamespace(**vars(socket) | {"socket": Denied}))
     async with announced(tag, 4001) as (ann, _):
         await wait_until(lambda: ann.statistics().problem)
         assert "Privacy & Security > Local Network" in str(check_mdns({"mdns": True}, ann.statistics().problem))
         monkeypatch.setattr(macos, "socket", socket)
-        ann.on_network_changed(here(4001))
+        ann.on_network_changed(loopback_addresses(4001))
         async with announced(tag, 4002) as (_, bobs_id):
-            assert (await heard(ann))[0] == bobs_id
+            assert (await next_hint(ann))[0] == bobs_id
 
 
 @pytest.mark.parametrize(("release", "is_mentioned"), [("23.6.0", False), ("24.0.0", True), ("25.1.0", True)])
 def test_permission_is_mentioned_only_from_macos_15(monkeypatch, release, is_mentioned):
-    be_darwin(monkeypatch, release)
+    simulate_macos(monkeypatch, release)
     mesh = {"unreached": [{"address": "10.0.0.2:3071", "reason": macos.NO_ROUTE}]}
     assert (macos.ALLOW_HINT in str(check_peers(mesh, []))) == is_mentioned
     assert (macos.ALLOW_HINT in str(service_manager("darwin").advice())) == is_mentioned

@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 class RawServer:
     """Replies to each request, on any connection, with the next of `responses`. With `close`, it then disconnects."""
 
-    def __init__(self, *answers: bytes, end: bool = False) -> None:
-        self.answers = list(answers)
-        self.end = end
-        self.asked: list[bytes] = []
+    def __init__(self, *responses: bytes, close: bool = False) -> None:
+        self.responses = list(responses)
+        self.close = close
+        self.requests: list[bytes] = []
         self.connections = 0
         self.url = ""
 
@@ -34,9 +34,9 @@ class RawServer:
         self.connections += 1
         try:
             while request := await stream.receive_some(65536):
-                self.asked.append(bytes(request))
-                await stream.send_all(self.answers.pop(0))
-                if self.end:
+                self.requests.append(bytes(request))
+                await stream.send_all(self.responses.pop(0))
+                if self.close:
                     return
         except trio.BrokenResourceError:
             pass

@@ -19,8 +19,8 @@ from p2pmods.upstream.file_url import file_path
 from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
-from tests.disks import place_of
-from tests.upstream.world import INFO, MOD, QUICK, WIDGET, ZIP, ZIP_KEY, delivered, upstream
+from tests.disks import patch_target
+from tests.upstream.world import INFO, MOD, QUICK, WIDGET, ZIP, ZIP_KEY, accept_any, upstream
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -39,14 +39,14 @@ async def second() -> AsyncIterator[FakeUpstream]:
         yield upstream
 
 
-async def mod_through(walk: Upstream) -> str:
-    return (await walk.fetch_file(MOD, BytesSink(), delivered)).id
+async def fetch_mod_source(upstreams: Upstream) -> str:
+    return (await upstreams.fetch_file(MOD, BytesSink(), accept_any)).id
 
 
 async def test_first_proxy_that_has_the_file_is_the_source(
     fake: FakeUpstream, second: FakeUpstream, client: ProxyClient
 ) -> None:
-    source = await upstream(f"{fake.url},{second.url}", client).fetch_file(ZIP_KEY, sink := BytesSink(), delivered)
+    source = await upstream(f"{fake.url},{second.url}", client).fetch_file(ZIP_KEY, sink := BytesSink(), accept_any)
     assert (source.kind, source.id) == (SourceKind.UPSTREAM, fake.url)
     assert sink.getvalue() == ZIP
     assert second.requests == []
@@ -62,10 +62,10 @@ async def test_comma_falls_through_only_on_not_found_and_pipe_on_any_error(
     fake.fault("/", faults.status(status))
     upstreams = upstream(f"{fake.url}{separator}{second.url}", client)
     if goes_on:
-        assert await mod_through(upstreams) == second.url
+        assert await fetch_mod_source(upstreams) == second.url
     else:
         with pytest.raises(UpstreamFailed) as caught:
-            await mod_through(upstreams)
+            await fetch_mod_source(upstreams)
         assert [attempt.status for attempt in caught.value.attempts] == [status]
 
 
@@ -73,7 +73,7 @@ async def test_partial_file_is_discarded_before_the_next_entry(
     fake: FakeUpstream, second: FakeUpstream, client: ProxyClient
 ) -> None:
     fake.fault(".zip", faults.truncated(200_000))
-    await upstream(f"{fake.url}|{second.url}", client).fetch_file(ZIP_KEY, sink := BytesSink(), delivered)
+    await upstream(f"{fake.url}|{second.url}", client).fetch_file(ZIP_KEY, sink := BytesSink(), accept_any)
     assert sink.getvalue() == ZIP
 
 
@@ -96,7 +96,7 @@ async def test_most_informative_error_is_raised_with_all_attempts(
     fake.fault("/", faults.status(statuses[0], "one"))
     second.fault("/", faults.status(statuses[1], "two"))
     with pytest.raises(told) as caught:
-        await mod_through(upstream(f"{fake.url}|{second.url}", client))
+        await fetch_mod_source(upstream(f"{fake.url}|{second.url}", client))
     assert isinstance(caught.value, UpstreamFailed)
     assert [(a.source, a.status) for a in caught.value.attempts] == [
         (fake.url, statuses[0]),
@@ -106,26 +106,26 @@ async def test_most_informative_error_is_raised_with_all_attempts(
 
 async def test_off_ends_the_list_as_not_found(client: ProxyClient) -> None:
     with pytest.raises(NotFound, match="module lookup disabled by GOPROXY=off"):
-        await mod_through(upstream("off", client))
+        await fetch_mod_source(upstream("off", client))
     assert upstream("off", client).statistics().state == "off"
 
 
 async def test_off_does_not_hide_a_proxy_error(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault("/", faults.status(500))
     with pytest.raises(Unavailable):
-        await mod_through(upstream(f"{fake.url}|off", client))
+        await fetch_mod_source(upstream(f"{fake.url}|off", client))
 
 
 async def test_direct_reports_a_missing_go_command(fake: FakeUpstream, client: ProxyClient) -> None:
     fake.fault("/", faults.status(404))
     with pytest.raises(Unavailable, match="`go` command is required"):
-        await mod_through(upstream(f"{fake.url},direct", client))
+        await fetch_mod_source(upstream(f"{fake.url},direct", client))
 
 
 async def test_gonoproxy_paths_are_never_sent_to_a_proxy(fake: FakeUpstream, client: ProxyClient) -> None:
     upstreams = upstream(fake.url, client, no_proxy="example.com")
     with pytest.raises(Unavailable, match="`go` command is required"):
-        await mod_through(upstreams)
+        await fetch_mod_source(upstreams)
     with pytest.raises(Unavailable):
         await upstreams.fetch_list(WIDGET.path)
     assert fake.requests == []
@@ -145,7 +145,7 @@ async def test_offline_mode_uses_no_upstream_not_even_a_directory(fake: FakeUpst
     client = ProxyClient(HostReachability(forced=True), limits=QUICK, environ={}, netrc={})
     upstreams = upstream(f"{fake.url}|{tmp_path.as_uri()}|direct", client)
     with pytest.raises(Unavailable, match="offline mode"):
-        await mod_through(upstreams)
+        await fetch_mod_source(upstreams)
     with pytest.raises(Unavailable, match="offline mode"):
         await upstreams.fetch_sumdb("sum.example.org", "latest")
     assert fake.requests == []
@@ -155,16 +155,16 @@ async def test_offline_mode_uses_no_upstream_not_even_a_directory(fake: FakeUpst
 async def test_unreachable_upstream_makes_the_node_offline_and_then_fails_fast(client: ProxyClient) -> None:
     upstreams = upstream(DEAD, client)
     with pytest.raises(Unavailable):
-        await mod_through(upstreams)
+        await fetch_mod_source(upstreams)
     assert upstreams.statistics().state == "offline"
     with pytest.raises(Unavailable, match=r"unreachable \(next attempt in"):
-        await mod_through(upstreams)
+        await fetch_mod_source(upstreams)
 
 
 async def test_dead_proxy_before_a_pipe_is_tried_only_once(second: FakeUpstream, client: ProxyClient) -> None:
     upstreams = upstream(f"{DEAD}|{second.url}", client)
-    assert await mod_through(upstreams) == second.url
-    assert await mod_through(upstreams) == second.url
+    assert await fetch_mod_source(upstreams) == second.url
+    assert await fetch_mod_source(upstreams) == second.url
     assert client.statistics()[0].retries == 0
     assert upstreams.statistics().state == "online"
 
@@ -177,7 +177,7 @@ async def test_failing_proxy_is_not_retried_if_there_is_a_fallback(
 ) -> None:
     fake.fault("/", faults.status(503))
     with nullcontext() if asked == 1 else pytest.raises(Unavailable):
-        assert await mod_through(upstream(goproxy.format(fake.url, second.url), client)) == second.url
+        assert await fetch_mod_source(upstream(goproxy.format(fake.url, second.url), client)) == second.url
     assert len(fake.requests) == asked
 
 
@@ -186,7 +186,7 @@ async def test_interrupted_zip_resumes_even_if_there_is_a_fallback(
 ) -> None:
     fake.fault(".zip", faults.truncated(1000), times=1)
     upstreams = upstream(f"{fake.url}|{second.url}", client)
-    source = await upstreams.fetch_file(ZIP_KEY, sink := BytesSink(), delivered)
+    source = await upstreams.fetch_file(ZIP_KEY, sink := BytesSink(), accept_any)
     assert (sink.getvalue(), source.id) == (ZIP, fake.url)
 
 
@@ -201,18 +201,18 @@ class TestDirectories:
 
     async def test_a_directory_is_an_upstream(self, directory: Path, client: ProxyClient) -> None:
         upstreams = upstream(directory.as_uri(), client)
-        source = await upstreams.fetch_file(ZIP_KEY, sink := BytesSink(), delivered)
+        source = await upstreams.fetch_file(ZIP_KEY, sink := BytesSink(), accept_any)
         assert sink.getvalue() == ZIP
         assert source.id == directory.as_uri()
 
     async def test_missing_file_is_not_found(self, directory: Path, client: ProxyClient) -> None:
         with pytest.raises(NotFound):
-            await upstream(directory.as_uri(), client).fetch_file(INFO, BytesSink(), delivered)
+            await upstream(directory.as_uri(), client).fetch_file(INFO, BytesSink(), accept_any)
 
     async def test_directory_instead_of_a_file_is_not_found(self, directory: Path, client: ProxyClient) -> None:
         (directory / INFO.url_path).mkdir()
         with pytest.raises((NotFound, Refused)):  # Windows refuses to open it
-            await upstream(directory.as_uri(), client).fetch_file(INFO, BytesSink(), delivered)
+            await upstream(directory.as_uri(), client).fetch_file(INFO, BytesSink(), accept_any)
 
     @pytest.mark.posix("POSIX pipes")
     async def test_fifo_instead_of_a_file_is_not_found_and_does_not_block(
@@ -220,7 +220,7 @@ class TestDirectories:
     ) -> None:
         os.mkfifo(directory / INFO.url_path)
         with pytest.raises(NotFound):
-            await upstream(directory.as_uri(), client).fetch_file(INFO, BytesSink(), delivered)
+            await upstream(directory.as_uri(), client).fetch_file(INFO, BytesSink(), accept_any)
 
     async def test_unreadable_file_is_refused(
         self, directory: Path, client: ProxyClient, monkeypatch: pytest.MonkeyPatch
@@ -228,9 +228,9 @@ class TestDirectories:
         def denied(path: Path, *_: object) -> None:
             raise PermissionError(errno.EACCES, "permission denied", str(path))
 
-        monkeypatch.setattr(*place_of("open"), denied)
+        monkeypatch.setattr(*patch_target("open"), denied)
         with pytest.raises(Refused, match="permission denied"):
-            await upstream(f"{directory.as_uri()},off", client).fetch_file(MOD, BytesSink(), delivered)
+            await upstream(f"{directory.as_uri()},off", client).fetch_file(MOD, BytesSink(), accept_any)
 
     def test_paths_are_decoded_once_and_support_windows_drives(self) -> None:
         assert file_path("file:///a%20b/%2541", "x/@v/list", windows=False) == "/a b/%41/x/@v/list"

@@ -36,12 +36,12 @@ class Slow:
     """A fault that delays the response until `release` is set."""
 
     def __init__(self) -> None:
-        self.asked = trio.Event()
-        self.answers = trio.Event()
+        self.requested = trio.Event()
+        self.release = trio.Event()
 
     async def __call__(self, exchange: faults.Exchange) -> None:
-        self.asked.set()
-        await self.answers.wait()
+        self.requested.set()
+        await self.release.wait()
         await faults.send(exchange)
 
 
@@ -53,7 +53,7 @@ def slow(fake: FakeUpstream) -> Slow:
 
 
 @pytest.fixture
-async def patient(mock_clock: MockClock) -> AsyncIterator[ProxyClient]:
+async def default_client(mock_clock: MockClock) -> AsyncIterator[ProxyClient]:
     """A client with the default timeouts, and a clock that advances only when the test makes it jump."""
     client = ProxyClient(HostReachability(), limits=replace(UpstreamLimits(), max_attempts=1), environ={}, netrc={})
     yield client
@@ -61,51 +61,51 @@ async def patient(mock_clock: MockClock) -> AsyncIterator[ProxyClient]:
 
 
 async def test_waiting_client_gets_a_response_that_takes_an_hour(
-    fake: FakeUpstream, slow: Slow, patient: ProxyClient, mock_clock: MockClock
+    fake: FakeUpstream, slow: Slow, default_client: ProxyClient, mock_clock: MockClock
 ) -> None:
     bodies: list[bytes] = []
 
     async def fetch() -> None:
         with client_waits():
-            bodies.append(await patient.get(fake.url, MOD.url_path, ResourceKind.MOD))
+            bodies.append(await default_client.get(fake.url, MOD.url_path, ResourceKind.MOD))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch)
-        await slow.asked.wait()
+        await slow.requested.wait()
         mock_clock.jump(HOUR)
-        slow.answers.set()
+        slow.release.set()
     assert bodies == [BODY]
 
 
 @pytest.mark.parametrize("anonymous", [False, True])
 async def test_request_without_a_waiting_client_times_out_after_a_minute(
-    fake: FakeUpstream, slow: Slow, patient: ProxyClient, mock_clock: MockClock, anonymous: bool
+    fake: FakeUpstream, slow: Slow, default_client: ProxyClient, mock_clock: MockClock, anonymous: bool
 ) -> None:
     async def fetch() -> None:
         with client_waits() if anonymous else nullcontext(), pytest.raises(Unreachable, match="timed out after 60 s"):
-            await patient.fetch(fake.url, MOD.url_path, ResourceKind.MOD, BytesSink(), anonymous=anonymous)
+            await default_client.fetch(fake.url, MOD.url_path, ResourceKind.MOD, BytesSink(), anonymous=anonymous)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch)
-        await slow.asked.wait()
+        await slow.requested.wait()
         mock_clock.jump(61)
 
 
 async def test_slow_request_is_logged_once(
-    fake: FakeUpstream, slow: Slow, patient: ProxyClient, mock_clock: MockClock
+    fake: FakeUpstream, slow: Slow, default_client: ProxyClient, mock_clock: MockClock
 ) -> None:
     async def fetch() -> None:
         with client_waits():
-            await patient.get(fake.url, MOD.url_path, ResourceKind.MOD)
+            await default_client.get(fake.url, MOD.url_path, ResourceKind.MOD)
 
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(fetch)
-            await slow.asked.wait()
+            await slow.requested.wait()
             for seconds in (SLOW_REQUEST_LOG_DELAY - 1, 1, SLOW_REQUEST_LOG_DELAY):
                 mock_clock.jump(seconds)
-                patient.log_long_waits()
-            slow.answers.set()
+                default_client.log_long_waits()
+            slow.release.set()
     assert [(line["upstream"], line["file"]) for line in logs] == [(fake.url, MOD.url_path)]
 
 
@@ -115,30 +115,30 @@ class Stalling(Slow):
     async def __call__(self, exchange: faults.Exchange) -> None:
         await exchange.send_head(exchange.response)
         await exchange.stream.send_all(exchange.response.body[:10])
-        self.asked.set()
-        await self.answers.wait()
+        self.requested.set()
+        await self.release.wait()
         await exchange.stream.send_all(exchange.response.body[10:])
 
 
 async def test_stalled_body_does_not_time_out_while_a_client_waits(
-    fake: FakeUpstream, patient: ProxyClient, mock_clock: MockClock
+    fake: FakeUpstream, default_client: ProxyClient, mock_clock: MockClock
 ) -> None:
     fake.fault(".mod", stalling := Stalling())
     bodies: list[bytes] = []
 
     async def fetch() -> None:
         with client_waits():
-            bodies.append(await patient.get(fake.url, MOD.url_path, ResourceKind.MOD))
+            bodies.append(await default_client.get(fake.url, MOD.url_path, ResourceKind.MOD))
 
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(fetch)
-            await stalling.asked.wait()
+            await stalling.requested.wait()
             await trio.testing.wait_all_tasks_blocked()
             for _ in range(2):
                 mock_clock.jump(29.9)
-                patient.log_long_waits()
-            stalling.answers.set()
+                default_client.log_long_waits()
+            stalling.release.set()
     assert bodies == [BODY]
     assert len(fake.requests) == 1
     # The rest arrives below the minimum rate, but that is not logged because the stall already was.
@@ -147,7 +147,7 @@ async def test_stalled_body_does_not_time_out_while_a_client_waits(
 
 @pytest.mark.parametrize("has_ranges", [True, False])
 async def test_body_stalled_for_a_minute_resumes_on_a_new_connection(
-    fake: FakeUpstream, patient: ProxyClient, mock_clock: MockClock, has_ranges: bool
+    fake: FakeUpstream, default_client: ProxyClient, mock_clock: MockClock, has_ranges: bool
 ) -> None:
     """The exception is a zip that would have to be downloaded again from the start."""
 
@@ -162,23 +162,23 @@ async def test_body_stalled_for_a_minute_resumes_on_a_new_connection(
 
     async def fetch() -> None:
         with client_waits():
-            bodies.append(await patient.get(fake.url, ZIP_KEY.url_path, ResourceKind.ZIP))
+            bodies.append(await default_client.get(fake.url, ZIP_KEY.url_path, ResourceKind.ZIP))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch)
-        await stalling.asked.wait()
+        await stalling.requested.wait()
         await trio.testing.wait_all_tasks_blocked()
         mock_clock.jump(61)
         if not has_ranges:
             mock_clock.jump(HOUR)
-            stalling.answers.set()
+            stalling.release.set()
     assert bodies == [ZIP]
     assert [request.headers.get("range") for request in fake.log] == [None, "bytes=10-"][: 1 + has_ranges]
 
 
 @pytest.mark.parametrize("anonymous", [False, True])
 async def test_stalled_body_times_out_without_a_waiting_client(
-    fake: FakeUpstream, patient: ProxyClient, mock_clock: MockClock, anonymous: bool
+    fake: FakeUpstream, default_client: ProxyClient, mock_clock: MockClock, anonymous: bool
 ) -> None:
     fake.fault(".mod", stalling := Stalling())
 
@@ -187,11 +187,11 @@ async def test_stalled_body_times_out_without_a_waiting_client(
             client_waits() if anonymous else nullcontext(),
             pytest.raises(UpstreamUnavailable, match="timed out: no data for 15 s"),
         ):
-            await patient.fetch(fake.url, MOD.url_path, ResourceKind.MOD, BytesSink(), anonymous=anonymous)
+            await default_client.fetch(fake.url, MOD.url_path, ResourceKind.MOD, BytesSink(), anonymous=anonymous)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch)
-        await stalling.asked.wait()
+        await stalling.requested.wait()
         await trio.testing.wait_all_tasks_blocked()
         mock_clock.jump(16)
 

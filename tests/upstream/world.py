@@ -40,6 +40,6 @@ def upstream(goproxy: str, client: ProxyClient, *, no_proxy: str = "", vcs: Vers
     )
 
 
-async def delivered(source: Source) -> Source:
+async def accept_any(source: Source) -> Source:
     """Accept any file. Pass this as the `accept` argument of `fetch_file`."""
     return source

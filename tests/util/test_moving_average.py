@@ -14,7 +14,7 @@ class Clock:
         return self.now
 
 
-def times(*seconds: float) -> float:
+def average_of(*seconds: float) -> float:
     clock = Clock()
     average = MovingAverage(clock)
     for duration in seconds:
@@ -24,16 +24,16 @@ def times(*seconds: float) -> float:
 
 
 def test_average_is_zero_before_the_first_sample() -> None:
-    assert times() == 0
+    assert average_of() == 0
 
 
 def test_average_converges_to_a_constant_duration() -> None:
-    assert times(*[0.4] * 30) == pytest.approx(0.4, rel=0.01)
+    assert average_of(*[0.4] * 30) == pytest.approx(0.4, rel=0.01)
 
 
 def test_one_outlier_has_little_effect_and_many_dominate() -> None:
-    assert times(*[0.1] * 30, 1.0) == pytest.approx(0.28, rel=0.01)
-    assert times(*[0.1] * 30, *[1.0] * 30) == pytest.approx(1.0, rel=0.01)
+    assert average_of(*[0.1] * 30, 1.0) == pytest.approx(0.28, rel=0.01)
+    assert average_of(*[0.1] * 30, *[1.0] * 30) == pytest.approx(1.0, rel=0.01)
 
 
 def test_failure_is_not_sampled() -> None:

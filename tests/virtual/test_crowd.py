@@ -24,26 +24,26 @@ from simulations.bench.workspace import ROOT
 from simulations.scale.__main__ import main
 from simulations.scale.run import Run
 from simulations.scale.scenarios import SCENARIOS, Scenario
-from simulations.virtual.bandwidth import MBIT, Line
-from simulations.virtual.invariants import Broken
-from simulations.virtual.mesh_cluster import Crowd
-from simulations.virtual.topology import CABLE, Place, Site
+from simulations.virtual.bandwidth import MBIT, Channel
+from simulations.virtual.invariants import InvariantViolation
+from simulations.virtual.mesh_cluster import MeshCluster
+from simulations.virtual.topology import CABLE, Location, Site
 from simulations.virtual.zips import Zips
 
 SEATS = Seats(vetting_threshold=5, crowd_threshold=10, target=12, maximum=16)
 LIMITS = MeshLimits(seats=SEATS)
-SMALL = Scenario(about="", nodes=40, arriving=10, newcomers_at=30, builds_at=(40,), lasts=200, limits=LIMITS)
+SMALL = Scenario(description="", nodes=40, arriving=10, newcomers_at=30, builds_at=(40,), duration=200, limits=LIMITS)
 
 
-class Hall(Crowd):
+class SingleSite(MeshCluster):
     """A MeshCluster at one site."""
 
     def __init__(self, seed=1):
         super().__init__(seed, limits=LIMITS)
-        self.site = Site(Line(100 * MBIT))
+        self.site = Site(Channel(100 * MBIT))
 
-    def arrive(self, count, within, *, is_wired=False, **more):
-        names = [self.add(Place(self.site, Line(CABLE), is_wired), **more).id for _ in range(count)]
+    def arrive(self, count, within, *, is_wired=False, **options):
+        names = [self.add(Location(self.site, Channel(CABLE), is_wired), **options).id for _ in range(count)]
         for name in names:
             self.network.at(
                 self.network.now + self.network.rng.uniform(0, within), partial(self.network.restart, name)
@@ -76,20 +76,20 @@ def test_crowd_on_congested_wifi_still_fetches_each_zip_once():
 
 def test_more_nodes_than_the_follower_limit_share_one_copy_of_a_large_zip_on_a_slow_uplink():
     limits = MeshLimits(upload=UploadLimits(max_followers=6), download=DownloadLimits(max_neighbors=4))
-    scenario = replace(SMALL, nodes=10, limits=limits, uplink=1.2, zips=2, size=PIECE_THRESHOLD, lasts=100)
+    scenario = replace(SMALL, nodes=10, limits=limits, uplink=1.2, zips=2, size=PIECE_THRESHOLD, duration=100)
     result = Run(scenario, 1).play()
     assert (result.failed, result.copies) == (0, 1)
     assert result.build < 1.5 * result.bound
 
 
 def test_crowd_with_malicious_nodes_gets_a_large_zip_in_pieces():
-    result = Run(replace(SMALL, is_public=True, liars=0.1, zips=1, size=PIECE_THRESHOLD), 1).play()
+    result = Run(replace(SMALL, is_public=True, malicious=0.1, zips=1, size=PIECE_THRESHOLD), 1).play()
     assert (result.failed, result.leaf_links) == (0, 3)
     assert result.copies <= 1
 
 
 def test_node_that_wakes_during_a_build_fetches_no_second_copy():
-    cluster = Hall()
+    cluster = SingleSite()
     cluster.arrive(20, 5)
     cluster.network.run(20)
     module, directors = "example.com/lib@v1.0.0", cluster.directors()
@@ -104,10 +104,10 @@ def test_node_that_wakes_during_a_build_fetches_no_second_copy():
 
 
 def test_slow_leaf_renews_its_lease_at_a_home_that_it_did_not_know():
-    cluster, module = Hall(), "example.com/slow@v1.0.0"
+    cluster, module = SingleSite(), "example.com/slow@v1.0.0"
     cluster.arrive(30, 10)
     cluster.network.run(100)
-    cluster.upstream_takes, key = 60, cluster.key_of(module)
+    cluster.upstream_duration, key = 60, cluster.key_of(module)
     before = homes(key, cluster.directors())
     cluster.stop(before[0])
     cluster.network.run(1)
@@ -119,17 +119,17 @@ def test_slow_leaf_renews_its_lease_at_a_home_that_it_did_not_know():
 
 
 def test_partitioned_halves_keep_working_and_rejoin():
-    result = Run(replace(SMALL, split=(35, 160), builds_at=(150, 300), lasts=400), 1).play()
+    result = Run(replace(SMALL, split=(35, 160), builds_at=(150, 300), duration=400), 1).play()
     assert result.failed == 0
     assert result.copies <= 1.05
 
 
 def test_malicious_nodes_and_floods_fail_no_build():
-    assert Run(replace(SMALL, is_public=True, liars=0.1, builds_at=(200,), lasts=400), 1).play().failed == 0
+    assert Run(replace(SMALL, is_public=True, malicious=0.1, builds_at=(200,), duration=400), 1).play().failed == 0
 
 
 def test_no_leaf_stays_with_a_director_that_has_stepped_down():
-    cluster = Hall()
+    cluster = SingleSite()
     names = cluster.arrive(40, 0)
     cluster.network.run(15)
     directors = cluster.directors()
@@ -137,7 +137,7 @@ def test_no_leaf_stays_with_a_director_that_has_stepped_down():
 
 
 def test_only_a_few_nodes_answer_multicast():
-    cluster = Hall()
+    cluster = SingleSite()
     cluster.arrive(40, 10)
     cluster.network.run(30)
     assert len(cluster.site.announcing) == MDNS_RESPONDERS
@@ -145,7 +145,7 @@ def test_only_a_few_nodes_answer_multicast():
 
 
 def test_wired_nodes_replace_wireless_directors_and_a_seed_is_promoted_at_once():
-    cluster = Hall()
+    cluster = SingleSite()
     cluster.arrive(20, 5)
     cluster.network.run(20)
     wired, [seed] = cluster.arrive(20, 5, is_wired=True), cluster.arrive(1, 0, is_seed=True)
@@ -158,7 +158,7 @@ def test_wired_nodes_replace_wireless_directors_and_a_seed_is_promoted_at_once()
 
 
 def test_free_seats_are_filled_without_overshooting():
-    cluster = Hall()
+    cluster = SingleSite()
     cluster.arrive(60, 20)
     cluster.network.run(200)
     for name in sorted(cluster.directors())[6:]:
@@ -171,7 +171,7 @@ def test_free_seats_are_filled_without_overshooting():
 
 
 def test_last_few_nodes_leave_crowd_mode():
-    cluster = Hall()
+    cluster = SingleSite()
     cluster.arrive(30, 10)
     cluster.network.run(30)
     directors = cluster.directors()
@@ -184,7 +184,7 @@ def test_last_few_nodes_leave_crowd_mode():
 
 
 def trace(seed):
-    return Run(replace(SMALL, nodes=25, lasts=100), seed).play().trace
+    return Run(replace(SMALL, nodes=25, duration=100), seed).play().trace
 
 
 def test_same_seed_gives_the_same_trace_under_another_hash_seed():
@@ -196,26 +196,26 @@ def test_same_seed_gives_the_same_trace_under_another_hash_seed():
 
 def test_invariants_catch_a_forged_zip(monkeypatch):
     monkeypatch.setattr(Zips, "admitted", lambda self, key, _content, _giver: self.content(key, is_forged=True))
-    with pytest.raises(Broken, match="serves a forged zip"):
+    with pytest.raises(InvariantViolation, match="serves a forged zip"):
         Run(replace(SMALL, nodes=4), 1).play()
 
 
 def test_invariants_catch_a_claim_that_never_ends(monkeypatch):
     monkeypatch.setattr(Claimant, "handle_timer", lambda *_, now: [])
     monkeypatch.setattr(Claimant, "next_timer", lambda _, now: float("inf"))
-    with pytest.raises(Broken, match="does not go upstream"):
+    with pytest.raises(InvariantViolation, match="does not go upstream"):
         Run(replace(SMALL, nodes=4), 1).play()
 
 
 def test_invariants_catch_a_table_over_its_limit(monkeypatch):
     monkeypatch.setattr("p2pmods.mesh.links.table.LinkTable.has_capacity", lambda _: True)
-    with pytest.raises(Broken, match="has 3 links, more than 2"):
+    with pytest.raises(InvariantViolation, match="has 3 links, more than 2"):
         Run(replace(SMALL, nodes=4, limits=MeshLimits(links=LinkLimits(max_links=2))), 1).play()
 
 
 def test_invariants_catch_a_membership_that_does_not_converge():
     run = Run(replace(SMALL, nodes=4, split=(35, 199.999), builds_at=(20,)), 1)
-    with pytest.raises(Broken, match="does not know the director"):
+    with pytest.raises(InvariantViolation, match="does not know the director"):
         run.play()
 
 

@@ -19,33 +19,33 @@ if TYPE_CHECKING:
     from simulations.virtual.program import Address
 
 
-class Talker:
+class Recorder:
     """A Program that records what it receives, and performs the actions that the test puts into `todo`."""
 
-    def __init__(self, now: float, chance: Random, *, beat: float = math.inf) -> None:
-        self.heard: list[tuple[float, str, object]] = []
+    def __init__(self, now: float, rng: Random, *, interval: float = math.inf) -> None:
+        self.received: list[tuple[float, str, object]] = []
         self.todo: list[Action] = []
-        self.beat = beat
-        self.timer = now + beat
-        self.chance = chance
+        self.interval = interval
+        self.timer = now + interval
+        self.rng = rng
 
     def receive_datagram(self, data: bytes, sender: Address, *, now: float) -> None:
-        self.heard.append((now, "datagram", data))
+        self.received.append((now, "datagram", data))
 
     def receive_request(self, peer: str, data: bytes, call: int, *, now: float) -> None:
-        self.heard.append((now, "request", (peer, data)))
+        self.received.append((now, "request", (peer, data)))
         if data != b"silence":
             self.todo.append(LinkAnswer(call, None if data == b"no" else data + b"!"))
 
     def receive_answer(self, call: int, data: bytes | None, *, now: float) -> None:
-        self.heard.append((now, "answer", (call, data)))
+        self.received.append((now, "answer", (call, data)))
 
     def receive_notice(self, peer: str, data: bytes, *, now: float) -> None:
-        self.heard.append((now, "notice", (peer, data)))
+        self.received.append((now, "notice", (peer, data)))
 
     def handle_timer(self, *, now: float) -> None:
-        self.heard.append((now, "timer", None))
-        self.timer = now + self.beat
+        self.received.append((now, "timer", None))
+        self.timer = now + self.interval
 
     def next_timer(self) -> float:
         return self.timer
@@ -55,65 +55,65 @@ class Talker:
         return out
 
     def wake(self, *, now: float) -> None:
-        self.heard.append((now, "wake", None))
+        self.received.append((now, "wake", None))
 
-    def what(self, kind: str) -> list[object]:
-        return [what for _, k, what in self.heard if k == kind]
+    def payloads(self, kind: str) -> list[object]:
+        return [what for _, k, what in self.received if k == kind]
 
 
 class Pair:
     """A network with two nodes, ann and bob, that each run a Recorder."""
 
-    def __init__(self, conditions: Conditions, seed: int = 1, beat: float = math.inf) -> None:
+    def __init__(self, conditions: Conditions, seed: int = 1, interval: float = math.inf) -> None:
         self.network = Network(seed, conditions)
-        self.talkers: dict[str, Talker] = {}
+        self.recorders: dict[str, Recorder] = {}
         for name in ("ann", "bob"):
-            self.network.add(name, lambda now, rng, name=name: self._start(name, now, rng, beat))  # type: ignore[misc]
+            self.network.add(name, lambda now, rng, name=name: self._start(name, now, rng, interval))  # type: ignore[misc]
 
-    def _start(self, name: str, now: float, chance: Random, beat: float) -> Talker:
-        self.talkers[name] = Talker(now, chance, beat=beat)
-        return self.talkers[name]
+    def _start(self, name: str, now: float, rng: Random, interval: float) -> Recorder:
+        self.recorders[name] = Recorder(now, rng, interval=interval)
+        return self.recorders[name]
 
     def do(self, name: str, *actions: Action) -> None:
-        self.network.touch(name, lambda program, now: self.talkers[name].todo.extend(actions))
+        self.network.touch(name, lambda program, now: self.recorders[name].todo.extend(actions))
 
     def send(self, *datas: bytes) -> None:
         """Send datagrams from ann to bob."""
         self.do("ann", *[SendDatagram(data, self.network.nodes["bob"].address) for data in datas])
 
-    def bob_heard(self, kind: str = "datagram") -> list[object]:
-        return self.talkers["bob"].what(kind)
+    def bob_received(self, kind: str = "datagram") -> list[object]:
+        return self.recorders["bob"].payloads(kind)
 
 
-STILL = Conditions()
+LOSSLESS = Conditions()
 NUMBERED = [i.to_bytes(2) for i in range(1000)]
 
 
 def test_datagram_arrives_after_its_delay_and_is_counted_with_its_headers() -> None:
-    pair = Pair(Conditions(least_delay=0.5, most_delay=0.5))
+    pair = Pair(Conditions(min_delay=0.5, max_delay=0.5))
     pair.send(b"hello")
     pair.network.run(0.4)
-    assert pair.bob_heard() == []
+    assert pair.bob_received() == []
     pair.network.run(0.2)
-    assert pair.bob_heard() == [b"hello"]
+    assert pair.bob_received() == [b"hello"]
     assert pair.network.nodes["ann"].traffic.datagram_bytes_out == 5 + IP_AND_UDP
     assert pair.network.nodes["bob"].traffic.datagram_bytes_in == 5 + IP_AND_UDP
 
 
 def test_datagrams_are_lost_duplicated_corrupted_and_reordered_at_the_configured_rates() -> None:
     lossy, doubled = Pair(Conditions(loss=0.3)), Pair(Conditions(duplicate=0.2))
-    damaged = Pair(Conditions(corrupt=0.1, most_delay=0.0002))
-    shuffled = Pair(Conditions(reorder=0.5, most_delay=0.0002))
+    damaged = Pair(Conditions(corrupt=0.1, max_delay=0.0002))
+    shuffled = Pair(Conditions(reorder=0.5, max_delay=0.0002))
     for pair in (lossy, doubled, damaged, shuffled):
         for data in NUMBERED:
             pair.send(data)
             pair.network.run(0.001)
         pair.network.run(1)
-    assert 650 < len(lossy.bob_heard()) < 750
-    assert 1150 < len(doubled.bob_heard()) < 1250
-    wrong = [(a, b) for a, b in zip(NUMBERED, sorted(damaged.talkers["bob"].heard), strict=True) if a != b[2]]
+    assert 650 < len(lossy.bob_received()) < 750
+    assert 1150 < len(doubled.bob_received()) < 1250
+    wrong = [(a, b) for a, b in zip(NUMBERED, sorted(damaged.recorders["bob"].received), strict=True) if a != b[2]]
     assert 60 < len(wrong) < 150
-    assert sorted(map(bytes, shuffled.bob_heard())) == NUMBERED != shuffled.bob_heard()  # type: ignore[arg-type]
+    assert sorted(map(bytes, shuffled.bob_received())) == NUMBERED != shuffled.bob_received()  # type: ignore[arg-type]
 
 
 def test_link_is_reliable_and_ordered_under_any_conditions() -> None:
@@ -121,11 +121,11 @@ def test_link_is_reliable_and_ordered_under_any_conditions() -> None:
     for data in NUMBERED[:200]:
         pair.do("ann", Notice("bob", data))
     pair.network.run(60)
-    assert pair.bob_heard("notice") == [("ann", data) for data in NUMBERED[:200]]
+    assert pair.bob_received("notice") == [("ann", data) for data in NUMBERED[:200]]
 
 
 def test_request_gets_exactly_one_response_refusal_or_timeout() -> None:
-    pair = Pair(STILL)
+    pair = Pair(LOSSLESS)
     pair.do(
         "ann",
         LinkRequest("bob", b"hi", 1),
@@ -134,27 +134,27 @@ def test_request_gets_exactly_one_response_refusal_or_timeout() -> None:
     )
     pair.do("ann", LinkRequest("nobody", b"hi", 4, deadline=1))
     pair.network.run(2)
-    assert pair.talkers["ann"].what("answer") == [(1, b"hi!"), (2, None), (4, None)]
+    assert pair.recorders["ann"].payloads("answer") == [(1, b"hi!"), (2, None), (4, None)]
     pair.network.run(4)
-    assert pair.talkers["ann"].what("answer")[3:] == [(3, None)]
+    assert pair.recorders["ann"].payloads("answer")[3:] == [(3, None)]
 
 
 def test_a_partition_stops_datagrams_and_links_until_it_heals() -> None:
-    pair = Pair(STILL)
+    pair = Pair(LOSSLESS)
     pair.network.partition({"ann"}, {"bob"})
     pair.send(b"lost")
     pair.do("ann", LinkRequest("bob", b"hi", 1), Notice("bob", b"lost"))
     pair.network.run(3)
-    assert pair.talkers["bob"].heard == []
-    assert pair.talkers["ann"].what("answer") == [(1, None)]
+    assert pair.recorders["bob"].received == []
+    assert pair.recorders["ann"].payloads("answer") == [(1, None)]
     pair.network.heal()
     pair.send(b"there")
     pair.network.run(1)
-    assert pair.bob_heard() == [b"there"]
+    assert pair.bob_received() == [b"there"]
 
 
 def test_one_direction_or_one_kind_alone_can_be_blocked() -> None:
-    pair = Pair(STILL)
+    pair = Pair(LOSSLESS)
     pair.network.reach.block("bob", "ann")
     pair.send(b"one way")
     pair.do("ann", Notice("bob", b"no link on half a way"))
@@ -169,13 +169,13 @@ def test_one_direction_or_one_kind_alone_can_be_blocked() -> None:
     pair.send(b"by UDP")
     pair.do("ann", Notice("bob", b"no TCP"))
     pair.network.run(1)
-    assert pair.bob_heard() == [b"one way", b"by UDP"]
-    assert pair.bob_heard("notice") == [("ann", b"by link")]
+    assert pair.bob_received() == [b"one way", b"by UDP"]
+    assert pair.bob_received("notice") == [("ann", b"by link")]
 
 
 def test_crashed_node_receives_nothing_and_restarts_fresh() -> None:
-    pair = Pair(STILL, beat=1)
-    former = pair.talkers["bob"]
+    pair = Pair(LOSSLESS, interval=1)
+    former = pair.recorders["bob"]
     pair.do("bob", LinkRequest("ann", b"silence", 1))
     pair.network.run(0.5)
     pair.network.crash("bob")
@@ -184,54 +184,59 @@ def test_crashed_node_receives_nothing_and_restarts_fresh() -> None:
     pair.network.restart("bob")
     pair.send(b"hello")
     pair.network.run(0.5)
-    assert former.heard == []
-    assert pair.bob_heard() == [b"hello"]
-    assert pair.bob_heard("answer") == []
+    assert former.received == []
+    assert pair.bob_received() == [b"hello"]
+    assert pair.bob_received("answer") == []
 
 
 def test_stalled_node_handles_queued_events_when_it_resumes() -> None:
-    pair = Pair(STILL, beat=1)
+    pair = Pair(LOSSLESS, interval=1)
     pair.network.stall("bob", 10)
     pair.send(*NUMBERED[:300])
     pair.do("ann", Notice("bob", b"told"))
     pair.network.run(9.9)
-    assert pair.talkers["bob"].heard == []
+    assert pair.recorders["bob"].received == []
     pair.network.run(0.2)
-    assert {at for at, _, _ in pair.talkers["bob"].heard} == {10}
-    assert len(pair.bob_heard()) + len(pair.bob_heard("notice")) == SOCKET_BUFFER + len(pair.bob_heard("notice"))
-    assert pair.bob_heard("timer") == [None]
+    assert {at for at, _, _ in pair.recorders["bob"].received} == {10}
+    assert len(pair.bob_received()) + len(pair.bob_received("notice")) == SOCKET_BUFFER + len(
+        pair.bob_received("notice")
+    )
+    assert pair.bob_received("timer") == [None]
 
 
 def test_sleeping_nodes_clock_stops_until_it_is_woken() -> None:
-    pair = Pair(STILL, beat=math.inf)
+    pair = Pair(LOSSLESS, interval=math.inf)
     pair.network.run(5)
     pair.network.sleep("bob", 100)
     pair.send(b"lost")
     pair.network.run(101)
     pair.send(b"heard")
     pair.network.run(1)
-    assert [(kind, what) for _, kind, what in pair.talkers["bob"].heard] == [("wake", None), ("datagram", b"heard")]
+    assert [(kind, what) for _, kind, what in pair.recorders["bob"].received] == [
+        ("wake", None),
+        ("datagram", b"heard"),
+    ]
     assert pair.network.clock("bob") == pytest.approx(7)
-    assert pair.talkers["bob"].heard[0][0] == pytest.approx(5)
+    assert pair.recorders["bob"].received[0][0] == pytest.approx(5)
 
 
 def test_clock_jump_makes_timers_fire_early_or_late() -> None:
-    pair = Pair(STILL, beat=10)
+    pair = Pair(LOSSLESS, interval=10)
     pair.network.jump_clock("ann", 9)
     pair.network.jump_clock("bob", -10)
     pair.network.run(1.5)
-    assert len(pair.talkers["ann"].what("timer")) == 1
+    assert len(pair.recorders["ann"].payloads("timer")) == 1
     pair.network.run(10)
-    assert pair.bob_heard("timer") == []
+    assert pair.bob_received("timer") == []
     pair.network.run(10)
-    assert len(pair.bob_heard("timer")) == 1
+    assert len(pair.bob_received("timer")) == 1
 
 
 def test_invariants_are_checked_after_every_event() -> None:
-    pair = Pair(STILL)
+    pair = Pair(LOSSLESS)
 
     def nothing_is_received(network: Network) -> None:
-        assert not pair.bob_heard(), "something was heard"
+        assert not pair.bob_received(), "something was heard"
 
     pair.network.invariant(nothing_is_received)
     pair.network.run(5)
@@ -242,9 +247,9 @@ def test_invariants_are_checked_after_every_event() -> None:
 
 def test_trace_depends_only_on_the_seed() -> None:
     def history(seed: int) -> str:
-        pair = Pair(Conditions(loss=0.2, duplicate=0.2, corrupt=0.2, reorder=0.2), seed, beat=0.3)
+        pair = Pair(Conditions(loss=0.2, duplicate=0.2, corrupt=0.2, reorder=0.2), seed, interval=0.3)
         for data in NUMBERED[:50]:
-            pair.send(data, bytes([int(pair.talkers["ann"].chance.random() * 256)]))
+            pair.send(data, bytes([int(pair.recorders["ann"].rng.random() * 256)]))
             pair.do("bob", LinkRequest("ann", data, 7))
             pair.network.run(0.1)
         return pair.network.trace.digest()
@@ -253,9 +258,9 @@ def test_trace_depends_only_on_the_seed() -> None:
 
 
 def test_run_until_returns_the_elapsed_time() -> None:
-    pair = Pair(Conditions(least_delay=0.5, most_delay=0.5))
+    pair = Pair(Conditions(min_delay=0.5, max_delay=0.5))
     pair.send(b"hello")
-    assert pair.network.run_until(lambda: bool(pair.bob_heard()), within=5) == 0.5
+    assert pair.network.run_until(lambda: bool(pair.bob_received()), within=5) == 0.5
     assert pair.network.run_until(lambda: False, within=5) is None
     assert pair.network.now == 5.5
 
@@ -268,6 +273,6 @@ def test_invalid_conditions_are_rejected(wrong: dict[str, float]) -> None:
 
 def test_duplicate_address_is_rejected() -> None:
     network = Network(1)
-    network.add("ann", Talker, ("10.0.0.1", 7000))
+    network.add("ann", Recorder, ("10.0.0.1", 7000))
     with pytest.raises(ValueError, match="there already"):
-        network.add("bob", Talker, ("10.0.0.1", 7000))
+        network.add("bob", Recorder, ("10.0.0.1", 7000))

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from p2pmods.gomod.module import ModuleVersion
-from tests.windows.two_systems import DEADLINE, LINUX, WINDOWS, open_room
+from tests.windows.two_systems import COMMAND_TIMEOUT, LINUX, WINDOWS, open_lan
 
 pytestmark = pytest.mark.wine
 
@@ -32,21 +32,21 @@ def cable():
 
 
 @pytest.fixture
-async def room(tmp_path, cable):
-    async with open_room(tmp_path, cable) as opened:
+async def lan(tmp_path, cable):
+    async with open_lan(tmp_path, cable) as opened:
         yield opened
 
 
-async def test_nodes_discover_each_other_and_build_from_each_others_caches(room):
-    windows, linux = room.windows, room.linux
-    modules = {machine: room.publish(f"example.com/Of/{machine.name}", 2 << 20) for machine in (windows, linux)}
+async def test_nodes_discover_each_other_and_build_from_each_others_caches(lan):
+    windows, linux = lan.windows, lan.linux
+    modules = {machine: lan.publish(f"example.com/Of/{machine.name}", 2 << 20) for machine in (windows, linux)}
     async with windows.up() as output, linux.up():
         assert windows.path(windows.home / "data") in output
         for machine in (windows, linux):
             await machine.run("p2pmods", "setup", "--strict")
             await machine.run("go", "build", "./...", cwd=machine.project(*modules[machine]))
             await machine.status(lambda report: report["peers"])
-        room.uplink.cancel()
+        lan.uplink.cancel()
         for receiver, provider in ((windows, linux), (linux, windows)):
             await receiver.run("go", "build", "./...", cwd=receiver.project(*modules[provider]))
             status = (await receiver.run("p2pmods", "status")).out
@@ -57,8 +57,8 @@ async def test_nodes_discover_each_other_and_build_from_each_others_caches(room)
         assert "127.0.0.1" not in (await windows.run("go", "env", "GOPROXY")).out
 
 
-async def test_module_published_on_windows_builds_on_linux(room):
-    windows, linux, module = room.windows, room.linux, ModuleVersion("git.corp.example/lib", "v1.2.3")
+async def test_module_published_on_windows_builds_on_linux(lan):
+    windows, linux, module = lan.windows, lan.linux, ModuleVersion("git.corp.example/lib", "v1.2.3")
     source = windows.write("my lib", {"go.mod": f"module {module.path}\n\ngo 1.21\n", "größe.go": "package lib\n"})
     windows.write("my lib/below", {"below.go": "package below\n"})
     async with windows.up(), linux.up():
@@ -73,11 +73,11 @@ async def test_module_published_on_windows_builds_on_linux(room):
     assert (unpacked / "below/below.go").is_file()
 
 
-async def test_guest_on_windows_needs_only_go(room):
-    teacher, student = room.linux, room.windows
-    module, sums = room.publish("example.com/Lesson")
+async def test_guest_on_windows_needs_only_go(lan):
+    teacher, student = lan.linux, lan.windows
+    module, sums = lan.publish("example.com/Lesson")
     await teacher.run("p2pmods", "get", ".", cwd=teacher.project(module, sums))
-    room.uplink.cancel()
+    lan.uplink.cancel()
     async with teacher.up(), trio.open_nursery() as nursery:
         _, output = await teacher.start(nursery, "p2pmods", "share", until="GOPROXY=")
         project = student.project(module)
@@ -86,14 +86,14 @@ async def test_guest_on_windows_needs_only_go(room):
     assert (project / "go.sum").read_text() == sums
 
 
-async def test_export_and_import_work_in_both_directions(room, tmp_path):
-    windows, linux = room.windows, room.linux
-    modules = {machine: room.publish(f"example.com/Of/{machine.name}") for machine in (windows, linux)}
+async def test_export_and_import_work_in_both_directions(lan, tmp_path):
+    windows, linux = lan.windows, lan.linux
+    modules = {machine: lan.publish(f"example.com/Of/{machine.name}") for machine in (windows, linux)}
     for machine in (windows, linux):
         stick = tmp_path / f"Stick für {machine.name}"
         stick.mkdir()
         await machine.run("p2pmods", "export", stick, ".", cwd=machine.project(*modules[machine]))
-    room.uplink.cancel()
+    lan.uplink.cancel()
     for receiver, provider in ((windows, linux), (linux, windows)):
         await receiver.run("p2pmods", "import", tmp_path / f"Stick für {provider.name}")
         project = receiver.project(*modules[provider])
@@ -102,12 +102,12 @@ async def test_export_and_import_work_in_both_directions(room, tmp_path):
         assert re.search("1 module from the local cache.*all verified", built.err)
 
 
-async def test_a_node_runs_on_a_console_until_ctrl_c(room):
+async def test_a_node_runs_on_a_console_until_ctrl_c(lan):
     controller, replica = os.openpty()
-    windows, shown = room.windows, b""
+    windows, shown = lan.windows, b""
     command = ["setsid", "--ctty", "--wait", *windows.command("p2pmods", "up")]
     options = {"stdin": replica, "stdout": replica, "stderr": replica, "env": windows.env | {"TERM": "xterm"}}
-    with trio.fail_after(DEADLINE), open(replica, "rb") as terminal:
+    with trio.fail_after(COMMAND_TIMEOUT), open(replica, "rb") as terminal:
         async with trio.lowlevel.FdStream(controller) as console, trio.open_nursery() as nursery:
             await nursery.start(partial(trio.run_process, command, **options))
             terminal.close()

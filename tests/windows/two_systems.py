@@ -20,11 +20,11 @@ from p2pmods.gomod.zipcheck import check_module_zip
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
-from tests.cli.runner import Ended
+from tests.cli.runner import CommandResult
 
 ROOT = Path(__file__).parents[2]
 WINDOWS, LINUX = "10.77.0.1", "10.77.0.2"
-DEADLINE = 120  # Seconds for one command.
+COMMAND_TIMEOUT = 120  # Seconds for one command.
 
 
 class Machine:
@@ -65,25 +65,27 @@ class Machine:
             *(self.path(argument) if isinstance(argument, Path) else argument for argument in arguments),
         ]
 
-    async def run(self, *words, cwd=None, status=0, **env):
+    async def run(self, *arguments, cwd=None, status=0, **env):
         """Run a command and check its exit status. `pytest -s` shows the command and its output."""
         outputs = {"capture_stdout": True, "capture_stderr": True, "check": False}
-        with trio.fail_after(DEADLINE):
-            result = await trio.run_process(self.command(*words), cwd=cwd or self.home, env=self.env | env, **outputs)
-        ended = Ended(
+        with trio.fail_after(COMMAND_TIMEOUT):
+            result = await trio.run_process(
+                self.command(*arguments), cwd=cwd or self.home, env=self.env | env, **outputs
+            )
+        ended = CommandResult(
             result.returncode, *(text.decode().replace("\r\n", "\n") for text in (result.stdout, result.stderr))
         )
-        if "--json" not in words:
-            print(f"{self.name}$", *words, f"\n{ended.out}{ended.err}".rstrip())
+        if "--json" not in arguments:
+            print(f"{self.name}$", *arguments, f"\n{ended.out}{ended.err}".rstrip())
         assert ended.status == status, ended
         return ended
 
-    async def start(self, nursery, *words, until):
+    async def start(self, nursery, *arguments, until):
         """Start a long-running command. Return it and its output up to the end of the line that contains `until`."""
         options = {"cwd": self.home, "env": self.env, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-        process = await nursery.start(partial(trio.run_process, self.command(*words), check=False, **options))
+        process = await nursery.start(partial(trio.run_process, self.command(*arguments), check=False, **options))
         output = b""
-        with trio.fail_after(DEADLINE):
+        with trio.fail_after(COMMAND_TIMEOUT):
             while b"\n" not in output.partition(until.encode())[2]:
                 output += (chunk := await process.stdout.receive_some())
                 assert chunk, output
@@ -101,14 +103,14 @@ class Machine:
 
     async def status(self, condition=lambda _: True):
         """Return the node's status once it satisfies `condition`."""
-        with trio.fail_after(DEADLINE):
+        with trio.fail_after(COMMAND_TIMEOUT):
             while not condition(report := json.loads((await self.run("p2pmods", "status", "--json")).out)):
                 pass
         return report
 
 
 @dataclass
-class Room:
+class Lan:
     """The two machines and their upstream. Cancel `uplink` to take them offline."""
 
     windows: Machine
@@ -129,7 +131,7 @@ class Room:
 
 
 @asynccontextmanager
-async def open_room(root, other):
+async def open_lan(root, other):
     """Yield the two machines. `other` is the PID of the process that owns the Linux machine's network namespace."""
     log = ForkableLog("sum.test.example")
     upstream = FakeUpstream(sumdb=log.respond)
@@ -150,7 +152,7 @@ async def open_room(root, other):
             "GOTOOLCHAIN": "local",
         }
         windows = Machine("windows", root, ["wine"], settings)
-        yield Room(
+        yield Lan(
             windows, Machine("linux", root, ["nsenter", "-n", "-t", str(other)], settings), upstream, log, uplink
         )
         nursery.cancel_scope.cancel()

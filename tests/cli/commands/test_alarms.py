@@ -18,7 +18,7 @@ from p2pmods.store.store import Store
 from p2pmods.store.types import Alarm
 from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
 from tests.cli.reports import is_one_error, row, squeezed
-from tests.cli.runner import Ended, p2pmods_here
+from tests.cli.runner import CommandResult, p2pmods_in_process
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 WIDGET = ModuleVersion("example.org/acme/widget", "v1.0.0")
 OTHER = ModuleVersion("example.org/acme/other", "v2.0.0+incompatible")
-STATED, FOUND = f"h1:{'A' * 43}=", f"h1:{'B' * 43}="
+EXPECTED_HASH, ACTUAL_HASH = f"h1:{'A' * 43}=", f"h1:{'B' * 43}="
 HOSTILE = "\x1b[2J\u202e/go.sum"  # Clears the screen and reverses the text direction.
 
 
@@ -36,14 +36,14 @@ def data(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return home / "data"
 
 
-def change(data: Path, *steps: Callable[[Store], object]) -> None:
+def change_store(data: Path, *steps: Callable[[Store], object]) -> None:
     store = Store.open(data)
     for step in steps:
         step(store)
     store.close()
 
 
-def forged(module: ModuleVersion, source: str = "https://mirror.example", *clients: str) -> Callable[[Store], None]:
+def tampered(module: ModuleVersion, source: str = "https://mirror.example", *clients: str) -> Callable[[Store], None]:
     """Return a step that raises an alarm for a tampered zip of `module` from `source` that `clients` received."""
 
     def step(store: Store) -> None:
@@ -52,14 +52,14 @@ def forged(module: ModuleVersion, source: str = "https://mirror.example", *clien
         for client in clients:
             receivers.record(key, client)
         proof = SumdbProof("sum.example", 942, 71_999_284)
-        found = ChecksumMismatch(key, STATED, FOUND, proof, Source(SourceKind.UPSTREAM, source, 1e9))
+        found = ChecksumMismatch(key, EXPECTED_HASH, ACTUAL_HASH, proof, Source(SourceKind.UPSTREAM, source, 1e9))
         Alarms(store, receivers).checksum_mismatch(found, b"evil")
 
     return step
 
 
-def alarms(*arguments: str) -> Ended:
-    return p2pmods_here("alarms", *arguments)
+def alarms(*arguments: str) -> CommandResult:
+    return p2pmods_in_process("alarms", *arguments)
 
 
 def listed() -> list[dict[str, Any]]:
@@ -69,14 +69,14 @@ def listed() -> list[dict[str, Any]]:
 
 def test_no_alarms_prints_one_line(data: Path) -> None:
     for _ in range(2):
-        assert alarms() == Ended(0, "No alarms.\n", "")
-        assert alarms("clear", "--all") == Ended(0, "No alarms.\n", "")
+        assert alarms() == CommandResult(0, "No alarms.\n", "")
+        assert alarms("clear", "--all") == CommandResult(0, "No alarms.\n", "")
         assert listed() == []
-        change(data)
+        change_store(data)
 
 
 def test_list_has_a_row_and_a_hint_per_alarm_with_the_newest_last(data: Path) -> None:
-    change(data, forged(WIDGET), forged(OTHER, "https://mirror.example", "127.0.0.1"))
+    change_store(data, tampered(WIDGET), tampered(OTHER, "https://mirror.example", "127.0.0.1"))
     head, first, first_hint, second, second_hint = squeezed(alarms().out).splitlines()
     assert head.startswith("ID ")
     assert [alarm["short"] for alarm in listed()] == [first.split()[0], second.split()[0]]
@@ -88,13 +88,13 @@ def test_list_has_a_row_and_a_hint_per_alarm_with_the_newest_last(data: Path) ->
 
 
 def test_show_prints_hashes_record_source_clients_and_evidence(data: Path) -> None:
-    change(data, forged(WIDGET, "https://mirror.example", "127.0.0.1", "/src/go.sum"))
+    change_store(data, tampered(WIDGET, "https://mirror.example", "127.0.0.1", "/src/go.sum"))
     [alarm] = listed()
     output = squeezed(alarms("show", alarm["short"][:4]).out)
     for part in (
-        f"Expected hash {STATED}",
+        f"Expected hash {EXPECTED_HASH}",
         "sum.example (record 942, tree size 71,999,284)",
-        f"Actual hash {FOUND}",
+        f"Actual hash {ACTUAL_HASH}",
         "Source upstream https://mirror.example, 2001-",
         "Served to 127.0.0.1, 2001-",
         "/src/go.sum, 2001-",
@@ -106,7 +106,9 @@ def test_show_prints_hashes_record_source_clients_and_evidence(data: Path) -> No
 
 
 def test_control_characters_in_untrusted_text_are_escaped(data: Path) -> None:
-    change(data, forged(WIDGET, f"https://{HOSTILE}", HOSTILE), lambda store: store.raise_alarm(HOSTILE, HOSTILE))
+    change_store(
+        data, tampered(WIDGET, f"https://{HOSTILE}", HOSTILE), lambda store: store.raise_alarm(HOSTILE, HOSTILE)
+    )
     result = [alarms(), alarms("--json"), alarms("show", HOSTILE), alarms("show", f"x{HOSTILE}"), alarms(HOSTILE)]
     result += [alarms("show", alarm["short"]) for alarm in listed()]
     result.append(alarms("clear", *(alarm["short"] for alarm in listed())))
@@ -116,7 +118,7 @@ def test_control_characters_in_untrusted_text_are_escaped(data: Path) -> None:
 
 
 def test_damaged_evidence_does_not_hide_the_alarm(data: Path) -> None:
-    change(data, forged(WIDGET))
+    change_store(data, tampered(WIDGET))
     [alarm] = listed()
     path = data / "evidence" / alarm["evidence"] / "evidence.json"
     endless = path.read_text() + " " * (2 << 20)
@@ -125,8 +127,8 @@ def test_damaged_evidence_does_not_hide_the_alarm(data: Path) -> None:
         assert listed() == [alarm | {"facts": None, "what": ANY, "advice": ANY}]
         assert str(WIDGET) in alarms().out
         output = alarms("show", alarm["short"]).out
-        assert STATED in output
-        assert FOUND in output
+        assert EXPECTED_HASH in output
+        assert ACTUAL_HASH in output
 
 
 def test_alarm_is_raised_even_if_the_evidence_cannot_be_saved(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -134,15 +136,17 @@ def test_alarm_is_raised_even_if_the_evidence_cannot_be_saved(data: Path, monkey
         raise StoreError("the disk is full")
 
     monkeypatch.setattr(Store, "save_conflict", full)
-    change(data, forged(WIDGET))
+    change_store(data, tampered(WIDGET))
     [alarm] = listed()
     output = alarms("show", alarm["short"]).out
     assert row(output, "Evidence") == "could not be saved"
-    assert FOUND in output
+    assert ACTUAL_HASH in output
 
 
 def test_cleared_alarms_stay_cleared_after_the_index_is_lost(data: Path) -> None:
-    change(data, forged(WIDGET), forged(OTHER), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two"))
+    change_store(
+        data, tampered(WIDGET), tampered(OTHER), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two")
+    )
     evidence = sorted((data / "evidence").rglob("*"))
     target = next(alarm for alarm in listed() if str(OTHER) in alarm["id"])
     assert alarms("clear", target["short"]).status == 0
@@ -154,12 +158,12 @@ def test_cleared_alarms_stay_cleared_after_the_index_is_lost(data: Path) -> None
     assert f"{WIDGET} can be served again" in result.out
     (data / "index.sqlite").unlink()
     assert listed() == []
-    assert json.loads(p2pmods_here("status", "--json").out)["alarms"] == []
+    assert json.loads(p2pmods_in_process("status", "--json").out)["alarms"] == []
     assert sorted((data / "evidence").rglob("*")) == evidence
-    change(data, lambda store: store.check_allowed(WIDGET))
+    change_store(data, lambda store: store.check_allowed(WIDGET))
 
 
-def alike() -> tuple[str, str, str]:
+def colliding_ids() -> tuple[str, str, str]:
     """Return four hex digits, and the names of two alarms whose short IDs start with them."""
     seen: dict[str, str] = {}
     for name in map(str, itertools.count()):
@@ -171,8 +175,8 @@ def alike() -> tuple[str, str, str]:
 
 
 def test_an_unknown_or_ambiguous_id_clears_nothing(data: Path) -> None:
-    start, first, other = alike()
-    change(data, lambda store: store.raise_alarm(first, "look"), lambda store: store.raise_alarm(other, "look"))
+    start, first, other = colliding_ids()
+    change_store(data, lambda store: store.raise_alarm(first, "look"), lambda store: store.raise_alarm(other, "look"))
     good = listed()[0]["short"]
     for bad, output in (
         ("01234567", "no alarm with ID"),
@@ -188,11 +192,11 @@ def test_an_unknown_or_ambiguous_id_clears_nothing(data: Path) -> None:
 
 
 def test_an_alarm_may_be_cleared_twice(data: Path) -> None:
-    change(data, forged(WIDGET), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two"))
+    change_store(data, tampered(WIDGET), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two"))
     ids = [alarm["short"] for alarm in listed()]
     assert "Cleared 2 alarms" in alarms("clear", *ids, *ids).out
     again = alarms("clear", *ids)
-    assert again == Ended(0, "".join(f"Alarm {short_id} was already cleared.\n" for short_id in ids), "")
+    assert again == CommandResult(0, "".join(f"Alarm {short_id} was already cleared.\n" for short_id in ids), "")
     assert row(shown := alarms("show", ids[0]).out, "Status") == "cleared"
     assert "hint:" not in shown
 
@@ -201,7 +205,7 @@ def test_an_alarm_may_be_cleared_twice(data: Path) -> None:
 def test_clear_all_asks_for_confirmation_on_a_terminal(
     data: Path, monkeypatch: pytest.MonkeyPatch, answer: str, remaining: int
 ) -> None:
-    change(data, forged(WIDGET), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two"))
+    change_store(data, tampered(WIDGET), lambda store: store.poison(FileKey(WIDGET, FileKind.ZIP), "two"))
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True, raising=False)
     monkeypatch.setattr(sys.stdin, "readline", lambda: answer, raising=False)
     result = alarms("clear", "--all")
@@ -211,7 +215,9 @@ def test_clear_all_asks_for_confirmation_on_a_terminal(
 
 def test_freeze_alarm_can_be_cleared_only_after_the_freeze_is_lifted(data: Path) -> None:
     frozen = data / "sumdb" / "sum.example" / "frozen.json"
-    change(data, forged(WIDGET), lambda store: store.raise_alarm("sumdb:sum.example", "a fork", "a-ours.note, b"))
+    change_store(
+        data, tampered(WIDGET), lambda store: store.raise_alarm("sumdb:sum.example", "a fork", "a-ours.note, b")
+    )
     frozen.parent.mkdir()
     frozen.write_text("{}")
     result = alarms("clear", "--all")
@@ -228,7 +234,9 @@ def test_freeze_alarm_can_be_cleared_only_after_the_freeze_is_lifted(data: Path)
 
 
 def test_a_thousand_alarms_are_listed_and_cleared(data: Path) -> None:
-    change(data, *(lambda store, n=n: store.raise_alarm(f"hash:{WIDGET}.zip:h1:{n}", "look") for n in range(1000)))
+    change_store(
+        data, *(lambda store, n=n: store.raise_alarm(f"hash:{WIDGET}.zip:h1:{n}", "look") for n in range(1000))
+    )
     ids = [alarm["short"] for alarm in listed()]
     assert alarms().out.count(str(WIDGET)) == 1000
     assert "Cleared 999 alarms" in alarms("clear", *ids[1:]).out
@@ -244,7 +252,7 @@ def test_node_that_is_too_old_gives_one_error(data: Path, monkeypatch: pytest.Mo
 
         post = get
 
-    change(data)
+    change_store(data)
     monkeypatch.setattr("p2pmods.cli.client.connect.find_node", lambda _: OlderNode())
     for arguments in ((), ("show", "x"), ("clear", "x"), ("clear", "--all")):
         result = alarms(*arguments)
@@ -254,6 +262,6 @@ def test_node_that_is_too_old_gives_one_error(data: Path, monkeypatch: pytest.Mo
 
 
 def test_flags_may_precede_the_subcommand(data: Path, home: Path) -> None:
-    change(home / "elsewhere", forged(WIDGET))
+    change_store(home / "elsewhere", tampered(WIDGET))
     report = json.loads(alarms("--data", str(home / "elsewhere"), "--json", "clear", "--all").out)
     assert len(report["cleared"]) == 1

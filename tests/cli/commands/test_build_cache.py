@@ -14,9 +14,9 @@ import pytest
 import trio
 
 from p2pmods.config.build_cache import is_on
-from tests.buildcache.team import GO, HIGH, SHARED, Office, until
-from tests.cli.runner import p2pmods, p2pmods_here
-from tests.world import open_room, open_world
+from tests.buildcache.team import GO, HIGH, SHARED, Team, wait_for_go
+from tests.cli.runner import p2pmods, p2pmods_in_process
+from tests.world import open_cluster, open_world
 
 pytestmark = pytest.mark.go
 
@@ -37,30 +37,30 @@ def env(tmp_path):
 )
 def test_off_removes_the_trimpath_that_on_added(tmp_path, env, before):
     (tmp_path / "env").write_text(before)
-    output = p2pmods_here("build-cache", "on", "--trimpath", env=env).out
+    output = p2pmods_in_process("build-cache", "on", "--trimpath", env=env).out
     assert "can run programs as you" in output
     assert "runtime.Caller" in output
     assert "runtime.GOROOT()" in output
     subprocess.run([GO, "list", "errors"], env=os.environ | env, cwd=tmp_path, capture_output=True, check=True)
     assert "standard library and dependencies" in output
     assert (tmp_path / "env").read_text().rstrip().endswith("-trimpath")
-    assert "runtime.Caller" not in p2pmods_here("build-cache", "on", env=env).out
+    assert "runtime.Caller" not in p2pmods_in_process("build-cache", "on", env=env).out
     assert is_on(tmp_path / "data")
-    assert "-trimpath" in p2pmods_here("build-cache", "off", env=env).out
+    assert "-trimpath" in p2pmods_in_process("build-cache", "off", env=env).out
     assert (tmp_path / "env").read_text() == before
     assert not is_on(tmp_path / "data")
 
 
 def test_off_keeps_flags_that_the_user_added_meanwhile(tmp_path, env):
-    p2pmods_here("build-cache", "on", "--trimpath", env=env)
+    p2pmods_in_process("build-cache", "on", "--trimpath", env=env)
     (tmp_path / "env").write_text("GOFLAGS=-trimpath '-ldflags=-s -w'\n")
-    p2pmods_here("build-cache", "off", env=env)
+    p2pmods_in_process("build-cache", "off", env=env)
     assert (tmp_path / "env").read_text() == "GOFLAGS='-ldflags=-s -w'\n"
 
 
 def test_nothing_changes_if_go_would_not_accept_the_new_flags(tmp_path, env):
     (tmp_path / "env").write_text("GOFLAGS='-ldflags=-s\n")
-    assert p2pmods_here("build-cache", "on", "--trimpath", env=env).status != 0
+    assert p2pmods_in_process("build-cache", "on", "--trimpath", env=env).status != 0
     assert (tmp_path / "env").read_text() == "GOFLAGS='-ldflags=-s\n"
     assert not is_on(tmp_path / "data")
 
@@ -79,7 +79,7 @@ def test_nothing_changes_if_go_would_not_accept_the_new_flags(tmp_path, env):
 )
 def test_on_asks_for_confirmation_on_a_terminal(tmp_path, env, monkeypatch, flags, answers, is_enabled, has_trimpath):
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: True, readline=io.StringIO(answers).readline))
-    status = p2pmods_here("build-cache", "on", *flags, env=env).status
+    status = p2pmods_in_process("build-cache", "on", *flags, env=env).status
     assert (status == 0, is_on(tmp_path / "data"), (tmp_path / "env").exists()) == (
         is_enabled,
         is_enabled,
@@ -90,7 +90,7 @@ def test_on_asks_for_confirmation_on_a_terminal(tmp_path, env, monkeypatch, flag
 def test_trimpath_set_by_the_user_is_kept(tmp_path, env):
     (tmp_path / "env").write_text("GOFLAGS=-trimpath\n")
     for subcommand in ("on", "off"):
-        assert p2pmods_here("build-cache", subcommand, env=env).status == 0
+        assert p2pmods_in_process("build-cache", subcommand, env=env).status == 0
     assert (tmp_path / "env").read_text() == "GOFLAGS=-trimpath\n"
 
 
@@ -98,25 +98,27 @@ def test_trimpath_set_by_the_user_is_kept(tmp_path, env):
     ("flags", "variable", "expected"), [([], "", "--trimpath"), (["--trimpath"], "-v", "your shell")]
 )
 def test_hint_explains_how_to_share_dependencies(tmp_path, env, flags, variable, expected):
-    *_, result, last = p2pmods_here("build-cache", "on", *flags, env=env | {"GOFLAGS": variable}).out.splitlines()
+    *_, result, last = p2pmods_in_process(
+        "build-cache", "on", *flags, env=env | {"GOFLAGS": variable}
+    ).out.splitlines()
     assert "standard library only" in result
     assert expected in last
     assert (tmp_path / "env").exists() is bool(flags)
 
 
 def test_uninstall_disables_the_shared_build_cache(tmp_path, env):
-    p2pmods_here("build-cache", "on", "--trimpath", env=env)
+    p2pmods_in_process("build-cache", "on", "--trimpath", env=env)
     home = {name: str(tmp_path) for name in ("HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME")}
-    assert p2pmods_here("uninstall", "--yes", env=env | home).status == 0
+    assert p2pmods_in_process("uninstall", "--yes", env=env | home).status == 0
     assert (tmp_path / "env").read_text() == ""
     assert not (tmp_path / "data").exists()
 
 
 async def test_get_build_downloads_compiled_packages_and_commands_report_them(tmp_path):
-    async with open_world(tmp_path) as world, open_room(world) as room:
-        office = Office(room)
+    async with open_world(tmp_path) as world, open_cluster(world) as room:
+        office = Team(room)
         ann, bob = await office.machine("ann", name="annes"), await office.machine("bob")
-        await ann.compile_for_all()
+        await ann.compile_and_offer()
 
         async def run_command(*arguments):
             env = bob.env | {"P2PMODS_DATA": str(bob.client.node.config.data)}
@@ -138,7 +140,7 @@ async def test_get_build_downloads_compiled_packages_and_commands_report_them(tm
         await ann.forge()
         await run_command("build-cache", "on")
         await run_command("get", "--build")
-        await until(bob.alarms)
+        await wait_for_go(bob.alarms)
         shown = await run_command("alarms", "show", (await bob.alarms())[0]["short"])
         assert f"{HIGH.path} in {HIGH}" in shown
         assert "by annes" in shown

@@ -186,7 +186,7 @@ def test_branch_in_go_mod_fails_and_suggests_go_mod_tidy(
 def test_a_vendor_directory_is_enough(
     project: Project, check: Any, home: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    environ = {**os.environ, "GOPROXY": project.peer_files.place.as_uri(), "GOMODCACHE": str(home / "mod")}
+    environ = {**os.environ, "GOPROXY": project.peer_files.root.as_uri(), "GOMODCACHE": str(home / "mod")}
     environ["GOFLAGS"] = "-modcacherw"
     subprocess.run([go_command, "mod", "vendor"], cwd=project.root, env=environ, check=True, capture_output=True)
     for module in (A, B, C):
@@ -266,7 +266,7 @@ def test_unpacked_modules_in_the_module_cache_are_used_and_not_modified(
     project: Project, check: Any, home: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cache = home / "mod"
-    environ = {**os.environ, "GOPROXY": project.peer_files.place.as_uri(), "GOMODCACHE": str(cache)}
+    environ = {**os.environ, "GOPROXY": project.peer_files.root.as_uri(), "GOMODCACHE": str(cache)}
     environ["GOFLAGS"] = "-modcacherw"
     subprocess.run([go_command, "mod", "download"], cwd=project.root, env=environ, check=True, capture_output=True)
     for module in (A, B, C):

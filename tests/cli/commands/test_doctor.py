@@ -24,7 +24,7 @@ from p2pmods.cli.doctor.node_checks import node_findings
 from p2pmods.config.load import load_config
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.system.files import network_file_system_type
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ async def world(home: Path) -> AsyncIterator[World]:
         yield world
 
 
-async def crosses(world: World, **env: str) -> dict[str, str]:
+async def failed_checks(world: World, **env: str) -> dict[str, str]:
     """Run `doctor --json` and return the remedy of each failed check, by name."""
     done = await world.p2pmods("doctor", "--json", **env)
     remedies = {check["name"]: check["cure"] for check in json.loads(done.out)["checks"] if not check["ok"]}
@@ -58,12 +58,12 @@ async def crosses(world: World, **env: str) -> dict[str, str]:
 
 
 async def test_healthy_node_passes_every_check(world: World) -> None:
-    assert await crosses(world) == {}
+    assert await failed_checks(world) == {}
     assert not world.data.exists()
     with world.started("up") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
         assert (await world.p2pmods("get", str(GREET))).status == 0
-        assert await crosses(world) == {}
+        assert await failed_checks(world) == {}
         output = (await world.p2pmods("doctor")).out
     for label in ("Proxy port", "GOPROXY", "Disk", "Upstream", "Checksum database", "Clock", "Peers"):
         assert f"✓ {label}  " in output
@@ -83,7 +83,7 @@ async def test_port_in_use_fails_and_names_the_listener(world: World) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         env = {"P2PMODS_LISTEN": f"127.0.0.1:{taken.getsockname()[1]}"}
         done = await world.p2pmods("doctor", **env)
-        assert list(await crosses(world, **env)) == ["port"]
+        assert list(await failed_checks(world, **env)) == ["port"]
     line, remedy, _, summary, *_ = [text for text in done.out.splitlines() if not text.startswith("✓")]
     assert line.startswith("✗ Proxy port ")
     assert "is in use by" in line
@@ -92,7 +92,7 @@ async def test_port_in_use_fails_and_names_the_listener(world: World) -> None:
 
 
 async def test_bad_go_settings_get_a_command_that_fixes_them(world: World) -> None:
-    remedies = await crosses(
+    remedies = await failed_checks(
         world, GOFLAGS="-mod=vendor", GOPRIVATE="https://git.corp.example", SSL_CERT_FILE="/no/file"
     )
     assert remedies == {
@@ -101,11 +101,13 @@ async def test_bad_go_settings_get_a_command_that_fixes_them(world: World) -> No
         "SSL_CERT_FILE": "unset SSL_CERT_FILE",
     }
     assert "hint: run `unset GOFLAGS`\n" in (await world.p2pmods("doctor", GOFLAGS="-mod=vendor")).out
-    assert await crosses(world, GOPROXY="off", P2PMODS_UPSTREAM="", GOSUMDB="off", P2PMODS_SUMDB="") == {
+    assert await failed_checks(world, GOPROXY="off", P2PMODS_UPSTREAM="", GOSUMDB="off", P2PMODS_SUMDB="") == {
         "GOPROXY": "unset GOPROXY",
         "checksums": "unset GOSUMDB",
     }
-    assert await crosses(world, GONOSUMDB="*,git.corp.example") == {"GONOSUMDB": "export GONOSUMDB=git.corp.example"}
+    assert await failed_checks(world, GONOSUMDB="*,git.corp.example") == {
+        "GONOSUMDB": "export GONOSUMDB=git.corp.example"
+    }
 
 
 @pytest.mark.go
@@ -139,7 +141,9 @@ def test_remedy_works_wherever_the_value_comes_from(
         "P2PMODS_LISTEN": "127.0.0.1:0",
         **({name: value} if "shell" in places else {name: ""} if "empty" in places else {}),
     }
-    found = {entry["name"]: entry for entry in json.loads(p2pmods_here("doctor", "--json", env=env).out)["checks"]}
+    found = {
+        entry["name"]: entry for entry in json.loads(p2pmods_in_process("doctor", "--json", env=env).out)["checks"]
+    }
     assert not found[check]["ok"]
     fixed = subprocess.run(
         ["sh", "-c", f'{found[check]["cure"]}; "$0" -m p2pmods doctor --json', sys.executable],
@@ -163,23 +167,25 @@ def test_goproxy_that_does_not_reach_the_node_is_reported(home: Path) -> None:
     write_setup_record(
         home, SetupRecord("http://127.0.0.1:3070", "http://127.0.0.1:3070|direct", None, "direct", None)
     )
-    config = config_of(home)
+    config = make_config(home)
     node: Any = SimpleNamespace(api="http://127.0.0.1:3070")
     other_node: Any = SimpleNamespace(api="http://127.0.0.1:4000")
     go_settings = {"GOPROXY": "http://127.0.0.1:3070|direct"}
     assert check_goproxy(config, go_settings, node).remedy is None
     assert re.search("`p2pmods up`.*`p2pmods service install`", check_goproxy(config, go_settings, None).remedy or "")
     assert "`p2pmods stop`" in (check_goproxy(config, go_settings, other_node).remedy or "")
-    assert check_goproxy(config_of(home, listen="127.0.0.1:4000"), go_settings, other_node).remedy == "p2pmods setup"
+    assert (
+        check_goproxy(make_config(home, listen="127.0.0.1:4000"), go_settings, other_node).remedy == "p2pmods setup"
+    )
     assert check_goproxy(config, {"GOPROXY": "direct"}, node).remedy == "p2pmods setup"
-    assert check_goproxy(config_of(home, cooldown="7d"), go_settings, node).remedy == "p2pmods setup --strict"
+    assert check_goproxy(make_config(home, cooldown="7d"), go_settings, node).remedy == "p2pmods setup --strict"
 
 
-def config_of(data: Path, **settings: str) -> Config:
+def make_config(data: Path, **settings: str) -> Config:
     return load_config({"data": str(data), **settings}, {}, lambda: None)
 
 
-def report_of(**changes: Any) -> dict[str, Any]:
+def make_report(**changes: Any) -> dict[str, Any]:
     """Return the status of a node that has run for a minute. Names in `changes` separate nested keys with `__`."""
     report: dict[str, Any] = {
         "uptime_s": 60.0,
@@ -208,7 +214,7 @@ def report_of(**changes: Any) -> dict[str, Any]:
     return report
 
 
-def wrong_in(report: dict[str, Any], config: Config) -> list[Finding]:
+def failures_in(report: dict[str, Any], config: Config) -> list[Finding]:
     return [finding for finding in node_findings(report, config) if finding.remedy is not None]
 
 
@@ -247,22 +253,22 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
 def test_each_problem_in_the_node_status_has_a_remedy(
     changes: dict[str, Any], name: str, remedy: str, home: Path
 ) -> None:
-    config = config_of(home)
-    assert wrong_in(report_of(), config) == []
-    [finding] = wrong_in(report_of(**changes), config)
+    config = make_config(home)
+    assert failures_in(make_report(), config) == []
+    [finding] = failures_in(make_report(**changes), config)
     assert finding.name == name
     assert remedy in (finding.remedy or "")
 
 
 def test_deliberate_or_transient_states_are_not_problems(home: Path) -> None:
-    config = config_of(home)
-    assert wrong_in(report_of(mesh__role="leaf", uptime_s=5.0), config) == []
-    assert wrong_in(report_of(mesh__role="leaf", peers=[]), config) == []
-    assert wrong_in(report_of(mesh__reluctance="the battery is at 20 %"), config) == []
+    config = make_config(home)
+    assert failures_in(make_report(mesh__role="leaf", uptime_s=5.0), config) == []
+    assert failures_in(make_report(mesh__role="leaf", peers=[]), config) == []
+    assert failures_in(make_report(mesh__reluctance="the battery is at 20 %"), config) == []
     metered = replace(config, metered=True)
-    assert wrong_in(report_of(mesh__reluctance="the connection is metered"), metered) == []
-    off = report_of(mesh={"state": "off", "problem": "switched off"})
-    assert wrong_in(off, replace(config, mesh=False)) == []
+    assert failures_in(make_report(mesh__reluctance="the connection is metered"), metered) == []
+    off = make_report(mesh={"state": "off", "problem": "switched off"})
+    assert failures_in(off, replace(config, mesh=False)) == []
 
 
 @pytest.mark.posix("a table of mounts")
@@ -292,7 +298,9 @@ def test_full_slow_or_unwritable_disk_fails(tmp_path: Path, monkeypatch: pytest.
 
 def test_versions_check_names_peers_with_other_or_outdated_versions(home: Path) -> None:
     def versions(report: dict[str, Any]) -> str:
-        return next(finding.text for finding in node_findings(report, config_of(home)) if finding.name == "versions")
+        return next(
+            finding.text for finding in node_findings(report, make_config(home)) if finding.name == "versions"
+        )
 
-    assert versions(report_of()) == f"{__version__}, no incompatible peers (other versions: ada-laptop 9.9)"
-    assert re.fullmatch("1 peer too old.*: ada-laptop", versions(report_of(health__outdated=["fpqapaj7xx"])))
+    assert versions(make_report()) == f"{__version__}, no incompatible peers (other versions: ada-laptop 9.9)"
+    assert re.fullmatch("1 peer too old.*: ada-laptop", versions(make_report(health__outdated=["fpqapaj7xx"])))

@@ -20,14 +20,14 @@ from p2pmods.store.files.manifests import manifest_name
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.trust.manifest import Manifest, sign_manifest
 from tests.cli.module_files import contents
-from tests.cli.world import COLOUR, GREET, NEWER, World
+from tests.cli.world import COLOR, GREET, NEWER, World
 from tests.fetch.test_policy_check import MALWARE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from tests.cli.runner import Ended
+    from tests.cli.runner import CommandResult
 
 # Not a main package, for which `go` would compile the whole runtime.
 APP = f'package app\n\nimport "{GREET.path}"\n\nconst Name = greet.Name\n'
@@ -49,13 +49,13 @@ async def world(home: Path) -> AsyncIterator[World]:
 
 
 @pytest.fixture
-def stick(tmp_path: Path) -> Path:
+def drive(tmp_path: Path) -> Path:
     drive = tmp_path / "my stick"
     drive.mkdir()
     return drive
 
 
-class Elsewhere:
+class OtherMachine:
     """Another machine, with its own home directory and no reachable upstream."""
 
     def __init__(self, world: World, home: Path) -> None:
@@ -70,56 +70,56 @@ class Elsewhere:
             "GOPATH": str(home / "go"),
         }
 
-    async def p2pmods(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> Ended:
+    async def p2pmods(self, *arguments: str | Path, cwd: Path | None = None, **env: str) -> CommandResult:
         return await self.world.p2pmods(*arguments, cwd=cwd, **{**self.env, **env})
 
-    async def build(self, go: Path, project: Path, line: str, stick: Path) -> None:
+    async def build(self, go: Path, project: Path, line: str, drive: Path) -> None:
         """Run the shell command `line` in the directory `drive`, then build the project in the same shell."""
         env = {**os.environ, **self.world.env, **self.env, "GOFLAGS": "-modcacherw -mod=mod"}
         command = f'{line} && cd "{project}" && "{go}" build .'
-        done = await trio.run_process(["sh", "-ec", command], cwd=stick, env=env, capture_stderr=True, check=False)
+        done = await trio.run_process(["sh", "-ec", command], cwd=drive, env=env, capture_stderr=True, check=False)
         assert done.returncode == 0, done.stderr.decode()
 
 
 @pytest.fixture
-def elsewhere(world: World, tmp_path: Path) -> Elsewhere:
-    return Elsewhere(world, tmp_path / "elsewhere")
+def other_machine(world: World, tmp_path: Path) -> OtherMachine:
+    return OtherMachine(world, tmp_path / "elsewhere")
 
 
 @pytest.mark.go
 @pytest.mark.posix("runs the printed command in sh")
 async def test_go_builds_on_another_machine_by_following_the_instructions(
-    world: World, elsewhere: Elsewhere, stick: Path, go_command: Path
+    world: World, other_machine: OtherMachine, drive: Path, go_command: Path
 ) -> None:
-    done = await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
+    done = await world.p2pmods("export", drive, cwd=world.project(GREET, COLOR))
     assert done.status == 0, done.err
     assert "Exported 2 modules" in done.out
-    line = next(line for line in (stick / "HOW-TO-BUILD.txt").read_text().splitlines() if "Linux" in line)
+    line = next(line for line in (drive / "HOW-TO-BUILD.txt").read_text().splitlines() if "Linux" in line)
     project = app(world, GREET)
     request_count = len(world.upstream.requests)
-    await elsewhere.build(go_command, project, line.partition(":  ")[2], stick)
+    await other_machine.build(go_command, project, line.partition(":  ")[2], drive)
     assert (project / "go.sum").read_text() == world.sums[GREET]
     assert len(world.upstream.requests) == request_count
 
 
 @pytest.mark.go
-async def test_a_cached_zip_is_not_exported_after_the_upstream_has_withdrawn_it(world: World, stick: Path) -> None:
-    project = world.project(GREET, COLOUR)
+async def test_a_cached_zip_is_not_exported_after_the_upstream_has_withdrawn_it(world: World, drive: Path) -> None:
+    project = world.project(GREET, COLOR)
     assert (await world.p2pmods("get", cwd=project)).status == 0
     with closing(sqlite3.connect(world.data / "index.sqlite")) as index, index:
         assert index.execute("UPDATE verdicts SET at = at - 25 * 3600").rowcount == 2
     world.upstream.fault(f"{GREET.path}/@v/{GREET.version}.zip", MALWARE)
-    done = await world.p2pmods("export", stick, cwd=project)
+    done = await world.p2pmods("export", drive, cwd=project)
     assert done.status == 1
     assert f"has withdrawn {GREET} as malware" in done.err
-    assert not (stick / FileKey(GREET, FileKind.ZIP).url_path).exists()
-    assert (stick / FileKey(COLOUR, FileKind.ZIP).url_path).exists()
+    assert not (drive / FileKey(GREET, FileKind.ZIP).url_path).exists()
+    assert (drive / FileKey(COLOR, FileKind.ZIP).url_path).exists()
 
 
 @pytest.mark.go
 @pytest.mark.posix("runs the printed command in sh")
 async def test_go_that_saw_an_older_export_accepts_a_newer_one(
-    world: World, elsewhere: Elsewhere, stick: Path, go_command: Path
+    world: World, other_machine: OtherMachine, drive: Path, go_command: Path
 ) -> None:
     line = 'export GOPROXY="file://$PWD"'
     for module, records in ((GREET, 700), (NEWER, 70_000)):
@@ -127,69 +127,71 @@ async def test_go_that_saw_an_older_export_accepts_a_newer_one(
         world.add(ModuleVersion("example.com/late", f"v1.0.{records}"))
         # Looking up its record makes the node catch up with the log.
         late = ModuleVersion("example.com/late", f"v1.0.{records}")
-        done = await world.p2pmods("export", stick, cwd=world.project(module, late))
+        done = await world.p2pmods("export", drive, cwd=world.project(module, late))
         assert done.status == 0, done.err
         project = app(world, module)
-        await elsewhere.build(go_command, project, line, stick)
+        await other_machine.build(go_command, project, line, drive)
         assert (project / "go.sum").read_text() == world.sums[module]
 
 
-async def test_unchanged_files_are_not_rewritten(world: World, stick: Path) -> None:
+async def test_unchanged_files_are_not_rewritten(world: World, drive: Path) -> None:
     project = world.project(GREET)
-    assert "Unchanged" not in (await world.p2pmods("export", stick, cwd=project)).out
-    before = contents(stick)
-    mod_file = stick / FileKey(GREET, FileKind.MOD).url_path
+    assert "Unchanged" not in (await world.p2pmods("export", drive, cwd=project)).out
+    before = contents(drive)
+    mod_file = drive / FileKey(GREET, FileKind.MOD).url_path
     first_written = mod_file.stat()
-    assert re.search("Unchanged.*: 1 module", (await world.p2pmods("export", stick, cwd=project)).out)
-    zip_file = stick / FileKey(GREET, FileKind.ZIP).url_path
+    assert re.search("Unchanged.*: 1 module", (await world.p2pmods("export", drive, cwd=project)).out)
+    zip_file = drive / FileKey(GREET, FileKind.ZIP).url_path
     tampered = bytes(zip_file.stat().st_size)
     zip_file.write_bytes(tampered)
-    again = await world.p2pmods("export", stick, cwd=project)
+    again = await world.p2pmods("export", drive, cwd=project)
     assert "Unchanged" not in again.out
     assert mod_file.stat().st_mtime_ns == first_written.st_mtime_ns
-    assert contents(stick) == before
+    assert contents(drive) == before
 
 
-async def test_unavailable_module_is_reported_and_the_rest_is_exported(world: World, stick: Path) -> None:
+async def test_unavailable_module_is_reported_and_the_rest_is_exported(world: World, drive: Path) -> None:
     nowhere = ModuleVersion("example.com/nowhere", "v1.0.0")
-    done = await world.p2pmods("export", stick, str(GREET), str(nowhere))
+    done = await world.p2pmods("export", drive, str(GREET), str(nowhere))
     assert done.status == 1
     assert f"{nowhere}: not found" in done.err
     assert "Exported 1 module (" in done.out
-    assert (stick / FileKey(GREET, FileKind.ZIP).url_path).is_file()
+    assert (drive / FileKey(GREET, FileKind.ZIP).url_path).is_file()
 
 
 async def test_export_without_enough_space_fails_before_writing(
-    world: World, stick: Path, monkeypatch: pytest.MonkeyPatch
+    world: World, drive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("shutil.disk_usage", lambda _: type("Usage", (), {"free": 1000}))
-    done = await world.p2pmods("export", stick, str(GREET))
+    done = await world.p2pmods("export", drive, str(GREET))
     assert done.status == 1
     assert re.fullmatch("p2pmods: not enough space .* 1.0 kB free\nhint: .*\n", done.err)
-    assert contents(stick) == {}
+    assert contents(drive) == {}
 
 
-async def test_another_node_imports_and_verifies_an_export(world: World, elsewhere: Elsewhere, stick: Path) -> None:
-    await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
-    imported = await elsewhere.p2pmods("import", stick, "--offline")
+async def test_another_node_imports_and_verifies_an_export(
+    world: World, other_machine: OtherMachine, drive: Path
+) -> None:
+    await world.p2pmods("export", drive, cwd=world.project(GREET, COLOR))
+    imported = await other_machine.p2pmods("import", drive, "--offline")
     assert imported.status == 0, imported.err
     assert imported.out.startswith("Imported 2 modules (")
-    again = await elsewhere.p2pmods("import", stick, "--offline")
+    again = await other_machine.p2pmods("import", drive, "--offline")
     assert again.out.startswith("Imported 0 modules")
     assert "Already cached: 2 modules" in again.out
-    why = json.loads((await elsewhere.p2pmods("why", str(GREET), "--json")).out)
+    why = json.loads((await other_machine.p2pmods("why", str(GREET), "--json")).out)
     assert {file["name"]: file["proven"] for file in why["files"]} == {"info": False, "mod": True, "zip": True}
-    assert {(file["source"]["kind"], file["source"]["id"]) for file in why["files"]} == {("import", str(stick))}
+    assert {(file["source"]["kind"], file["source"]["id"]) for file in why["files"]} == {("import", str(drive))}
 
 
 @pytest.mark.go
 async def test_an_import_serves_a_build_offline(
-    world: World, elsewhere: Elsewhere, stick: Path, go_command: Path
+    world: World, other_machine: OtherMachine, drive: Path, go_command: Path
 ) -> None:
-    await world.p2pmods("export", stick, cwd=world.project(GREET))
-    await elsewhere.p2pmods("import", stick, "--offline")
+    await world.p2pmods("export", drive, cwd=world.project(GREET))
+    await other_machine.p2pmods("import", drive, "--offline")
     project = app(world, GREET)
-    built = await elsewhere.p2pmods(
+    built = await other_machine.p2pmods(
         "run", "--offline", "--", str(go_command), "build", "-mod=mod", ".", cwd=project, GOFLAGS="-modcacherw"
     )
     assert built.status == 0, built.err
@@ -197,31 +199,31 @@ async def test_an_import_serves_a_build_offline(
 
 
 async def test_toolchain_is_imported_only_with_its_checksum_record(
-    world: World, elsewhere: Elsewhere, stick: Path, monkeypatch: pytest.MonkeyPatch
+    world: World, other_machine: OtherMachine, drive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     toolchain = ModuleVersion("golang.org/toolchain", "v0.0.1-go1.99.0.plan9-arm")
     world.add(toolchain)
     monkeypatch.setattr(
         "p2pmods.cli.modules.get_with_go.find_real_go", lambda _: pytest.fail("its packages are loaded")
     )
-    done = await world.p2pmods("export", stick, str(toolchain))
+    done = await world.p2pmods("export", drive, str(toolchain))
     assert done.status == 0, done.err
-    sumdb = stick / "sumdb"
-    sumdb.rename(stick / "elsewhere")
-    refused = await elsewhere.p2pmods("import", stick, "--offline")
+    sumdb = drive / "sumdb"
+    sumdb.rename(drive / "elsewhere")
+    refused = await other_machine.p2pmods("import", drive, "--offline")
     assert f"cannot import {toolchain}:" in refused.err
     assert "cannot verify the toolchain" in refused.err
-    (stick / "elsewhere").rename(sumdb)
-    assert (await elsewhere.p2pmods("import", stick, "--offline")).out.startswith("Imported 1 module (")
+    (drive / "elsewhere").rename(sumdb)
+    assert (await other_machine.p2pmods("import", drive, "--offline")).out.startswith("Imported 1 module (")
 
 
 async def test_tampered_zip_is_rejected_and_the_rest_is_imported(
-    world: World, elsewhere: Elsewhere, stick: Path
+    world: World, other_machine: OtherMachine, drive: Path
 ) -> None:
-    await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
+    await world.p2pmods("export", drive, cwd=world.project(GREET, COLOR))
     bad = make_module_zip(GREET, {"go.mod": b"module example.com/greet\n", "greet.go": b"package evil\n"})
-    (stick / FileKey(GREET, FileKind.ZIP).url_path).write_bytes(bad)
-    imported = await elsewhere.p2pmods("import", stick, "--offline")
+    (drive / FileKey(GREET, FileKind.ZIP).url_path).write_bytes(bad)
+    imported = await other_machine.p2pmods("import", drive, "--offline")
     assert imported.status == 1
     assert imported.out.startswith("Imported 1 module (")
     assert "Rejected: 1 module" in imported.out
@@ -231,29 +233,29 @@ async def test_tampered_zip_is_rejected_and_the_rest_is_imported(
 
 
 async def test_unverifiable_import_is_served_only_to_builds_with_its_hash_in_go_sum(
-    world: World, elsewhere: Elsewhere, stick: Path
+    world: World, other_machine: OtherMachine, drive: Path
 ) -> None:
     secret = {"P2PMODS_PRIVATE": GREET.path, "P2PMODS_NO_PROXY": ""}
-    done = await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR), **secret)
+    done = await world.p2pmods("export", drive, cwd=world.project(GREET, COLOR), **secret)
     assert done.status == 0, done.err
     assert re.search(f"warning: .*private modules: {GREET}$", done.err)
-    assert "GONOPROXY=none" in (stick / "HOW-TO-BUILD.txt").read_text()
-    assert not [name for name in contents(stick) if name.startswith("sumdb/") and "greet" in name]
-    imported = await elsewhere.p2pmods("import", stick, "--offline", **secret)
+    assert "GONOPROXY=none" in (drive / "HOW-TO-BUILD.txt").read_text()
+    assert not [name for name in contents(drive) if name.startswith("sumdb/") and "greet" in name]
+    imported = await other_machine.p2pmods("import", drive, "--offline", **secret)
     assert re.search("without verification: 1 module.*go.sum", imported.out)
-    others = await elsewhere.p2pmods("get", str(GREET), "--offline", **secret)
+    others = await other_machine.p2pmods("get", str(GREET), "--offline", **secret)
     assert others.status == 1
-    pinned = await elsewhere.p2pmods("get", world.project(GREET) / "go.sum", "--offline", "--json", **secret)
+    pinned = await other_machine.p2pmods("get", world.project(GREET) / "go.sum", "--offline", "--json", **secret)
     assert {f"{GREET}.zip", f"{GREET}.mod"}.isdisjoint(
         failure["name"] for failure in json.loads(pinned.out)["failed"]
     )
 
 
 async def test_private_module_is_imported_if_a_trusted_signer_signed_it(
-    world: World, elsewhere: Elsewhere, stick: Path
+    world: World, other_machine: OtherMachine, drive: Path
 ) -> None:
     private = {"P2PMODS_PRIVATE": GREET.path, "P2PMODS_NO_PROXY": ""}
-    await world.p2pmods("export", stick, cwd=world.project(GREET), **private)
+    await world.p2pmods("export", drive, cwd=world.project(GREET), **private)
     zip_line, mod_line = world.sums[GREET].splitlines()
     teammate, unknown_signer = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
     trusting = {**private, "P2PMODS_SIGNERS": node_id(teammate)}
@@ -262,54 +264,56 @@ async def test_private_module_is_imported_if_a_trusted_signer_signed_it(
         (teammate, "Imported 1 module"),
     ):
         signed = sign_manifest(Manifest(GREET, mod_line.split()[2], zip_line.split()[2]), key)
-        (stick / manifest_name(GREET)).write_bytes(signed.note)
-        imported = await elsewhere.p2pmods("import", stick, "--offline", **trusting)
+        (drive / manifest_name(GREET)).write_bytes(signed.note)
+        imported = await other_machine.p2pmods("import", drive, "--offline", **trusting)
         assert imported.out.startswith(expected), imported
-    why = json.loads((await elsewhere.p2pmods("why", str(GREET), "--json")).out)
+    why = json.loads((await other_machine.p2pmods("why", str(GREET), "--json")).out)
     assert {"kind": "signed", "signers": [node_id(teammate)]} in why["files"][2]["evidence"]
 
 
 @pytest.mark.posix("symbolic links")
-async def test_symbolic_links_on_the_drive_are_not_followed(world: World, elsewhere: Elsewhere, stick: Path) -> None:
+async def test_symbolic_links_on_the_drive_are_not_followed(
+    world: World, other_machine: OtherMachine, drive: Path
+) -> None:
     outside = world.home / "outside"
     outside.mkdir()
-    (stick / "example.com").symlink_to(outside)
-    refused = await world.p2pmods("export", stick, str(GREET))
+    (drive / "example.com").symlink_to(outside)
+    refused = await world.p2pmods("export", drive, str(GREET))
     assert refused.status == 1
     assert "symbolic link" in refused.err
     assert not list(outside.iterdir())
     (outside / "greet" / "@v").mkdir(parents=True)
     (outside / "greet" / "@v" / "v1.0.0.mod").write_text("module example.com/greet\n")
-    nothing = await elsewhere.p2pmods("import", stick, "--offline")
-    assert nothing.err.startswith(f"p2pmods: no modules found in {stick}\nhint: ")
+    nothing = await other_machine.p2pmods("import", drive, "--offline")
+    assert nothing.err.startswith(f"p2pmods: no modules found in {drive}\nhint: ")
 
 
 async def test_unplugged_drive_ends_the_import_and_keeps_imported_files(
-    world: World, elsewhere: Elsewhere, stick: Path, monkeypatch: pytest.MonkeyPatch
+    world: World, other_machine: OtherMachine, drive: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await world.p2pmods("export", stick, cwd=world.project(GREET, COLOUR))
+    await world.p2pmods("export", drive, cwd=world.project(GREET, COLOR))
     for number in range(BATCH_SIZE - 1):  # These sort first, and almost fill the first batch.
         module = ModuleVersion("a.example/early", f"v1.0.{number}")
-        info = stick / FileKey(module, FileKind.INFO).url_path
+        info = drive / FileKey(module, FileKind.INFO).url_path
         info.parent.mkdir(parents=True, exist_ok=True)
         info.write_text(json.dumps({"Version": module.version}))
-    color = stick / FileKey(COLOUR, FileKind.MOD).url_path
-    monkeypatch.setattr("p2pmods.cli.commands.import_.progress", _Pull(stick).progress)
+    color = drive / FileKey(COLOR, FileKind.MOD).url_path
+    monkeypatch.setattr("p2pmods.cli.commands.import_.progress", _Unplug(drive).progress)
     assert color.is_file()
-    gone = await elsewhere.p2pmods("import", stick, "--offline")
+    gone = await other_machine.p2pmods("import", drive, "--offline")
     assert gone.status == 1
-    assert gone.err.startswith(f"p2pmods: cannot read {stick}: it disappeared")
-    held = json.loads((await elsewhere.p2pmods("status", "--json")).out)["held"]
+    assert gone.err.startswith(f"p2pmods: cannot read {drive}: it disappeared")
+    held = json.loads((await other_machine.p2pmods("status", "--json")).out)["held"]
     assert held["modules"] == 1
 
 
-class _Pull:
+class _Unplug:
     """A replacement for `progress` that unplugs the drive after the first batch."""
 
-    def __init__(self, stick: Path) -> None:
-        self.stick = stick
+    def __init__(self, drive: Path) -> None:
+        self.drive = drive
 
-    def progress(self, _doing: str, _files: object) -> Self:
+    def progress(self, _label: str, _files: object) -> Self:
         return self
 
     def __enter__(self) -> Self:
@@ -319,9 +323,9 @@ class _Pull:
         pass
 
     def __call__(self, _key: FileKey) -> None:
-        if self.stick.exists():
-            self.stick.rename(self.stick.with_name("pulled out"))
+        if self.drive.exists():
+            self.drive.rename(self.drive.with_name("pulled out"))
 
 
 def test_manifest_is_stored_next_to_the_files_of_its_version() -> None:
-    assert manifest_name(COLOUR) == "example.com/!colour/v2/@v/v2.3.1.manifest"
+    assert manifest_name(COLOR) == "example.com/!colour/v2/@v/v2.3.1.manifest"

@@ -23,10 +23,10 @@ class FakeNode:
 
     def __init__(self, served: int, proven_late: int | None, *, outlives_command: bool = False) -> None:
         self.served, self.proven_late, self.outlives_command = served, proven_late, outlives_command
-        self.asked: list[tuple[str, Any]] = []
+        self.requests: list[tuple[str, Any]] = []
 
     def post(self, path: str, body: Any) -> Any:
-        self.asked.append((path, body))
+        self.requests.append((path, body))
         return {
             "sessions": {"token": "run-x", "url": NOWHERE},
             "allow": {"allowed": []},
@@ -34,11 +34,11 @@ class FakeNode:
         }[path]
 
     def post_streaming(self, path: str, body: Any) -> Iterator[Any]:
-        self.asked.append((path, body))
+        self.requests.append((path, body))
         yield from ([*file, "not found"] for file in body["files"])
 
     def delete(self, path: str) -> Any:
-        self.asked.append((path, None))
+        self.requests.append((path, None))
         return {"modules": 1, "bytes": 1, "sources": {}, "unproven": self.served, "missing": [], "elapsed_s": 1.0}
 
 
@@ -63,12 +63,12 @@ def test_get_waits_for_verification_before_its_node_stops(
     @contextlib.contextmanager
     def leased_node(_flags: object) -> Iterator[FakeNode]:
         yield node
-        node.asked.append(("ended", None))
+        node.requests.append(("ended", None))
 
     monkeypatch.setattr(get_command, "leased_node", leased_node)
     get_command.get({}, ["example.com/a@v1.0.0"], as_json=True)
-    assert [path for path, _ in node.asked][-4:] == ["fetch", "prove", "sessions/run-x", "ended"]
-    assert node.asked[-3][1] == {"modules": ["example.com/a@v1.0.0"]}
+    assert [path for path, _ in node.requests][-4:] == ["fetch", "prove", "sessions/run-x", "ended"]
+    assert node.requests[-3][1] == {"modules": ["example.com/a@v1.0.0"]}
     assert json.loads(capsys.readouterr().out)["unproven"] == reported
 
 
@@ -81,7 +81,7 @@ def test_files_in_go_sum_are_verified_first_only_if_the_node_will_stop(
     sums = tmp_path / "go.sum"
     sums.write_text(f"example.com/a v1.0.0/go.mod h1:{'A' * 43}=\n")
     get_command.get({}, [str(sums)], as_json=True)
-    assert [module for path, body in node.asked if path == "prove" for module in body["modules"]] == verified
+    assert [module for path, body in node.requests if path == "prove" for module in body["modules"]] == verified
 
 
 @pytest.mark.parametrize("version", ["main", "latest"])

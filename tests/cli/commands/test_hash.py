@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import p2pmods_in_process
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -36,13 +36,13 @@ def test_hash_matches_dirhash(zip_file: Path) -> None:
 
     lines = "".join(f"{hashlib.sha256(data).hexdigest()}  {MODULE}/{name}\n" for name, data in sorted(FILES.items()))
     want = "h1:" + base64.b64encode(hashlib.sha256(lines.encode()).digest()).decode()
-    assert p2pmods_here("hash", zip_file).out == want + "\n"
-    assert p2pmods_here("hash", zip_file, MODULE).out == want + "\n"
-    assert json.loads(p2pmods_here("hash", zip_file, "--json").out)["h1"] == want
+    assert p2pmods_in_process("hash", zip_file).out == want + "\n"
+    assert p2pmods_in_process("hash", zip_file, MODULE).out == want + "\n"
+    assert json.loads(p2pmods_in_process("hash", zip_file, "--json").out)["h1"] == want
 
 
 def test_a_zip_of_another_module_is_refused(zip_file: Path) -> None:
-    done = p2pmods_here("hash", zip_file, "example.com/other@v1.0.0")
+    done = p2pmods_in_process("hash", zip_file, "example.com/other@v1.0.0")
     assert done.status == 1
     assert done.out == ""
     assert "invalid module zip" in done.err
@@ -51,13 +51,13 @@ def test_a_zip_of_another_module_is_refused(zip_file: Path) -> None:
 @pytest.mark.parametrize("content", [b"", b"PK", b"<html>login</html>" * 100])
 def test_invalid_zip_is_rejected_with_a_reason(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "x.zip").write_bytes(content)
-    done = p2pmods_here("hash", tmp_path / "x.zip")
+    done = p2pmods_in_process("hash", tmp_path / "x.zip")
     assert done.status == 1
     assert len(done.err.splitlines()) == 1
 
 
 def test_missing_file_is_named_in_the_error(tmp_path: Path) -> None:
-    done = p2pmods_here("hash", tmp_path / "none.zip")
+    done = p2pmods_in_process("hash", tmp_path / "none.zip")
     assert done.status == 1
     assert "none.zip" in done.err
-    assert p2pmods_here("hash", tmp_path).status == 1
+    assert p2pmods_in_process("hash", tmp_path).status == 1

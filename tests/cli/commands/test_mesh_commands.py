@@ -15,14 +15,14 @@ from p2pmods.cli.commands.peers import format_offered, format_peers
 from p2pmods.cli.report.live_status import status_line
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.reports import row, squeezed
-from tests.cli.world import COLOUR, GREET, World, read_until
+from tests.cli.world import COLOR, GREET, World, read_until
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
 
 SECRET = "5a" * 32
-MESHED: dict[str, Any] = {
+MESH_ENV: dict[str, Any] = {
     "P2PMODS_NAME": "off",
     "P2PMODS_MESH": "on",
     "P2PMODS_PEER_LISTEN": "127.0.0.1:0",
@@ -37,7 +37,7 @@ async def world(home: Path) -> AsyncIterator[World]:
         yield world
 
 
-class Room:
+class Cluster:
     """Nodes that are configured with each other's addresses. Each has a data directory named after it."""
 
     def __init__(self, world: World) -> None:
@@ -46,24 +46,24 @@ class Room:
     def data(self, name: str) -> Path:
         return self.world.home / name
 
-    def facts(self, name: str) -> dict[str, Any]:
+    def node_file(self, name: str) -> dict[str, Any]:
         node_file: dict[str, Any] = json.loads((self.data(name) / "node.json").read_text())
         return node_file
 
     @contextmanager
     def up(self, name: str, *known: str, flags: tuple[str, ...] = ()) -> Iterator[list[str]]:
         """Run a node during the block, connected to `known`, and yield its startup output."""
-        peers = [part for other in known for part in ("--peer", self.facts(other)["peer"])]
-        with self.world.started("up", "--data", self.data(name), *peers, *flags, **MESHED) as process:
+        peers = [part for other in known for part in ("--peer", self.node_file(other)["peer"])]
+        with self.world.started("up", "--data", self.data(name), *peers, *flags, **MESH_ENV) as process:
             yield read_until(process, "ready ")
 
-    async def say(self, name: str, *command: str | Path) -> Any:
+    async def run_json(self, name: str, *command: str | Path) -> Any:
         """Run a command for the node `name` with `--json`, and return the decoded output."""
         result = await self.world.p2pmods(*command, "--json", "--data", self.data(name))
         assert result.out, result.err
         return json.loads(result.out)
 
-    async def told(self, name: str, *command: str | Path, status: int = 0) -> str:
+    async def run_text(self, name: str, *command: str | Path, status: int = 0) -> str:
         result = await self.world.p2pmods(*command, "--data", self.data(name))
         assert result.status == status, result
         return result.out + result.err
@@ -73,141 +73,141 @@ class Room:
         command = (command,) if isinstance(command, str) else command
 
         async def matching_report() -> Any:
-            report = await self.say(name, *command)
+            report = await self.run_json(name, *command)
             return report if condition(report) else None
 
         return await wait_until(matching_report, interval=0.05)
 
 
 @pytest.fixture
-async def room(world: World) -> AsyncIterator[Room]:
+async def cluster(world: World) -> AsyncIterator[Cluster]:
     """Two nodes, ann and bob, that are connected to each other."""
-    cluster = Room(world)
+    cluster = Cluster(world)
     with cluster.up("ann"), cluster.up("bob", "ann"):
         for name in ("ann", "bob"):
             await cluster.wait(name, "peers", lambda report: [p["state"] for p in report["peers"]] == ["alive"])
         yield cluster
 
 
-async def test_peers_lists_connected_peers_and_their_traffic(room: Room) -> None:
-    await room.told("ann", "get", str(GREET))
-    await room.wait("ann", "offered", lambda report: len(report["files"]) == 2)
-    got = await room.told("bob", "get", str(GREET))
+async def test_peers_lists_connected_peers_and_their_traffic(cluster: Cluster) -> None:
+    await cluster.run_text("ann", "get", str(GREET))
+    await cluster.wait("ann", "offered", lambda report: len(report["files"]) == 2)
+    got = await cluster.run_text("bob", "get", str(GREET))
     assert "1 module from 1 teammate (" in got
-    [ann] = (await room.say("bob", "peers"))["peers"]
-    assert ann["node_id"] == room.facts("ann")["node_id"]
-    assert ann["address"] == room.facts("ann")["peer"]
+    [ann] = (await cluster.run_json("bob", "peers"))["peers"]
+    assert ann["node_id"] == cluster.node_file("ann")["node_id"]
+    assert ann["address"] == cluster.node_file("ann")["peer"]
     assert (ann["swarm"], ann["state"]) == ("tests", "alive")
     assert ann["rtt_ms"] > 0
-    zip_size = len(room.world.upstream.files["/example.com/greet/@v/v1.0.0.zip"])
+    zip_size = len(cluster.world.upstream.files["/example.com/greet/@v/v1.0.0.zip"])
     assert ann["received"]["bytes"] >= zip_size
-    [bob] = (await room.say("ann", "peers"))["peers"]
+    [bob] = (await cluster.run_json("ann", "peers"))["peers"]
     assert bob["given"]["files"] >= ann["received"]["files"] >= 1
     assert bob["given"]["bytes"] >= ann["received"]["bytes"]
-    output = await room.told("bob", "peers")
+    output = await cluster.run_text("bob", "peers")
     assert ann["node_id"][:8] in output
     assert ann["address"] in output
 
 
 async def test_peer_is_shown_by_its_name_in_every_command(world: World) -> None:
-    cluster = Room(world)
+    cluster = Cluster(world)
     with cluster.up("bob"), cluster.up("ann", "bob", flags=("--name", "Ada's laptop")) as output:
         assert row("\n".join(output), "Node name").startswith("Ada's laptop (visible to")
-        assert row(await cluster.told("ann", "status"), "Name") == "Ada's laptop"
-        await cluster.told("ann", "get", str(GREET))
+        assert row(await cluster.run_text("ann", "status"), "Name") == "Ada's laptop"
+        await cluster.run_text("ann", "get", str(GREET))
         await cluster.wait("ann", "offered", lambda report: len(report["files"]) == 2)
         [ann] = (await cluster.wait("bob", "peers", lambda report: any(p["name"] for p in report["peers"])))["peers"]
-        await cluster.told("bob", "get", str(GREET))
-        assert "\nAda's laptop  online" in await cluster.told("bob", "peers")
-        assert "1 online (Ada's laptop)" in await cluster.told("bob", "status")
-        assert "1 online (Ada's laptop)\n" in await cluster.told("bob", "doctor")
-        assert "not available from Ada's laptop" in await cluster.told(
+        await cluster.run_text("bob", "get", str(GREET))
+        assert "\nAda's laptop  online" in await cluster.run_text("bob", "peers")
+        assert "1 online (Ada's laptop)" in await cluster.run_text("bob", "status")
+        assert "1 online (Ada's laptop)\n" in await cluster.run_text("bob", "doctor")
+        assert "not available from Ada's laptop" in await cluster.run_text(
             "bob", "get", "example.com/none@v1.0.0", status=1
         )
-    why = await cluster.told("bob", "why", str(GREET))
+    why = await cluster.run_text("bob", "why", str(GREET))
     assert f"peer Ada's laptop ({ann['node_id'][:8]}), 2" in why, "also after both have stopped"
 
 
-async def test_status_has_stable_json_keys_and_describes_the_mesh(room: Room) -> None:
-    report = await room.say("ann", "status")
-    assert report["peer"] == room.facts("ann")["peer"]
+async def test_status_has_stable_json_keys_and_describes_the_mesh(cluster: Cluster) -> None:
+    report = await cluster.run_json("ann", "status")
+    assert report["peer"] == cluster.node_file("ann")["peer"]
     [bob] = report["peers"]
     assert bob.keys() == {"node_id", "name", "version", "address", "state", "swarm", "rtt_ms"}
     assert report["given"] == {"files": 0, "bytes": 0}
     assert report["mesh"]["state"] == "on"
-    output = await room.told("ann", "status")
+    output = await cluster.run_text("ann", "status")
     assert row(output, "Peers").startswith("1 online")
     assert SECRET not in output
-    assert SECRET not in await room.told("ann", "status", "--json")
+    assert SECRET not in await cluster.run_text("ann", "status", "--json")
 
 
-async def test_paused_node_neither_offers_nor_uploads_until_resumed(room: Room) -> None:
-    await room.told("ann", "get", str(GREET))
-    await room.wait("ann", "offered", lambda report: len(report["files"]) == 2)
-    assert "paused" in await room.told("ann", "pause")
-    await room.wait("ann", "offered", lambda report: not report["files"])
-    assert (await room.say("ann", "status"))["mesh"]["state"] == "paused"
-    assert "paused" in await room.told("ann", "status")
-    assert "1 module from upstream" in await room.told("bob", "get", str(GREET))
-    assert (await room.say("ann", "peers"))["peers"][0]["given"] == {"files": 0, "bytes": 0}
-    assert "1 module from upstream" in await room.told("ann", "get", str(COLOUR)), "downloads continue"
-    await room.told("ann", "resume")
-    offered = await room.wait("ann", "offered", lambda report: len(report["files"]) == 4)
-    assert {file["module"] for file in offered["files"]} == {GREET.path, COLOUR.path}
+async def test_paused_node_neither_offers_nor_uploads_until_resumed(cluster: Cluster) -> None:
+    await cluster.run_text("ann", "get", str(GREET))
+    await cluster.wait("ann", "offered", lambda report: len(report["files"]) == 2)
+    assert "paused" in await cluster.run_text("ann", "pause")
+    await cluster.wait("ann", "offered", lambda report: not report["files"])
+    assert (await cluster.run_json("ann", "status"))["mesh"]["state"] == "paused"
+    assert "paused" in await cluster.run_text("ann", "status")
+    assert "1 module from upstream" in await cluster.run_text("bob", "get", str(GREET))
+    assert (await cluster.run_json("ann", "peers"))["peers"][0]["given"] == {"files": 0, "bytes": 0}
+    assert "1 module from upstream" in await cluster.run_text("ann", "get", str(COLOR)), "downloads continue"
+    await cluster.run_text("ann", "resume")
+    offered = await cluster.wait("ann", "offered", lambda report: len(report["files"]) == 4)
+    assert {file["module"] for file in offered["files"]} == {GREET.path, COLOR.path}
 
 
 async def test_seed_serves_a_module_after_its_source_and_the_upstream_are_gone(world: World) -> None:
-    cluster = Room(world)
+    cluster = Cluster(world)
     with cluster.up("seed", flags=("--seed", "--disk-limit", "2GB")) as output:
         assert row("\n".join(output), "Cache") == "0 modules, 0 B (limit 2.0 GB)"
         assert "copies" in row("\n".join(output), "Seed")
         with cluster.up("ann", "seed"):
             await cluster.wait("seed", "peers", lambda report: [p["state"] for p in report["peers"]] == ["alive"])
-            assert "1 module from upstream" in await cluster.told("ann", "get", str(GREET))
+            assert "1 module from upstream" in await cluster.run_text("ann", "get", str(GREET))
             report = await cluster.wait("seed", "status", lambda report: report["mesh"]["seed"]["copied"] == 1)
             assert report["mesh"]["seed"] == {"copied": 1, "waiting": 0, "problem": None}
-            assert row(await cluster.told("seed", "status"), "Seed") == "1 module copied, 0 queued"
+            assert row(await cluster.run_text("seed", "status"), "Seed") == "1 module copied, 0 queued"
             await cluster.wait("seed", "offered", lambda report: len(report["files"]) == 2)
         requests = list(world.upstream.requests)
         world.upstream.fault("", faults.status(500))
         with cluster.up("bob", "seed"):
             await cluster.wait("bob", "peers", lambda report: "alive" in [p["state"] for p in report["peers"]])
-            assert "1 module from 1 teammate (" in await cluster.told("bob", "get", str(GREET))
+            assert "1 module from 1 teammate (" in await cluster.run_text("bob", "get", str(GREET))
     assert sum(path.endswith("greet/@v/v1.0.0.zip") for path in requests) == 1
     assert (cluster.data("seed") / "seed.json").is_file()
 
 
-async def test_check_reports_files_on_a_peer_as_missing(room: Room) -> None:
-    project = room.world.project(GREET, COLOUR)
-    await room.told("ann", "get", str(GREET))
-    ann = room.facts("ann")["node_id"]
-    report = await room.wait("bob", ("check", project), lambda report: report["peer"])
+async def test_check_reports_files_on_a_peer_as_missing(cluster: Cluster) -> None:
+    project = cluster.world.project(GREET, COLOR)
+    await cluster.run_text("ann", "get", str(GREET))
+    ann = cluster.node_file("ann")["node_id"]
+    report = await cluster.wait("bob", ("check", project), lambda report: report["peer"])
     assert report["peer"][-1] == f"{GREET}.zip"  # Bob may have the .mod too, if he fetched it for ann as its home.
-    assert report["nowhere"] == [f"{COLOUR}.mod", f"{COLOUR}.zip"]
+    assert report["nowhere"] == [f"{COLOR}.mod", f"{COLOR}.zip"]
     assert report["holders"][f"{GREET}.zip"] == [ann]
     assert report["builds"] is False
-    output = await room.told("bob", "check", project, status=1)
+    output = await cluster.run_text("bob", "check", project, status=1)
     assert row(output, str(GREET)) == f"available from {ann[:8]}"
 
 
-async def test_source_of_a_file_from_a_peer_is_its_node_id(room: Room) -> None:
-    await room.told("ann", "get", str(GREET))
-    await room.wait("ann", "offered", lambda report: len(report["files"]) == 2)
-    await room.told("bob", "get", str(GREET))
-    ann = room.facts("ann")["node_id"]
-    files = {file["name"]: file for file in (await room.say("bob", "why", str(GREET)))["files"]}
+async def test_source_of_a_file_from_a_peer_is_its_node_id(cluster: Cluster) -> None:
+    await cluster.run_text("ann", "get", str(GREET))
+    await cluster.wait("ann", "offered", lambda report: len(report["files"]) == 2)
+    await cluster.run_text("bob", "get", str(GREET))
+    ann = cluster.node_file("ann")["node_id"]
+    files = {file["name"]: file for file in (await cluster.run_json("bob", "why", str(GREET)))["files"]}
     assert files["zip"]["source"]["kind"] == "peer"
     assert files["zip"]["source"]["id"] == ann
     assert {item["kind"] for item in files["zip"]["evidence"]} == {"sumdb"}
-    assert f"Source peer {ann}" in squeezed(await room.told("bob", "why", str(GREET)))
+    assert f"Source peer {ann}" in squeezed(await cluster.run_text("bob", "why", str(GREET)))
 
 
 async def test_error_names_the_peer_that_last_had_the_module(world: World) -> None:
-    cluster = Room(world)
+    cluster = Cluster(world)
     project = world.project(GREET)
     with cluster.up("bob"):
         with cluster.up("ann", "bob", flags=("--name", "Ada's laptop")):
-            await cluster.told("ann", "get", str(GREET))
+            await cluster.run_text("ann", "get", str(GREET))
             await cluster.wait("bob", ("check", project), lambda report: f"{GREET}.zip" in report["peer"])
         world.upstream.fault("/example.com/", faults.status(500))
         result = await world.p2pmods("get", str(GREET), "--data", cluster.data("bob"))
@@ -216,10 +216,10 @@ async def test_error_names_the_peer_that_last_had_the_module(world: World) -> No
 
 
 async def test_up_prints_the_swarm_the_peer_address_and_what_is_shared(world: World) -> None:
-    cluster = Room(world)
+    cluster = Cluster(world)
     with cluster.up("ann"), cluster.up("bob", "ann") as lines:
         output = "\n".join(lines)
-        peer = cluster.facts("bob")["peer"]
+        peer = cluster.node_file("bob")["peer"]
     assert row(output, "Swarm") == "tests (team)"
     assert row(output, "Peer address") == f"{peer} (TCP and UDP)"
     assert row(output, "Discovery").startswith("mDNS is off; configured peers: 127.0.0.1:")
@@ -229,26 +229,26 @@ async def test_up_prints_the_swarm_the_peer_address_and_what_is_shared(world: Wo
 
 
 async def test_no_node_no_peers_and_sharing_off_have_distinct_messages(world: World) -> None:
-    cluster = Room(world)
-    assert "not running" in await cluster.told("ann", "peers")
-    assert await cluster.say("ann", "peers") == {
+    cluster = Cluster(world)
+    assert "not running" in await cluster.run_text("ann", "peers")
+    assert await cluster.run_json("ann", "peers") == {
         "mesh": {"state": "off", "problem": "the node is not running"},
         "peers": [],
     }
-    assert "not running" in await cluster.told("ann", "pause", status=1)
-    assert "not running" in await cluster.told("ann", "offered", status=1)
+    assert "not running" in await cluster.run_text("ann", "pause", status=1)
+    assert "not running" in await cluster.run_text("ann", "offered", status=1)
     with cluster.up("ann"):
-        assert "none online" in await cluster.told("ann", "peers")
-        assert "Nothing is offered yet" in await cluster.told("ann", "offered")
+        assert "none online" in await cluster.run_text("ann", "peers")
+        assert "Nothing is offered yet" in await cluster.run_text("ann", "offered")
     with world.started("up", "--data", cluster.data("ann")) as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
-        assert "--no-mesh" in row(await cluster.told("ann", "peers"), "Peer sharing")
-        assert "cannot pause" in await cluster.told("ann", "pause", status=1)
-        assert (await cluster.say("ann", "status"))["peer"] is None
+        assert "--no-mesh" in row(await cluster.run_text("ann", "peers"), "Peer sharing")
+        assert "cannot pause" in await cluster.run_text("ann", "pause", status=1)
+        assert (await cluster.run_json("ann", "status"))["peer"] is None
 
 
 async def test_the_public_swarm_is_not_joined_with_another_checksum_database(world: World) -> None:
-    result = [line async for line in _start_lines(world, **{**MESHED, "P2PMODS_SWARM": "public"})]
+    result = [line async for line in _start_lines(world, **{**MESH_ENV, "P2PMODS_SWARM": "public"})]
     assert row("\n".join(result), "Peer sharing").startswith("off: the public swarm does not support")
 
 
@@ -264,24 +264,38 @@ def test_command_line_of_a_started_node_contains_no_secret() -> None:
     assert _environment(flags)["P2PMODS_SWARM"] == f"tests:{SECRET}"
 
 
-EVIL = "\x1b]0;owned\x07"
+ESCAPE_SEQUENCE = "\x1b]0;owned\x07"
 
 
-def mesh(**facts: Any) -> dict[str, Any]:
+def mesh(**changes: Any) -> dict[str, Any]:
     """Return the `mesh` part of a node's report, with `changes` applied."""
     counts = {"files": 0, "bytes": 0}
-    defaults = {"state": "on", "problem": None, "swarm": EVIL, "database": EVIL, "role": "leaf", "mdns": True}
-    return {**defaults, "offered": 0, "given": counts, "given_now": 0, "received": counts, **facts}
+    defaults = {
+        "state": "on",
+        "problem": None,
+        "swarm": ESCAPE_SEQUENCE,
+        "database": ESCAPE_SEQUENCE,
+        "role": "leaf",
+        "mdns": True,
+    }
+    return {**defaults, "offered": 0, "given": counts, "given_now": 0, "received": counts, **changes}
 
 
 def test_control_characters_from_peers_are_escaped() -> None:
     counts = {"files": 1, "bytes": 1}
-    peer = {"node_id": EVIL, "address": EVIL, "state": EVIL, "rtt_ms": None, "given": counts, "received": counts}
-    file = {"module": EVIL, "version": "v1.0.0", "kind": "zip", "bytes": 5}
+    peer = {
+        "node_id": ESCAPE_SEQUENCE,
+        "address": ESCAPE_SEQUENCE,
+        "state": ESCAPE_SEQUENCE,
+        "rtt_ms": None,
+        "given": counts,
+        "received": counts,
+    }
+    file = {"module": ESCAPE_SEQUENCE, "version": "v1.0.0", "kind": "zip", "bytes": 5}
     output = [
-        *format_peers({"mesh": mesh(), "peers": [peer, {**peer, "state": "dead", "rtt_ms": 1.0}]}, EVIL),
+        *format_peers({"mesh": mesh(), "peers": [peer, {**peer, "state": "dead", "rtt_ms": 1.0}]}, ESCAPE_SEQUENCE),
         *format_offered({"mesh": mesh(), "files": [file], "bytes": 5}),
-        *format_peers({"mesh": {"state": "off", "problem": EVIL}, "peers": []}, None),
+        *format_peers({"mesh": {"state": "off", "problem": ESCAPE_SEQUENCE}, "peers": []}, None),
     ]
     assert "\x1b" not in "\n".join(output)
 
@@ -322,7 +336,7 @@ def test_status_line_counts_online_peers() -> None:
     short = status_line({**status, "alarms": [{}]}, 89)
     assert short.startswith("1 ALARM (run `p2pmods alarms`) · 2 peers · uploads paused · 1 module cached")
     assert len(short) < 90
-    seed = {"copied": 120, "waiting": 3, "problem": EVIL}
+    seed = {"copied": 120, "waiting": 3, "problem": ESCAPE_SEQUENCE}
     line = status_line({**status, "mesh": mesh(seed=seed)})
     assert "seed: 120 modules copied, 3 queued (suspended: " in line
     assert "\x1b" not in line

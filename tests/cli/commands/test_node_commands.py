@@ -20,7 +20,7 @@ from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import SourceKind
 from tests.cli.reports import is_one_error, row
-from tests.cli.world import COLOUR, GREET, NEWER, World, read_until
+from tests.cli.world import COLOR, GREET, NEWER, World, read_until
 from tests.polling import wait_until
 from tests.scripts import script
 
@@ -78,7 +78,7 @@ async def cached_modules(world: World, env: dict[str, str]) -> str:
 
 async def test_modules_in_the_module_cache_are_counted_as_cached(world: World) -> None:
     cache = world.home / "modcache"
-    for file in (FileKey(GREET, FileKind.MOD), FileKey(GREET, FileKind.ZIP), FileKey(COLOUR, FileKind.MOD)):
+    for file in (FileKey(GREET, FileKind.MOD), FileKey(GREET, FileKind.ZIP), FileKey(COLOR, FileKind.MOD)):
         path = cache / "cache" / "download" / file.url_path
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(world.upstream.files[f"/{file.url_path}"])
@@ -175,9 +175,9 @@ async def test_status_why_verify_and_rm_work_on_modules_from_get(world: World, u
     text = (await world.p2pmods("status")).out
     assert row(text, "Modules") == "2"
     assert 0 < report["held"]["bytes"] < report["held"]["limit"] <= 10 * 10**9
-    why = json.loads((await world.p2pmods("why", str(COLOUR), "--json")).out)
+    why = json.loads((await world.p2pmods("why", str(COLOR), "--json")).out)
     assert [file["name"] for file in why["files"]] == ["info", "mod", "zip"]
-    output = (await world.p2pmods("why", str(COLOUR))).out
+    output = (await world.p2pmods("why", str(COLOR))).out
     assert "yes, against sum.test.example (record 1, tree size 6)" in output
     assert world.upstream.url in output
     verified = await world.p2pmods("verify", "--all")
@@ -202,7 +202,7 @@ async def test_status_why_verify_and_rm_work_without_a_running_node(world: World
     assert 0 < report["held"]["bytes"] < report["held"]["limit"] <= 10 * 10**9
     assert "not running" in (await world.p2pmods("status")).out
     assert "yes, against" in (await world.p2pmods("why", str(GREET))).out
-    assert (await world.p2pmods("why", str(COLOUR))).status == 1
+    assert (await world.p2pmods("why", str(COLOR))).status == 1
     assert (await world.p2pmods("verify", str(GREET))).status == 0
     [zip_file] = (world.data / "modules").rglob("*.zip")
     zip_file.chmod(0o600)
@@ -226,7 +226,7 @@ async def test_commands_do_not_create_a_missing_data_directory(world: World) -> 
 
 
 async def test_get_accepts_a_go_sum_a_go_mod_and_a_directory(world: World, up: subprocess.Popen[str]) -> None:
-    project = world.project(GREET, COLOUR)
+    project = world.project(GREET, COLOR)
     for target in ("go.sum", "go.mod", "."):
         got = await world.p2pmods("get", target, "--json", cwd=project)
         assert got.status == 0, got.err
@@ -255,7 +255,7 @@ async def test_get_reports_failed_downloads_and_invalid_targets(world: World, up
 
 @pytest.mark.posix("a variable before a command")
 async def test_check_succeeds_only_when_everything_is_cached(world: World) -> None:
-    project = world.project(GREET, COLOUR)
+    project = world.project(GREET, COLOR)
     before = await world.p2pmods("check", project)
     assert before.status == 1
     assert "not ready to build offline" in before.out
@@ -265,7 +265,7 @@ async def test_check_succeeds_only_when_everything_is_cached(world: World) -> No
     assert (await world.p2pmods("get", str(GREET))).status == 0
     half = json.loads((await world.p2pmods("check", project, "--json")).out)
     assert half["here"] == [f"{GREET}.mod", f"{GREET}.zip"]
-    assert half["nowhere"] == [f"{COLOUR}.mod", f"{COLOUR}.zip"]
+    assert half["nowhere"] == [f"{COLOR}.mod", f"{COLOR}.zip"]
     assert (await world.p2pmods("get", ".", cwd=project)).status == 0
     after = await world.p2pmods("check", cwd=project)
     assert after.status == 0, after.out
@@ -300,8 +300,8 @@ async def test_why_without_a_version_lists_cached_versions(world: World, is_up: 
     with world.started("up") if is_up else contextlib.nullcontext() as process:
         if process is not None:
             await trio.to_thread.run_sync(read_until, process, "ready ")
-        assert (await world.p2pmods("get", str(GREET), str(NEWER), str(COLOUR))).status == 0
-        for name, modules in ((GREET.path, {GREET, NEWER}), ("colour", {COLOUR})):
+        assert (await world.p2pmods("get", str(GREET), str(NEWER), str(COLOR))).status == 0
+        for name, modules in ((GREET.path, {GREET, NEWER}), ("colour", {COLOR})):
             found = await world.p2pmods("why", name)
             assert {line.split()[0] for line in found.out.splitlines()[1:-1]} == set(map(str, modules))
             assert "p2pmods why MODULE@VERSION" in found.out
@@ -312,7 +312,7 @@ async def test_why_without_a_version_lists_cached_versions(world: World, is_up: 
 
 @pytest.mark.go
 async def test_run_summarizes_where_modules_came_from(world: World) -> None:
-    project = world.project(GREET, COLOUR)
+    project = world.project(GREET, COLOR)
     first = await world.p2pmods("run", "--", "go", "mod", "download", "-json", cwd=project)
     assert first.status == 0, first.err
     assert first.err.splitlines()[-1].startswith("p2pmods: 2 modules from upstream (")
@@ -348,11 +348,11 @@ async def test_offline_command_gets_only_cached_modules(
         request_count = len(world.upstream.requests)
         cached = await world.p2pmods("get", *flags, str(GREET), **env)
         assert (cached.status, cached.err) == (0, "")
-        missing = await world.p2pmods("get", *flags, str(COLOUR), **env)
+        missing = await world.p2pmods("get", *flags, str(COLOR), **env)
         assert missing.status == 1
         assert "is in offline mode" in missing.err
         code = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + sys.argv[1])"
-        url = f"/{FileKey(COLOUR, FileKind.MOD).url_path}"
+        url = f"/{FileKey(COLOR, FileKind.MOD).url_path}"
         missing = await world.p2pmods("run", *flags, "--", sys.executable, "-c", code, url, **env)
         assert missing.status == 1
         assert "is in offline mode" in failure_report(missing.err)

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from p2pmods.gomod.h1 import hash_go_mod
-from tests.cli.runner import Ended, p2pmods, p2pmods_here
+from tests.cli.runner import CommandResult, p2pmods, p2pmods_in_process
 from tests.world import WIDGET, zip_h1
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from tests.world import Client, World
 
-SCREEN = {"DISPLAY": ":0", "SSH_CONNECTION": "", "WAYLAND_DISPLAY": ""}
+DISPLAY_ENV = {"DISPLAY": ":0", "SSH_CONNECTION": "", "WAYLAND_DISPLAY": ""}
 
 
 @pytest.fixture
@@ -30,12 +30,12 @@ def opened(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return links
 
 
-async def run(node: Client, *arguments: str, **environ: str) -> Ended:
-    env = {"P2PMODS_DATA": str(node.node.config.data), **SCREEN, **environ}
-    return await trio.to_thread.run_sync(partial(p2pmods_here, "open", *arguments, env=env))
+async def run(node: Client, *arguments: str, **environ: str) -> CommandResult:
+    env = {"P2PMODS_DATA": str(node.node.config.data), **DISPLAY_ENV, **environ}
+    return await trio.to_thread.run_sync(partial(p2pmods_in_process, "open", *arguments, env=env))
 
 
-async def key_for(node: Client, link: str) -> int:
+async def redeem(node: Client, link: str) -> int:
     url, _, token = link.strip().partition("#")
     assert url == f"{node.node.url}/"
     return (await node.http.post("/-/api/v1/keys", json={"link": token})).status_code
@@ -46,7 +46,7 @@ async def test_browser_gets_a_link_that_opens_the_dashboard(world: World, opened
         result = await run(node)
         assert result.status == 0
         assert "#" not in result.out
-        assert await key_for(node, opened[0]) == 200
+        assert await redeem(node, opened[0]) == 200
 
 
 @pytest.mark.parametrize("environ", [{"SSH_CONNECTION": "10.0.0.1 1 10.0.0.2 22"}, {"DISPLAY": ""}])
@@ -56,18 +56,18 @@ async def test_link_is_printed_without_a_display(world: World, opened: list[str]
         result = await run(node, **environ)
         assert "ssh -L" in result.err
         assert opened == []
-        assert await key_for(node, result.out) == 200
+        assert await redeem(node, result.out) == 200
 
 
 async def test_print_flag_prints_only_the_link(world: World, opened: list[str]) -> None:
     async with world.node() as node:
         result = await run(node, "--print")
         assert (result.err, opened) == ("", [])
-        assert await key_for(node, result.out) == 200
+        assert await redeem(node, result.out) == 200
 
 
 def test_without_a_node_the_hint_says_how_to_start_one(opened: list[str]) -> None:
-    result = p2pmods_here("open", env=SCREEN)
+    result = p2pmods_in_process("open", env=DISPLAY_ENV)
     assert (result.status, opened) == (1, [])
     assert "p2pmods up" in result.err
 

@@ -17,9 +17,9 @@ from p2pmods.cli.modules.source_tree import open_tree
 from p2pmods.errors import UserError
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.zipcheck import check_module_zip
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import World, read_until
-from tests.scripts import need_git
+from tests.scripts import require_git
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -32,7 +32,7 @@ DEEP = "/".join(["d" * 40] * 5)
 
 
 def git(directory: Path, *arguments: str) -> str:
-    need_git()
+    require_git()
     done = subprocess.run([*GIT, *arguments], cwd=directory, capture_output=True, check=True, text=True)
     return done.stdout.strip()
 
@@ -60,13 +60,13 @@ def repository(home: Path) -> Path:
     return directory
 
 
-def h1_of(directory: Path, version: str) -> str:
+def published_h1(directory: Path, version: str) -> str:
     with module_zip(open_tree(directory), version) as (module, file):
         size = os.fstat(file.fileno()).st_size
         return check_module_zip(module, size, lambda at, length: os.pread(file.fileno(), length, at)).h1
 
 
-ODD = {
+UNUSUAL_FILES = {
     ".gitattributes": "lib.go export-subst ident\nrun.sh export-ignore\ndos.txt text eol=crlf\n",
     "lib.go": f"{CODE}\n// $Id$ $Format:%H$\n",
     "run.sh": "#!/bin/sh\n",
@@ -91,7 +91,7 @@ ODD = {
 @pytest.mark.go
 @pytest.mark.posix("links, and file names that Windows lacks")
 def test_hash_matches_go_for_the_pushed_tag(repository: Path, home: Path, go_command: Path) -> None:
-    write(repository, ODD)
+    write(repository, UNUSUAL_FILES)
     (repository / "link.go").symlink_to("lib.go")
     (repository / "LICENSE").symlink_to("LICENSE.txt")
     commit(repository)
@@ -100,7 +100,7 @@ def test_hash_matches_go_for_the_pushed_tag(repository: Path, home: Path, go_com
         repository / "sub": f"{LIB}/sub@v1.2.3",
         repository / "v2": f"{LIB}/v2@v2.0.0",
     }
-    published = [h1_of(directory, name.rpartition("@")[2]) for directory, name in modules.items()]
+    published = [published_h1(directory, name.rpartition("@")[2]) for directory, name in modules.items()]
     for tag in ("v1.2.3", "sub/v1.2.3", "v2.0.0"):
         git(repository, "tag", tag)
     assert published == [
@@ -127,7 +127,7 @@ def downloaded(repository: Path, home: Path, go_command: Path, *modules: str) ->
     return list(json.loads("[" + done.stdout.replace("}\n{", "},\n{") + "]"))
 
 
-def nothing(_repository: Path) -> None:
+def unchanged(_repository: Path) -> None:
     """Leave the repository unchanged."""
 
 
@@ -140,7 +140,7 @@ def dirty(repository: Path) -> None:
     write(repository, {"new.go": "package lib\n", "lib.go": "package lib\n"})
 
 
-def two_cases(repository: Path) -> None:
+def case_collision(repository: Path) -> None:
     write(repository, {"Read.me": "", "READ.me": ""})
     commit(repository)
 
@@ -150,12 +150,12 @@ def forbidden_name(repository: Path) -> None:
     commit(repository)
 
 
-def marked_go_mod(repository: Path) -> None:
+def ident_in_go_mod(repository: Path) -> None:
     write(repository, {".gitattributes": "* ident\n", "go.mod": f"module {LIB}\n\n// $Id$\n"})
     commit(repository)
 
 
-def nameless(repository: Path) -> None:
+def hostless_path(repository: Path) -> None:
     write(repository, {"go.mod": "module lib\n"})
     commit(repository)
 
@@ -167,14 +167,14 @@ def tagged(repository: Path) -> None:
 REFUSED: dict[str, tuple[Callable[[Path], None], str, str]] = {
     "no go.mod": (without_go_mod, "v1.0.0", "no go.mod file"),
     "not committed": (dirty, "v1.0.0", "uncommitted changes in lib.go and 1 more file"),
-    "v2 without /v2": (nothing, "v2.0.0", "hint: add /v2"),
-    "no version": (nothing, "1.0.0", "such as v1.2.3"),
-    "short version": (nothing, "v1.0", "should be v1.0.0"),
-    "other commit": (nothing, "v0.0.0-20260101000000-abcdefabcdef", "does not match the last commit"),
-    "two cases": (two_cases, "v1.0.0", "ignoring case"),
+    "v2 without /v2": (unchanged, "v2.0.0", "hint: add /v2"),
+    "no version": (unchanged, "1.0.0", "such as v1.2.3"),
+    "short version": (unchanged, "v1.0", "should be v1.0.0"),
+    "other commit": (unchanged, "v0.0.0-20260101000000-abcdefabcdef", "does not match the last commit"),
+    "two cases": (case_collision, "v1.0.0", "ignoring case"),
     "forbidden name": (forbidden_name, "v1.0.0", "aux.go"),
-    "changed go.mod": (marked_go_mod, "v1.0.0", "`go.mod -ident`"),
-    "no host": (nameless, "v1.0.0", "such as git.example.com/team/lib"),
+    "changed go.mod": (ident_in_go_mod, "v1.0.0", "`go.mod -ident`"),
+    "no host": (hostless_path, "v1.0.0", "such as git.example.com/team/lib"),
 }
 
 
@@ -182,7 +182,7 @@ REFUSED: dict[str, tuple[Callable[[Path], None], str, str]] = {
 def test_module_that_go_would_reject_is_refused_with_a_reason(repository: Path, case: str) -> None:
     change, version, reason = REFUSED[case]
     change(repository)
-    result = p2pmods_here("publish", version, env={"GOPRIVATE": "git.corp.example"}, cwd=repository)
+    result = p2pmods_in_process("publish", version, env={"GOPRIVATE": "git.corp.example"}, cwd=repository)
     assert (result.status, result.out) == (1, "")
     assert re.fullmatch("p2pmods: .*\n(hint: .*\n)?", result.err)
     assert reason in result.err
@@ -194,14 +194,14 @@ def test_pseudo_version_must_match_the_last_commit(repository: Path) -> None:
         ["git", "log", "-1", "--date=format-local:%Y%m%d%H%M%S", "--format=%cd-%H"],
         cwd=repository, env={**os.environ, **env}, capture_output=True, check=True, text=True,
     ).stdout[:27]  # fmt: skip
-    assert h1_of(repository, f"v0.0.0-{stamp}").startswith("h1:")
+    assert published_h1(repository, f"v0.0.0-{stamp}").startswith("h1:")
     for version, reason in ((f"v1.0.0-{stamp}", f"use v0.0.0-{stamp}"), (f"v1.0.1-0.{stamp}", "no tag v1.0.0")):
-        assert reason in p2pmods_here("publish", version, cwd=repository).err
+        assert reason in p2pmods_in_process("publish", version, cwd=repository).err
     tagged(repository)
-    assert "is tagged v1.0.0" in p2pmods_here("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
+    assert "is tagged v1.0.0" in p2pmods_in_process("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
     write(repository, {"more.go": "package lib\n"})
     commit(repository)
-    assert "does not match the last commit" in p2pmods_here("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
+    assert "does not match the last commit" in p2pmods_in_process("publish", f"v1.0.1-0.{stamp}", cwd=repository).err
 
 
 def test_directory_outside_a_repository_is_published_as_it_is(home: Path) -> None:
@@ -210,16 +210,16 @@ def test_directory_outside_a_repository_is_published_as_it_is(home: Path) -> Non
     names = sorted(file.name for file in open_tree(home / "plain").files)
     assert names == [b".git2/c", b"a.go", b"go.mod"]
     pseudo_version = "v0.0.0-20260101000000-abcdefabcdef"
-    assert "not in a Git repository" in p2pmods_here("publish", pseudo_version, home / "plain").err
+    assert "not in a Git repository" in p2pmods_in_process("publish", pseudo_version, home / "plain").err
     (home / "plain" / ".hg").mkdir()
-    assert "only Git" in p2pmods_here("publish", "v1.0.0", home / "plain").err
+    assert "only Git" in p2pmods_in_process("publish", "v1.0.0", home / "plain").err
 
 
 def test_oversized_module_is_refused_before_it_is_read(home: Path) -> None:
     write(home / "large", {"go.mod": f"module {LIB}\n"})
     with (home / "large" / "blob").open("wb") as file:
         file.truncate(600 << 20)
-    assert "limit of 500 MB" in p2pmods_here("publish", "v1.0.0", home / "large").err
+    assert "limit of 500 MB" in p2pmods_in_process("publish", "v1.0.0", home / "large").err
 
 
 def test_file_that_grows_while_being_read_is_detected(home: Path) -> None:
@@ -232,8 +232,8 @@ def test_file_that_grows_while_being_read_is_detected(home: Path) -> None:
 
 def test_upload_token_is_stable_and_private(home: Path) -> None:
     data = home / "data"
-    first = p2pmods_here("publish", "--token", "--data", data)
-    assert first.out == p2pmods_here("publish", "--token", "--data", data).out
+    first = p2pmods_in_process("publish", "--token", "--data", data)
+    assert first.out == p2pmods_in_process("publish", "--token", "--data", data).out
     assert len(first.out.strip()) > 40
     if os.name != "nt":
         assert stat.S_IMODE((data / "publish.json").stat().st_mode) == 0o600
@@ -265,7 +265,7 @@ async def test_line_endings_that_git_converts_are_published_as_go_sees_them(
 def test_git_error_about_dubious_ownership_is_passed_on(repository: Path) -> None:
     for path in (repository, repository / ".git"):
         os.chown(path, 12345, 12345)
-    result = p2pmods_here("publish", "v1.0.0", cwd=repository)
+    result = p2pmods_in_process("publish", "v1.0.0", cwd=repository)
     assert (result.status, result.err.count("\n")) == (1, 1)
     assert "dubious ownership" in result.err
     assert f"git config --global --add safe.directory {repository}" in result.err

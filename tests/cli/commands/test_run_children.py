@@ -11,7 +11,7 @@ import re
 import pytest
 import trio
 
-from tests.cli.world import COLOUR, GREET, World, read_until
+from tests.cli.world import COLOR, GREET, World, read_until
 from tests.polling import wait_until
 
 pytestmark = [pytest.mark.go, pytest.mark.posix("sh")]
@@ -25,7 +25,7 @@ async def world(home, go_command):
 
 
 async def test_each_go_command_in_a_script_is_checked_against_its_own_go_sum(world):
-    for name, module in (("a", GREET), ("b", COLOUR)):
+    for name, module in (("a", GREET), ("b", COLOR)):
         world.project(module).rename(world.home / name)
     top = world.project(GREET)
     (top / "go.sum").write_text(re.sub("h1:.*", f"h1:{'A' * 43}=", world.sums[GREET]))

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from tests.cli.runner import Ended
+    from tests.cli.runner import CommandResult
 
 pytestmark = [pytest.mark.go, pytest.mark.usefixtures("go_command"), pytest.mark.posix("ends the node by a signal")]
 
@@ -53,7 +53,7 @@ async def world(home: Path) -> AsyncIterator[World]:
             yield world
 
 
-async def run(world: World, *arguments: str) -> Ended:
+async def run(world: World, *arguments: str) -> CommandResult:
     return await world.p2pmods("run", *arguments, cwd=world.home / "project")
 
 

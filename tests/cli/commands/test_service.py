@@ -23,7 +23,7 @@ from p2pmods.cli.service.managers import launchd_agent, logon_task, service_mana
 from p2pmods.cli.service.settings import MAX_LOG_SIZE, ServiceSettings, environment_to_save, open_log, write_settings
 from p2pmods.cli.service.systemd_unit import find_systemd_unit
 from p2pmods.errors import UserError
-from tests.cli.runner import is_one_error, p2pmods_here
+from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.cli.world import World, read_until
 from tests.polling import wait_until_sync
 from tests.scripts import script
@@ -101,7 +101,7 @@ async def test_remove_stops_the_node_and_keeps_the_data(world: World, unit: Path
     assert "not installed" in (await world.p2pmods("service", "remove")).out
 
 
-def configured(home: Path) -> list[str]:
+def config_entries(home: Path) -> list[str]:
     """Return the names in the user's configuration directory, except Go's own."""
     return [path.name for path in (home / ".config").glob("*") if path.name != "go"]
 
@@ -123,7 +123,7 @@ async def test_install_without_systemd_leaves_nothing_and_gives_a_hint(
         assert "systemd is not running" in done.err
         assert "p2pmods up`" in done.err.partition("\nhint: ")[2]
         assert process.poll() is None, "the running node is not stopped"
-        assert configured(world.home) == []
+        assert config_entries(world.home) == []
         assert "not installed" in (await world.p2pmods("service", "remove")).out
 
 
@@ -132,7 +132,7 @@ async def test_a_failed_install_leaves_nothing(world: World, unit: Path) -> None
     systemctl = unit.parents[3] / "bin" / "systemctl"
     systemctl.write_text('#!/bin/sh\n[ "$2" != restart ]\n')
     assert (await world.p2pmods("service", "install")).status == 1
-    assert configured(world.home) == []
+    assert config_entries(world.home) == []
 
 
 @on_linux
@@ -147,7 +147,7 @@ async def test_remove_cleans_up_after_an_earlier_release(world: World, unit: Pat
         settings_path.parent.mkdir(exist_ok=True)
         settings_path.write_text(text)
         assert (await world.p2pmods("service", "remove")).status == 0
-        assert configured(world.home) == []
+        assert config_entries(world.home) == []
 
 
 @on_linux
@@ -201,7 +201,7 @@ def test_standalone_binary_in_a_cache_cannot_be_a_service(
 ) -> None:
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     monkeypatch.setattr(sys, "executable", str(tmp_path / ".cache" / "p2pmods"))
-    assert f"cache ({tmp_path / '.cache'})" in p2pmods_here("service", "install").err
+    assert f"cache ({tmp_path / '.cache'})" in p2pmods_in_process("service", "install").err
 
 
 def test_program_in_a_cache_cannot_be_a_service() -> None:
@@ -217,7 +217,7 @@ def test_only_setting_variables_are_saved() -> None:
     assert environment_to_save({**settings, **others}) == settings
 
 
-ODD = 'a "b" \\c\nExecStartPre=/bin/false\r\u2028[Install]\x85 \udcff%h é'
+UNUSUAL_ARGUMENT = 'a "b" \\c\nExecStartPre=/bin/false\r\u2028[Install]\x85 \udcff%h é'
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze")
@@ -227,7 +227,7 @@ def test_systemd_accepts_the_unit_with_any_path(tmp_path: Path) -> None:
     program = odd / "python"
     program.symlink_to(sys.executable)
     file = tmp_path / "p2pmods.service"
-    file.write_text(systemd_unit([str(program), 'a "b" \\c', ODD]), "utf-8")
+    file.write_text(systemd_unit([str(program), 'a "b" \\c', UNUSUAL_ARGUMENT]), "utf-8")
     done = subprocess.run(
         ["systemd-analyze", "--user", "verify", str(file)],
         env={**os.environ, "XDG_RUNTIME_DIR": str(tmp_path)},
@@ -240,7 +240,7 @@ def test_systemd_accepts_the_unit_with_any_path(tmp_path: Path) -> None:
 
 def test_path_cannot_inject_a_line_into_the_unit() -> None:
     plain = systemd_unit(["/usr/bin/python", "up"]).splitlines()
-    odd = systemd_unit(["/usr/bin/python", ODD]).splitlines()
+    odd = systemd_unit(["/usr/bin/python", UNUSUAL_ARGUMENT]).splitlines()
     assert [line for line, old in zip(odd, plain, strict=True) if line != old] == [odd[5]]
     assert odd[5].startswith('ExecStart=:"/usr/bin/python" "a ')
 
@@ -251,7 +251,7 @@ def test_program_path_that_systemd_rejects_gives_one_error(
     unit: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     monkeypatch.setattr(sys, "executable", f"/opt/{name}/python")
-    done = p2pmods_here("service", "install")
+    done = p2pmods_in_process("service", "install")
     assert (done.status, is_one_error(done.err)) == (1, True)
     assert "hint: install p2pmods outside /opt/a" in done.err
     assert not unit.exists()
@@ -329,7 +329,7 @@ def test_windows_task_runs_a_node_until_it_is_stopped(home: Path) -> None:
         try:
             wait_until_sync((data / "node.json").exists, timeout=90)
             wait_until_sync(lambda: "ready http" in (data / "service.log").read_text("utf-8"))
-            assert p2pmods_here("stop", "--data", data).status == 0
+            assert p2pmods_in_process("stop", "--data", data).status == 0
             assert task.wait(60) == 0
         finally:
             task.kill()

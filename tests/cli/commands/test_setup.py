@@ -20,7 +20,7 @@ from p2pmods.config.joined_swarms import PrivateSwarm, new_secret, write_joined_
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.hints import command_line, quoted
-from tests.cli.runner import is_one_error, p2pmods_here
+from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.scripts import script
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.go
 
 NODE = "http://127.0.0.1:3070"
-COMPANY = "https://corp.example/proxy,direct"
+CORPORATE_PROXY = "https://corp.example/proxy,direct"
 
 
 @pytest.fixture(autouse=True)
@@ -52,53 +52,53 @@ def go_env(go: Path, *arguments: str) -> str:
 
 
 def test_setup_prepends_the_node_and_undo_removes_it(go_command: Path, env_file: Path) -> None:
-    go_env(go_command, "-w", f"GOPROXY={COMPANY}")
-    done = p2pmods_here("setup")
+    go_env(go_command, "-w", f"GOPROXY={CORPORATE_PROXY}")
+    done = p2pmods_in_process("setup")
     assert done.status == 0, done.err
-    assert go_env(go_command, "GOPROXY") == f"{NODE}|{COMPANY}"
-    assert command_line("go", "env", "-w", f"GOPROXY={COMPANY}") in done.out
-    undone = p2pmods_here("setup", "--undo")
+    assert go_env(go_command, "GOPROXY") == f"{NODE}|{CORPORATE_PROXY}"
+    assert command_line("go", "env", "-w", f"GOPROXY={CORPORATE_PROXY}") in done.out
+    undone = p2pmods_in_process("setup", "--undo")
     assert undone.status == 0, undone.err
-    assert command_line("go", "env", "-w", f"GOPROXY={COMPANY}") in undone.out
-    assert read_env_file(env_file)["GOPROXY"] == COMPANY
+    assert command_line("go", "env", "-w", f"GOPROXY={CORPORATE_PROXY}") in undone.out
+    assert read_env_file(env_file)["GOPROXY"] == CORPORATE_PROXY
 
 
 def test_setup_explains_what_peers_can_see_and_download(monkeypatch: pytest.MonkeyPatch) -> None:
-    output = p2pmods_here("setup", "--private", "corp.example").out
+    output = p2pmods_in_process("setup", "--private", "corp.example").out
     assert "every module you request, except corp.example.\n" in output
     assert "verified by sum.golang.org" in output
     monkeypatch.setenv("P2PMODS_MESH", "off")
-    assert re.search(r"^Peer sharing is off: .*mesh", p2pmods_here("setup").out, re.MULTILINE)
+    assert re.search(r"^Peer sharing is off: .*mesh", p2pmods_in_process("setup").out, re.MULTILINE)
 
 
 def test_undo_unsets_a_goproxy_that_was_unset(go_command: Path, env_file: Path) -> None:
     default = go_env(go_command, "GOPROXY")
-    assert p2pmods_here("setup").status == 0
+    assert p2pmods_in_process("setup").status == 0
     assert go_env(go_command, "GOPROXY") == f"{NODE}|{default}"
-    undone = p2pmods_here("setup", "--undo")
+    undone = p2pmods_in_process("setup", "--undo")
     assert "go env -u GOPROXY" in undone.out
     assert "GOPROXY" not in read_env_file(env_file)
     assert go_env(go_command, "GOPROXY") == default
 
 
 def test_strict_setup_uses_only_the_node_with_its_own_token(go_command: Path, data: Path, env_file: Path) -> None:
-    go_env(go_command, "-w", f"GOPROXY={COMPANY}")
-    assert p2pmods_here("setup", "--strict").status == 0
+    go_env(go_command, "-w", f"GOPROXY={CORPORATE_PROXY}")
+    assert p2pmods_in_process("setup", "--strict").status == 0
     written = go_env(go_command, "GOPROXY")
     token = json.loads((data / "setup.json").read_text())["token"]
     assert written == f"{NODE}/{token}"
     assert len(token) >= 32
-    config = json.loads(p2pmods_here("config", "--json").out)
-    assert config["upstream"] == {"value": COMPANY, "origin": "setup record"}
-    assert p2pmods_here("setup", "--undo").status == 0
-    assert read_env_file(env_file)["GOPROXY"] == COMPANY
+    config = json.loads(p2pmods_in_process("config", "--json").out)
+    assert config["upstream"] == {"value": CORPORATE_PROXY, "origin": "setup record"}
+    assert p2pmods_in_process("setup", "--undo").status == 0
+    assert read_env_file(env_file)["GOPROXY"] == CORPORATE_PROXY
 
 
 def test_a_second_setup_changes_nothing(go_command: Path, data: Path) -> None:
-    go_env(go_command, "-w", f"GOPROXY={COMPANY}")
-    assert p2pmods_here("setup").status == 0
+    go_env(go_command, "-w", f"GOPROXY={CORPORATE_PROXY}")
+    assert p2pmods_in_process("setup").status == 0
     record, written = (data / "setup.json").read_text(), go_env(go_command, "GOPROXY")
-    again = p2pmods_here("setup")
+    again = p2pmods_in_process("setup")
     assert again.status == 0
     assert "already" in again.out
     assert (data / "setup.json").read_text() == record
@@ -107,14 +107,14 @@ def test_a_second_setup_changes_nothing(go_command: Path, data: Path) -> None:
 
 def test_undo_works_after_switching_mode_and_port(go_command: Path, env_file: Path) -> None:
     for arguments in (["--strict"], [], ["--listen", "127.0.0.1:4444"], ["--strict", "--listen", "127.0.0.1:4444"]):
-        assert p2pmods_here("setup", *arguments).status == 0
+        assert p2pmods_in_process("setup", *arguments).status == 0
     assert go_env(go_command, "GOPROXY").startswith("http://127.0.0.1:4444/")
-    assert p2pmods_here("setup", "--undo").status == 0
+    assert p2pmods_in_process("setup", "--undo").status == 0
     assert "GOPROXY" not in read_env_file(env_file)
 
 
 def test_overriding_variable_fails_setup_before_anything_is_written(env_file: Path, data: Path) -> None:
-    done = p2pmods_here("setup", env={"GOPROXY": "https://other.example"})
+    done = p2pmods_in_process("setup", env={"GOPROXY": "https://other.example"})
     assert done.status == 1
     assert is_one_error(done.err)
     assert "environment variable GOPROXY=https://other.example overrides" in done.err
@@ -123,32 +123,32 @@ def test_overriding_variable_fails_setup_before_anything_is_written(env_file: Pa
 
 
 def test_undo_reports_a_variable_that_overrides_the_restored_value(env_file: Path) -> None:
-    assert p2pmods_here("setup").status == 0
-    done = p2pmods_here("setup", "--undo", env={"GOPROXY": NODE})
+    assert p2pmods_in_process("setup").status == 0
+    done = p2pmods_in_process("setup", "--undo", env={"GOPROXY": NODE})
     assert done.status == 1
     assert "overrides" in done.err
     assert "GOPROXY" not in read_env_file(env_file)
 
 
 def test_print_changes_nothing(go_command: Path, env_file: Path, data: Path) -> None:
-    done = p2pmods_here("setup", "--print")
+    done = p2pmods_in_process("setup", "--print")
     assert done.status == 0
     assert f"{NODE}|{go_env(go_command, 'GOPROXY')}" in done.out
     assert "go env -u GOPROXY" in done.out
-    strict = json.loads(p2pmods_here("setup", "--print", "--strict", "--json").out)
+    strict = json.loads(p2pmods_in_process("setup", "--print", "--strict", "--json").out)
     assert strict["would_be"] == f"{NODE}/TOKEN"
     assert read_env_file(env_file) == {}
     assert not data.exists()
 
 
 def test_print_reports_an_overriding_variable_and_a_finished_setup() -> None:
-    assert "warning" not in p2pmods_here("setup", "--print").out
-    overridden = p2pmods_here("setup", "--print", env={"GOPROXY": "https://other.example"})
+    assert "warning" not in p2pmods_in_process("setup", "--print").out
+    overridden = p2pmods_in_process("setup", "--print", env={"GOPROXY": "https://other.example"})
     assert (overridden.status, overridden.err) == (0, "")
     assert re.search(r"warning: .*GOPROXY=https://other\.example overrides", overridden.out)
-    assert p2pmods_here("setup").status == 0
-    assert "already set up" in p2pmods_here("setup", "--print").out
-    assert re.search("Command +go env -w", p2pmods_here("setup", "--print", "--strict").out)
+    assert p2pmods_in_process("setup").status == 0
+    assert "already set up" in p2pmods_in_process("setup", "--print").out
+    assert re.search("Command +go env -w", p2pmods_in_process("setup", "--print", "--strict").out)
 
 
 @pytest.fixture
@@ -164,12 +164,12 @@ def test_setup_reports_a_stopped_node_and_another_listener_on_its_port(
     address: tuple[str, socket.socket], data: Path
 ) -> None:
     name, taken = address
-    output = p2pmods_here("setup", "--listen", name).out
+    output = p2pmods_in_process("setup", "--listen", name).out
     assert f"not running.\nhint: start it with `P2PMODS_DATA={data} p2pmods up`" in output
     taken.listen()
-    output = p2pmods_here("setup", "--listen", name).out
+    output = p2pmods_in_process("setup", "--listen", name).out
     assert re.search(rf"not running, and `go` now sends its requests to .* at {name}\.\n", output)
-    assert p2pmods_here("setup", "--undo", "--listen", name).status == 0
+    assert p2pmods_in_process("setup", "--undo", "--listen", name).status == 0
 
 
 @pytest.mark.parametrize(("port", "expected"), [(4444, []), (4445, ["running at http://127.0.0.1:4445"])])
@@ -193,9 +193,9 @@ def test_setup_warns_of_an_unresponsive_node(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_undo_keeps_a_goproxy_that_the_user_has_changed(go_command: Path, data: Path) -> None:
-    assert p2pmods_here("setup").status == 0
+    assert p2pmods_in_process("setup").status == 0
     go_env(go_command, "-w", "GOPROXY=https://mine.example")
-    done = p2pmods_here("setup", "--undo")
+    done = p2pmods_in_process("setup", "--undo")
     assert done.status == 0
     assert "Nothing to undo" in done.out
     assert go_env(go_command, "GOPROXY") == "https://mine.example"
@@ -203,10 +203,10 @@ def test_undo_keeps_a_goproxy_that_the_user_has_changed(go_command: Path, data: 
 
 
 def test_undo_removes_the_node_from_an_edited_list_without_a_record(go_command: Path, data: Path) -> None:
-    assert p2pmods_here("setup").status == 0
+    assert p2pmods_in_process("setup").status == 0
     go_env(go_command, "-w", f"GOPROXY={NODE}|https://mine.example,direct")
     (data / "setup.json").unlink()
-    assert p2pmods_here("setup", "--undo").status == 0
+    assert p2pmods_in_process("setup", "--undo").status == 0
     assert go_env(go_command, "GOPROXY") == "https://mine.example,direct"
 
 
@@ -216,34 +216,34 @@ def test_setup_adds_team_patterns_to_goprivate_and_undo_removes_them(
     go_env(go_command, "-w", "GOPRIVATE=mine.example")
     data.mkdir()
     write_joined_swarms(data, [PrivateSwarm("office", new_secret(), patterns=Patterns("*.corp.example"))])
-    assert command_line("go", "env", "-w", "GOPRIVATE=mine.example,*.corp.example") in p2pmods_here("setup").out
+    assert command_line("go", "env", "-w", "GOPRIVATE=mine.example,*.corp.example") in p2pmods_in_process("setup").out
     assert go_env(go_command, "GOPRIVATE") == "mine.example,*.corp.example"
-    undone = p2pmods_here("setup", "--undo").out
+    undone = p2pmods_in_process("setup", "--undo").out
     assert go_env(go_command, "GOPRIVATE") == "mine.example"
     assert f"keep them private with `go env -w GOPRIVATE={quoted('mine.example,*.corp.example')}`" in undone
-    p2pmods_here("setup")
-    undone = p2pmods_here("setup", "--undo", env={"GOPRIVATE": "*.corp.example"}).out
+    p2pmods_in_process("setup")
+    undone = p2pmods_in_process("setup", "--undo", env={"GOPRIVATE": "*.corp.example"}).out
     assert "remove the team's private patterns" in undone
     assert "keep them private" not in undone, "the shell's GOPRIVATE covers them"
 
 
 def test_undo_without_setup_does_nothing() -> None:
-    done = p2pmods_here("setup", "--undo")
+    done = p2pmods_in_process("setup", "--undo")
     assert (done.status, done.err) == (0, "")
     assert "Nothing to undo" in done.out
-    manual = p2pmods_here("setup", "--undo", env={"GOPROXY": f"{NODE},direct"})
+    manual = p2pmods_in_process("setup", "--undo", env={"GOPROXY": f"{NODE},direct"})
     assert "Nothing to undo" in manual.out
     assert f"{NODE},direct" in manual.out
 
 
 def test_setup_rejects_port_zero() -> None:
-    done = p2pmods_here("setup", "--listen", "127.0.0.1:0")
+    done = p2pmods_in_process("setup", "--listen", "127.0.0.1:0")
     assert done.status == 2
     assert "port" in done.err
 
 
 def test_setup_fails_if_goenv_is_off() -> None:
-    done = p2pmods_here("setup", env={"GOENV": "off"})
+    done = p2pmods_in_process("setup", env={"GOENV": "off"})
     assert done.status == 1
     assert "GOENV is off" in done.err
 
@@ -251,7 +251,7 @@ def test_setup_fails_if_goenv_is_off() -> None:
 def test_error_of_a_broken_go_command_is_shown(tmp_path: Path) -> None:
     broken = tmp_path / "bin"
     script(broken / "go", "sys.exit('go: no GOROOT here')")
-    done = p2pmods_here("setup", env={"PATH": str(broken)})
+    done = p2pmods_in_process("setup", env={"PATH": str(broken)})
     assert done.status == 1
     assert "no GOROOT here" in done.err
     assert len(done.err.splitlines()) == 1
@@ -265,36 +265,36 @@ def test_go_env_files_are_read_as_go_reads_them(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def path_of_a_go_that_cannot_write(go_command: Path, tmp_path: Path) -> str:
+def path_with_read_only_go(go_command: Path, tmp_path: Path) -> str:
     code = f"import subprocess; sys.exit('-w' in sys.argv or subprocess.call([{str(go_command)!r}, *sys.argv[1:]]))"
     return os.pathsep.join([str(script(tmp_path / "bin" / "go", code).parent), os.environ["PATH"]])
 
 
-def test_failed_setup_leaves_no_record(path_of_a_go_that_cannot_write: str, data: Path) -> None:
-    done = p2pmods_here("setup", env={"PATH": path_of_a_go_that_cannot_write})
+def test_failed_setup_leaves_no_record(path_with_read_only_go: str, data: Path) -> None:
+    done = p2pmods_in_process("setup", env={"PATH": path_with_read_only_go})
     assert done.status == 1
     assert "failed" in done.err
     assert not (data / "setup.json").exists()
 
 
-def test_failed_setup_keeps_the_previous_record(path_of_a_go_that_cannot_write: str, data: Path) -> None:
-    assert p2pmods_here("setup").status == 0
+def test_failed_setup_keeps_the_previous_record(path_with_read_only_go: str, data: Path) -> None:
+    assert p2pmods_in_process("setup").status == 0
     before = (data / "setup.json").read_text()
-    assert p2pmods_here("setup", "--strict", env={"PATH": path_of_a_go_that_cannot_write}).status == 1
+    assert p2pmods_in_process("setup", "--strict", env={"PATH": path_with_read_only_go}).status == 1
     assert (data / "setup.json").read_text() == before
 
 
 @pytest.mark.parametrize("command", [("up",), ("get", "example.org/m@v1.0.0")])
 def test_a_regular_file_is_rejected_as_the_data_directory(data: Path, command: tuple[str, ...]) -> None:
     data.write_text("")
-    done = p2pmods_here(*command, "--no-mesh")
+    done = p2pmods_in_process(*command, "--no-mesh")
     assert done.status == 1
     assert f"{data}: not a directory\nhint: " in done.err
 
 
 def test_unwritable_data_directory_fails_before_go_settings_change(data: Path, env_file: Path) -> None:
     data.write_text("")
-    done = p2pmods_here("setup")
+    done = p2pmods_in_process("setup")
     assert done.status == 1
     assert done.err.startswith(f"p2pmods: cannot write {data}/setup.json: not a directory\nhint: ")
     assert "--data" in done.err
@@ -303,23 +303,25 @@ def test_unwritable_data_directory_fails_before_go_settings_change(data: Path, e
 
 @pytest.mark.parametrize("flags", [(), ("--strict",), ("--undo",)])
 def test_json_without_print_is_a_usage_error(flags: tuple[str, ...], env_file: Path) -> None:
-    done = p2pmods_here("setup", "--json", *flags)
+    done = p2pmods_in_process("setup", "--json", *flags)
     assert (done.status, done.out) == (2, "")
     assert not env_file.exists()
 
 
 def test_go_env_file_may_have_crlf_line_endings(tmp_path: Path) -> None:
     file = tmp_path / "env with CRLF"
-    file.write_bytes(f"GOPROXY={COMPANY}\r\nGOSUMDB=off\r\n".encode())
+    file.write_bytes(f"GOPROXY={CORPORATE_PROXY}\r\nGOSUMDB=off\r\n".encode())
     for command in (["config"], ["setup"], ["config"], ["setup", "--undo"]):
-        done = p2pmods_here(*command, env={"GOENV": str(file)})
-        assert (done.status, COMPANY in done.out, "\\r" in done.out) == (0, True, False), done
-    assert f"GOPROXY={COMPANY}" in file.read_text().splitlines()
+        done = p2pmods_in_process(*command, env={"GOENV": str(file)})
+        assert (done.status, CORPORATE_PROXY in done.out, "\\r" in done.out) == (0, True, False), done
+    assert f"GOPROXY={CORPORATE_PROXY}" in file.read_text().splitlines()
 
 
 @pytest.mark.posix("a POSIX shell")
 @pytest.mark.parametrize("joins", ["before", "after"])
-@pytest.mark.parametrize("before", ["", f"GOPROXY={COMPANY}\nGOPRIVATE=mine.example\n", "GONOPROXY=mine.example\n"])
+@pytest.mark.parametrize(
+    "before", ["", f"GOPROXY={CORPORATE_PROXY}\nGOPRIVATE=mine.example\n", "GONOPROXY=mine.example\n"]
+)
 def test_the_printed_undo_command_restores_all_settings(data: Path, env_file: Path, before: str, joins: str) -> None:
     env_file.write_text(before)
     expected, team = (
@@ -328,7 +330,7 @@ def test_the_printed_undo_command_restores_all_settings(data: Path, env_file: Pa
     )
     data.mkdir()
     write_joined_swarms(data, [team] if joins == "before" else [])
-    printed = p2pmods_here("setup", "--strict").out
+    printed = p2pmods_in_process("setup", "--strict").out
     write_joined_swarms(data, [team])
     route_private(data, os.environ, is_only_proxy=True)
     subprocess.run(printed.partition("without p2pmods:")[2].splitlines()[0], shell=True, check=True)
@@ -336,9 +338,9 @@ def test_the_printed_undo_command_restores_all_settings(data: Path, env_file: Pa
 
 
 def test_print_shows_the_complete_undo_of_a_strict_setup(env_file: Path) -> None:
-    assert "go env -u GOPROXY GONOPROXY\n" in p2pmods_here("setup", "--strict", "--print").out
-    env_file.write_text(f"GOPROXY={COMPANY}\n")
-    undo = json.loads(p2pmods_here("setup", "--strict", "--print", "--json").out)["undo"]
+    assert "go env -u GOPROXY GONOPROXY\n" in p2pmods_in_process("setup", "--strict", "--print").out
+    env_file.write_text(f"GOPROXY={CORPORATE_PROXY}\n")
+    undo = json.loads(p2pmods_in_process("setup", "--strict", "--print", "--json").out)["undo"]
     assert undo[:3] == ["p2pmods", "setup", "--undo"], "No single `go` command can both write and remove."
 
 
@@ -348,7 +350,7 @@ def test_undo_keeps_the_private_paths_that_were_there_before_the_setup(data: Pat
     write_joined_swarms(data, [team])
     add_to_go(data, team.patterns, os.environ)
     for command in (["setup", "--strict"], ["setup", "--strict"], ["setup", "--undo"]):
-        assert p2pmods_here(*command).status == 0
+        assert p2pmods_in_process(*command).status == 0
     assert read_env_file(env_file) == {"GOPRIVATE": "*.corp.example"}
-    assert p2pmods_here("setup").status == p2pmods_here("uninstall", "--yes").status == 0
+    assert p2pmods_in_process("setup").status == p2pmods_in_process("uninstall", "--yes").status == 0
     assert read_env_file(env_file) == {}

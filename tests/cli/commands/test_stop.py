@@ -46,7 +46,7 @@ class HeldResponse:
         await faults.send(exchange)
 
 
-async def url_of(world: World, process: Popen[str]) -> httpx.URL:
+async def node_url(world: World, process: Popen[str]) -> httpx.URL:
     await trio.to_thread.run_sync(read_until, process, "ready ")
     node = read_node_file(world.data)
     assert node is not None
@@ -72,7 +72,7 @@ async def test_node_at_its_connection_limit_finishes_downloads_and_stops(
     held = HeldResponse(world)
     monkeypatch.setattr(service, "STOP_NOTICE_DELAY", 0)
     with world.started("up") as process, ExitStack() as stack:
-        url = await url_of(world, process)
+        url = await node_url(world, process)
         clients = [stack.enter_context(request_zip(url)) for _ in range(ServerLimits().max_connections)]
         await held.requested.wait()
 
@@ -97,7 +97,7 @@ async def test_a_stopping_node_is_not_reported_as_gone_and_a_second_signal_ends_
 ) -> None:
     held = HeldResponse(world)
     monkeypatch.setattr(service, "STOP_TIMEOUT", signals.DUPLICATE_WINDOW)
-    with world.started("up") as process, request_zip(await url_of(world, process)):
+    with world.started("up") as process, request_zip(await node_url(world, process)):
         await held.requested.wait()
         process.send_signal(signal.SIGTERM)
         await wait_draining(process)

@@ -23,7 +23,7 @@ from tests.polling import wait_until
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from tests.cli.runner import Ended
+    from tests.cli.runner import CommandResult
 
 
 @pytest.fixture
@@ -45,14 +45,14 @@ class Person:
             "P2PMODS_SWARM": f"{name}:{'5a' * 32}",
         }
 
-    async def types(self, *arguments: str | Path, **env: str) -> Ended:
+    async def run(self, *arguments: str | Path, **env: str) -> CommandResult:
         return await self.world.p2pmods(*arguments, **{**self.env, **env})
 
     def up(self) -> Any:
         return self.world.started("up", **self.env)
 
     async def swarms(self) -> list[dict[str, Any]]:
-        result = await self.types("swarm", "list", "--json")
+        result = await self.run("swarm", "list", "--json")
         found: list[dict[str, Any]] = json.loads(result.out)["swarms"]
         return found
 
@@ -72,28 +72,28 @@ async def test_create_and_join_give_access_to_the_cache_of_a_teammate(world: Wor
     with ann.up() as ann_process, bob.up() as bob_process:
         for process in (ann_process, bob_process):
             await trio.to_thread.run_sync(read_until, process, "ready ")
-        assert (await ann.types("get", str(GREET))).status == 0
+        assert (await ann.run("get", str(GREET))).status == 0
         world.upstream.fault("", faults.status(500))
-        created = await ann.types("swarm", "create", "office")
+        created = await ann.run("swarm", "create", "office")
         invite = created.out.splitlines()[-1]
         assert invite.startswith("p2pmods swarm join office:")
-        joined = await bob.types("swarm", "join", invite)
+        joined = await bob.run("swarm", "join", invite)
         assert (joined.status, joined.out.splitlines()[0]) == (0, "Joined team office (1 teammate online)."), joined
         assert [(swarm_entry["name"], swarm_entry["members"]) for swarm_entry in await bob.swarms()] == [
             ("bob", 0),
             ("office", 1),
         ]
-        got = await bob.types("get", str(project))
+        got = await bob.run("get", str(project))
         assert "from 1 teammate" in got.out + got.err, got
-        assert (await bob.types("swarm", "leave", "office")).out == "Left team office and deleted its secret.\n"
+        assert (await bob.run("swarm", "leave", "office")).out == "Left team office and deleted its secret.\n"
         assert [swarm_entry["name"] for swarm_entry in await bob.swarms()] == ["bob"]
 
 
 async def test_invite_without_a_running_node_has_the_address_of_the_next_start(ann: Person, bob: Person) -> None:
-    created = await ann.types("swarm", "create", "office")
+    created = await ann.run("swarm", "create", "office")
     assert "not running" in created.out
     [peer] = parse_invite(created.out.splitlines()[-1]).peers
-    assert (await bob.types("swarm", "join", created.out.splitlines()[-1])).status == 0
+    assert (await bob.run("swarm", "join", created.out.splitlines()[-1])).status == 0
     with ann.up() as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
         assert (await ann.swarms())[-1]["address"] == str(peer)
@@ -113,48 +113,48 @@ async def test_rotate_sends_the_secret_to_online_teammates_and_others_rejoin(
     with ann.up() as ann_process, bob.up() as bob_process:
         for process in (ann_process, bob_process):
             await trio.to_thread.run_sync(read_until, process, "ready ")
-        await ann.types("swarm", "create", "office", "--private", "git.corp.example")
-        old = (await ann.types("swarm", "invite", "office")).out.splitlines()[-1]
-        assert (await bob.types("swarm", "join", old)).out.startswith("Joined team office (1 teammate")
-        await cat.types("swarm", "join", old)
-        changed = await bob.types("swarm", "rotate", "office")
+        await ann.run("swarm", "create", "office", "--private", "git.corp.example")
+        old = (await ann.run("swarm", "invite", "office")).out.splitlines()[-1]
+        assert (await bob.run("swarm", "join", old)).out.startswith("Joined team office (1 teammate")
+        await cat.run("swarm", "join", old)
+        changed = await bob.run("swarm", "rotate", "office")
         assert "sent it to 1 online teammate." in changed.out.splitlines()[0]
         new = changed.out.splitlines()[-1]
-        shown = (await ann.types("swarm", "invite", "office")).out.splitlines()[-1]
+        shown = (await ann.run("swarm", "invite", "office")).out.splitlines()[-1]
         assert parse_invite(shown).secret == parse_invite(new).secret != parse_invite(old).secret
-        assert "Joined team office" in (await cat.types("swarm", "join", new)).out, "it replaces the old secret"
-        refused = await ann.types("swarm", "join", old)
+        assert "Joined team office" in (await cat.run("swarm", "join", new)).out, "it replaces the old secret"
+        refused = await ann.run("swarm", "join", old)
         assert "in a different team with that name" in refused.err, "the old invite no longer works"
         for without in ("", "zzz"):  # An unset shell variable must revoke nobody and change no secret.
-            result = await ann.types("swarm", "rotate", "office", "--without", without)
+            result = await ann.run("swarm", "rotate", "office", "--without", without)
             assert (result.status in (1, 2), result.out, is_one_error(result.err)) == (True, "", True)
-        assert (await ann.types("swarm", "invite", "office")).out.splitlines()[-1] == shown
-        revoked_id = json.loads((await bob.types("status", "--json")).out)["node_id"]
-        changed = await ann.types("swarm", "rotate", "office", "--without", revoked_id[:8])
+        assert (await ann.run("swarm", "invite", "office")).out.splitlines()[-1] == shown
+        revoked_id = json.loads((await bob.run("status", "--json")).out)["node_id"]
+        changed = await ann.run("swarm", "rotate", "office", "--without", revoked_id[:8])
         assert re.fullmatch(rf"Revoked .*\b{revoked_id[:8]}\b.*", changed.out.splitlines()[0])
-        assert parse_invite((await bob.types("swarm", "invite", "office")).out.splitlines()[-1]).secret == (
+        assert parse_invite((await bob.run("swarm", "invite", "office")).out.splitlines()[-1]).secret == (
             parse_invite(shown).secret
         )
 
 
 async def test_rotate_without_a_running_node_applies_at_the_next_start(ann: Person) -> None:
-    old = parse_invite((await ann.types("swarm", "create", "office")).out.splitlines()[-1])
-    changed = await ann.types("swarm", "rotate", "office")
+    old = parse_invite((await ann.run("swarm", "create", "office")).out.splitlines()[-1])
+    changed = await ann.run("swarm", "rotate", "office")
     assert "0 online teammates" in changed.out
     assert parse_invite(changed.out.splitlines()[-1]).secret != old.secret
-    assert (await ann.types("swarm", "rotate", "office", "--without", "abc")).status == 1
+    assert (await ann.run("swarm", "rotate", "office", "--without", "abc")).status == 1
 
 
 async def test_create_shows_the_same_secret_again(ann: Person) -> None:
-    first, second = [(await ann.types("swarm", "create", "office")).out.splitlines()[-1] for _ in range(2)]
+    first, second = [(await ann.run("swarm", "create", "office")).out.splitlines()[-1] for _ in range(2)]
     assert first == second
 
 
 async def test_join_with_the_same_name_and_another_secret_changes_nothing(ann: Person, bob: Person) -> None:
-    invite = (await ann.types("swarm", "create", "office")).out.splitlines()[-1]
-    await bob.types("swarm", "create", "office")
+    invite = (await ann.run("swarm", "create", "office")).out.splitlines()[-1]
+    await bob.run("swarm", "create", "office")
     before = (bob.world.home / "bob" / "swarms.json").read_text()
-    refused = await bob.types("swarm", "join", invite)
+    refused = await bob.run("swarm", "join", invite)
     assert (refused.status, refused.out) == (1, "")
     assert "in a different team with that name" in refused.err
     assert (bob.world.home / "bob" / "swarms.json").read_text() == before
@@ -174,13 +174,13 @@ async def test_join_adds_private_patterns_to_go_settings_until_leave(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
     Path(go_env["GOENV"]).write_text("GOPRIVATE=*.corp.example, lib.example\n")
-    created = await ann.types("swarm", "create", "office", **go_env)
+    created = await ann.run("swarm", "create", "office", **go_env)
     shared = "Private modules shared within the team only: *.corp.example,lib.example"
     assert shared in created.out.splitlines()
     assert settings(go_env) == ["GOPRIVATE=*.corp.example, lib.example"], "create changes nothing"
 
     Path(go_env["GOENV"]).write_text("GOPRIVATE=git.corp.example,mine.example\nGONOSUMDB=none\n")
-    joined = await bob.types("swarm", "join", created.out.splitlines()[-1], **go_env)
+    joined = await bob.run("swarm", "join", created.out.splitlines()[-1], **go_env)
     assert shared in joined.out.splitlines()
     assert (
         command_line("go", "env", "-w", "GOPRIVATE=git.corp.example,mine.example,*.corp.example,lib.example")
@@ -190,18 +190,18 @@ async def test_join_adds_private_patterns_to_go_settings_until_leave(
         "GONOSUMDB=none,*.corp.example,lib.example",
         "GOPRIVATE=git.corp.example,mine.example,*.corp.example,lib.example",
     ]
-    await bob.types("swarm", "create", "other", "--private", "lib.example", **go_env)
+    await bob.run("swarm", "create", "other", "--private", "lib.example", **go_env)
     assert [swarm_entry["patterns"] for swarm_entry in await bob.swarms()] == ["*.corp.example,lib.example", ""]
-    await bob.types("swarm", "leave", "office", **go_env)
+    await bob.run("swarm", "leave", "office", **go_env)
     assert settings(go_env) == ["GONOSUMDB=none", "GOPRIVATE=git.corp.example,mine.example"]
 
 
 async def test_join_keeps_private_modules_on_a_corporate_proxy(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
-    invite = (await ann.types("swarm", "create", "office", "--private", "git.corp.example")).out.splitlines()[-1]
+    invite = (await ann.run("swarm", "create", "office", "--private", "git.corp.example")).out.splitlines()[-1]
     Path(go_env["GOENV"]).write_text("GONOPROXY=none\nGOPRIVATE=*.corp.example\n")
-    await bob.types("swarm", "join", invite, **go_env)
+    await bob.run("swarm", "join", invite, **go_env)
     assert settings(go_env) == ["GONOPROXY=none", "GOPRIVATE=*.corp.example"]
 
 
@@ -209,12 +209,12 @@ async def test_leave_keeps_patterns_that_another_team_shares(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
     for name in ("one", "two"):
-        invite = (await ann.types("swarm", "create", name, "--private", "git.corp.example")).out.splitlines()[-1]
+        invite = (await ann.run("swarm", "create", name, "--private", "git.corp.example")).out.splitlines()[-1]
         (ann.world.home / "ann" / "swarms.json").unlink()
-        await bob.types("swarm", "join", invite, **go_env)
-    await bob.types("swarm", "leave", "one", **go_env)
+        await bob.run("swarm", "join", invite, **go_env)
+    await bob.run("swarm", "leave", "one", **go_env)
     assert settings(go_env) == ["GOPRIVATE=git.corp.example"]
-    left = await bob.types("swarm", "leave", "two", **go_env)
+    left = await bob.run("swarm", "leave", "two", **go_env)
     assert settings(go_env) == []
     assert "Ran `go env -u GOPRIVATE`" in left.out
 
@@ -222,12 +222,12 @@ async def test_leave_keeps_patterns_that_another_team_shares(
 async def test_join_warns_of_a_variable_that_overrides_go_settings(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
-    invite = (await ann.types("swarm", "create", "office", "--private", "git.corp.example")).out.splitlines()[-1]
-    joined = await bob.types("swarm", "join", invite, **go_env, GOPRIVATE="mine.example")
+    invite = (await ann.run("swarm", "create", "office", "--private", "git.corp.example")).out.splitlines()[-1]
+    joined = await bob.run("swarm", "join", invite, **go_env, GOPRIVATE="mine.example")
     assert "warning: the GOPRIVATE variable" in joined.out
     assert "hint: add git.corp.example to GOPRIVATE" in joined.out
     assert settings(go_env) == ["GOPRIVATE=git.corp.example"]
-    off = await bob.types("swarm", "join", invite, **{**go_env, "GOENV": "off"})
+    off = await bob.run("swarm", "join", invite, **{**go_env, "GOENV": "off"})
     assert "hint: set GOPRIVATE=git.corp.example" in off.out
 
 
@@ -235,55 +235,55 @@ async def test_pattern_that_matches_a_known_public_module_is_rejected(
     ann: Person, bob: Person, go_env: dict[str, str]
 ) -> None:
     env = {**go_env, "GOMODCACHE": str(bob.world.home / "cache")}
-    invite = (
-        await ann.types("swarm", "create", "office", "--private", "github.com/Corp,a.example")
-    ).out.splitlines()[-1]
+    invite = (await ann.run("swarm", "create", "office", "--private", "github.com/Corp,a.example")).out.splitlines()[
+        -1
+    ]
     lookup = bob.world.home / "cache" / "cache" / "download" / "sumdb" / "sum.golang.org" / "lookup"
     (lookup / "github.com" / "!corp").mkdir(parents=True)
     (lookup / "github.com" / "!corp" / "open@v1.0.0").touch()
     (lookup / "rubbish").touch()
     for arguments in (("join", invite), ("create", "mine", "--private", "github.com/Corp")):
-        refused = await bob.types("swarm", *arguments, **env)
+        refused = await bob.run("swarm", *arguments, **env)
         assert (refused.status, refused.out, is_one_error(refused.err)) == (1, "", True)
         assert "github.com/Corp: it matches the public module github.com/Corp/open" in refused.err
     assert await bob.swarms() == []
     Path(go_env["GOENV"]).write_text("GOPRIVATE=github.com/Corp\n")
-    assert (await bob.types("swarm", "join", invite, **env)).status == 0
+    assert (await bob.run("swarm", "join", invite, **env)).status == 0
 
 
 async def test_dropped_patterns_are_removed_from_go_settings(bob: Person, go_env: dict[str, str]) -> None:
-    await bob.types("swarm", "create", "office", "--private", "a.example,b.example", **go_env)
+    await bob.run("swarm", "create", "office", "--private", "a.example,b.example", **go_env)
     assert settings(go_env) == ["GOPRIVATE=a.example,b.example"]
-    await bob.types("swarm", "create", "office", "--private", "b.example", **go_env)
+    await bob.run("swarm", "create", "office", "--private", "b.example", **go_env)
     assert settings(go_env) == ["GOPRIVATE=b.example"]
 
 
 async def test_patterns_dropped_while_the_node_is_stopped_stay_private(bob: Person) -> None:
-    await bob.types("swarm", "create", "office", "--private", "a.example,b.example")
-    await bob.types("swarm", "create", "office", "--private", "b.example")
-    await bob.types("swarm", "leave", "office")
+    await bob.run("swarm", "create", "office", "--private", "a.example,b.example")
+    await bob.run("swarm", "create", "office", "--private", "b.example")
+    await bob.run("swarm", "leave", "office")
     lists = json.loads((bob.world.home / "bob" / "private.json").read_text())
     assert [swarm_entry["no_sumdb"] for swarm_entry in lists] == ["a.example", "b.example"]
 
 
 async def test_patterns_of_an_existing_team_change_only_with_the_private_flag(ann: Person) -> None:
     """A team from an earlier version has no patterns, whatever GOPRIVATE is now."""
-    await ann.types("swarm", "create", "office")
+    await ann.run("swarm", "create", "office")
     for arguments, found in (
         ((), ""),
         (("--private", "git.corp.example"), "git.corp.example"),
         ((), "git.corp.example"),
         (("--private", ""), ""),
     ):
-        created = await ann.types("swarm", "create", "office", *arguments, GOPRIVATE="other.example")
+        created = await ann.run("swarm", "create", "office", *arguments, GOPRIVATE="other.example")
         assert str(parse_invite(created.out.splitlines()[-1]).patterns) == found
         assert [swarm_entry["patterns"] for swarm_entry in await ann.swarms()] == [found]
 
 
 async def test_invite_without_patterns_keeps_the_existing_ones(ann: Person) -> None:
-    created = await ann.types("swarm", "create", "office", "--private", "git.corp.example")
+    created = await ann.run("swarm", "create", "office", "--private", "git.corp.example")
     swarm = parse_invite(created.out.splitlines()[-1])
-    assert (await ann.types("swarm", "join", f"office:{swarm.secret.hex()}")).status == 0
+    assert (await ann.run("swarm", "join", f"office:{swarm.secret.hex()}")).status == 0
     assert [swarm_entry["patterns"] for swarm_entry in await ann.swarms()] == ["git.corp.example"]
 
 
@@ -308,7 +308,7 @@ async def test_invite_without_patterns_keeps_the_existing_ones(ann: Person) -> N
     ],
 )
 async def test_invalid_argument_gives_one_error(ann: Person, arguments: tuple[str, ...]) -> None:
-    result = await ann.types("swarm", *arguments)
+    result = await ann.run("swarm", *arguments)
     assert result.status in (1, 2)
     assert (result.out, is_one_error(result.err)) == ("", True), result
     assert "\x1b" not in result.err
@@ -316,13 +316,13 @@ async def test_invalid_argument_gives_one_error(ann: Person, arguments: tuple[st
 
 
 async def test_swarm_without_a_subcommand_lists_the_subcommands(ann: Person) -> None:
-    result = await ann.types("swarm")
+    result = await ann.run("swarm")
     assert (result.status, result.err) == (0, "")
     assert all(f"\n  {name} " in result.out for name in ("create", "invite", "join", "list", "rotate", "leave"))
 
 
 async def test_create_warns_if_peer_sharing_is_off(ann: Person) -> None:
-    created = await ann.types("swarm", "create", "office", P2PMODS_MESH="off")
+    created = await ann.run("swarm", "create", "office", P2PMODS_MESH="off")
     assert re.search("will not connect to the team: .*--no-mesh", created.out)
 
 

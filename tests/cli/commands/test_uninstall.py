@@ -15,7 +15,7 @@ import trio
 from p2pmods.cli.commands.uninstall import program_removal_command
 from p2pmods.cli.service.systemd_unit import SystemdUnit
 from tests.cli.commands.test_service import SYSTEMCTL
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until
 
 if TYPE_CHECKING:
@@ -100,7 +100,7 @@ def test_uninstall_asks_for_confirmation_on_a_terminal(
 ) -> None:
     data = make_data(home / "data")
     monkeypatch.setattr(sys, "stdin", Terminal(answer))
-    done = p2pmods_here("uninstall", "--data", data)
+    done = p2pmods_in_process("uninstall", "--data", data)
     assert (done.status, data.exists()) == (status, bool(status))
     assert ("nothing was removed" in done.err) == bool(status)
 
@@ -125,7 +125,7 @@ def test_directory_that_does_not_belong_to_p2pmods_is_untouched(
         (data / name).parent.mkdir(parents=True, exist_ok=True)
         (data / name).write_text(text)
     before = files_below(home)
-    done = p2pmods_here("uninstall", "--yes", env={"P2PMODS_DATA": str(data)})
+    done = p2pmods_in_process("uninstall", "--yes", env={"P2PMODS_DATA": str(data)})
     assert done.status == 1
     assert f"did not remove {data} because {reason}" in done.err
     assert files_below(home) == before
@@ -135,9 +135,9 @@ def test_directory_that_does_not_belong_to_p2pmods_is_untouched(
 def test_a_link_is_not_followed(home: Path) -> None:
     data = make_data(home / "data")
     (home / "link").symlink_to(data)
-    assert p2pmods_here("uninstall", "--yes", "--data", home / "link").status == 1
+    assert p2pmods_in_process("uninstall", "--yes", "--data", home / "link").status == 1
     (data / "modules" / "elsewhere").symlink_to(home)
-    assert p2pmods_here("uninstall", "--yes", "--data", data).status == 0
+    assert p2pmods_in_process("uninstall", "--yes", "--data", data).status == 0
     assert home.is_dir()
     assert not data.exists()
 
@@ -150,17 +150,17 @@ def test_failed_step_does_not_stop_the_rest_and_keeps_the_setup_record(
     data = make_data(home / "data")
     env |= {"P2PMODS_DATA": str(data)}
     Path(env["GOENV"]).write_text("GOPROXY=https://corp.example\n")
-    assert p2pmods_here("setup", env=env).status == 0
+    assert p2pmods_in_process("setup", env=env).status == 0
     broken = home / "bin" / "go"
     broken.write_text(f'#!/bin/sh\n[ "$2" = -w ] && exit 1\nexec "{go_command}" "$@"\n')
     broken.chmod(0o755)
-    done = p2pmods_here("uninstall", "--yes", env=env)
+    done = p2pmods_in_process("uninstall", "--yes", env=env)
     assert done.status == 1
     assert "cannot restore your Go settings: `go env -w" in done.err
     assert str(data / "setup.json") in done.err
     assert [path.name for path in data.iterdir()] == ["setup.json"]
     broken.unlink()
-    assert p2pmods_here("uninstall", "--yes", env=env).status == 0
+    assert p2pmods_in_process("uninstall", "--yes", env=env).status == 0
     assert not data.exists()
     assert Path(env["GOENV"]).read_text() == "GOPROXY=https://corp.example\n"
 
@@ -171,9 +171,9 @@ def test_go_settings_are_restored_even_without_the_data_directory(
 ) -> None:
     env |= {"P2PMODS_DATA": str(home / "data")}
     Path(env["GOENV"]).write_text("GOPROXY=https://corp.example\n")
-    assert p2pmods_here("setup", env=env).status == 0
+    assert p2pmods_in_process("setup", env=env).status == 0
     shutil.rmtree(home / "data")
-    assert p2pmods_here("uninstall", "--yes", env=env).status == 0
+    assert p2pmods_in_process("uninstall", "--yes", env=env).status == 0
     assert Path(env["GOENV"]).read_text() == "GOPROXY=https://corp.example\n"
 
 
@@ -236,4 +236,4 @@ def test_removal_command_matches_the_installer(
 
 def test_line_in_a_shell_startup_file_is_pointed_out(home: Path) -> None:
     (home / ".bashrc").write_text('alias a=b\neval "$(_P2PMODS_COMPLETE=bash_source p2pmods)"\n')
-    assert f"delete line 2 of {home / '.bashrc'}" in p2pmods_here("uninstall").out
+    assert f"delete line 2 of {home / '.bashrc'}" in p2pmods_in_process("uninstall").out

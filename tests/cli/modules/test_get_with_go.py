@@ -46,11 +46,11 @@ def upstream(home: Path, build_cache: Path, monkeypatch: pytest.MonkeyPatch) -> 
     peer_files.add(TOOL, {"cmd/x/x.go": "package main\n\nfunc main() {}\n"})
     for module in (A, B, C, T, TOOL):
         path, _, version = module.partition("@")
-        (peer_files.place / path / "@v" / "list").write_text(f"{version}\n")
+        (peer_files.root / path / "@v" / "list").write_text(f"{version}\n")
     (peer_files.file(A, FileKind.ZIP).parent / "list").write_text("v1.0.0\nv1.1.0\n")
     for name, value in {
         "P2PMODS_DATA": str(home / "data"),
-        "P2PMODS_UPSTREAM": peer_files.place.as_uri(),
+        "P2PMODS_UPSTREAM": peer_files.root.as_uri(),
         "P2PMODS_MODULE_CACHE": "off",
         "P2PMODS_MESH": "off",
         "GOTOOLCHAIN": "local",
@@ -78,7 +78,7 @@ def get(capsys: pytest.CaptureFixture[str]) -> Any:
     return run
 
 
-def held(home: Path) -> set[str]:
+def stored_zips(home: Path) -> set[str]:
     """Return the last path element of each module whose zip is in the store."""
     return {path.parts[-3] for path in (home / "data" / "modules").rglob("*.zip")}
 
@@ -91,7 +91,7 @@ def test_a_module_that_was_prefetched_can_be_used_offline(
 ) -> None:
     status, report = get(A)
     assert (status, report["failed"]) == (0, [])
-    assert held(home) == {"a", "b", "c", "t"}
+    assert stored_zips(home) == {"a", "b", "c", "t"}
     assert report["modules"] == report["zips"]["count"] == 4
     (home / "project" / "main.go").write_text('package main\n\nimport _ "example.com/a"\n\nfunc main() {}\n')
     offline = {"offline": True}
@@ -117,7 +117,7 @@ def test_without_the_go_command_dependencies_come_from_go_mod(
 ) -> None:
     monkeypatch.setattr(get_with_go, "find_real_go", lambda _environ: None)
     assert get_command.get({}, [A], as_json=False) == 0
-    assert held(home) == {"a", "b", "t"}
+    assert stored_zips(home) == {"a", "b", "t"}
     assert "`go` command not found" in capsys.readouterr().err
 
 
@@ -128,7 +128,7 @@ def test_get_of_a_project_downloads_modules_missing_from_go_sum(upstream: Module
     before = contents(project)
     assert get()[0] == 0
     assert contents(project) == before
-    assert held(home) >= {"a", "b", "c"}
+    assert stored_zips(home) >= {"a", "b", "c"}
     assert check_command.check(project, None, as_json=False) == 1
     assert run_command.run({"offline": True}, ["go", "mod", "tidy"], fresh=True) == 0
     assert check_command.check(project, None, as_json=False) == 0
@@ -180,7 +180,7 @@ def test_goflags_from_go_env_do_not_apply_to_a_single_module(
     monkeypatch.delenv("GOFLAGS", raising=False)
     status, report = get(A)
     assert (status, report["failed"]) == (0, [])
-    assert held(home) >= {"a", "b", "c"}
+    assert stored_zips(home) >= {"a", "b", "c"}
 
 
 def test_stale_go_sum_line_is_not_a_failure_unless_a_build_needs_it(
@@ -188,7 +188,7 @@ def test_stale_go_sum_line_is_not_a_failure_unless_a_build_needs_it(
 ) -> None:
     project = home / "project"
     (project / "main.go").write_text('package main\n\nimport _ "example.com/a"\n\nfunc main() {}\n')
-    environ = {**os.environ, "GOPROXY": upstream.place.as_uri(), "GOMODCACHE": str(home / "mod")}
+    environ = {**os.environ, "GOPROXY": upstream.root.as_uri(), "GOMODCACHE": str(home / "mod")}
     environ["GOFLAGS"] = "-modcacherw"
     subprocess.run([go_command, "get", A], cwd=project, env=environ, check=True, capture_output=True)
     with (project / "go.sum").open("a") as file:
@@ -215,7 +215,7 @@ def test_stale_go_sum_line_is_not_a_failure_unless_a_build_needs_it(
 def test_get_accepts_the_targets_of_go_get_and_urls(upstream: ModuleFiles, get: Any, home: Path, target: str) -> None:
     status, report = get(target)
     assert (status, report["failed"]) == (0, [])
-    assert ("a" if "/a" in target else "v2") in held(home)
+    assert ("a" if "/a" in target else "v2") in stored_zips(home)
 
 
 def test_package_missing_from_its_module_is_a_failure(upstream: ModuleFiles, get: Any) -> None:

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from tests.cli.world import GREET, World, read_until
-from tests.unresponsive_host import on_linux, swallowing, url_of
+from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.posix("ends the node by a signal")
 @on_linux
 async def test_get_reports_an_outage_early_and_fails_after_the_first_timeout(home: Path) -> None:
     world = World(home)
-    with swallowing() as dead, trio.fail_after(60):
+    with unresponsive_listener() as dead, trio.fail_after(60):
         project = world.project(GREET)
         result = await world.p2pmods("get", ".", cwd=project, P2PMODS_UPSTREAM=url_of(dead))
     assert result.status == 1

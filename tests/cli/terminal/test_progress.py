@@ -17,7 +17,7 @@ import trio
 from p2pmods.cli import tempdirs
 from p2pmods.cli.terminal.status_bar import BottomRow
 from p2pmods.testing import upstream_faults as faults
-from tests.cli.runner import p2pmods_here
+from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World
 
 if TYPE_CHECKING:
@@ -25,8 +25,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 pytestmark = pytest.mark.posix("needs a pseudo-terminal")
-DEADLINE = 30.0
-ASK = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + '/example.com/greet/@v/v1.0.0.mod')"
+TIMEOUT = 30.0
+REQUEST_MOD = (
+    "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + '/example.com/greet/@v/v1.0.0.mod')"
+)
 
 
 @pytest.fixture
@@ -42,8 +44,8 @@ class Terminal:
     def __init__(self, world: World, *arguments: str) -> None:
         import pty
 
-        self._own, secondary = pty.openpty()
-        self._said = b""
+        self._primary, secondary = pty.openpty()
+        self._output = b""
         self.process = subprocess.Popen(
             [sys.executable, "-m", "p2pmods", *arguments],
             env={**os.environ, **world.env, "TERM": "xterm"},
@@ -58,20 +60,20 @@ class Terminal:
 
     def read_until(self, text: str) -> str:
         """Return the output since the last call, up to and including `text`."""
-        deadline = time.monotonic() + DEADLINE
-        while (match := re.search(re.escape(text.encode()), self._said)) is None:
-            assert time.monotonic() < deadline, self._said
-            if select.select([self._own], [], [], 0.1)[0]:
-                self._said += os.read(self._own, 4096)
-        found, self._said = self._said[: match.end()], self._said[match.end() :]
+        deadline = time.monotonic() + TIMEOUT
+        while (match := re.search(re.escape(text.encode()), self._output)) is None:
+            assert time.monotonic() < deadline, self._output
+            if select.select([self._primary], [], [], 0.1)[0]:
+                self._output += os.read(self._primary, 4096)
+        found, self._output = self._output[: match.end()], self._output[match.end() :]
         return found.decode()
 
-    def end(self) -> int:
+    def interrupt(self) -> int:
         """Send SIGTERM and return the exit status."""
         self.process.send_signal(signal.SIGTERM)
         self.read_until("interrupted")
-        status = self.process.wait(DEADLINE)
-        os.close(self._own)
+        status = self.process.wait(TIMEOUT)
+        os.close(self._primary)
         return status
 
 
@@ -85,10 +87,10 @@ def _take_terminal() -> None:
 
 async def test_run_shows_what_its_command_waits_for(world: World) -> None:
     world.upstream.fault("", faults.hang())
-    terminal = Terminal(world, "run", "--", sys.executable, "-c", ASK)
+    terminal = Terminal(world, "run", "--", sys.executable, "-c", REQUEST_MOD)
     shown = await trio.to_thread.run_sync(terminal.read_until, f"waiting for {GREET}")
     assert "\x1b[1;23r" in shown, "the last row is reserved"
-    assert await trio.to_thread.run_sync(terminal.end) == 128 + signal.SIGTERM
+    assert await trio.to_thread.run_sync(terminal.interrupt) == 128 + signal.SIGTERM
 
 
 async def test_interrupted_command_is_not_reported_as_failed(world: World) -> None:
@@ -96,7 +98,7 @@ async def test_interrupted_command_is_not_reported_as_failed(world: World) -> No
     code = "import signal, sys; signal.signal(15, lambda *_: sys.exit(1)); print('ready'); signal.pause()"
     terminal = Terminal(world, "run", "--", sys.executable, "-c", code)
     await trio.to_thread.run_sync(terminal.read_until, "ready")
-    assert await trio.to_thread.run_sync(terminal.end) == 1
+    assert await trio.to_thread.run_sync(terminal.interrupt) == 1
 
 
 async def test_get_shows_its_progress(world: World) -> None:
@@ -104,7 +106,7 @@ async def test_get_shows_its_progress(world: World) -> None:
     terminal = Terminal(world, "get", str(GREET))
     await trio.to_thread.run_sync(terminal.read_until, "downloading: 0 of 1 module")
     terminal.process.send_signal(signal.SIGTERM)
-    assert terminal.process.wait(DEADLINE) == 128 + signal.SIGTERM
+    assert terminal.process.wait(TIMEOUT) == 128 + signal.SIGTERM
 
 
 def test_summary_of_a_fresh_run_is_printed_before_its_cache_is_removed(
@@ -119,7 +121,7 @@ def test_summary_of_a_fresh_run_is_printed_before_its_cache_is_removed(
 
     monkeypatch.setattr(tempdirs, "remove_tree", record_and_remove)
     env = World(home).env | {"P2PMODS_UPSTREAM": "off"}
-    done = p2pmods_here("run", "--fresh", "--", sys.executable, "-c", "", env=env)
+    done = p2pmods_in_process("run", "--fresh", "--", sys.executable, "-c", "", env=env)
     assert seen == [done.err] == ["p2pmods: no modules downloaded\n"]
 
 

@@ -9,7 +9,7 @@ from struct import pack
 from typing import TYPE_CHECKING, Any
 
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, deflate
-from tests.gomod.zipcorpus.case import A_GO, ELSEWHERE, EVIL_GO, GO_MOD, GOOD, LIKE_A_SIGNATURE, PREFIX, Case
+from tests.gomod.zipcorpus.case import A_GO, EVIL_GO, GO_MOD, GOOD, LIKE_A_SIGNATURE, PREFIX, ZIP64_MARKER, Case
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -110,11 +110,11 @@ def accepted_headers() -> Iterator[Case]:
     yield valid("descriptor-zip64-of-an-empty-file", content=b"", descriptor=pack("<4sIQQ", b"PK\x07\x08", 0, 2, 0))
     yield valid("descriptor-whose-crc-is-its-signature", content=LIKE_A_SIGNATURE)
     zip64 = pack("<HHQQ", 1, 16, len(GOOD), packed)
-    elsewhere: dict[str, int | bytes] = {"size": ELSEWHERE, "packed": ELSEWHERE, "extra": zip64}
+    elsewhere: dict[str, int | bytes] = {"size": ZIP64_MARKER, "packed": ZIP64_MARKER, "extra": zip64}
     yield valid("extra-zip64-says-the-same", streamed=False, local={"extra": zip64}, central={"extra": zip64})
     yield valid("sizes-in-zip64-extra", local=elsewhere, central=elsewhere)
-    yield valid("size-in-zip64-extra", central={"size": ELSEWHERE, "extra": pack("<HHQ", 1, 8, len(GOOD))})
-    yield valid("offset-in-zip64-extra", central={"offset": ELSEWHERE, "extra": pack("<HHQ", 1, 8, 0)})
+    yield valid("size-in-zip64-extra", central={"size": ZIP64_MARKER, "extra": pack("<HHQ", 1, 8, len(GOOD))})
+    yield valid("offset-in-zip64-extra", central={"offset": ZIP64_MARKER, "extra": pack("<HHQ", 1, 8, 0)})
     zip64_ending = craft_zip([GO_MOD, A_GO], ArchiveDefects(zip64=True))
     yield Case("zip64-not-needed", zip64_ending, files=TREE[:2])
     yield Case("zip64-not-asked-for", zip64_ending[:-22] + craft_zip([GO_MOD, A_GO])[-22:], files=TREE[:2])

@@ -16,7 +16,7 @@ A_GO = CraftedEntry(PREFIX + b"a.go", GOOD)
 EVIL_GO = CraftedEntry(PREFIX + b"a.go", EVIL)
 MIB = 1 << 20
 LIKE_A_SIGNATURE = b"package m // 51 PaZ5"  # Its CRC equals the signature of a data descriptor.
-ELSEWHERE = 0xFFFFFFFF  # Replaces a size or offset whose value is in the zip64 field.
+ZIP64_MARKER = 0xFFFFFFFF  # Replaces a size or offset whose value is in the zip64 field.
 
 
 @dataclass(frozen=True, slots=True)

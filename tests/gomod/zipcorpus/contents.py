@@ -8,7 +8,7 @@ from struct import pack
 from typing import TYPE_CHECKING
 
 from p2pmods.testing.modzips import CraftedEntry, craft_zip, deflate
-from tests.gomod.zipcorpus.case import A_GO, ELSEWHERE, EVIL, GO_MOD, GOOD, LIKE_A_SIGNATURE, MIB, PREFIX, Case
+from tests.gomod.zipcorpus.case import A_GO, EVIL, GO_MOD, GOOD, LIKE_A_SIGNATURE, MIB, PREFIX, ZIP64_MARKER, Case
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,9 +33,9 @@ def local_headers() -> Iterator[Case]:
     yield local("extra-unicode-path", "0x7075", extra=pack("<HHBI", 0x7075, 9, 1, 0) + b"b.go")
     yield local("extra-zip64-says-something-else", "zip64 field does not match", extra=pack("<HHQQ", 1, 16, 5, 5))
     yield local(
-        "sizes-differ-in-zip64-extra", sizes, size=ELSEWHERE, packed=ELSEWHERE, extra=pack("<HHQQ", 1, 16, 5, 5)
+        "sizes-differ-in-zip64-extra", sizes, size=ZIP64_MARKER, packed=ZIP64_MARKER, extra=pack("<HHQQ", 1, 16, 5, 5)
     )
-    yield local("sizes-in-no-zip64-extra", sizes, size=ELSEWHERE, packed=ELSEWHERE)
+    yield local("sizes-in-no-zip64-extra", sizes, size=ZIP64_MARKER, packed=ZIP64_MARKER)
     beyond: dict[str, int | bytes] = {"packed": 1000, "size": 1000}
     reaching = CraftedEntry(PREFIX + b"a.go", GOOD, method=0, streamed=False, local=beyond, central=beyond)
     yield Case("content-reaches-into-the-directory", craft_zip([reaching]), "overlaps the central directory")

@@ -7,7 +7,7 @@ from struct import pack
 from typing import TYPE_CHECKING
 
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, deflate, make_module_zip
-from tests.gomod.zipcorpus.case import A_GO, ELSEWHERE, EVIL, EVIL_GO, GO_MOD, GOOD, MODULE, PREFIX, Case
+from tests.gomod.zipcorpus.case import A_GO, EVIL, EVIL_GO, GO_MOD, GOOD, MODULE, PREFIX, ZIP64_MARKER, Case
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -55,10 +55,10 @@ def endings() -> Iterator[Case]:
     deferring = craft_zip(both, ArchiveDefects(zip64=True))
     count, length, offset = (2, 2), deferring.index(b"PK\6\6") - len(whole_entries), len(whole_entries)
     for name, fields, reason in (
-        ("count-differs", (1, 1, ELSEWHERE, ELSEWHERE), "does not match the zip64 end record"),
-        ("length-differs", (*count, 7, ELSEWHERE), "does not match the zip64 end record"),
+        ("count-differs", (1, 1, ZIP64_MARKER, ZIP64_MARKER), "does not match the zip64 end record"),
+        ("length-differs", (*count, 7, ZIP64_MARKER), "does not match the zip64 end record"),
         ("offset-differs", (*count, length, 7), "does not match the zip64 end record"),
-        ("for-the-length-alone", (*count, ELSEWHERE, offset), "for the directory size only"),
+        ("for-the-length-alone", (*count, ZIP64_MARKER, offset), "for the directory size only"),
     ):
         yield Case(f"zip64-{name}", deferring[:-14] + pack("<2H2IH", *fields, 0), reason)
     yield Case("zip64-locator-elsewhere", craft_zip(both, ArchiveDefects(zip64=True, locator=0)), "zip64 locator")
@@ -97,16 +97,16 @@ def directories() -> Iterator[Case]:
     yield refused(
         "sizes-swapped-in-zip64-extra",
         "CRC or size|deflate data length",
-        size=ELSEWHERE,
-        packed=ELSEWHERE,
+        size=ZIP64_MARKER,
+        packed=ZIP64_MARKER,
         extra=swapped_sizes,
     )
     all_three = pack("<HHQQQ", 1, 24, len(GOOD), len(deflate(GOOD)), 0)
-    yield refused("offset-where-the-size-is", "zip64 field does not match", offset=ELSEWHERE, extra=all_three)
-    yield refused("sizes-in-no-zip64-extra", "exceeds Go's limit", size=ELSEWHERE, packed=ELSEWHERE)
+    yield refused("offset-where-the-size-is", "zip64 field does not match", offset=ZIP64_MARKER, extra=all_three)
+    yield refused("sizes-in-no-zip64-extra", "exceeds Go's limit", size=ZIP64_MARKER, packed=ZIP64_MARKER)
     beyond = pack("<HHQ", 1, 8, (1 << 32) + len(GOOD))
-    yield refused("size-beyond-32-bits", "exceeds Go's limit", size=ELSEWHERE, extra=beyond)
-    yield refused("offset-beyond-32-bits", "overlap", offset=ELSEWHERE, extra=pack("<HHQ", 1, 8, 1 << 32))
+    yield refused("size-beyond-32-bits", "exceeds Go's limit", size=ZIP64_MARKER, extra=beyond)
+    yield refused("offset-beyond-32-bits", "overlap", offset=ZIP64_MARKER, extra=pack("<HHQ", 1, 8, 1 << 32))
     yield refused("size-4-gib", "exceeds Go's limit", size=0xFFFFFFFF)
     yield refused("offset-of-other-entry", "overlap", offset=0)
     yield refused("offset-inside-other-entry", "overlap", offset=1)

@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 KINDS = (FileKind.MOD, FileKind.ZIP)
 
 
-def told(scene: Scene) -> dict[bytes, Holding]:
+def advertised(scene: Scene) -> dict[bytes, Holding]:
     """Return the files that Ann has advertised to Eve, who is a home for every key."""
     holdings: dict[bytes, Holding] = {}
-    for message in scene.eve.heard:
+    for message in scene.eve.received:
         if isinstance(message, Advert):
             if message.starts_log:
                 holdings.clear()
@@ -37,27 +37,27 @@ def told(scene: Scene) -> dict[bytes, Holding]:
     return holdings
 
 
-async def wait_told(scene: Scene, expected: set[bytes]) -> None:
-    await wait_until(lambda: set(told(scene)) == expected)
+async def wait_advertised(scene: Scene, expected: set[bytes]) -> None:
+    await wait_until(lambda: set(advertised(scene)) == expected)
 
 
 def keys(module: ModuleVersion, *kinds: FileKind) -> set[bytes]:
     return {key_of_file(SWARM, FileKey(module, kind)) for kind in kinds or KINDS}
 
 
-async def hold(scene: Scene, module: ModuleVersion) -> None:
+async def download(scene: Scene, module: ModuleVersion) -> None:
     for kind in FileKind:
         assert (await scene.ann.get(FileKey(module, kind))).status_code == 200
 
 
 async def test_verified_files_are_advertised(scene: Scene) -> None:
     module, unlisted = scene.next_version(), scene.world.publish(scene.versions(), recorded=False)
-    await hold(scene, module)
-    await hold(scene, unlisted)
-    await wait_told(scene, keys(module))
+    await download(scene, module)
+    await download(scene, unlisted)
+    await wait_advertised(scene, keys(module))
     data = scene.world.zips[module]
     key = key_of_file(SWARM, FileKey(module, FileKind.ZIP))
-    assert told(scene)[key] == Holding(key, digest(data), len(data))
+    assert advertised(scene)[key] == Holding(key, digest(data), len(data))
     assert set(scene.mesh.store_advertiser.offered()) == {FileKey(module, kind) for kind in KINDS}
 
 
@@ -77,34 +77,34 @@ async def poison(ann: Client, module: ModuleVersion) -> None:
 @pytest.mark.parametrize("take_away", [remove, quarantine, poison], ids=lambda verb: verb.__name__)
 async def test_deleted_files_are_withdrawn(scene: Scene, take_away: Callable[..., object]) -> None:
     module, other = scene.next_version(), scene.next_version()
-    await hold(scene, module)
-    await hold(scene, other)
-    await wait_told(scene, keys(module) | keys(other))
+    await download(scene, module)
+    await download(scene, other)
+    await wait_advertised(scene, keys(module) | keys(other))
     await take_away(scene.ann, module)  # type: ignore[misc]
-    await wait_told(scene, keys(other))
+    await wait_advertised(scene, keys(other))
     assert set(scene.mesh.store_advertiser.offered()) == {FileKey(other, kind) for kind in KINDS}
 
 
 async def test_evicted_zip_is_advertised_again_once_refetched(scene: Scene) -> None:
     module, other = scene.next_version(), scene.next_version()
-    await hold(scene, module)
-    await hold(scene, other)
-    await wait_told(scene, keys(module) | keys(other))
+    await download(scene, module)
+    await download(scene, other)
+    await wait_advertised(scene, keys(module) | keys(other))
     store = scene.ann.node.store
     store.flush()
     [found] = [candidate for candidate in store.zips_page(None)[0] if candidate.key.module == module]
     assert await trio.to_thread.run_sync(store.evict, found, "a test") > 0
-    await wait_told(scene, keys(module, FileKind.MOD) | keys(other))
+    await wait_advertised(scene, keys(module, FileKind.MOD) | keys(other))
     assert FileKey(module, FileKind.ZIP) not in scene.mesh.store_advertiser.offered()
-    await hold(scene, module)
-    await wait_told(scene, keys(module) | keys(other))
+    await download(scene, module)
+    await wait_advertised(scene, keys(module) | keys(other))
 
 
 async def test_pausing_withdraws_all_and_resuming_readvertises(scene: Scene) -> None:
     module = scene.next_version()
-    await hold(scene, module)
-    await wait_told(scene, keys(module))
+    await download(scene, module)
+    await wait_advertised(scene, keys(module))
     await scene.ann.control("POST", "pause", {"paused": True})
-    await wait_told(scene, set())
+    await wait_advertised(scene, set())
     await scene.ann.control("POST", "pause", {"paused": False})
-    await wait_told(scene, keys(module))
+    await wait_advertised(scene, keys(module))

@@ -35,7 +35,7 @@ def zip_of(number: int) -> FileKey:
 
 
 @dataclass
-class Case:
+class ReplicationHarness:
     """Ann's replication, with fake links. Every node is a director.
 
     `capacity` is the number of names that each seed accepts.
@@ -45,10 +45,10 @@ class Case:
     is_public: bool = False
     hosts: dict[str, str] = field(default_factory=dict)
     dials: dict[str, str] = field(default_factory=dict)  # the address that a new link to each node would have
-    rooms: dict[str, int] = field(default_factory=dict)
-    deaf: set[str] = field(default_factory=set)
+    capacity: dict[str, int] = field(default_factory=dict)
+    unresponsive: set[str] = field(default_factory=set)
     slow: dict[str, float] = field(default_factory=dict)  # seconds until each node responds
-    asked: list[tuple[str, tuple[str, ...]]] = field(default_factory=list)
+    requests: list[tuple[str, tuple[str, ...]]] = field(default_factory=list)
     answer: Any = None
     limits: SeedLimits | None = None
 
@@ -69,154 +69,158 @@ class Case:
     async def _request(self, node: str, message: Replicate, *, deadline: float, not_over: frozenset[str]) -> Any:
         await trio.lowlevel.checkpoint()
         assert deadline > trio.current_time()
-        self.asked.append((node, message.files))
+        self.requests.append((node, message.files))
         await trio.sleep(self.slow.get(node, 0.0))
-        if node in self.deaf:
+        if node in self.unresponsive:
             raise PeerError(node, "does not answer")
         self.hosts.setdefault(node, self.dials.get(node, LAN))
-        accepted = min(len(message.files), self.rooms.get(node, MAX_REPLICATE_FILES))
-        if node in self.rooms:
-            self.rooms[node] -= accepted
+        accepted = min(len(message.files), self.capacity.get(node, MAX_REPLICATE_FILES))
+        if node in self.capacity:
+            self.capacity[node] -= accepted
         return SimpleNamespace(message=self.answer or ReplicateAck(accepted), discard=trio.lowlevel.checkpoint)
 
-    def told(self, node: str) -> list[str]:
-        return [name for to, names in self.asked if to == node for name in names]
+    def announced_to(self, node: str) -> list[str]:
+        return [name for to, names in self.requests if to == node for name in names]
 
 
 @pytest.fixture
-async def case() -> AsyncIterator[Case]:
+async def case() -> AsyncIterator[ReplicationHarness]:
     async with trio.open_nursery() as nursery:
-        yield Case(nursery)
+        yield ReplicationHarness(nursery)
         nursery.cancel_scope.cancel()
 
 
-async def test_files_are_announced_once_in_bounded_messages(autojump_clock: MockClock, case: Case) -> None:
+async def test_files_are_announced_once_in_bounded_messages(
+    autojump_clock: MockClock, case: ReplicationHarness
+) -> None:
     for number in range(150):
         case.replication.fetched(zip_of(number))
         case.replication.fetched(zip_of(number))
     case.begin(BOB)
     await trio.sleep(60)
-    assert case.told(BOB) == [directory_name(zip_of(number)) for number in range(150)]
-    assert [len(names) for _, names in case.asked] == [64, 64, 22]
+    assert case.announced_to(BOB) == [directory_name(zip_of(number)) for number in range(150)]
+    assert [len(names) for _, names in case.requests] == [64, 64, 22]
     case.replication.fetched(zip_of(150))
     case.replication.fetched(zip_of(150))
     await trio.sleep(1)
-    assert case.told(BOB)[150:] == [directory_name(zip_of(150))]
+    assert case.announced_to(BOB)[150:] == [directory_name(zip_of(150))]
 
 
-async def test_each_file_is_announced_to_two_seeds(autojump_clock: MockClock, case: Case) -> None:
+async def test_each_file_is_announced_to_two_seeds(autojump_clock: MockClock, case: ReplicationHarness) -> None:
     seeds = [ANN, BOB, EVE, DAN]
     case.begin(*seeds)
     for number in range(40):
         case.replication.fetched(zip_of(number))
     await trio.sleep(60)
-    assert case.told(ANN) == case.told(FAY) == []
+    assert case.announced_to(ANN) == case.announced_to(FAY) == []
     for number in range(40):
         key = key_of_file(SWARM, zip_of(number))
-        notified = {node for node in seeds if directory_name(zip_of(number)) in case.told(node)}
+        notified = {node for node in seeds if directory_name(zip_of(number)) in case.announced_to(node)}
         assert notified == set(homes(key, [BOB, EVE, DAN], SEEDS_PER_FILE))
 
 
-async def test_late_seed_learns_of_earlier_files(autojump_clock: MockClock, case: Case) -> None:
+async def test_late_seed_learns_of_earlier_files(autojump_clock: MockClock, case: ReplicationHarness) -> None:
     case.begin()
     case.replication.fetched(zip_of(1))
     await trio.sleep(60)
-    assert case.asked == []
+    assert case.requests == []
     case.own_record.seeds = frozenset([BOB])
     await trio.sleep(replicate.POLL_INTERVAL + 1)
-    assert case.told(BOB) == [directory_name(zip_of(1))]
+    assert case.announced_to(BOB) == [directory_name(zip_of(1))]
 
 
-async def test_seed_must_be_a_director(autojump_clock: MockClock, case: Case) -> None:
+async def test_seed_must_be_a_director(autojump_clock: MockClock, case: ReplicationHarness) -> None:
     case.rendezvous.set_view(View(frozenset([ANN])))
     case.replication.fetched(zip_of(1))
     case.begin(BOB)
     await trio.sleep(60)
-    assert case.asked == []
+    assert case.requests == []
 
 
-async def test_only_the_newest_files_are_remembered(autojump_clock: MockClock, case: Case) -> None:
+async def test_only_the_newest_files_are_remembered(autojump_clock: MockClock, case: ReplicationHarness) -> None:
     case = replace(case, limits=SeedLimits(max_remembered_files=100))
     for number in range(250):
         case.replication.fetched(zip_of(number))
     case.begin(BOB)
     await trio.sleep(60)
-    assert case.told(BOB) == [directory_name(zip_of(number)) for number in range(150, 250)]
+    assert case.announced_to(BOB) == [directory_name(zip_of(number)) for number in range(150, 250)]
 
 
-async def test_too_long_names_are_skipped(autojump_clock: MockClock, case: Case) -> None:
+async def test_too_long_names_are_skipped(autojump_clock: MockClock, case: ReplicationHarness) -> None:
     case.replication.fetched(FileKey(ModuleVersion("example.org/" + "m" * 600, "v1.0.0"), FileKind.ZIP))
     case.replication.fetched(zip_of(1))
     case.begin(BOB)
     await trio.sleep(60)
-    assert case.told(BOB) == [directory_name(zip_of(1))]
+    assert case.announced_to(BOB) == [directory_name(zip_of(1))]
 
 
-async def test_unresponsive_seed_is_retried_later(autojump_clock: MockClock, case: Case) -> None:
-    case.deaf.add(BOB)
+async def test_unresponsive_seed_is_retried_later(autojump_clock: MockClock, case: ReplicationHarness) -> None:
+    case.unresponsive.add(BOB)
     case.replication.fetched(zip_of(1))
     case.begin(BOB, EVE)
     await trio.sleep(RETRY_DELAY - 1)
-    assert case.told(EVE) == [directory_name(zip_of(1))]
-    assert len(case.told(BOB)) == 1
-    case.deaf.clear()
+    assert case.announced_to(EVE) == [directory_name(zip_of(1))]
+    assert len(case.announced_to(BOB)) == 1
+    case.unresponsive.clear()
     await trio.sleep(RETRY_DELAY)
-    assert len(case.told(BOB)) == 2
+    assert len(case.announced_to(BOB)) == 2
     await trio.sleep(10 * RETRY_DELAY)
-    assert len(case.told(BOB)) == 2
+    assert len(case.announced_to(BOB)) == 2
 
 
-async def test_slow_seed_delays_no_other(autojump_clock: MockClock, case: Case) -> None:
+async def test_slow_seed_delays_no_other(autojump_clock: MockClock, case: ReplicationHarness) -> None:
     case.slow[BOB] = REQUEST_TIMEOUT
     case.replication.fetched(zip_of(1))
     case.begin(BOB, EVE)
     await trio.sleep(1)
     case.replication.fetched(zip_of(2))
     await trio.sleep(1)
-    assert case.told(EVE) == [directory_name(zip_of(1)), directory_name(zip_of(2))]
-    assert case.told(BOB) == [directory_name(zip_of(1))]
+    assert case.announced_to(EVE) == [directory_name(zip_of(1)), directory_name(zip_of(2))]
+    assert case.announced_to(BOB) == [directory_name(zip_of(1))]
     await trio.sleep(2 * REQUEST_TIMEOUT)
-    assert case.told(BOB) == [directory_name(zip_of(1)), directory_name(zip_of(2))]
+    assert case.announced_to(BOB) == [directory_name(zip_of(1)), directory_name(zip_of(2))]
 
 
-async def test_full_seed_gets_the_rest_later(autojump_clock: MockClock, case: Case) -> None:
-    case.rooms[BOB] = 10
+async def test_full_seed_gets_the_rest_later(autojump_clock: MockClock, case: ReplicationHarness) -> None:
+    case.capacity[BOB] = 10
     for number in range(20):
         case.replication.fetched(zip_of(number))
     case.begin(BOB)
     await trio.sleep(RETRY_DELAY - 1)
-    assert case.told(BOB) == [directory_name(zip_of(number)) for number in range(20)]
-    case.rooms[BOB] = 100
+    assert case.announced_to(BOB) == [directory_name(zip_of(number)) for number in range(20)]
+    case.capacity[BOB] = 100
     await trio.sleep(RETRY_DELAY)
-    assert case.told(BOB)[20:] == [directory_name(zip_of(number)) for number in range(10, 20)]
+    assert case.announced_to(BOB)[20:] == [directory_name(zip_of(number)) for number in range(10, 20)]
     await trio.sleep(10 * RETRY_DELAY)
-    assert len(case.told(BOB)) == 30
+    assert len(case.announced_to(BOB)) == 30
 
 
 @pytest.mark.parametrize("answer", [ReplicateAck(2), AdvertAck(bytes(8), None)], ids=["too-many", "another"])
-async def test_malformed_response_delays_the_next_try(autojump_clock: MockClock, case: Case, answer: object) -> None:
+async def test_malformed_response_delays_the_next_try(
+    autojump_clock: MockClock, case: ReplicationHarness, answer: object
+) -> None:
     case.answer = answer
     case.replication.fetched(zip_of(1))
     case.begin(BOB)
     await trio.sleep(RETRY_DELAY - 1)
-    assert len(case.asked) == 1
+    assert len(case.requests) == 1
     case.answer = None
     await trio.sleep(RETRY_DELAY)
-    assert len(case.asked) == 2
+    assert len(case.requests) == 2
 
 
 @pytest.mark.parametrize("is_linked", [True, False])
 async def test_public_swarm_announces_nothing_to_remote_seeds(autojump_clock: MockClock, is_linked: bool) -> None:
     async with trio.open_nursery() as nursery:
-        case = Case(nursery, is_public=True)
+        case = ReplicationHarness(nursery, is_public=True)
         case.dials[EVE] = WAN
         if is_linked:
             case.hosts.update({EVE: WAN, BOB: LAN})
         case.replication.fetched(zip_of(1))
         case.begin(BOB, EVE)
         await trio.sleep(10 * RETRY_DELAY)
-        assert case.told(BOB) == [directory_name(zip_of(1))]
-        assert case.told(EVE) == []
+        assert case.announced_to(BOB) == [directory_name(zip_of(1))]
+        assert case.announced_to(EVE) == []
         nursery.cancel_scope.cancel()
 
 
@@ -224,25 +228,25 @@ async def test_remote_seeds_are_not_ranked_in_the_public_swarm(
     autojump_clock: MockClock,
 ) -> None:
     async with trio.open_nursery() as nursery:
-        case = Case(nursery, is_public=True, hosts={BOB: LAN, EVE: WAN, DAN: WAN, FAY: WAN})
+        case = ReplicationHarness(nursery, is_public=True, hosts={BOB: LAN, EVE: WAN, DAN: WAN, FAY: WAN})
         files = [zip_of(number) for number in range(40)]
         for key in files:
             case.replication.fetched(key)
         case.begin(BOB, EVE, DAN, FAY)
         await trio.sleep(10 * RETRY_DELAY)
-        assert case.told(BOB) == [directory_name(key) for key in files]
+        assert case.announced_to(BOB) == [directory_name(key) for key in files]
         nursery.cancel_scope.cancel()
 
 
 async def test_moved_seed_is_dropped_on_the_public_swarm(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
-        case = Case(nursery, is_public=True, hosts={BOB: LAN})
+        case = ReplicationHarness(nursery, is_public=True, hosts={BOB: LAN})
         case.replication.fetched(zip_of(1))
         case.begin(BOB, EVE)
         await trio.sleep(RETRY_DELAY)
         case.hosts[BOB] = WAN
         case.replication.fetched(zip_of(2))
         await trio.sleep(10 * RETRY_DELAY)
-        assert case.told(BOB) == [directory_name(zip_of(1))]
-        assert case.told(EVE) == [directory_name(zip_of(1)), directory_name(zip_of(2))]
+        assert case.announced_to(BOB) == [directory_name(zip_of(1))]
+        assert case.announced_to(EVE) == [directory_name(zip_of(1)), directory_name(zip_of(2))]
         nursery.cancel_scope.cancel()

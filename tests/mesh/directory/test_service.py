@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 ANN, BOB, EVE = (node_id(key) for key in KEYS[:3])
 MODULE = "example.org/acme/widget@v1.0.0"
 KEY = SWARM.directory_key(MODULE)
-ABLE = Capabilities(PROXY, HAS_SUMDB | UPLOADS, 0)
+CAPABILITIES = Capabilities(PROXY, HAS_SUMDB | UPLOADS, 0)
 
 
 def record_of(number: int) -> bytes:
@@ -72,9 +72,9 @@ class FakeLinks:
         self.handlers: dict[type, Any] = {}
         self.ends_at = "10.9.0.2"
         self.adaptive_timeout = AdaptiveTimeout()
-        self.asked: list[tuple[str, object]] = []
-        self.told: list[tuple[str, object]] = []
-        self.says: object = PeerError("", "does not answer")
+        self.requests: list[tuple[str, object]] = []
+        self.notifications: list[tuple[str, object]] = []
+        self.response: object = PeerError("", "does not answer")
 
     def on(self, kind: type, handler: object) -> None:
         self.handlers[kind] = handler
@@ -87,17 +87,17 @@ class FakeLinks:
 
     async def ask(self, node: str, message: object, seconds: float, *, not_over: frozenset[str] = frozenset()) -> Any:
         await trio.lowlevel.checkpoint()
-        self.asked.append((node, message))
-        if isinstance(self.says, Exception):
-            raise self.says
-        if self.says is None:
+        self.requests.append((node, message))
+        if isinstance(self.response, Exception):
+            raise self.response
+        if self.response is None:
             await trio.sleep(seconds)
             raise PeerError(node, "did not answer in time")
-        return self.says
+        return self.response
 
     async def notify(self, node: str, message: object) -> None:
         await trio.lowlevel.checkpoint()
-        self.told.append((node, message))
+        self.notifications.append((node, message))
 
 
 class FakeCall:
@@ -114,7 +114,7 @@ class FakeCall:
         self.answer = (code, text)
 
 
-class Case:
+class DirectoryHarness:
     """Ann's directory client and server, with fake links."""
 
     def __init__(self, directors: tuple[str, ...] = (ANN,), limits: DirectoryLimits | None = None) -> None:
@@ -163,17 +163,19 @@ class Case:
 
 
 @pytest.fixture
-async def case(nursery: trio.Nursery) -> Case:
-    harness = Case()
+async def case(nursery: trio.Nursery) -> DirectoryHarness:
+    harness = DirectoryHarness()
     await nursery.start(harness.client.run)
     return harness
 
 
 def claim(number: int = 2, **more: Any) -> Claim:
-    return Claim(MODULE, ABLE, record_of(number), **more)
+    return Claim(MODULE, CAPABILITIES, record_of(number), **more)
 
 
-async def test_first_claimant_gets_the_lease_and_the_next_waits(autojump_clock: MockClock, case: Case) -> None:
+async def test_first_claimant_gets_the_lease_and_the_next_waits(
+    autojump_clock: MockClock, case: DirectoryHarness
+) -> None:
     first = await case.ask(claim())
     assert isinstance(first, Grant)
     assert first.terms.fetcher == EVE
@@ -181,24 +183,24 @@ async def test_first_claimant_gets_the_lease_and_the_next_waits(autojump_clock: 
     assert second == Wait(ActiveDownload(EVE, first.terms.token, 0), limited=False, record=record_of(2))
 
 
-async def test_invalid_claim_is_refused(autojump_clock: MockClock, case: Case) -> None:
-    code, reason = await case.ask(Claim("../etc@v1", ABLE, record_of(2)))
+async def test_invalid_claim_is_refused(autojump_clock: MockClock, case: DirectoryHarness) -> None:
+    code, reason = await case.ask(Claim("../etc@v1", CAPABILITIES, record_of(2)))
     assert code == REFUSED
     assert "malformed" in reason
-    assert (await case.ask(Claim(MODULE, ABLE, record_of(1))))[0] == REFUSED  # The record is another node's.
+    assert (await case.ask(Claim(MODULE, CAPABILITIES, record_of(1))))[0] == REFUSED  # The record is another node's.
     assert (await case.ask(claim(1, claimant=BOB)))[0] == REFUSED  # Eve is not a home.
     assert not case.server._pending
 
 
 async def test_waiting_claims_are_limited(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    case = Case((ANN, BOB), DirectoryLimits(max_pending_claims=2))
-    case.links.says = None  # Bob never says whether Ann may grant the lease.
+    case = DirectoryHarness((ANN, BOB), DirectoryLimits(max_pending_claims=2))
+    case.links.response = None  # Bob never says whether Ann may grant the lease.
     await nursery.start(case.client.run)
     modules = [f"example.org/acme/widget@v1.0.{number}" for number in range(3)]
     answers: list[Any] = []
 
     async def ask(module: str) -> None:
-        answers.append(await case.ask(Claim(module, ABLE, record_of(2), avoid=(BOB,))))
+        answers.append(await case.ask(Claim(module, CAPABILITIES, record_of(2), avoid=(BOB,))))
 
     async with trio.open_nursery() as asking:
         for module in modules:
@@ -208,7 +210,7 @@ async def test_waiting_claims_are_limited(autojump_clock: MockClock, nursery: tr
     assert not case.server._pending
 
 
-async def test_lookup_finds_advertised_files(autojump_clock: MockClock, case: Case) -> None:
+async def test_lookup_finds_advertised_files(autojump_clock: MockClock, case: DirectoryHarness) -> None:
     holding = Holding(KEY, bytes(32), 3)
     answer = await case.ask(Advert(b"\1" * 8, 0, True, record_of(2), (holding,), ()))
     assert answer == AdvertAck(b"\1" * 8, 1)
@@ -221,12 +223,12 @@ async def test_lookup_finds_advertised_files(autojump_clock: MockClock, case: Ca
     assert [holder.node for holder in case.server.holders(KEY)] == [EVE]
 
 
-async def test_advert_with_another_nodes_record_is_refused(autojump_clock: MockClock, case: Case) -> None:
+async def test_advert_with_another_nodes_record_is_refused(autojump_clock: MockClock, case: DirectoryHarness) -> None:
     answer = await case.ask(Advert(b"\1" * 8, 0, True, record_of(1), (), ()))
     assert answer[0] == REFUSED
 
 
-async def test_lookup_names_the_fetcher_during_its_lease(autojump_clock: MockClock, case: Case) -> None:
+async def test_lookup_names_the_fetcher_during_its_lease(autojump_clock: MockClock, case: DirectoryHarness) -> None:
     grant = await case.ask(claim())
     await case.ask(Renew(KEY, grant.terms, 100, False, record_of(2)))
     found = await case.ask(Lookup((MODULE,)), BOB)
@@ -235,7 +237,7 @@ async def test_lookup_names_the_fetcher_during_its_lease(autojump_clock: MockClo
     assert (await case.ask(Lookup((MODULE,)), BOB)).locations[0].download is None
 
 
-async def test_release_by_another_node_is_ignored(autojump_clock: MockClock, case: Case) -> None:
+async def test_release_by_another_node_is_ignored(autojump_clock: MockClock, case: DirectoryHarness) -> None:
     grant = await case.ask(claim())
     await case.ask(Renew(KEY, grant.terms, 100, False, record_of(2)))
     await case.ask(Release(KEY, grant.terms.token, FAILED), BOB)
@@ -246,13 +248,13 @@ async def test_release_by_another_node_is_ignored(autojump_clock: MockClock, cas
     assert case.server._home._renewals.forged == 1
 
 
-async def test_stop_is_passed_on_with_its_sender(autojump_clock: MockClock, case: Case) -> None:
+async def test_stop_is_passed_on_with_its_sender(autojump_clock: MockClock, case: DirectoryHarness) -> None:
     stop = Stop(KEY, bytes(16), None, None)
     await case.ask(stop, BOB)
     assert case.stops == [(BOB, stop)]
 
 
-async def test_requests_to_itself_need_no_link(autojump_clock: MockClock, case: Case) -> None:
+async def test_requests_to_itself_need_no_link(autojump_clock: MockClock, case: DirectoryHarness) -> None:
     holding = Holding(KEY, bytes(32), 3)
     advert = Advert(b"\1" * 8, 0, True, record_of(0), (holding,), ())
     assert await case.client.ask(Ask(1, ANN, advert, 1.0)) == AdvertAck(b"\1" * 8, 1)
@@ -260,51 +262,51 @@ async def test_requests_to_itself_need_no_link(autojump_clock: MockClock, case: 
     assert [holder.node for holder in found.locations[0].holders] == [ANN]
     await case.client.tell(Tell(ANN, Stop(KEY, bytes(16), None, None)))
     assert [node for node, _ in case.stops] == [ANN]
-    assert case.links.asked == []
-    assert case.links.told == []
+    assert case.links.requests == []
+    assert case.links.notifications == []
 
 
-async def test_missing_response_is_none(autojump_clock: MockClock, case: Case) -> None:
+async def test_missing_response_is_none(autojump_clock: MockClock, case: DirectoryHarness) -> None:
     assert await case.client.ask(Ask(1, BOB, Lookup((MODULE,)), 1.0)) is None
-    case.links.says = None
+    case.links.response = None
     start = trio.current_time()
     assert await case.client.ask(Ask(1, BOB, Lookup((MODULE,)), 1.0)) is None
     assert trio.current_time() - start == pytest.approx(2.0)  # One extra second is allowed for the link.
-    case.links.says = "an answer"
+    case.links.response = "an answer"
     assert await case.client.ask(Ask(1, BOB, Lookup((MODULE,)), 1.0)) == "an answer"
 
 
 async def test_rejected_advert_is_repeated(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    case = Case((ANN, BOB))
+    case = DirectoryHarness((ANN, BOB))
     await nursery.start(case.client.run)
     case.advertiser.advertise(Holding(KEY, bytes(32), 3))
     case.client.wake()
     await wait_all_tasks_blocked()
-    assert [type(message) for _, message in case.links.asked] == [Advert]
-    case.links.says = AdvertAck(bytes(8), 1)
+    assert [type(message) for _, message in case.links.requests] == [Advert]
+    case.links.response = AdvertAck(bytes(8), 1)
     await trio.sleep(10)
-    assert [node for node, _ in case.links.asked] == [BOB, BOB]
+    assert [node for node, _ in case.links.requests] == [BOB, BOB]
     assert [holder.node for holder in case.server.holders(KEY)] == [ANN]  # Advertising to itself needs no link.
 
 
 async def test_new_home_gets_adverts_when_directors_change(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    case = Case()
-    case.links.says = AdvertAck(bytes(8), 1)
+    case = DirectoryHarness()
+    case.links.response = AdvertAck(bytes(8), 1)
     await nursery.start(case.client.run)
     case.advertiser.advertise(Holding(KEY, bytes(32), 3))
     case.client.wake()
     await wait_all_tasks_blocked()
-    assert case.links.asked == []
+    assert case.links.requests == []
     case.rendezvous.set_view(View(frozenset([ANN, BOB])))
     case.advertiser.directors_changed()
     case.client.wake()
     await wait_all_tasks_blocked()
-    assert [node for node, _ in case.links.asked] == [BOB]
+    assert [node for node, _ in case.links.requests] == [BOB]
 
 
 async def test_waiting_claims_end_after_a_sleep(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
-    case = Case((ANN, BOB))
-    case.links.says = None
+    case = DirectoryHarness((ANN, BOB))
+    case.links.response = None
     await nursery.start(case.client.run)
     answers: list[Any] = []
 
@@ -320,14 +322,14 @@ async def test_waiting_claims_end_after_a_sleep(autojump_clock: MockClock, nurse
 
 async def test_stopped_directory_sends_nothing(autojump_clock: MockClock) -> None:
     async with trio.open_nursery() as nursery:
-        case = Case()
+        case = DirectoryHarness()
         await nursery.start(case.client.run)
         nursery.cancel_scope.cancel()
     case.client.tell_soon([Tell(BOB, "late")])
-    assert case.links.told == []
+    assert case.links.notifications == []
 
 
-async def test_dead_provider_is_forgotten_after_a_minute(autojump_clock: MockClock, case: Case) -> None:
+async def test_dead_provider_is_forgotten_after_a_minute(autojump_clock: MockClock, case: DirectoryHarness) -> None:
     case.table.add(BOB, Holding(KEY, bytes(32), 1), now=trio.current_time())
     case.table.mark_dead(BOB, now=trio.current_time())
     case.server.wake()

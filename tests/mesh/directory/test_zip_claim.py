@@ -27,19 +27,19 @@ FIRST, SECOND, ALONE = FetchFrom((), (b"1",)), FetchFrom((), (b"2",)), GoUpstrea
 NOTICE = Tell("home", "notice")
 
 
-class Machine:
+class FakeMachine:
     """A fake state machine. `actions` has the prepared result of each method, and `calls` records the calls."""
 
     def __init__(self) -> None:
         self.held_lease = None
-        self.heard: list[str] = []
+        self.calls: list[str] = []
         self.timer = math.inf
-        self.says: dict[str, list[Any]] = {}
+        self.actions: dict[str, list[Any]] = {}
 
     def __getattr__(self, name: str) -> Callable[..., list[Any]]:
         def method(*args: object, now: float | None = None, **_: object) -> list[Any]:
-            self.heard.append(name)
-            return self.says.pop(name, [])
+            self.calls.append(name)
+            return self.actions.pop(name, [])
 
         return method
 
@@ -52,24 +52,24 @@ class FakeDirectory:
     """A fake directory that responds with `answer` and records notifications."""
 
     def __init__(self) -> None:
-        self.told: list[object] = []
-        self.asked: list[Ask] = []
+        self.notifications: list[object] = []
+        self.requests: list[Ask] = []
         self.answer: object = None
 
     async def ask(self, ask: Ask) -> object:
         await trio.lowlevel.checkpoint()
-        self.asked.append(ask)
+        self.requests.append(ask)
         return self.answer
 
     def tell_soon(self, actions: Sequence[object]) -> None:
-        self.told += [action for action in actions if isinstance(action, Tell)]
+        self.notifications += [action for action in actions if isinstance(action, Tell)]
 
 
-class Case:
+class ClaimHarness:
     """A running claim, and the sources that it has tried."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
-        self.machine, self.directory = Machine(), FakeDirectory()
+        self.machine, self.directory = FakeMachine(), FakeDirectory()
         self.claim = ClaimDriver("m@v1", self.machine, self.directory, nursery)  # type: ignore[arg-type]
         self.begun: list[ZipSource] = []
         self.ended: list[ZipSource] = []
@@ -105,35 +105,35 @@ class Case:
 
 
 @pytest.fixture
-async def case(nursery: trio.Nursery) -> Case:
-    return Case(nursery)
+async def case(nursery: trio.Nursery) -> ClaimHarness:
+    return ClaimHarness(nursery)
 
 
-async def test_first_decision_is_carried_out(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["handle_timer"] = [FIRST, NOTICE]
+async def test_first_decision_is_carried_out(autojump_clock: MockClock, case: ClaimHarness) -> None:
+    case.machine.actions["handle_timer"] = [FIRST, NOTICE]
     case.run()
     assert await case.obtain({b"1": "the zip"}) == "the zip"
     assert case.begun == [FIRST]
-    assert case.directory.told == [NOTICE]
+    assert case.directory.notifications == [NOTICE]
 
 
-async def test_failed_source_leads_to_another_decision(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["handle_timer"] = [FIRST]
-    case.machine.says["lost"] = [SECOND]
+async def test_failed_source_leads_to_another_decision(autojump_clock: MockClock, case: ClaimHarness) -> None:
+    case.machine.actions["handle_timer"] = [FIRST]
+    case.machine.actions["lost"] = [SECOND]
     case.run()
     assert await case.obtain({b"1": PeerError("eve", "lies"), b"2": "the zip"}) == "the zip"
     assert case.begun == [FIRST, SECOND]
-    assert case.machine.heard.count("lost") == 1
+    assert case.machine.calls.count("lost") == 1
 
 
-async def test_later_decision_cancels_the_download(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["handle_timer"] = [FIRST]
+async def test_later_decision_cancels_the_download(autojump_clock: MockClock, case: ClaimHarness) -> None:
+    case.machine.actions["handle_timer"] = [FIRST]
     case.run()
     case.machine.timer = trio.current_time() + 3
 
     async def decide_later() -> None:
         await wait_all_tasks_blocked()
-        case.machine.says["handle_timer"] = [ALONE]
+        case.machine.actions["handle_timer"] = [ALONE]
 
     case.nursery.start_soon(decide_later)
     assert await case.obtain({}) == "upstream"
@@ -141,47 +141,47 @@ async def test_later_decision_cancels_the_download(autojump_clock: MockClock, ca
     assert case.ended == [FIRST, ALONE]
 
 
-async def test_latest_of_two_decisions_counts(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["handle_timer"] = [FIRST, SECOND]
+async def test_latest_of_two_decisions_counts(autojump_clock: MockClock, case: ClaimHarness) -> None:
+    case.machine.actions["handle_timer"] = [FIRST, SECOND]
     case.run()
     assert await case.obtain({b"2": "the zip"}) == "the zip"
     assert case.begun == [SECOND]
 
 
-async def test_cancel_transfers_cancels_the_download(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["handle_timer"] = [FIRST]
+async def test_cancel_transfers_cancels_the_download(autojump_clock: MockClock, case: ClaimHarness) -> None:
+    case.machine.actions["handle_timer"] = [FIRST]
     case.run()
 
     async def move() -> None:
         await wait_all_tasks_blocked()
-        case.machine.says["network_changed"] = [NOTICE, CancelTransfers()]
+        case.machine.actions["network_changed"] = [NOTICE, CancelTransfers()]
         case.claim.on_network_changed()
         await wait_all_tasks_blocked()
         assert case.ended == [FIRST]
-        case.machine.says["stopped"] = [ALONE]
+        case.machine.actions["stopped"] = [ALONE]
         case.claim.on_stop("home", Stop(bytes(16), bytes(16), None, None))
 
     case.nursery.start_soon(move)
     assert await case.obtain({}) == "upstream"
     assert case.begun == [FIRST, ALONE]
-    assert case.directory.told == [NOTICE]
+    assert case.directory.notifications == [NOTICE]
 
 
-async def test_cancel_transfers_drops_a_pending_decision(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["network_changed"] = [FIRST, CancelTransfers()]
+async def test_cancel_transfers_drops_a_pending_decision(autojump_clock: MockClock, case: ClaimHarness) -> None:
+    case.machine.actions["network_changed"] = [FIRST, CancelTransfers()]
     case.claim.on_network_changed()
-    case.machine.says["handle_timer"] = [ALONE]
+    case.machine.actions["handle_timer"] = [ALONE]
     case.run()
     assert await case.obtain({}) == "upstream"
     assert case.begun == [ALONE]
 
 
-async def test_polling_checks_the_timers_early(autojump_clock: MockClock, case: Case) -> None:
+async def test_polling_checks_the_timers_early(autojump_clock: MockClock, case: ClaimHarness) -> None:
     case.run()
 
     async def poll_later() -> None:
         await wait_all_tasks_blocked()
-        case.machine.says["handle_timer"] = [ALONE]
+        case.machine.actions["handle_timer"] = [ALONE]
         case.claim.wake()
 
     case.nursery.start_soon(poll_later)
@@ -189,67 +189,67 @@ async def test_polling_checks_the_timers_early(autojump_clock: MockClock, case: 
         assert await case.obtain({}) == "upstream"
 
 
-async def test_other_errors_are_final(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["handle_timer"] = [FIRST]
+async def test_other_errors_are_final(autojump_clock: MockClock, case: ClaimHarness) -> None:
+    case.machine.actions["handle_timer"] = [FIRST]
     case.run()
     with pytest.raises(Unavailable):
         await case.obtain({b"1": Unavailable("upstream", "gone")})
-    assert "lost" not in case.machine.heard
+    assert "lost" not in case.machine.calls
 
 
 @pytest.mark.parametrize(("answer", "heard"), [("an answer", "answered"), (None, "unanswered")])
-async def test_requests_are_sent_and_responses_returned(case: Case, answer: object, heard: str) -> None:
-    case.machine.says["handle_timer"] = [Ask(7, "home", "claim", 1.0)]
-    case.machine.says[heard] = [FIRST]
+async def test_requests_are_sent_and_responses_returned(case: ClaimHarness, answer: object, heard: str) -> None:
+    case.machine.actions["handle_timer"] = [Ask(7, "home", "claim", 1.0)]
+    case.machine.actions[heard] = [FIRST]
     case.directory.answer = answer
     case.run()
     assert await case.obtain({b"1": "the zip"}) == "the zip"
-    assert [ask.ask_id for ask in case.directory.asked] == [7]
+    assert [ask.ask_id for ask in case.directory.requests] == [7]
 
 
-async def test_timer_is_updated_by_events(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["handle_timer"] = [NOTICE]
+async def test_timer_is_updated_by_events(autojump_clock: MockClock, case: ClaimHarness) -> None:
+    case.machine.actions["handle_timer"] = [NOTICE]
     case.machine.timer = trio.current_time() + 100
     case.run()
     await wait_all_tasks_blocked()
     start = trio.current_time()
-    case.machine.says["wake"] = [NOTICE]
-    case.machine.says["handle_timer"] = [FIRST]
+    case.machine.actions["wake"] = [NOTICE]
+    case.machine.actions["handle_timer"] = [FIRST]
     case.claim.on_resume()
     assert await case.obtain({b"1": "the zip"}) == "the zip"
     assert trio.current_time() - start < 100
 
 
-async def test_end_of_a_claim_is_reported_once(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["failed"] = [NOTICE]
+async def test_end_of_a_claim_is_reported_once(autojump_clock: MockClock, case: ClaimHarness) -> None:
+    case.machine.actions["failed"] = [NOTICE]
     case.claim.leave()
     case.claim.leave()
-    assert case.directory.told == [NOTICE]
-    assert case.machine.heard == ["failed"]
+    assert case.directory.notifications == [NOTICE]
+    assert case.machine.calls == ["failed"]
 
 
-async def test_finished_claim_is_not_reported_as_failed(autojump_clock: MockClock, case: Case) -> None:
-    case.machine.says["finished"] = [NOTICE]
+async def test_finished_claim_is_not_reported_as_failed(autojump_clock: MockClock, case: ClaimHarness) -> None:
+    case.machine.actions["finished"] = [NOTICE]
     case.claim.finished(None)
     case.claim.leave()
-    assert case.machine.heard == ["finished"]
-    assert case.directory.told == [NOTICE]
+    assert case.machine.calls == ["finished"]
+    assert case.directory.notifications == [NOTICE]
 
 
-async def test_nothing_starts_after_the_end(autojump_clock: MockClock, case: Case) -> None:
+async def test_nothing_starts_after_the_end(autojump_clock: MockClock, case: ClaimHarness) -> None:
     case.claim.finished(None)
-    case.machine.says["wake"] = [Ask(1, "home", "claim", 1.0), NOTICE, FIRST]
+    case.machine.actions["wake"] = [Ask(1, "home", "claim", 1.0), NOTICE, FIRST]
     case.claim.on_resume()
     await wait_all_tasks_blocked()
-    assert case.directory.asked == []
-    assert case.directory.told == []
+    assert case.directory.requests == []
+    assert case.directory.notifications == []
 
 
-async def test_bytes_and_stops_reach_the_machine(autojump_clock: MockClock, case: Case) -> None:
+async def test_bytes_and_stops_reach_the_machine(autojump_clock: MockClock, case: ClaimHarness) -> None:
     case.claim.received(10)
     case.claim.progress(20, 20, 0)
     case.claim.on_stop("home", "stop")  # type: ignore[arg-type]
-    assert case.machine.heard == ["received", "progress", "stopped"]
+    assert case.machine.calls == ["received", "progress", "stopped"]
 
 
 async def test_failure_of_a_replaced_source_is_not_blamed_on_the_next() -> None:

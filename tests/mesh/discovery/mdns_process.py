@@ -19,11 +19,11 @@ from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.limits import DiscoveryLimits
 
-BEGAN = time.monotonic()
-PATIENCE = 30.0  # seconds until the process exits
+STARTED_AT = time.monotonic()
+TIMEOUT = 30.0  # seconds until the process exits
 
 
-def say(*words: object) -> None:
+def print_line(*words: object) -> None:
     sys.stdout.write(" ".join(map(str, words)) + "\n")
     sys.stdout.flush()
 
@@ -36,28 +36,28 @@ async def main(node_id: str, tag: str, port: int) -> None:
 
     def on_change() -> None:
         mdns.on_network_changed(local_addresses())
-        say("at", *local_addresses().announced)
+        print_line("at", *local_addresses().announced)
 
     watch = MachineWatch(on_wake=lambda: None, on_change=on_change)
-    say("at", *local_addresses().announced)
-    with trio.move_on_after(PATIENCE):
+    print_line("at", *local_addresses().announced)
+    with trio.move_on_after(TIMEOUT):
         await listen(mdns, watch, local_addresses())
 
 
-async def listen(mdns: Mdns, watch: MachineWatch, here: LocalAddresses) -> None:
+async def listen(mdns: Mdns, watch: MachineWatch, local_addresses: LocalAddresses) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)
-        nursery.start_soon(mdns.run, here)
-        nursery.start_soon(_say_problems, mdns)
+        nursery.start_soon(mdns.run, local_addresses)
+        nursery.start_soon(_print_problem, mdns)
         async for hint in mdns.hints:
             hosts = [address.host for address in hint.addresses]
-            say("heard", hint.node_id, *hosts, f"{time.monotonic() - BEGAN:.3f}")
+            print_line("heard", hint.node_id, *hosts, f"{time.monotonic() - STARTED_AT:.3f}")
 
 
-async def _say_problems(mdns: Mdns) -> None:
+async def _print_problem(mdns: Mdns) -> None:
     while not mdns.statistics().problem:  # noqa: ASYNC110  # polls for the life of the process
         await trio.sleep(0.05)
-    say("problem", mdns.statistics().problem)
+    print_line("problem", mdns.statistics().problem)
 
 
 if __name__ == "__main__":

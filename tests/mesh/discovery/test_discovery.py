@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
 
-HERE = select_addresses([interface("eth0", InterfaceKind.WIRED, "10.0.0.1/24")], "", 4000)
-BOBS = at("10.0.0.2:4000")
+LOCAL = select_addresses([interface("eth0", InterfaceKind.WIRED, "10.0.0.1/24")], "", 4000)
+BOB_ADDRESS = at("10.0.0.2:4000")
 
 
 @dataclass
@@ -34,12 +34,12 @@ class Network:
 
     nodes: dict[Address, str]
     members: set[str] = field(default_factory=set)
-    dialled: list[tuple[float, Address]] = field(default_factory=list)
-    silent: set[Address] = field(default_factory=set)
+    dialed: list[tuple[float, Address]] = field(default_factory=list)
+    unresponsive: set[Address] = field(default_factory=set)
 
     async def dial(self, address: Address, expect: str | None) -> str:
-        self.dialled.append((trio.current_time(), address))
-        await trio.sleep_forever() if address in self.silent else await trio.sleep(0.01)
+        self.dialed.append((trio.current_time(), address))
+        await trio.sleep_forever() if address in self.unresponsive else await trio.sleep(0.01)
         found = self.nodes.get(address)
         if found is None:
             raise ConnectionRefusedError(111, "Connection refused")
@@ -60,14 +60,14 @@ class Network:
 
 async def run_for(seconds: float, discovery: Discovery) -> None:
     with trio.move_on_after(seconds):
-        await discovery.run(HERE)
+        await discovery.run(LOCAL)
 
 
 async def test_configured_peer_is_dialed(autojump_clock: trio.testing.MockClock) -> None:
-    network = Network({BOBS: BOB})
-    discovery = network.discovery(AddressSources(peers=(BOBS,)))
+    network = Network({BOB_ADDRESS: BOB})
+    discovery = network.discovery(AddressSources(peers=(BOB_ADDRESS,)))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(discovery.run, HERE)
+        nursery.start_soon(discovery.run, LOCAL)
         await trio.sleep(0.5)
         nursery.cancel_scope.cancel()
     assert network.members == {BOB}
@@ -93,7 +93,7 @@ BY_NAME = AddressSources(peers=(at("bob.example.com:4000"),))
 
 async def test_host_name_is_tried_at_all_its_addresses(autojump_clock: trio.testing.MockClock) -> None:
     trio.socket.set_custom_hostname_resolver(Resolver("10.0.0.9", "10.0.0.2"))
-    network = Network({BOBS: BOB}, silent={at("10.0.0.9:4000")})
+    network = Network({BOB_ADDRESS: BOB}, unresponsive={at("10.0.0.9:4000")})
     await run_for(10, network.discovery(BY_NAME))
     assert network.members == {BOB}
 
@@ -102,7 +102,7 @@ async def test_addresses_of_one_host_name_are_limited(autojump_clock: trio.testi
     trio.socket.set_custom_hostname_resolver(Resolver(*(f"10.0.1.{n}" for n in range(16))))
     network = Network({})
     await run_for(0.5, network.discovery(BY_NAME))
-    assert len(network.dialled) == 4
+    assert len(network.dialed) == 4
 
 
 async def test_resolver_timeout_is_a_failure(autojump_clock: trio.testing.MockClock) -> None:
@@ -121,11 +121,11 @@ async def test_statistics_of_met_members_are_bounded(autojump_clock: trio.testin
 
 async def test_late_peer_is_found(autojump_clock: trio.testing.MockClock) -> None:
     network = Network({})
-    discovery = network.discovery(AddressSources(peers=(BOBS,)))
+    discovery = network.discovery(AddressSources(peers=(BOB_ADDRESS,)))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(discovery.run, HERE)
+        nursery.start_soon(discovery.run, LOCAL)
         await trio.sleep(3600)
-        network.nodes[BOBS] = BOB
+        network.nodes[BOB_ADDRESS] = BOB
         await trio.sleep(90)
         assert network.members == {BOB}
         assert discovery.statistics().failures > 40
@@ -133,13 +133,13 @@ async def test_late_peer_is_found(autojump_clock: trio.testing.MockClock) -> Non
 
 
 async def test_mdns_hint_is_dialed(autojump_clock: trio.testing.MockClock) -> None:
-    network = Network({BOBS: BOB})
+    network = Network({BOB_ADDRESS: BOB})
     send, hints = trio.open_memory_channel[Hint](10)
     discovery = network.discovery(AddressSources(hints=hints))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(discovery.run, HERE)
+        nursery.start_soon(discovery.run, LOCAL)
         await trio.sleep(0.2)
-        await send.send(Hint(BOB, (at("10.0.0.66:4000"), BOBS)))
+        await send.send(Hint(BOB, (at("10.0.0.66:4000"), BOB_ADDRESS)))
         await trio.sleep(0.5)
         assert network.members == {BOB}
         nursery.cancel_scope.cancel()
@@ -148,9 +148,9 @@ async def test_mdns_hint_is_dialed(autojump_clock: trio.testing.MockClock) -> No
 async def test_hint_with_wrong_node_id_adds_no_member(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    network = Network({BOBS: BOB})
+    network = Network({BOB_ADDRESS: BOB})
     send, hints = trio.open_memory_channel[Hint](10)
-    await send.send(Hint(EVE, (BOBS,)))
+    await send.send(Hint(EVE, (BOB_ADDRESS,)))
     discovery = network.discovery(AddressSources(hints=hints))
     await run_for(10, discovery)
     assert network.members == set()
@@ -164,8 +164,8 @@ def data(tmp_path: Path) -> Path:
 
 
 async def test_next_run_dials_remembered_members(autojump_clock: trio.testing.MockClock, data: Path) -> None:
-    await run_for(1, Network({BOBS: BOB}).discovery(AddressSources((BOBS,), KnownPeers(data, "tag"))))
-    second_run = Network({BOBS: BOB})
+    await run_for(1, Network({BOB_ADDRESS: BOB}).discovery(AddressSources((BOB_ADDRESS,), KnownPeers(data, "tag"))))
+    second_run = Network({BOB_ADDRESS: BOB})
     await run_for(1, second_run.discovery(AddressSources(remembered=KnownPeers(data, "tag"))))
     assert second_run.members == {BOB}
 
@@ -175,7 +175,7 @@ async def test_first_member_is_saved_at_once(autojump_clock: trio.testing.MockCl
     endpoint = Endpoint("10.0.0.2", 4000)
     discovery = Network({}).discovery(AddressSources(remembered=remembered))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(discovery.run, HERE)
+        nursery.start_soon(discovery.run, LOCAL)
         await trio.sleep(5)
         discovery.met(BOB)
         await trio.testing.wait_all_tasks_blocked()
@@ -196,7 +196,7 @@ async def test_saves_are_batched(
     monkeypatch.setattr(remembered, "write", written.append)
     discovery = Network({}).discovery(AddressSources(remembered=remembered))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(discovery.run, HERE)
+        nursery.start_soon(discovery.run, LOCAL)
         for n in range(100):
             discovery.met(node(str(n)), [Endpoint("10.0.0.2", 4000)])
             await trio.sleep(1)
@@ -208,12 +208,12 @@ async def test_unreachable_configured_address_is_reported(
     autojump_clock: trio.testing.MockClock, capsys: pytest.CaptureFixture[str]
 ) -> None:
     unresponsive, missing = at("10.0.0.8:4000"), at("10.0.0.9:4000")
-    network = Network({BOBS: BOB}, silent={unresponsive})
+    network = Network({BOB_ADDRESS: BOB}, unresponsive={unresponsive})
     send, hints = trio.open_memory_channel[Hint](1)
     send.send_nowait(Hint(EVE, (at("10.0.0.7:4000"),)))
-    discovery = network.discovery(AddressSources(peers=(unresponsive, missing, BOBS), hints=hints))
+    discovery = network.discovery(AddressSources(peers=(unresponsive, missing, BOB_ADDRESS), hints=hints))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(discovery.run, HERE)
+        nursery.start_soon(discovery.run, LOCAL)
         await trio.sleep(20)
         reasons = dict(discovery.statistics().unreachable)
         assert reasons == {unresponsive: "timed out after 5 s", missing: "[Errno 111] Connection refused"}
@@ -245,11 +245,11 @@ async def test_offline_start_keeps_remembered_members(autojump_clock: trio.testi
     network = Network({})
     discovery = network.discovery(AddressSources(remembered=remembered))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(discovery.run, HERE)
+        nursery.start_soon(discovery.run, LOCAL)
         await trio.sleep(3600)
         assert discovery.statistics().candidates == 0
-        network.nodes[BOBS] = BOB
-        discovery.on_network_changed(HERE)
+        network.nodes[BOB_ADDRESS] = BOB
+        discovery.on_network_changed(LOCAL)
         await trio.sleep(0.1)
         assert network.members == {BOB}
         nursery.cancel_scope.cancel()
@@ -257,8 +257,8 @@ async def test_offline_start_keeps_remembered_members(autojump_clock: trio.testi
 
 async def test_unresponsive_addresses_do_not_block_others(autojump_clock: trio.testing.MockClock) -> None:
     unresponsive = [at(f"10.0.0.{n}:4000") for n in range(100, 120)]
-    network = Network({BOBS: BOB}, silent=set(unresponsive))
-    discovery = network.discovery(AddressSources(peers=(*unresponsive, BOBS)))
+    network = Network({BOB_ADDRESS: BOB}, unresponsive=set(unresponsive))
+    discovery = network.discovery(AddressSources(peers=(*unresponsive, BOB_ADDRESS)))
     await run_for(20, discovery)
     assert network.members == {BOB}
 
@@ -278,7 +278,7 @@ async def test_simultaneous_start_needs_few_dials(
 
     network.dial = dial  # type: ignore[method-assign]
     await run_for(30, network.discovery(AddressSources(hints=hints)))
-    assert len(network.dialled) <= 3
+    assert len(network.dialed) <= 3
 
 
 async def test_ipv6_address_keeps_its_scope(autojump_clock: trio.testing.MockClock, data: Path) -> None:
@@ -295,48 +295,48 @@ async def test_ipv6_address_keeps_its_scope(autojump_clock: trio.testing.MockClo
 async def test_dns_is_queried_once_on_each_network(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    network, queries = Network({BOBS: BOB}), []
+    network, queries = Network({BOB_ADDRESS: BOB}), []
 
-    async def ask(here: LocalAddresses) -> tuple[Address, ...]:
+    async def ask(local_addresses: LocalAddresses) -> tuple[Address, ...]:
         await trio.lowlevel.checkpoint()
-        queries.append(here)
-        return (BOBS,)
+        queries.append(local_addresses)
+        return (BOB_ADDRESS,)
 
     discovery = network.discovery(AddressSources(dns_lookup=ask))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(discovery.run, HERE)
+        nursery.start_soon(discovery.run, LOCAL)
         await trio.sleep(100)
-        assert queries == [HERE]
+        assert queries == [LOCAL]
         assert network.members == {BOB}
         elsewhere = select_addresses([interface("eth0", InterfaceKind.WIRED, "10.0.7.1/24")], "", 4000)
         discovery.on_network_changed(elsewhere)
         await trio.sleep(100)
-        assert queries == [HERE, elsewhere]
+        assert queries == [LOCAL, elsewhere]
         nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("was_reached", [True, False])
-@pytest.mark.parametrize("configured", [BOBS, at("bob.example.com:4000")], ids=["address", "name"])
+@pytest.mark.parametrize("configured", [BOB_ADDRESS, at("bob.example.com:4000")], ids=["address", "name"])
 async def test_configured_peer_that_dialed_us_is_not_reported_as_unreachable(
     autojump_clock: trio.testing.MockClock, configured: Address, was_reached: bool
 ) -> None:
-    trio.socket.set_custom_hostname_resolver(Resolver(BOBS.host))
-    network = Network({BOBS: BOB} if was_reached else {})
+    trio.socket.set_custom_hostname_resolver(Resolver(BOB_ADDRESS.host))
+    network = Network({BOB_ADDRESS: BOB} if was_reached else {})
     discovery = network.discovery(AddressSources(peers=(configured,)))
     await run_for(1, discovery)
     network.nodes.clear()
     network.members.clear()
     await run_for(30, discovery)
     network.members.add(EVE)
-    discovery.met(EVE, [Endpoint(BOBS.host, BOBS.port + 1)])
+    discovery.met(EVE, [Endpoint(BOB_ADDRESS.host, BOB_ADDRESS.port + 1)])
     assert [address for address, _ in discovery.statistics().unreachable] == [configured]
     network.members.add(BOB)
-    discovery.met(BOB, [] if was_reached else [Endpoint(BOBS.host, BOBS.port)])
+    discovery.met(BOB, [] if was_reached else [Endpoint(BOB_ADDRESS.host, BOB_ADDRESS.port)])
     assert discovery.statistics().unreachable == ()
 
 
 @pytest.mark.parametrize(
-    ("story", "silent"),
+    ("history", "expected"),
     [
         (["drops"], 1),
         ([], 0),  # The host refuses the connection.
@@ -349,23 +349,23 @@ async def test_configured_peer_that_dialed_us_is_not_reported_as_unreachable(
     ids=str,
 )
 async def test_only_announced_nodes_that_were_never_reachable_count_as_unresponsive(
-    autojump_clock: trio.testing.MockClock, story: list[str], silent: int
+    autojump_clock: trio.testing.MockClock, history: list[str], expected: int
 ) -> None:
-    network = Network({}, silent={BOBS} if "drops" in story else set())
+    network = Network({}, unresponsive={BOB_ADDRESS} if "drops" in history else set())
     send, hints = trio.open_memory_channel[Hint](10)
     discovery = network.discovery(AddressSources(hints=hints))
     events = {
-        "announces": lambda: send.send_nowait(Hint(BOB, (BOBS,))),
+        "announces": lambda: send.send_nowait(Hint(BOB, (BOB_ADDRESS,))),
         "says goodbye": lambda: discovery.withdrawn(BOB),
         "was linked": lambda: discovery.met(BOB),
-        "we move": lambda: discovery.on_network_changed(HERE),
+        "we move": lambda: discovery.on_network_changed(LOCAL),
         "drops": lambda: None,
     }
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(discovery.run, HERE)
-        for event in ("announces", *story):
+        nursery.start_soon(discovery.run, LOCAL)
+        for event in ("announces", *history):
             await trio.sleep(1)
             events[event]()
         await trio.sleep(40)
-        assert discovery.statistics().unresponsive_count == silent
+        assert discovery.statistics().unresponsive_count == expected
         nursery.cancel_scope.cancel()

@@ -38,8 +38,8 @@ class NameServer:
     records: list[str] = field(default_factory=list)
     kind: str = "SRV"
     rcode: int = dns.rcode.NOERROR
-    spoil: Callable[[bytes], bytes | None] = lambda data: data
-    asked: list[str] = field(default_factory=list)
+    corrupt: Callable[[bytes], bytes | None] = lambda data: data
+    queries: list[str] = field(default_factory=list)
     port: int = 0
     search: tuple[str, ...] = ("example.org.",)
     hosts: dict[str, list[str]] = field(default_factory=dict)
@@ -58,13 +58,13 @@ class NameServer:
             task_status.started()
             while True:
                 data, sender = await sock.recvfrom(4096)
-                answer = self.spoil(self.answer(dns.message.from_wire(data)))
+                answer = self.corrupt(self.answer(dns.message.from_wire(data)))
                 if answer is not None:
                     await sock.sendto(answer, sender)
 
     def answer(self, query: dns.message.Message) -> bytes:
         name = query.question[0].name
-        self.asked.append(name.to_text())
+        self.queries.append(name.to_text())
         response = dns.message.make_response(query)
         response.set_rcode(dns.rcode.Rcode(self.rcode))
         if self.records:
@@ -101,7 +101,7 @@ HOSTS = {"seed.example.org": ["10.0.0.9"], "other.example.org": ["10.0.0.8", "fd
 async def test_srv_record_gives_addresses_to_dial() -> None:
     async with name_server("0 0 4001 seed.example.org.", hosts=HOSTS) as server:
         assert await named_nodes(LAN, server.resolver) == (at("10.0.0.9:4001"),)
-        assert server.asked == [NAME]
+        assert server.queries == [NAME]
 
 
 async def test_targets_are_ordered_by_priority_and_weight() -> None:
@@ -143,13 +143,13 @@ async def test_only_the_first_search_domains_are_queried() -> None:
     domains = (".", *(f"d{number}.example.org." for number in range(6)))
     async with name_server(rcode=dns.rcode.NXDOMAIN, search=domains) as server:
         assert await named_nodes(LAN, server.resolver) == ()
-        assert server.asked == [f"_p2pmods._tcp.d{number}.example.org." for number in range(MAX_DOMAINS)]
+        assert server.queries == [f"_p2pmods._tcp.d{number}.example.org." for number in range(MAX_DOMAINS)]
 
 
 async def test_without_search_domain_there_is_no_query() -> None:
     async with name_server("0 0 4001 seed.example.org.", search=()) as server:
         assert await named_nodes(LAN, server.resolver) == ()
-        assert server.asked == []
+        assert server.queries == []
 
 
 def without_resolver() -> dns.resolver.Resolver:
@@ -164,14 +164,14 @@ def with_flags(data: bytes, flags: int) -> bytes:
     return data[:2] + (int.from_bytes(data[2:4], "big") | flags).to_bytes(2, "big") + data[4:]
 
 
-def looping(data: bytes) -> bytes:
+def with_pointer_loop(data: bytes) -> bytes:
     """Replace the answer's name with a compression pointer to itself."""
     at = len(data.partition(b"\x07example\x03org\x00")[0]) + len(b"\x07example\x03org\x00") + 4
     return data[:at] + (0xC000 | at).to_bytes(2, "big") + data[at + 2 :]
 
 
 @pytest.mark.parametrize(
-    "spoil",
+    "corrupt",
     [
         lambda _: None,
         lambda _: b"",
@@ -183,12 +183,12 @@ def looping(data: bytes) -> bytes:
         lambda data: data.replace(b"\x07example", b"\x07elsewhe"),
         lambda data: with_flags(data, dns.flags.TC),  # asks for a retry over TCP, where nothing is listening
         lambda data: data[:4] + b"\xff" * 8 + data[12:],
-        looping,
+        with_pointer_loop,
     ],
     ids=["silence", "nothing", "zeros", "cut", "cut at the end", "longer", "id", "question", "tc", "counts", "loop"],
 )
-async def test_malformed_dns_responses_are_ignored(spoil: Callable[[bytes], bytes | None]) -> None:
-    async with name_server("0 0 4001 seed.example.org.", hosts=HOSTS, spoil=spoil) as server:
+async def test_malformed_dns_responses_are_ignored(corrupt: Callable[[bytes], bytes | None]) -> None:
+    async with name_server("0 0 4001 seed.example.org.", hosts=HOSTS, corrupt=corrupt) as server:
         with trio.fail_after(10):
             assert await named_nodes(LAN, server.resolver) == ()
 
@@ -213,7 +213,7 @@ def settings(tmp_path: Path, environ: dict[str, str], **flags: object) -> Any:
 
 
 @pytest.mark.parametrize(
-    ("environ", "flags", "wanted"),
+    ("environ", "flags", "expected"),
     [
         ({}, {}, True),
         ({}, {"mdns": False}, False),
@@ -222,6 +222,6 @@ def settings(tmp_path: Path, environ: dict[str, str], **flags: object) -> Any:
     ],
 )
 async def test_ci_changes_only_the_default(
-    tmp_path: Path, environ: dict[str, str], flags: dict[str, object], *, wanted: bool
+    tmp_path: Path, environ: dict[str, str], flags: dict[str, object], *, expected: bool
 ) -> None:
-    assert settings(tmp_path, environ, **flags).mdns is wanted
+    assert settings(tmp_path, environ, **flags).mdns is expected

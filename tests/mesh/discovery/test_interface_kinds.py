@@ -25,7 +25,7 @@ class Sysfs:
         self.root = root
 
     def add(
-        self, name: str, index: int, *has: str, flags: int = UP, peer: int = 0, devtype: str = "", arp: int = 1
+        self, name: str, index: int, *entries: str, flags: int = UP, peer: int = 0, devtype: str = "", arp: int = 1
     ) -> Path:
         """Add an interface. `peer` is its iflink if that differs from `index`. `entries` are subdirectories."""
         directory = self.root / name
@@ -34,7 +34,7 @@ class Sysfs:
         for file, value in values.items():
             (directory / file).write_text(f"{value}\n")
         (directory / "uevent").write_text((f"DEVTYPE={devtype}\n" if devtype else "") + f"INTERFACE={name}\n")
-        for entry in has:
+        for entry in entries:
             (directory / entry).mkdir(parents=True)
         return directory
 

@@ -16,8 +16,8 @@ from tests.mesh.samples import ANN, BOB, captured_log, node
 if TYPE_CHECKING:
     from pathlib import Path
 
-HERE, THERE = Endpoint("10.0.0.1", 4000), Endpoint("fd00::1", 4000)
-MEMBERS = (KnownPeer(BOB, (HERE, THERE)), KnownPeer(ANN, (HERE,)))
+IPV4_ENDPOINT, IPV6_ENDPOINT = Endpoint("10.0.0.1", 4000), Endpoint("fd00::1", 4000)
+MEMBERS = (KnownPeer(BOB, (IPV4_ENDPOINT, IPV6_ENDPOINT)), KnownPeer(ANN, (IPV4_ENDPOINT,)))
 
 
 @pytest.fixture
@@ -50,8 +50,8 @@ def test_missing_file_reads_as_empty(data: Path, monkeypatch: pytest.MonkeyPatch
         b"",
         b"\xff" * 100,
         b"\x91" * 70_000,
-        encode_part(KnownPeer(ANN, (HERE,))),
-        encode_part(KnownPeer(ANN, (HERE,)))[:-1],
+        encode_part(KnownPeer(ANN, (IPV4_ENDPOINT,))),
+        encode_part(KnownPeer(ANN, (IPV4_ENDPOINT,)))[:-1],
     ],
     ids=["empty", "noise", "too long", "something else", "cut"],
 )

@@ -36,15 +36,15 @@ from tests.polling import wait_until
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
 
-PATIENCE = 20.0  # seconds; each step normally takes about 0.1 s
-NOWHERE = select_addresses([interface("tun0", InterfaceKind.VPN, "10.8.0.2/24")], "", 4000)
+TIMEOUT = 20.0  # seconds; each step normally takes about 0.1 s
+NO_LAN = select_addresses([interface("tun0", InterfaceKind.VPN, "10.8.0.2/24")], "", 4000)
 
 
-def here(port: int) -> LocalAddresses:
+def loopback_addresses(port: int) -> LocalAddresses:
     return select_addresses(read_interfaces(), "127.0.0.1", port)
 
 
-def somebody() -> str:
+def random_node_id() -> str:
     """Return a unique node ID, because tests run in parallel."""
     return id_from_public_key(secrets.token_bytes(32))
 
@@ -59,28 +59,28 @@ async def announced(
     tag: str, port: int, on_goodbye: Callable[[str], None] = lambda _node: None, **limits: Any
 ) -> AsyncIterator[tuple[Mdns, str]]:
     """Run a node that announces itself on the loopback interface, and yield it with its ID."""
-    node_id = somebody()
+    node_id = random_node_id()
     mdns = Mdns(node_id, tag, DiscoveryLimits(**limits), on_goodbye=on_goodbye)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(mdns.run, here(port))
+        nursery.start_soon(mdns.run, loopback_addresses(port))
         yield mdns, node_id
         nursery.cancel_scope.cancel()
 
 
-async def heard(mdns: Mdns) -> tuple[str, Address]:
-    with trio.fail_after(PATIENCE):
+async def next_hint(mdns: Mdns) -> tuple[str, Address]:
+    with trio.fail_after(TIMEOUT):
         hint = await mdns.hints.receive()
     return hint.node_id, hint.addresses[0]
 
 
-class Liar:
+class Forger:
     """Sends arbitrary mDNS announcements on the loopback interface."""
 
     def __init__(self) -> None:
         self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.socket.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton("127.0.0.1"))
 
-    def say(
+    def announce(
         self, node_id: str, text: dict[str, Any], port: int = 4666, host: str = "127.0.0.1", *, name: bytes = b""
     ) -> None:
         """Announce a node. `name` replaces the node ID in the packet, and must have the same length."""
@@ -96,43 +96,43 @@ class Liar:
 
 
 @pytest.fixture
-def liar() -> Iterator[Liar]:
-    forger = Liar()
+def forger() -> Iterator[Forger]:
+    forger = Forger()
     with forger.socket:
         yield forger
 
 
 async def test_two_nodes_on_one_machine_find_each_other(tag: str) -> None:
     async with announced(tag, 4001) as (ann, anns_id), announced(tag, 4002) as (bob, bobs_id):
-        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
-        assert await heard(bob) == (anns_id, Address("127.0.0.1", 4001))
+        assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
+        assert await next_hint(bob) == (anns_id, Address("127.0.0.1", 4001))
 
 
 async def test_swarms_do_not_see_each_other(tag: str) -> None:
     async with announced(tag, 4001) as (ann, _), announced(f"{tag}x", 4002), announced(tag, 4003) as (_, eves_id):
-        assert await heard(ann) == (eves_id, Address("127.0.0.1", 4003))
+        assert await next_hint(ann) == (eves_id, Address("127.0.0.1", 4003))
         assert ann.statistics().hints == 1
 
 
 async def test_node_is_found_again_after_its_address_changes(tag: str) -> None:
     async with announced(tag, 4001) as (ann, _), announced(tag, 4002) as (bob, bobs_id):
-        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
-        bob.on_network_changed(here(4003))
-        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4003))
+        assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
+        bob.on_network_changed(loopback_addresses(4003))
+        assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4003))
 
 
 async def test_node_finds_the_others_again_after_a_network_change(tag: str) -> None:
     async with announced(tag, 4001) as (ann, _), announced(tag, 4002) as (_, bobs_id):
-        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
-        ann.on_network_changed(here(4001))  # as after a resume from sleep
-        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
+        assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
+        ann.on_network_changed(loopback_addresses(4001))  # as after a resume from sleep
+        assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
 
 
 async def test_the_goodbye_of_a_stopping_node_is_reported(tag: str) -> None:
     goodbyes: list[str] = []
     async with announced(tag, 4001, goodbyes.append) as (ann, _):
         async with announced(tag, 4002) as (_, bob):
-            await heard(ann)
+            await next_hint(ann)
         await wait_until(lambda: bob in goodbyes)
 
 
@@ -141,7 +141,7 @@ async def test_stopping_node_withdraws_its_announcement(tag: str) -> None:
     token = trio.lowlevel.current_trio_token()
     async with announced(tag, 4001) as (ann, _):
         async with announced(tag, 4002) as (_, bobs_id):
-            await heard(ann)
+            await next_hint(ann)
 
             class Listener(zeroconf.ServiceListener):
                 def add_service(self, _: object, __: str, name: str) -> None:
@@ -157,59 +157,59 @@ async def test_stopping_node_withdraws_its_announcement(tag: str) -> None:
             known = trio.Event()
             watcher = zeroconf.Zeroconf(interfaces=["127.0.0.1"], use_asyncio=False)
             browser = zeroconf.ServiceBrowser(watcher, SERVICE, Listener())
-            with trio.fail_after(PATIENCE):
+            with trio.fail_after(TIMEOUT):
                 await known.wait()
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(TIMEOUT):
             await removed.wait()
     browser.cancel()
     watcher.close()
 
 
-async def test_own_and_malformed_announcements_are_ignored(tag: str, liar: Liar) -> None:
+async def test_own_and_malformed_announcements_are_ignored(tag: str, forger: Forger) -> None:
     async with announced(tag, 4001) as (ann, anns_id), announced(tag, 4002) as (_, bobs_id):
-        assert await heard(ann) == (bobs_id, Address("127.0.0.1", 4002))
-        liar.say(anns_id, txt_record(tag))
-        liar.say("printer", txt_record(tag))
-        liar.say(eve := somebody(), txt_record(tag), name=eve[:-4].encode() + b"\x1b[2J")
-        liar.say(eve := somebody(), txt_record(tag), name=eve[:-2].encode() + b"\xff\x00")
-        liar.say(somebody(), txt_record(tag), port=0)
-        liar.say(somebody(), txt_record(tag), host="8.8.8.8")
-        liar.say(somebody(), {**txt_record(tag), "x": b"y" * 200, "z": b"y" * 200})
-        liar.say(somebody(), {"s": tag})
-        last = somebody()
-        liar.say(last, txt_record(tag))
-        assert await heard(ann) == (last, Address("127.0.0.1", 4666))
+        assert await next_hint(ann) == (bobs_id, Address("127.0.0.1", 4002))
+        forger.announce(anns_id, txt_record(tag))
+        forger.announce("printer", txt_record(tag))
+        forger.announce(eve := random_node_id(), txt_record(tag), name=eve[:-4].encode() + b"\x1b[2J")
+        forger.announce(eve := random_node_id(), txt_record(tag), name=eve[:-2].encode() + b"\xff\x00")
+        forger.announce(random_node_id(), txt_record(tag), port=0)
+        forger.announce(random_node_id(), txt_record(tag), host="8.8.8.8")
+        forger.announce(random_node_id(), {**txt_record(tag), "x": b"y" * 200, "z": b"y" * 200})
+        forger.announce(random_node_id(), {"s": tag})
+        last = random_node_id()
+        forger.announce(last, txt_record(tag))
+        assert await next_hint(ann) == (last, Address("127.0.0.1", 4666))
         assert ann.statistics().problem == ""
 
 
-async def test_real_node_is_found_despite_a_flood(tag: str, liar: Liar) -> None:
+async def test_real_node_is_found_despite_a_flood(tag: str, forger: Forger) -> None:
     async with announced(tag, 4001) as (ann, anns_id):
         async with announced(tag, 4002) as (bob, _):
-            await heard(ann)
-            await heard(bob)
+            await next_hint(ann)
+            await next_hint(bob)
         for _ in range(500):
-            liar.say(somebody(), txt_record(tag))
+            forger.announce(random_node_id(), txt_record(tag))
         await wait_until(lambda: ann.statistics().dropped > 0)
         assert ann.hints.statistics().current_buffer_used <= MAX_QUEUED_HINTS
         async with announced(tag, 4003) as (eve, _):
-            with trio.fail_after(PATIENCE):
-                while (await heard(eve))[0] != anns_id:
+            with trio.fail_after(TIMEOUT):
+                while (await next_hint(eve))[0] != anns_id:
                     pass
         assert ann.statistics().problem == ""
 
 
-async def test_lookups_during_a_flood_are_rate_limited(tag: str, liar: Liar) -> None:
+async def test_lookups_during_a_flood_are_rate_limited(tag: str, forger: Forger) -> None:
     async with announced(tag, 4001) as (eve, _), announced(tag, 4003):
-        await heard(eve)
+        await next_hint(eve)
         async with announced(tag, 4002, announcements_burst=2, announcements_per_second=0) as (ann, _):
-            await heard(ann)
+            await next_hint(ann)
             for _ in range(10):
-                liar.say(somebody(), txt_record(tag))
+                forger.announce(random_node_id(), txt_record(tag))
             await wait_until(lambda: eve.statistics().hints == 12)
             assert ann.statistics().hints <= 2
 
 
-async def test_address_queries_are_limited(tag: str, liar: Liar, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_address_queries_are_limited(tag: str, forger: Forger, monkeypatch: pytest.MonkeyPatch) -> None:
     queries: list[str] = []
     known: list[str] = []
 
@@ -224,10 +224,10 @@ async def test_address_queries_are_limited(tag: str, liar: Liar, monkeypatch: py
             return False
 
     async with announced(tag, 4001) as (ann, _), announced(tag, 4002):
-        await heard(ann)
+        await next_hint(ann)
         monkeypatch.setattr(zeroconf.asyncio, "AsyncServiceInfo", UnresponsiveServiceInfo)
         for _ in range(40):
-            liar.say(somebody(), txt_record(tag))
+            forger.announce(random_node_id(), txt_record(tag))
         await wait_until(lambda: len(known) >= 80)  # Both nodes check their caches.
     assert len(queries) == 2 * DiscoveryLimits().max_queries
 
@@ -235,7 +235,7 @@ async def test_address_queries_are_limited(tag: str, liar: Liar, monkeypatch: py
 async def test_announcements_are_resolved_again_later(tag: str) -> None:
     async with announced(tag, 4001, recheck_interval=0.05) as (ann, _), announced(tag, 4002) as (_, bobs_id):
         for _ in range(5):
-            assert (await heard(ann))[0] == bobs_id
+            assert (await next_hint(ann))[0] == bobs_id
 
 
 class BusyTrio:
@@ -255,7 +255,7 @@ def test_hints_are_bounded_while_trio_is_busy() -> None:
     dropped: list[int] = []
     bridge = ThreadBridge(trio_token, lambda: None, received.append, lambda: dropped.append(1))  # type: ignore[arg-type]
     for _ in range(1000):
-        bridge.report_hint(Hint(somebody(), ()))
+        bridge.report_hint(Hint(random_node_id(), ()))
     assert len(trio_token.later) == 2
     for call, args in trio_token.later:
         call(*args)
@@ -263,7 +263,7 @@ def test_hints_are_bounded_while_trio_is_busy() -> None:
     assert dropped
 
 
-class Refusing:
+class FailingZeroconf:
     """A fake zeroconf that fails to start."""
 
     def __init__(self, error: Exception) -> None:
@@ -281,7 +281,7 @@ class Refusing:
 async def test_missing_multicast_is_logged_once_and_retried(
     tag: str, error: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    failing = Refusing(error)
+    failing = FailingZeroconf(error)
     monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", failing)
     logs = captured_log(monkeypatch, mdns_module)
     async with announced(tag, 4001, retry_delay=0.001) as (ann, _):
@@ -290,7 +290,7 @@ async def test_missing_multicast_is_logged_once_and_retried(
     assert [entry["log_level"] for entry in logs if entry["log_level"] != "debug"] == ["warning"]
 
 
-class Deaf:
+class ZeroconfWithoutInterfaces:
     """A fake zeroconf that has no usable interface."""
 
     def __init__(self, **_: object) -> None:
@@ -303,20 +303,20 @@ class Deaf:
 
 
 async def test_interfaces_without_multicast_are_reported(tag: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", Deaf)
+    monkeypatch.setattr(zeroconf.asyncio, "AsyncZeroconf", ZeroconfWithoutInterfaces)
     async with announced(tag, 4001) as (ann, _):
         await wait_until(lambda: ann.statistics().problem == "no network interface supports multicast")
         monkeypatch.undo()
-        ann.on_network_changed(here(4001))
+        ann.on_network_changed(loopback_addresses(4001))
         async with announced(tag, 4002) as (_, bobs_id):
-            assert (await heard(ann))[0] == bobs_id
+            assert (await next_hint(ann))[0] == bobs_id
             assert ann.statistics().problem == ""
 
 
 async def test_no_session_without_an_interface(autojump_clock: trio.testing.MockClock, tag: str) -> None:
-    mdns = Mdns(somebody(), tag, DiscoveryLimits())
+    mdns = Mdns(random_node_id(), tag, DiscoveryLimits())
     with trio.move_on_after(10 * DiscoveryLimits().retry_delay):
-        await mdns.run(NOWHERE)
+        await mdns.run(NO_LAN)
     assert "no network interface" in mdns.statistics().problem
 
 
@@ -326,7 +326,7 @@ async def test_node_responds_to_queries_only_while_it_announces_itself(tag: str)
         await wait_until(lambda: ann._session is None)
         async with announced(tag, 4002) as (bob, bobs_id):
             ann.set_effort(DiscoveryEffort(announces=False))
-            assert (await heard(ann))[0] == bobs_id
+            assert (await next_hint(ann))[0] == bobs_id
             assert bob.statistics().hints == 0
             ann.set_effort(DiscoveryEffort())
-            assert (await heard(bob))[0] == anns_id
+            assert (await next_hint(bob))[0] == anns_id

@@ -25,7 +25,7 @@ def ip(*arguments: str) -> None:
     subprocess.run(["ip", *arguments], check=True, capture_output=True)
 
 
-def why_not() -> str:
+def skip_reason() -> str:
     """Return why network namespaces are unavailable here, or "" if they work."""
     if sys.platform != "linux" or shutil.which("ip") is None:
         return "needs Linux and iproute2"
@@ -40,7 +40,7 @@ def why_not() -> str:
     return ""
 
 
-pytestmark = pytest.mark.skipif(bool(why_not()), reason=why_not())
+pytestmark = pytest.mark.skipif(bool(skip_reason()), reason=skip_reason())
 
 
 @dataclass
@@ -118,13 +118,13 @@ def lan() -> Iterator[Lan]:
         lan.close()
 
 
-def tell(node: subprocess.Popen[str], word: str) -> None:
+def send_command(node: subprocess.Popen[str], command: str) -> None:
     assert node.stdin is not None
-    node.stdin.write(f"{word}\n")
+    node.stdin.write(f"{command}\n")
     node.stdin.flush()
 
 
-def wait_for(node: subprocess.Popen[str], *words: str) -> str:
+def read_until(node: subprocess.Popen[str], *words: str) -> str:
     """Read the process's output until a line starts with these words, and return that line."""
     assert node.stdout is not None
     for line in node.stdout:
@@ -136,34 +136,34 @@ def wait_for(node: subprocess.Popen[str], *words: str) -> str:
 
 def test_two_machines_find_each_other(lan: Lan) -> None:
     ann, bob = lan.start("ann", ANN), lan.start("bob", BOB)
-    wait_for(ann, "at", "10.77.0.1")
-    wait_for(ann, "heard", BOB, "10.77.0.2")
-    wait_for(bob, "heard", ANN, "10.77.0.1")
+    read_until(ann, "at", "10.77.0.1")
+    read_until(ann, "heard", BOB, "10.77.0.2")
+    read_until(bob, "heard", ANN, "10.77.0.1")
 
 
 def test_machine_with_a_new_address_is_found(lan: Lan) -> None:
     ann, bob = lan.start("ann", ANN), lan.start("bob", BOB)
-    wait_for(ann, "heard", BOB, "10.77.0.2")
+    read_until(ann, "heard", BOB, "10.77.0.2")
     lan.run("bob", "ip", "address", "del", "10.77.0.2/24", "dev", "eth0")
     lan.run("bob", "ip", "address", "add", "10.77.0.22/24", "dev", "eth0")
-    wait_for(bob, "at", "10.77.0.22")
-    wait_for(ann, "heard", BOB, "10.77.0.22")
+    read_until(bob, "at", "10.77.0.22")
+    read_until(ann, "heard", BOB, "10.77.0.22")
 
 
 def test_machine_connected_later_is_found(lan: Lan) -> None:
     lan.run("bob", "ip", "link", "delete", "eth0")
     ann, bob = lan.start("ann", ANN), lan.start("bob", BOB)
-    wait_for(bob, "at", "127.0.0.1")
+    read_until(bob, "at", "127.0.0.1")
     lan.plug_in("bob", "10.77.0.2/24")
-    wait_for(bob, "at", "10.77.0.2")
-    wait_for(ann, "heard", BOB, "10.77.0.2")
+    read_until(bob, "at", "10.77.0.2")
+    read_until(ann, "heard", BOB, "10.77.0.2")
 
 
 def test_container_bridge_is_not_published(lan: Lan) -> None:
     lan.run("ann", "ip", "link", "add", "docker0", "type", "bridge")
     lan.run("ann", "ip", "address", "add", "172.17.0.1/16", "dev", "docker0")
     lan.run("ann", "ip", "link", "set", "docker0", "up")
-    wait_for(lan.start("ann", ANN), "at", "10.77.0.1")
+    read_until(lan.start("ann", ANN), "at", "10.77.0.1")
 
 
 def test_mdns_port_in_use_is_reported(lan: Lan) -> None:
@@ -175,9 +175,9 @@ def test_mdns_port_in_use_is_reported(lan: Lan) -> None:
         text=True,
     )
     lan.nodes.append(holder)
-    wait_for(holder, "held")
+    read_until(holder, "held")
     ann = lan.start("ann", ANN)
-    assert "in use" in wait_for(ann, "problem")
+    assert "in use" in read_until(ann, "problem")
     assert ann.poll() is None
 
 
@@ -190,18 +190,18 @@ def test_unreachable_machines_share_through_a_director(lan: Lan, tmp_path: Path)
     lan.plug_in("dan", "10.78.1.1/24")
     lan.plug_in("dan", "10.78.2.1/24", cable="eth1")
     dan = lan.start_node("dan", tmp_path, ":4000")
-    director = wait_for(dan, "ready").split()[1]
+    director = read_until(dan, "ready").split()[1]
     ann, bob = (
         lan.start_node(machine, tmp_path, "127.0.0.1:4000", f"{at}:4000")
         for machine, at in (("ann", "10.78.1.1"), ("bob", "10.78.2.1"))
     )
     for node in (ann, bob):
-        wait_for(node, "ready")
-        wait_for(node, "knows", director)
-    tell(ann, "get")
-    wait_for(ann, "got", "upstream")
-    wait_for(ann, "proven")
+        read_until(node, "ready")
+        read_until(node, "knows", director)
+    send_command(ann, "get")
+    read_until(ann, "got", "upstream")
+    read_until(ann, "proven")
     for node in (ann, bob, dan):
-        tell(node, "offline")
-    tell(bob, "get")
-    wait_for(bob, "got", "peer", director)
+        send_command(node, "offline")
+    send_command(bob, "get")
+    read_until(bob, "got", "peer", director)

@@ -27,7 +27,7 @@ LAN = select_addresses([interface("eth0", InterfaceKind.WIRED, "198.51.100.5/24"
 LOOPBACK = select_addresses([interface("lo", InterfaceKind.LOOPBACK, "127.0.0.1/8")], "", 4000)
 
 
-def believed(*hosts: str, port: int = 4000) -> list[str]:
+def accepted_hosts(*hosts: str, port: int = 4000) -> list[str]:
     hint = make_hint(BOB, hosts, port, LAN)
     return [address.host for address in hint.addresses] if hint else []
 
@@ -89,7 +89,7 @@ def test_other_version_or_tag_is_ignored(text: dict[bytes, bytes | None]) -> Non
 
 
 def test_local_and_private_addresses_are_accepted() -> None:
-    assert believed("198.51.100.7", "10.1.2.3", "2001:db8:1::7", "fd00::1") == [
+    assert accepted_hosts("198.51.100.7", "10.1.2.3", "2001:db8:1::7", "fd00::1") == [
         "198.51.100.7",
         "10.1.2.3",
         "2001:db8:1::7",
@@ -98,29 +98,29 @@ def test_local_and_private_addresses_are_accepted() -> None:
 
 
 def test_public_addresses_are_rejected() -> None:
-    assert believed("8.8.8.8", "2606:4700::1111", "::ffff:8.8.8.8", "64:ff9b::808:808") == []
+    assert accepted_hosts("8.8.8.8", "2606:4700::1111", "::ffff:8.8.8.8", "64:ff9b::808:808") == []
 
 
 def test_loopback_addresses_are_rejected() -> None:
-    assert believed("127.0.0.1", "::1", "127.9.9.9") == []
+    assert accepted_hosts("127.0.0.1", "::1", "127.9.9.9") == []
     hint = make_hint(BOB, ["127.0.0.1"], 4000, LOOPBACK)
     assert hint is not None  # Several nodes on a machine without a network can still find each other.
 
 
 def test_multicast_and_unspecified_are_rejected() -> None:
-    assert believed("0.0.0.0", "::", "224.0.0.251", "ff02::fb", "255.255.255.255", "no address", "") == []
+    assert accepted_hosts("0.0.0.0", "::", "224.0.0.251", "ff02::fb", "255.255.255.255", "no address", "") == []
 
 
 def test_link_local_ipv6_needs_a_scope() -> None:
-    assert believed("fe80::1") == []
-    assert believed("fe80::1%3") == ["fe80::1%3"]
+    assert accepted_hosts("fe80::1") == []
+    assert accepted_hosts("fe80::1%3") == ["fe80::1%3"]
 
 
 @pytest.mark.parametrize("port", [0, -1, 65536])
 def test_invalid_port_is_rejected(port: int) -> None:
-    assert believed("10.0.0.1", port=port) == []
+    assert accepted_hosts("10.0.0.1", port=port) == []
 
 
 def test_addresses_are_unique_and_limited() -> None:
-    assert believed("10.0.0.1", "10.0.0.1") == ["10.0.0.1"]
-    assert len(believed(*(f"10.0.0.{n}" for n in range(100)))) == MAX_ADDRESSES
+    assert accepted_hosts("10.0.0.1", "10.0.0.1") == ["10.0.0.1"]
+    assert len(accepted_hosts(*(f"10.0.0.{n}" for n in range(100)))) == MAX_ADDRESSES

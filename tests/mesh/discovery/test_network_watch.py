@@ -16,29 +16,29 @@ class Machine:
         self.interfaces: object = "wired"
         self.wakes = 0
         self.changes = 0
-        self.trouble: OSError | None = None
+        self.change_error: OSError | None = None
         self.awake = 0.0
 
     def detector(self) -> SleepDetector:
         return SleepDetector(lambda: self.awake + self.asleep, lambda: self.awake)
 
-    def woke(self) -> None:
+    def on_wake(self) -> None:
         self.wakes += 1
 
-    def changed(self) -> None:
+    def on_change(self) -> None:
         self.changes += 1
-        if self.trouble is not None:
-            raise self.trouble
+        if self.change_error is not None:
+            raise self.change_error
 
     def watch(self) -> MachineWatch:
         return MachineWatch(
-            on_wake=self.woke,
-            on_change=self.changed,
+            on_wake=self.on_wake,
+            on_change=self.on_change,
             detector=self.detector(),
-            read_fingerprint=self.look,
+            read_fingerprint=self.read_fingerprint,
         )
 
-    def look(self) -> object:
+    def read_fingerprint(self) -> object:
         if isinstance(self.interfaces, OSError):
             raise self.interfaces
         return self.interfaces
@@ -114,10 +114,10 @@ async def test_failed_change_callback_is_repeated(autojump_clock: trio.testing.M
     async with trio.open_nursery() as nursery:
         nursery.start_soon(machine.watch().run)
         await trio.sleep(10.5)
-        machine.interfaces, machine.trouble = "wireless", OSError(24, "Too many open files")
+        machine.interfaces, machine.change_error = "wireless", OSError(24, "Too many open files")
         await trio.sleep(2)
         assert machine.changes == 2
-        machine.trouble = None
+        machine.change_error = None
         await trio.sleep(10)
         assert machine.changes == 3
         nursery.cancel_scope.cancel()

@@ -25,7 +25,7 @@ def data(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def taken() -> Iterator[int]:
+def busy_port() -> Iterator[int]:
     with socket.create_server(("127.0.0.1", 0)) as server:
         yield server.getsockname()[1]
 
@@ -47,7 +47,7 @@ def test_port_is_kept_from_run_to_run(data: Path) -> None:
     assert (data / PORT_FILE).read_text() == f"{first}\n"
 
 
-def test_preferred_port_is_used_if_it_is_free(data: Path, taken: int) -> None:
+def test_preferred_port_is_used_if_it_is_free(data: Path, busy_port: int) -> None:
     with closing(open_sockets(LOOPBACK, data)) as sockets:
         free = sockets.port
     (data / PORT_FILE).unlink()
@@ -56,7 +56,7 @@ def test_preferred_port_is_used_if_it_is_free(data: Path, taken: int) -> None:
         (data / PORT_FILE).unlink()
         with closing(open_sockets(None, data, [free])) as second:
             assert second.port != free, "the first node of this machine has it"
-    (data / PORT_FILE).write_text(f"{taken}\n")
+    (data / PORT_FILE).write_text(f"{busy_port}\n")
     with closing(open_sockets(None, data, [free])) as sockets:
         assert sockets.port == free
     (data / PORT_FILE).unlink()
@@ -64,23 +64,23 @@ def test_preferred_port_is_used_if_it_is_free(data: Path, taken: int) -> None:
         assert sockets.port != free, "port 0 asks for a free one"
 
 
-def test_busy_saved_port_is_replaced(data: Path, taken: int) -> None:
-    (data / PORT_FILE).write_text(f"{taken}\n")
+def test_busy_saved_port_is_replaced(data: Path, busy_port: int) -> None:
+    (data / PORT_FILE).write_text(f"{busy_port}\n")
     with closing(open_sockets(LOOPBACK, data)) as sockets:
-        assert sockets.port != taken
+        assert sockets.port != busy_port
         assert (data / PORT_FILE).read_text() == f"{sockets.port}\n"
 
 
-@pytest.mark.parametrize("kept", [b"", b"x", b"0\n", b"-1\n", b"65536\n", b"9" * 100, b"\xff\xfe"])
-def test_invalid_saved_port_is_ignored(data: Path, kept: bytes) -> None:
-    (data / PORT_FILE).write_bytes(kept)
+@pytest.mark.parametrize("content", [b"", b"x", b"0\n", b"-1\n", b"65536\n", b"9" * 100, b"\xff\xfe"])
+def test_invalid_saved_port_is_ignored(data: Path, content: bytes) -> None:
+    (data / PORT_FILE).write_bytes(content)
     with closing(open_sockets(LOOPBACK, data)) as sockets:
         assert 0 < sockets.port < 65536
 
 
-def test_configured_port_has_no_fallback(data: Path, taken: int) -> None:
-    with pytest.raises(CannotListenForPeers, match=rf"127.0.0.1:{taken}.*\nhint: .*--peer-listen"):
-        open_sockets(Address("127.0.0.1", taken), data)
+def test_configured_port_has_no_fallback(data: Path, busy_port: int) -> None:
+    with pytest.raises(CannotListenForPeers, match=rf"127.0.0.1:{busy_port}.*\nhint: .*--peer-listen"):
+        open_sockets(Address("127.0.0.1", busy_port), data)
     assert not (data / PORT_FILE).exists()
 
 

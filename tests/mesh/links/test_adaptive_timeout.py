@@ -9,12 +9,12 @@ from p2pmods.errors import PeerRefused, PeerTimeout
 from p2pmods.mesh.links.adaptive_timeout import BASE_LATENCY, MAX_LATENCY, SAMPLE_TTL, AdaptiveTimeout
 from p2pmods.mesh.links.dialer import HEAD_START
 from p2pmods.protocol.wire import mux
-from tests.mesh.world import Echo, Unheard, ask, world
+from tests.mesh.world import Echo, Unhandled, ask, world
 from tests.polling import wait_until
 
 
 @pytest.mark.parametrize(
-    ("took", "stretch"),
+    ("latencies", "factor"),
     [
         ([], 1),
         ([0.001, 0.002], 1),
@@ -24,29 +24,29 @@ from tests.polling import wait_until
         ([900] * 3, MAX_LATENCY / BASE_LATENCY),
     ],
 )
-def test_median_of_last_three_responses_scales_timeouts_until_it_expires(took, stretch):
+def test_median_of_last_three_responses_scales_timeouts_until_it_expires(latencies, factor):
     timeout = AdaptiveTimeout()
-    for seconds in took:
+    for seconds in latencies:
         timeout.record_response(sent_at=-seconds, now=0)
-    assert timeout.factor(now=SAMPLE_TTL) == stretch
+    assert timeout.factor(now=SAMPLE_TTL) == factor
     assert timeout.factor(now=SAMPLE_TTL + 1) == 1
 
 
-def answer_when(links, event):
+def respond_when(links, event):
     async def respond(call):
         await event.wait()
         await call.reply(call.message)
 
-    links.on(Unheard, respond)
+    links.on(Unhandled, respond)
 
 
 async def test_late_response_to_an_abandoned_request_extends_later_timeouts(tmp_path):
     async with world(tmp_path) as w:
         ann, bob, may_respond = await w.start(), await w.start(), trio.Event()
-        answer_when(bob, may_respond)
+        respond_when(bob, may_respond)
         await ask(ann, bob)
         with pytest.raises(PeerTimeout):
-            await ann.ask(bob.node_id, Unheard(), 2 * BASE_LATENCY)
+            await ann.ask(bob.node_id, Unhandled(), 2 * BASE_LATENCY)
         assert ann.adaptive_timeout.factor(now=trio.current_time()) == 1  # Bob might be dead.
         may_respond.set()
         await wait_until(lambda: ann.adaptive_timeout.median_latency(now=trio.current_time()))
@@ -56,7 +56,7 @@ async def test_late_response_to_an_abandoned_request_extends_later_timeouts(tmp_
 async def test_request_in_flight_waits_longer_when_other_responses_are_late(tmp_path, nursery):
     async with world(tmp_path) as w:
         ann, bob, may_respond = await w.start(), await w.start(), trio.Event()
-        answer_when(bob, may_respond)
+        respond_when(bob, may_respond)
 
         async def congest():
             ann.adaptive_timeout.record_response(sent_at=trio.current_time() - MAX_LATENCY, now=trio.current_time())
@@ -64,7 +64,7 @@ async def test_request_in_flight_waits_longer_when_other_responses_are_late(tmp_
             may_respond.set()
 
         nursery.start_soon(congest)
-        assert await ann.ask(bob.node_id, Unheard(), 0.5) == Unheard()
+        assert await ann.ask(bob.node_id, Unhandled(), 0.5) == Unhandled()
 
 
 async def test_ask_returns_the_response_or_raises_the_refusal(tmp_path):
@@ -72,16 +72,16 @@ async def test_ask_returns_the_response_or_raises_the_refusal(tmp_path):
         ann, bob = await w.start(), await w.start()
         assert await ann.ask(bob.node_id, Echo("hello"), 30) == Echo("hello")
         with pytest.raises(PeerRefused):
-            await ann.ask(bob.node_id, Unheard(), 30)
+            await ann.ask(bob.node_id, Unhandled(), 30)
 
 
-@pytest.mark.parametrize("is_jammed", [False, True])
-async def test_slow_dial_on_a_congested_network_needs_no_introduction(tmp_path, is_jammed):
+@pytest.mark.parametrize("is_congested", [False, True])
+async def test_slow_dial_on_a_congested_network_needs_no_introduction(tmp_path, is_congested):
     async with world(tmp_path) as w:
         ann, bob, introduced = await w.start(), await w.start(), trio.Event()
 
         async def check_slowly(_endpoint):
-            with trio.move_on_after(2 * HEAD_START if is_jammed else 20):
+            with trio.move_on_after(2 * HEAD_START if is_congested else 20):
                 await introduced.wait()
             return True
 
@@ -90,10 +90,10 @@ async def test_slow_dial_on_a_congested_network_needs_no_introduction(tmp_path, 
 
         ann.may_dial, ann.introduce = check_slowly, introduce
         ann.adaptive_timeout.record_response(
-            sent_at=trio.current_time() - MAX_LATENCY * is_jammed, now=trio.current_time()
+            sent_at=trio.current_time() - MAX_LATENCY * is_congested, now=trio.current_time()
         )
         await ask(ann, bob)
-        assert introduced.is_set() != is_jammed
+        assert introduced.is_set() != is_congested
 
 
 async def test_slow_ping_on_a_congested_network_does_not_close_the_link(tmp_path, monkeypatch):

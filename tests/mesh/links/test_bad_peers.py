@@ -14,7 +14,7 @@ from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.frames import LENGTH, PREFACE, FrameDecoder, FrameKind, encode_frame, encode_header
-from tests.mesh.world import KEYS, SWARM, Echo, Want, ask, soon, world
+from tests.mesh.world import KEYS, SWARM, Echo, GetBytes, ask, soon, world
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from tests.mesh.world import World
 
 EVE = KEYS[7]
-HEAD = encode(Want(100))
+HEAD = encode(GetBytes(100))
 
 
 class Wire:
@@ -33,7 +33,7 @@ class Wire:
         self.stream = stream
         self._decoder = FrameDecoder()
 
-    async def hear(self, kind: FrameKind) -> int:
+    async def receive(self, kind: FrameKind) -> int:
         """Wait for the next frame of this kind and return its ID. Ignore other frames."""
         while data := await self.stream.receive_some():
             for frame in self._decoder.receive(bytes(data)):
@@ -41,12 +41,12 @@ class Wire:
                     return frame.id
         raise AssertionError("the node hung up")
 
-    async def say(self, *frames: bytes) -> None:
+    async def send(self, *frames: bytes) -> None:
         await self.stream.send_all(b"".join(frames))
 
 
 @asynccontextmanager
-async def eve_who(w: World, acts: Callable[[Wire], Awaitable[None]]) -> AsyncIterator[str]:
+async def scripted_eve(w: World, script: Callable[[Wire], Awaitable[None]]) -> AsyncIterator[str]:
     """Run Eve and yield her node ID. Each connection to her is passed to `script`, and closed when that returns."""
     context = tls_contexts(SWARM, EVE, w.directory).server
 
@@ -55,14 +55,14 @@ async def eve_who(w: World, acts: Callable[[Wire], Awaitable[None]]) -> AsyncIte
         try:
             await secure.do_handshake()
             wire = Wire(secure)
-            await wire.say(PREFACE)
-            await acts(wire)
+            await wire.send(PREFACE)
+            await script(wire)
         finally:
             await trio.aclose_forcefully(secure)
 
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     name = node_id(EVE)
-    w.places[name] = [Endpoint("127.0.0.1", listener.socket.getsockname()[1])]
+    w.endpoints[name] = [Endpoint("127.0.0.1", listener.socket.getsockname()[1])]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, serve, [listener])
         yield name
@@ -71,15 +71,15 @@ async def eve_who(w: World, acts: Callable[[Wire], Awaitable[None]]) -> AsyncIte
 
 async def test_peer_dies_at_99_percent_of_a_body(tmp_path: Path) -> None:
     async def die(wire: Wire) -> None:
-        request = await wire.hear(FrameKind.REQUEST)
-        await wire.say(
+        request = await wire.receive(FrameKind.REQUEST)
+        await wire.send(
             encode_frame(FrameKind.STREAM, request, LENGTH.pack(100) + HEAD),
             encode_frame(FrameKind.DATA, request, bytes(99)),
         )
 
-    async with world(tmp_path) as w, eve_who(w, die) as eve:
+    async with world(tmp_path) as w, scripted_eve(w, die) as eve:
         ann = await w.start()
-        response = await ann.request(eve, Want(100), deadline=soon())
+        response = await ann.request(eve, GetBytes(100), deadline=soon())
         assert await anext(response) == bytes(99)
         with pytest.raises(PeerError, match="connection closed"):
             await anext(response)
@@ -88,7 +88,7 @@ async def test_peer_dies_at_99_percent_of_a_body(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "reason"),
+    ("frames", "reason"),
     [
         (encode_header(FrameKind.DATA, 1, 1 << 20), "frame has 1048576 bytes"),
         (encode_frame(FrameKind.ANSWER, 5, b"x"), "not in progress"),
@@ -99,13 +99,13 @@ async def test_peer_dies_at_99_percent_of_a_body(tmp_path: Path) -> None:
         ),
     ],
 )
-async def test_protocol_violation_closes_the_link_with_a_reason(tmp_path: Path, said: bytes, reason: str) -> None:
+async def test_protocol_violation_closes_the_link_with_a_reason(tmp_path: Path, frames: bytes, reason: str) -> None:
     received = bytearray()
     done = trio.Event()
 
     async def violate_protocol(wire: Wire) -> None:
-        await wire.hear(FrameKind.REQUEST)
-        await wire.say(said)
+        await wire.receive(FrameKind.REQUEST)
+        await wire.send(frames)
         try:
             while data := await wire.stream.receive_some():
                 received.extend(data)
@@ -113,10 +113,10 @@ async def test_protocol_violation_closes_the_link_with_a_reason(tmp_path: Path, 
             pass
         done.set()
 
-    async with world(tmp_path) as w, eve_who(w, violate_protocol) as eve:
+    async with world(tmp_path) as w, scripted_eve(w, violate_protocol) as eve:
         ann, bob = await w.start(), await w.start()
         with pytest.raises(PeerError, match=reason):
-            async for _ in await ann.request(eve, Want(100), deadline=soon()):
+            async for _ in await ann.request(eve, GetBytes(100), deadline=soon()):
                 pass
         await done.wait()
         assert reason.encode() in received
@@ -124,57 +124,57 @@ async def test_protocol_violation_closes_the_link_with_a_reason(tmp_path: Path, 
         assert await ask(ann, bob) == Echo("hello")
 
 
-@pytest.mark.parametrize("answer", [b"\xc1", b"\x91\xcd\x03\xe7", bytes([0x91] * 1000), b"\xdd\xff\xff\xff\xff"])
-async def test_malformed_response_fails_only_its_request(tmp_path: Path, answer: bytes) -> None:
+@pytest.mark.parametrize("response", [b"\xc1", b"\x91\xcd\x03\xe7", bytes([0x91] * 1000), b"\xdd\xff\xff\xff\xff"])
+async def test_malformed_response_fails_only_its_request(tmp_path: Path, response: bytes) -> None:
     async def send_garbage(wire: Wire) -> None:
         for _ in range(2):
-            request = await wire.hear(FrameKind.REQUEST)
-            await wire.say(encode_frame(FrameKind.ANSWER, request, answer))
+            request = await wire.receive(FrameKind.REQUEST)
+            await wire.send(encode_frame(FrameKind.ANSWER, request, response))
 
-    async with world(tmp_path) as w, eve_who(w, send_garbage) as eve:
+    async with world(tmp_path) as w, scripted_eve(w, send_garbage) as eve:
         ann = await w.start()
         for _ in range(2):
             with pytest.raises(PeerError, match="malformed message"):
-                await ann.request(eve, Want(100), deadline=soon())
+                await ann.request(eve, GetBytes(100), deadline=soon())
         assert ann.statistics().dialed == 1
 
 
 async def test_retries_on_closing_links_are_limited(tmp_path: Path) -> None:
     async def leave(wire: Wire) -> None:
-        await wire.hear(FrameKind.REQUEST)
-        await wire.say(encode_frame(FrameKind.GOAWAY, 0, bytes(4) + b"bye"))
+        await wire.receive(FrameKind.REQUEST)
+        await wire.send(encode_frame(FrameKind.GOAWAY, 0, bytes(4) + b"bye"))
         while await wire.stream.receive_some():
             pass
 
-    async with world(tmp_path) as w, eve_who(w, leave) as eve:
+    async with world(tmp_path) as w, scripted_eve(w, leave) as eve:
         ann = await w.start()
         with pytest.raises(PeerError, match="connection keeps closing"):
-            await ann.request(eve, Want(100), deadline=soon())
+            await ann.request(eve, GetBytes(100), deadline=soon())
         assert ann.statistics().reserved_bytes == 0
 
 
 async def test_goaway_during_a_response_is_a_peer_error(tmp_path: Path) -> None:
     async def leave(wire: Wire) -> None:
-        request = await wire.hear(FrameKind.REQUEST)
-        await wire.say(
+        request = await wire.receive(FrameKind.REQUEST)
+        await wire.send(
             encode_frame(FrameKind.STREAM, request, LENGTH.pack(100) + HEAD),
             encode_frame(FrameKind.GOAWAY, 0, bytes(4) + b"bye"),
         )
         while await wire.stream.receive_some():
             pass
 
-    async with world(tmp_path) as w, eve_who(w, leave) as eve:
+    async with world(tmp_path) as w, scripted_eve(w, leave) as eve:
         ann = await w.start()
-        response = await ann.request(eve, Want(100), deadline=soon())
+        response = await ann.request(eve, GetBytes(100), deadline=soon())
         with pytest.raises(PeerError, match="closed in the middle of the response"):
             await anext(response)
 
 
 async def test_disconnect_before_the_response_is_a_peer_error(tmp_path: Path) -> None:
     async def die(wire: Wire) -> None:
-        await wire.hear(FrameKind.REQUEST)
+        await wire.receive(FrameKind.REQUEST)
 
-    async with world(tmp_path) as w, eve_who(w, die) as eve:
+    async with world(tmp_path) as w, scripted_eve(w, die) as eve:
         ann = await w.start()
         with pytest.raises(PeerError, match="connection closed"):
-            await ann.request(eve, Want(100), deadline=soon())
+            await ann.request(eve, GetBytes(100), deadline=soon())

@@ -17,7 +17,7 @@ from p2pmods.mesh.links.table import address_block
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code
 from p2pmods.protocol.wire.frames import CREDIT, PREFACE, FrameKind, encode_frame
-from tests.mesh.world import KEYS, SWARM, Echo, Unheard, Want, ask, soon, world
+from tests.mesh.world import KEYS, SWARM, Echo, GetBytes, Unhandled, ask, soon, world
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.protocol.identity.records import Endpoint
 
-pytestmark = pytest.mark.usefixtures("faults")
+pytestmark = pytest.mark.usefixtures("internal_errors")
 
 
 @pytest.mark.parametrize(
@@ -79,9 +79,9 @@ async def test_canceled_handler_with_failing_tasks_is_contained(tmp_path: Path) 
             finally:
                 finished.set()
 
-        bob.on(Unheard, handler)
+        bob.on(Unhandled, handler)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(lambda: ann.request(bob.node_id, Unheard(), deadline=soon()))
+            nursery.start_soon(lambda: ann.request(bob.node_id, Unhandled(), deadline=soon()))
             await started.wait()
             nursery.cancel_scope.cancel()
         await finished.wait()
@@ -96,9 +96,9 @@ async def test_request_is_refused_if_its_handler_does_not_respond(tmp_path: Path
         async def never_respond(_: PeerRequest) -> None:
             await trio.lowlevel.checkpoint()
 
-        bob.on(Unheard, never_respond)
+        bob.on(Unhandled, never_respond)
         with pytest.raises(PeerRefused, match="request failed") as caught:
-            await ann.request(bob.node_id, Unheard(), deadline=soon())
+            await ann.request(bob.node_id, Unhandled(), deadline=soon())
         assert caught.value.code == Code.FAILED
 
 
@@ -142,7 +142,7 @@ async def test_peer_that_stops_reading_loses_the_link(tmp_path: Path) -> None:
         stream = await trio.open_tcp_stream("127.0.0.1", ann.port)
         stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         secure = trio.SSLStream(stream, tls_contexts(SWARM, KEYS[7], tmp_path).client, https_compatible=True)
-        want = CREDIT.pack(16 << 20) + encode(Want(16 << 20))
+        want = CREDIT.pack(16 << 20) + encode(GetBytes(16 << 20))
         await secure.send_all(PREFACE + encode_frame(FrameKind.REQUEST, 1, want))
         await wait_all_tasks_blocked()
         (link,) = ann.table
@@ -155,7 +155,7 @@ async def test_peer_that_stops_reading_loses_the_link(tmp_path: Path) -> None:
 async def test_node_at_its_connection_limit_does_not_dial(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob, carl = await w.start(limits=LinkLimits(max_links=1)), await w.start(), await w.start()
-        body = await ann.request(bob.node_id, Want(10_000_000), deadline=soon())
+        body = await ann.request(bob.node_id, GetBytes(10_000_000), deadline=soon())
         with pytest.raises(PeerError, match="connection limit"):
             await ask(ann, carl)
         await body.discard()
@@ -173,7 +173,7 @@ async def test_second_link_serves_when_the_first_closes(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(is_known=False), await w.start()
         for _ in range(2):  # Bob briefly has both links: Ann dialed them, so she decides which one closes.
-            await ann.dial(w.places[bob.node_id][0], deadline=soon())
+            await ann.dial(w.endpoints[bob.node_id][0], deadline=soon())
         for number in range(20):
             assert await ask(bob, ann, str(number)) == Echo(str(number))
         assert bob.statistics().dialed == 0

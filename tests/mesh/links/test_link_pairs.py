@@ -10,7 +10,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError
 from p2pmods.mesh.links.limits import LinkLimits
-from tests.mesh.world import KEYS, Echo, Unheard, Want, ask, place_of, read_all, soon, world
+from tests.mesh.world import KEYS, Echo, GetBytes, Unhandled, ask, endpoint_of, read_all, soon, world
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -28,7 +28,7 @@ async def wait_links(links: Links, count: int) -> None:
         await wait_all_tasks_blocked(0.001)
 
 
-def ways(links: Links) -> list[bool]:
+def dial_directions(links: Links) -> list[bool]:
     return [peer.is_dialer for peer in links.statistics().peers]
 
 
@@ -39,11 +39,11 @@ async def test_restarted_node_replaces_its_old_link(tmp_path: Path) -> None:
             await w.start(key=KEYS[0], limits=LinkLimits(simultaneous_dial_window=0)),
             await w.start(key=KEYS[1]),
         )
-        assert await low.dial(place_of(high), deadline=soon()) == high.node_id
+        assert await low.dial(endpoint_of(high), deadline=soon()) == high.node_id
         restarted = await w.start(key=KEYS[1], is_known=False)
-        assert await restarted.dial(place_of(low), deadline=soon()) == low.node_id
+        assert await restarted.dial(endpoint_of(low), deadline=soon()) == low.node_id
         await wait_links(low, 1)
-        assert ways(low) == [False]
+        assert dial_directions(low) == [False]
         assert await ask(restarted, low) == Echo("hello")
         assert await ask(low, restarted) == Echo("hello")
 
@@ -54,8 +54,8 @@ async def test_link_dialed_by_the_lower_id_survives(tmp_path: Path, order: str) 
         low, high = await w.start(key=KEYS[0]), await w.start(key=KEYS[1])
         assert low.node_id < high.node_id
 
-        async def dial(one: Links, other: Links) -> None:
-            assert await one.dial(place_of(other), deadline=soon()) == other.node_id
+        async def dial(dialer: Links, other: Links) -> None:
+            assert await dialer.dial(endpoint_of(other), deadline=soon()) == other.node_id
 
         pairs = [(low, high), (high, low)]
         if order == "together":
@@ -67,7 +67,7 @@ async def test_link_dialed_by_the_lower_id_survives(tmp_path: Path, order: str) 
                 await dial(*pair)
         await wait_links(low, 1)
         await wait_links(high, 1)
-        assert (ways(low), ways(high)) == ([True], [False])
+        assert (dial_directions(low), dial_directions(high)) == ([True], [False])
         assert await ask(high, low) == Echo("hello")
 
 
@@ -81,22 +81,22 @@ async def test_requests_on_the_dropped_link_are_answered(tmp_path: Path) -> None
             await gate.wait()
             await call.reply(call.message)
 
-        low.on(Unheard, wait)
+        low.on(Unhandled, wait)
 
         async def blocked_request() -> None:
-            assert (await high.request(low.node_id, Unheard(), deadline=soon())).message == Unheard()
+            assert (await high.request(low.node_id, Unhandled(), deadline=soon())).message == Unhandled()
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(blocked_request)
             await started.wait()
-            body = await high.request(low.node_id, Want(30_000_000), deadline=soon())
-            await low.dial(place_of(high), deadline=soon())
+            body = await high.request(low.node_id, GetBytes(30_000_000), deadline=soon())
+            await low.dial(endpoint_of(high), deadline=soon())
             for number in range(50):
                 nursery.start_soon(ask, high, low, str(number))
             assert await read_all(body) == 30_000_000
             gate.set()
         await wait_links(high, 1)
-        assert ways(high) == [False]
+        assert dial_directions(high) == [False]
 
 
 async def test_simultaneous_dials_lose_no_request(tmp_path: Path) -> None:
@@ -117,7 +117,7 @@ async def test_second_dial_replaces_the_first_link(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
         for _ in range(3):
-            await ann.dial(place_of(bob), deadline=soon())
+            await ann.dial(endpoint_of(bob), deadline=soon())
         await wait_links(ann, 1)
         await wait_links(bob, 1)
         assert await ask(bob, ann) == Echo("hello")
@@ -127,7 +127,7 @@ async def test_second_dial_replaces_the_first_link(tmp_path: Path) -> None:
 async def test_retired_link_finishes_open_requests(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        body = await ann.request(bob.node_id, Want(10_000_000), deadline=soon())
+        body = await ann.request(bob.node_id, GetBytes(10_000_000), deadline=soon())
         for link in bob.table:
             link.retire("to make room")
         assert await read_all(body) == 10_000_000
@@ -140,7 +140,7 @@ async def test_retired_link_finishes_open_requests(tmp_path: Path) -> None:
 async def test_reset_fails_requests_and_new_ones_redial(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        body = await ann.request(bob.node_id, Want(50_000_000), deadline=soon())
+        body = await ann.request(bob.node_id, GetBytes(50_000_000), deadline=soon())
         ann.reset("this machine woke up")
         with pytest.raises(PeerError, match="this machine woke up"):
             await read_all(body)
@@ -156,7 +156,7 @@ async def test_idle_links_close_unless_pinned(tmp_path: Path) -> None:
         for peer in (idle, pinned, used):
             await ask(ann, peer)
         ann.table.pinned = frozenset([pinned.node_id])
-        body = await ann.request(used.node_id, Want(10_000_000), deadline=soon())
+        body = await ann.request(used.node_id, GetBytes(10_000_000), deadline=soon())
         ann.close_idle()
         assert ann.linked() == {pinned.node_id, used.node_id}
         assert await read_all(body) == 10_000_000
@@ -177,7 +177,7 @@ async def test_link_with_open_request_is_not_idle(tmp_path: Path) -> None:
 async def test_stopping_node_fails_its_open_requests(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        body = await ann.request(bob.node_id, Want(50_000_000), deadline=soon())
+        body = await ann.request(bob.node_id, GetBytes(50_000_000), deadline=soon())
         bob.reset("stopping")
         with pytest.raises(PeerError, match="connection closed"):
             await read_all(body)
@@ -191,7 +191,7 @@ async def test_small_response_overtakes_bulk_data(tmp_path: Path) -> None:
         gate = trio.Event()
 
         async def read_after_gate() -> int:
-            body = await ann.request(bob.node_id, Want(40_000_000), deadline=soon())
+            body = await ann.request(bob.node_id, GetBytes(40_000_000), deadline=soon())
             await gate.wait()
             return await read_all(body)
 

@@ -14,7 +14,7 @@ from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.events import Code
-from tests.mesh.world import Echo, Unheard, Want, ask, listening, place_of, read_all, soon, world
+from tests.mesh.world import Echo, GetBytes, Unhandled, ask, endpoint_of, listening, read_all, soon, world
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -46,10 +46,10 @@ async def test_handlers_do_not_inherit_the_context_of_the_request_that_dialed(tm
 
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        ann.on(Unheard, report_context)
+        ann.on(Unhandled, report_context)
         with client_waits(), offline_command(is_offline=True):
             await ask(ann, bob)
-            assert await bob.ask(ann.node_id, Unheard(), 30) == Echo("False False")
+            assert await bob.ask(ann.node_id, Unhandled(), 30) == Echo("False False")
 
 
 async def test_simultaneous_requests_share_one_dial(tmp_path: Path) -> None:
@@ -92,8 +92,8 @@ async def test_canceled_request_does_not_stop_a_shared_dial(tmp_path: Path) -> N
 async def test_a_body_arrives_whole(tmp_path: Path, size: int) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        response = await ann.request(bob.node_id, Want(size), deadline=soon())
-        assert response.message == Want(size)
+        response = await ann.request(bob.node_id, GetBytes(size), deadline=soon())
+        assert response.message == GetBytes(size)
         assert response.length == size
         assert response.node_id == bob.node_id
         assert await read_all(response) == size
@@ -113,8 +113,8 @@ async def test_discarded_body_frees_its_budget(tmp_path: Path) -> None:
             finally:
                 stopped.set()
 
-        bob.on(Unheard, endless)
-        response = await ann.request(bob.node_id, Unheard(), deadline=soon())
+        bob.on(Unhandled, endless)
+        response = await ann.request(bob.node_id, Unhandled(), deadline=soon())
         await anext(response)
         await response.discard()
         await stopped.wait()
@@ -127,8 +127,8 @@ async def test_discarded_body_frees_its_budget(tmp_path: Path) -> None:
 async def test_unhandled_message_is_refused(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        with pytest.raises(PeerRefused, match=f"unsupported message {Unheard.__name__}") as caught:
-            await ann.request(bob.node_id, Unheard(), deadline=soon())
+        with pytest.raises(PeerRefused, match=f"unsupported message {Unhandled.__name__}") as caught:
+            await ann.request(bob.node_id, Unhandled(), deadline=soon())
         assert caught.value.code == Code.UNKNOWN
         assert list(ann.outdated) == [bob.node_id]
         assert await ask(ann, bob) == Echo("hello")
@@ -142,14 +142,14 @@ async def test_refusal_has_code_and_text(tmp_path: Path) -> None:
         async def refuse(call: PeerRequest) -> None:
             await call.refuse(77, "not today")
 
-        bob.on(Unheard, refuse)
+        bob.on(Unhandled, refuse)
         with pytest.raises(PeerRefused, match=r"not today \(77\)") as caught:
-            await ann.request(bob.node_id, Unheard(), deadline=soon())
+            await ann.request(bob.node_id, Unhandled(), deadline=soon())
         assert caught.value.code == 77
         assert caught.value.node_id == bob.node_id
 
 
-@pytest.mark.usefixtures("faults")
+@pytest.mark.usefixtures("internal_errors")
 @pytest.mark.parametrize("error", [RuntimeError("bug"), PeerError("x", "lost"), ExceptionGroup("", [OSError()])])
 async def test_failing_handler_fails_only_its_request(tmp_path: Path, error: Exception) -> None:
     async with world(tmp_path) as w:
@@ -159,15 +159,15 @@ async def test_failing_handler_fails_only_its_request(tmp_path: Path, error: Exc
             await trio.lowlevel.checkpoint()
             raise error
 
-        bob.on(Unheard, fail)
+        bob.on(Unhandled, fail)
         with pytest.raises(PeerRefused) as caught:
-            await ann.request(bob.node_id, Unheard(), deadline=soon())
+            await ann.request(bob.node_id, Unhandled(), deadline=soon())
         assert caught.value.code == Code.FAILED
         assert await ask(ann, bob) == Echo("hello")
         assert ann.statistics().dialed == 1
 
 
-@pytest.mark.usefixtures("faults")
+@pytest.mark.usefixtures("internal_errors")
 async def test_short_body_is_an_error(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
@@ -177,8 +177,8 @@ async def test_short_body_is_an_error(tmp_path: Path) -> None:
             await call.send(bytes(99))
             await call.end()
 
-        bob.on(Unheard, short)
-        response = await ann.request(bob.node_id, Unheard(), deadline=soon())
+        bob.on(Unhandled, short)
+        response = await ann.request(bob.node_id, Unhandled(), deadline=soon())
         with pytest.raises(PeerRefused):
             await read_all(response)
 
@@ -194,8 +194,8 @@ async def test_notice_is_handled_without_a_response(tmp_path: Path) -> None:
             await call.refuse(Code.FAILED, "in vain")
             done.set()
 
-        bob.on(Unheard, record_sender)
-        await ann.notify(bob.node_id, Unheard())
+        bob.on(Unhandled, record_sender)
+        await ann.notify(bob.node_id, Unhandled())
         await done.wait()
         assert senders == [ann.node_id]
 
@@ -203,7 +203,7 @@ async def test_notice_is_handled_without_a_response(tmp_path: Path) -> None:
 async def test_notice_to_unreachable_node_is_dropped(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start(is_known=False)
-        await ann.notify(bob.node_id, Unheard())
+        await ann.notify(bob.node_id, Unhandled())
         assert ann.linked() == frozenset()
 
 
@@ -219,24 +219,24 @@ async def test_dead_address_does_not_block_the_next(tmp_path: Path) -> None:
         ann, bob = await w.start(), await w.start()
         with listening() as closed:
             dead_address = Endpoint("127.0.0.1", closed.getsockname()[1])
-        w.places[bob.node_id].insert(0, dead_address)
+        w.endpoints[bob.node_id].insert(0, dead_address)
         assert await ask(ann, bob) == Echo("hello")
 
 
 async def test_wrong_node_at_an_address_does_not_block_the_next(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob, eve = await w.start(), await w.start(), await w.start()
-        w.places[bob.node_id].insert(0, place_of(eve))
+        w.endpoints[bob.node_id].insert(0, endpoint_of(eve))
         assert await ask(ann, bob) == Echo("hello")
         assert ann.linked() == {bob.node_id}
         with pytest.raises(PeerError, match="a different node is listening"):
-            await ann.dial(place_of(eve), expect=bob.node_id, deadline=soon())
+            await ann.dial(endpoint_of(eve), expect=bob.node_id, deadline=soon())
 
 
 async def test_dial_returns_the_node_id(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start(is_known=False)
-        assert await ann.dial(place_of(bob), deadline=soon()) == bob.node_id
+        assert await ann.dial(endpoint_of(bob), deadline=soon()) == bob.node_id
         assert await ask(ann, bob) == Echo("hello")
 
 
@@ -244,7 +244,7 @@ async def test_node_cannot_link_to_itself(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann = await w.start()
         with pytest.raises(PeerError, match="node's own address"):
-            await ann.dial(place_of(ann), deadline=soon())
+            await ann.dial(endpoint_of(ann), deadline=soon())
         with pytest.raises(PeerError, match="node's own address"):
             await ask(ann, ann)
         assert ann.linked() == frozenset()
@@ -261,10 +261,10 @@ async def test_deadline_fails_request_and_cancels_handler(tmp_path: Path) -> Non
             finally:
                 stopped.set()
 
-        bob.on(Unheard, never)
+        bob.on(Unhandled, never)
         await ask(ann, bob)
         with pytest.raises(PeerError, match="timed out"):
-            await ann.request(bob.node_id, Unheard(), deadline=trio.current_time() + 0.05)
+            await ann.request(bob.node_id, Unhandled(), deadline=trio.current_time() + 0.05)
         await stopped.wait()
         assert await ask(ann, bob) == Echo("hello")
 
@@ -281,10 +281,10 @@ async def test_canceled_request_cancels_its_handler(tmp_path: Path) -> None:
             finally:
                 stopped.set()
 
-        bob.on(Unheard, never)
+        bob.on(Unhandled, never)
         with trio.CancelScope() as scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(lambda: ann.request(bob.node_id, Unheard(), deadline=soon()))
+                nursery.start_soon(lambda: ann.request(bob.node_id, Unhandled(), deadline=soon()))
                 await started.wait()
                 scope.cancel()
         await stopped.wait()
@@ -295,7 +295,7 @@ async def test_canceled_request_cancels_its_handler(tmp_path: Path) -> None:
 async def test_canceled_reader_discards_the_body(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, bob = await w.start(), await w.start()
-        response = await ann.request(bob.node_id, Want(50_000_000), deadline=soon())
+        response = await ann.request(bob.node_id, GetBytes(50_000_000), deadline=soon())
         with trio.CancelScope() as scope:
             async for _ in response:
                 scope.cancel()
@@ -317,9 +317,9 @@ async def test_too_many_handlers_are_refused(tmp_path: Path) -> None:
             await trio.sleep_forever()
 
         async def send_request() -> None:
-            await ann.request(bob.node_id, Unheard(), deadline=soon())
+            await ann.request(bob.node_id, Unhandled(), deadline=soon())
 
-        bob.on(Unheard, hold)
+        bob.on(Unhandled, hold)
         async with trio.open_nursery() as nursery:
             for _ in range(3):
                 nursery.start_soon(send_request)
@@ -345,10 +345,10 @@ async def test_requests_beyond_128_are_queued(tmp_path: Path) -> None:
             await gate.wait()
             await call.reply(call.message)
 
-        bob.on(Unheard, hold)
+        bob.on(Unhandled, hold)
         async with trio.open_nursery() as nursery:
             for _ in range(200):
-                nursery.start_soon(lambda: ann.request(bob.node_id, Unheard(), deadline=soon()))
+                nursery.start_soon(lambda: ann.request(bob.node_id, Unhandled(), deadline=soon()))
             await full.wait()
             gate.set()
         assert started == 200

@@ -32,7 +32,7 @@ def bob(tmp_path: Path) -> TlsContexts:
     return tls_contexts(OFFICE, BOB, tmp_path)
 
 
-def shake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[TlsMachine, TlsMachine]:
+def handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[TlsMachine, TlsMachine]:
     """Perform a handshake and return both ends. Raise ssl.SSLError on failure."""
     ends = dialer, acceptor = TlsMachine(client), TlsMachine(server, server_side=True)
     is_done = False
@@ -45,7 +45,7 @@ def shake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[TlsMachine, T
 
 
 def test_members_authenticate_by_key(ann: TlsContexts, bob: TlsContexts) -> None:
-    client, server = shake(ann.client, bob.server)
+    client, server = handshake(ann.client, bob.server)
     assert client.object.version() == "TLSv1.3"
     assert (peer_node_id(client.object, "there"), peer_node_id(server.object, "there")) == (
         node_id(BOB),
@@ -59,7 +59,7 @@ def test_older_tls_is_refused_on_both_sides(ann: TlsContexts, bob: TlsContexts) 
         old.minimum_version = old.maximum_version = ssl.TLSVersion.TLSv1_2
     for client, server in ((bob.client, ann.server), (ann.client, bob.server)):
         with pytest.raises(ssl.SSLError, match=r"(?i)protocol|version"):
-            shake(client, server)
+            handshake(client, server)
 
 
 def test_missing_certificate_is_refused(ann: TlsContexts) -> None:
@@ -79,6 +79,6 @@ def test_missing_certificate_is_refused(ann: TlsContexts) -> None:
 
 def test_wrong_alpn_is_rejected(ann: TlsContexts, bob: TlsContexts) -> None:
     bob.server.set_alpn_protocols(["http/1.1"])
-    client, _ = shake(ann.client, bob.server)
+    client, _ = handshake(ann.client, bob.server)
     with pytest.raises(PeerError, match="incompatible protocol"):
         peer_node_id(client.object, "there")

@@ -44,10 +44,10 @@ async def bystander():
         nursery.cancel_scope.cancel()
 
 
-def made_up_node(there):
+def fake_node(endpoint):
     """Return the ID and record of a fake node at `endpoint`, signed with a new key."""
     key = Ed25519PrivateKey.generate()
-    return node_id(key), sign_record(NodeRecord(public_bytes(key), b"12345678", 1, (there,), DIRECTOR), key).raw
+    return node_id(key), sign_record(NodeRecord(public_bytes(key), b"12345678", 1, (endpoint,), DIRECTOR), key).raw
 
 
 @pytest.mark.parametrize("how", ["holds it", "fetches it"])
@@ -55,8 +55,8 @@ async def test_home_cannot_redirect_nodes_to_a_third_party(scene, how):
     module = scene.next_version()
     data = scene.world.zips[module]
     async with bystander() as (endpoint, connected):
-        node, record = made_up_node(endpoint)
-        scene.eve.answers[Claim] = replying(
+        node, record = fake_node(endpoint)
+        scene.eve.handlers[Claim] = replying(
             Providers((Holder(node, digest(data), len(data), 0),), (record,))
             if how == "holds it"
             else Wait(ActiveDownload(node, TOKEN, 0), limited=False, record=record)
@@ -67,8 +67,8 @@ async def test_home_cannot_redirect_nodes_to_a_third_party(scene, how):
 
 async def test_forged_director_list_causes_no_connection(scene):
     async with bystander() as (endpoint, connected):
-        node, record = made_up_node(endpoint)
-        scene.eve.answers[WhoDirects] = replying(Directors((scene.eve.record, record)))
+        node, record = fake_node(endpoint)
+        scene.eve.handlers[WhoDirects] = replying(Directors((scene.eve.record, record)))
         await scene.ask_for_directors_again()
         with trio.fail_after(10):
             while node not in scene.mesh.members.machine.members():
@@ -84,7 +84,7 @@ async def test_forged_director_list_causes_no_connection(scene):
 
 async def test_director_cannot_redirect_nodes_to_a_third_party(scene):
     async with bystander() as (endpoint, connected):
-        _, record = made_up_node(endpoint)
+        _, record = fake_node(endpoint)
         response = await scene.eve.ask(scene.ann, DialFor(record, (endpoint,)))
         assert isinstance(response.message, Introduced)
         assert connected == []
@@ -104,11 +104,11 @@ async def test_only_confirmed_addresses_are_remembered(scene):
 
 
 @asynccontextmanager
-async def checking(place="127.0.0.1", *neighbours):
+async def open_address_check(host="127.0.0.1", *neighbors):
     """Yield the AddressCheck of a node at `host`, whose socket is on loopback. Real nodes run on `neighbors`."""
     async with trio.open_nursery() as nursery:
         members = None
-        for number, sock in enumerate([udp(), *neighbours]):
+        for number, sock in enumerate([udp(), *neighbors]):
             machine = Membership(
                 KEYS[number], bytes(32), Random(number), now=trio.current_time(), distrust_accusations=True
             )
@@ -116,7 +116,7 @@ async def checking(place="127.0.0.1", *neighbours):
             driver = SwimDriver(machine, links, [sock], lambda _event: None)
             members = members or driver
             await nursery.start(driver.run)
-        local = select_addresses([interface("eth0", InterfaceKind.WIRED, f"{place}/8")], "", 7000)
+        local = select_addresses([interface("eth0", InterfaceKind.WIRED, f"{host}/8")], "", 7000)
         yield AddressCheck(members, lambda: local)
         nursery.cancel_scope.cancel()
 
@@ -131,21 +131,21 @@ def udp():
 async def test_leaf_answers_address_probes_of_unknown_nodes():
     sock = udp()
     endpoint = Endpoint(*sock.getsockname())
-    async with checking("127.0.0.1", sock) as check:
+    async with open_address_check("127.0.0.1", sock) as check:
         assert await check.may_dial(endpoint)
 
 
 async def test_foreign_loopback_and_link_local_are_not_dialed(monkeypatch):
     sock = udp()
     endpoint = Endpoint(*sock.getsockname())
-    async with checking("10.0.0.1", sock) as check:
+    async with open_address_check("10.0.0.1", sock) as check:
         monkeypatch.setattr(check._members, "responds_at", None)  # Not even a datagram is sent.
         assert not await check.may_dial(endpoint)
         assert not await check.may_dial(Endpoint("169.254.0.9", 80))
 
 
 async def test_unchecked_dials_are_rate_limited_when_datagrams_are_blocked(autojump_clock, monkeypatch):
-    async with checking("10.0.0.1") as check:
+    async with open_address_check("10.0.0.1") as check:
         unresponsive = [Endpoint("10.255.255.1", port) for port in range(1, 100)]
         monkeypatch.setattr(check._members, "_send", lambda: None)  # as if behind a firewall
         assert (
@@ -161,7 +161,7 @@ async def test_unchecked_dials_are_rate_limited_when_datagrams_are_blocked(autoj
 
 
 async def test_linked_addresses_need_no_probe(autojump_clock):
-    async with checking("10.0.0.1") as check:
+    async with open_address_check("10.0.0.1") as check:
         confirmed, other = Endpoint("10.0.0.7", 7000), Endpoint("10.0.0.8", 22)
         check._members.machine._core.sources.mark_validated(("10.0.0.2", 7000), trio.current_time())
         assert check.confirm("10.0.0.7", [confirmed, other]) == (confirmed,)

@@ -27,7 +27,7 @@ from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import Endpoint, NodeRecord, sign_record
 from p2pmods.util.token_bucket import MAX_PEERS
 from tests.mesh.fakes import FakeCall
-from tests.mesh.world import KEYS, Echo, ask, place_of, world
+from tests.mesh.world import KEYS, Echo, ask, endpoint_of, world
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
@@ -40,10 +40,10 @@ if TYPE_CHECKING:
     from tests.mesh.world import World
 
 ANN, BOB, EVE, DAN = (node_id(key) for key in KEYS[:4])
-HOME = Endpoint("10.9.0.5", 7000)
+ENDPOINT = Endpoint("10.9.0.5", 7000)
 
 
-def record_of(key: Ed25519PrivateKey, *endpoints: Endpoint) -> bytes:
+def signed_record(key: Ed25519PrivateKey, *endpoints: Endpoint) -> bytes:
     return sign_record(NodeRecord(public_bytes(key), bytes(8), 1, endpoints, 0), key).raw
 
 
@@ -51,7 +51,7 @@ def record_of(key: Ed25519PrivateKey, *endpoints: Endpoint) -> bytes:
 
 
 def introduce_with(links: Links, key: Ed25519PrivateKey, directors: set[str], *endpoints: Endpoint) -> Introductions:
-    raw = record_of(key, *endpoints)
+    raw = signed_record(key, *endpoints)
     introductions = Introductions(
         links,
         PeerBans("", links.linked),
@@ -68,10 +68,10 @@ async def start_three(w: World, *, is_reachable: bool = True) -> tuple[Links, Li
     ann = await w.start(key=KEYS[0])
     dan = await w.start(key=KEYS[3])
     bob = await w.start(key=KEYS[1], is_known=False)
-    endpoint = place_of(ann) if is_reachable else Endpoint("127.0.0.1", 1)
+    endpoint = endpoint_of(ann) if is_reachable else Endpoint("127.0.0.1", 1)
     introduce_with(ann, KEYS[0], {dan.node_id}, endpoint)
-    introduce_with(dan, KEYS[3], {dan.node_id}, place_of(dan))
-    introduce_with(bob, KEYS[1], {dan.node_id}, place_of(bob))
+    introduce_with(dan, KEYS[3], {dan.node_id}, endpoint_of(dan))
+    introduce_with(bob, KEYS[1], {dan.node_id}, endpoint_of(bob))
     await ask(bob, dan)
     return ann, dan, bob
 
@@ -97,7 +97,7 @@ async def test_unresponsive_address_delays_only_briefly(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, _, bob = await start_three(w)
         unresponsive = await trio.open_tcp_listeners(0, host="127.0.0.1")  # accepts connections but never responds
-        w.places[bob.node_id] = [Endpoint("127.0.0.1", unresponsive[0].socket.getsockname()[1])]
+        w.endpoints[bob.node_id] = [Endpoint("127.0.0.1", unresponsive[0].socket.getsockname()[1])]
         with trio.fail_after(3):
             assert await ask(ann, bob) == Echo("hello")
         await unresponsive[0].aclose()
@@ -107,7 +107,7 @@ async def test_mutually_unreachable_nodes_fail_fast(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ann, _, bob = await start_three(w, is_reachable=False)
         unresponsive = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        w.places[bob.node_id] = [Endpoint("127.0.0.1", unresponsive[0].socket.getsockname()[1])]
+        w.endpoints[bob.node_id] = [Endpoint("127.0.0.1", unresponsive[0].socket.getsockname()[1])]
         with trio.fail_after(ann.limits.handshake_timeout - 1), pytest.raises(PeerNotReached):
             await ask(ann, bob)
         await unresponsive[0].aclose()
@@ -131,32 +131,32 @@ class FakeLinks:
 
     node_id: str = ANN
     outcomes: dict[str, Any] = field(default_factory=dict)
-    near: set[str] = field(default_factory=set)  # the nodes that have a link
-    places: dict[str, list[Endpoint]] = field(default_factory=dict)
+    linked_nodes: set[str] = field(default_factory=set)  # the nodes that have a link
+    endpoints: dict[str, list[Endpoint]] = field(default_factory=dict)
     handlers: dict[type, Any] = field(default_factory=dict)
-    asked: list[tuple[str, object]] = field(default_factory=list)
-    dialled: list[tuple[Endpoint, str]] = field(default_factory=list)
-    is_reached: bool = True
+    requests: list[tuple[str, object]] = field(default_factory=list)
+    dialed: list[tuple[Endpoint, str]] = field(default_factory=list)
+    is_reachable: bool = True
 
     def on(self, kind: type, handler: object) -> None:
         self.handlers[kind] = handler
 
     def linked(self) -> frozenset[str]:
-        return frozenset(self.near)
+        return frozenset(self.linked_nodes)
 
     def addresses(self, node: str) -> list[Endpoint]:
-        return self.places.get(node, [])
+        return self.endpoints.get(node, [])
 
     async def dial_untrusted(self, endpoint: Endpoint, *, expect: str, deadline: float) -> str:
         await trio.lowlevel.checkpoint()
-        self.dialled.append((endpoint, expect))
-        if not self.is_reached:
+        self.dialed.append((endpoint, expect))
+        if not self.is_reachable:
             raise PeerError(expect, "nobody there")
         return expect
 
     async def request(self, node: str, message: object, *, deadline: float) -> Any:
         await trio.lowlevel.checkpoint()
-        self.asked.append((node, message))
+        self.requests.append((node, message))
         outcome = self.outcomes.get(node)
         if outcome is None:
             raise PeerError(node, "does not answer")
@@ -170,26 +170,26 @@ class Case:
     def __init__(self) -> None:
         self.links = FakeLinks()
         self.directors = {node_id(key) for key in KEYS}
-        self.own = record_of(KEYS[0], HOME)
-        self.blame = PeerBans("", self.links.linked)
+        self.record = signed_record(KEYS[0], ENDPOINT)
+        self.bans = PeerBans("", self.links.linked)
         self.introductions = Introductions(
             self.links,
-            self.blame,  # type: ignore[arg-type]
+            self.bans,  # type: ignore[arg-type]
             directors=lambda: frozenset(self.directors),
-            record=lambda: self.own,
+            record=lambda: self.record,
             limits=MemberLimits(),
         )
 
-    def directors_near(self, node: str = BOB) -> tuple[str, ...]:
+    def link_directors(self, node: str = BOB) -> tuple[str, ...]:
         """Return the directors that Ann would ask about `node`, and mark them as linked."""
         found = homes(node.encode(), self.directors - {ANN, node}, MAX_DIRECTORS_TRIED)
-        self.links.near |= set(found)
+        self.links.linked_nodes |= set(found)
         return found
 
     async def ask(self) -> None:
         await self.introductions.ask(BOB)
 
-    async def receive(self, message: object, *, peer: str = BOB, host: str = HOME.host) -> Any:
+    async def receive(self, message: object, *, peer: str = BOB, host: str = ENDPOINT.host) -> Any:
         call = FakeCall(peer, message, host)
         await self.links.handlers[type(message)](call)
         return call.answer
@@ -201,35 +201,35 @@ async def case() -> Case:
 
 
 async def test_directors_are_asked_in_rendezvous_order(case: Case) -> None:
-    first, second, *_ = case.directors_near()
+    first, second, *_ = case.link_directors()
     case.links.outcomes = {first: NOT_CONNECTED, second: LINKED}
     await case.ask()
-    request = Introduce(BOB, case.own)
-    assert case.links.asked == [(first, request), (second, request)]
+    request = Introduce(BOB, case.record)
+    assert case.links.requests == [(first, request), (second, request)]
 
 
 async def test_failing_directors_are_skipped(case: Case) -> None:
-    _, second, third, *_ = case.directors_near()
+    _, second, third, *_ = case.link_directors()
     case.links.outcomes = {second: Introduce(BOB, b""), third: LINKED}
     await case.ask()
-    assert len(case.links.asked) == 3
+    assert len(case.links.requests) == 3
 
 
 async def test_at_most_six_directors_are_asked(case: Case) -> None:
     case.directors |= {f"{number:052}" for number in range(20)}
-    case.directors_near()
+    case.link_directors()
     with pytest.raises(PeerError):
         await case.ask()
-    assert len(case.links.asked) == MAX_DIRECTORS_TRIED
+    assert len(case.links.requests) == MAX_DIRECTORS_TRIED
 
 
 async def test_unlinked_director_is_dialed_by_address(case: Case) -> None:
-    first, *_ = case.directors_near()
-    case.links.near.clear()
-    case.links.places[first] = [HOME]
+    first, *_ = case.link_directors()
+    case.links.linked_nodes.clear()
+    case.links.endpoints[first] = [ENDPOINT]
     case.links.outcomes[first] = LINKED
     await case.ask()
-    assert case.links.dialled == [(HOME, first)]
+    assert case.links.dialed == [(ENDPOINT, first)]
 
 
 async def test_neither_end_is_asked_as_director(case: Case) -> None:
@@ -237,14 +237,14 @@ async def test_neither_end_is_asked_as_director(case: Case) -> None:
 
 
 async def test_failed_introduction_is_not_repeated_at_once(autojump_clock: MockClock, case: Case) -> None:
-    first, *_ = case.directors_near()
+    first, *_ = case.link_directors()
     case.links.outcomes[first] = UNREACHABLE
     with pytest.raises(PeerNotReached):
         await case.ask()
     assert BOB in case.introductions.relay_only_nodes()
     with pytest.raises(PeerError):
         await case.ask()
-    assert len(case.links.asked) == 1  # No other director is asked to retry.
+    assert len(case.links.requests) == 1  # No other director is asked to retry.
     await trio.sleep(SHORT_BAN_DURATION + 1)
     assert BOB not in case.introductions.relay_only_nodes()
     case.links.outcomes[first] = LINKED
@@ -252,25 +252,25 @@ async def test_failed_introduction_is_not_repeated_at_once(autojump_clock: MockC
 
 
 async def test_network_change_forgets_failed_introductions(case: Case) -> None:
-    first, *_ = case.directors_near()
+    first, *_ = case.link_directors()
     case.links.outcomes[first] = UNREACHABLE
     with pytest.raises(PeerNotReached):
         await case.ask()
-    case.blame.unban_all()
+    case.bans.unban_all()
     case.links.outcomes[first] = LINKED
     await case.ask()
 
 
 async def test_unknown_node_is_soon_retried(autojump_clock: MockClock, case: Case) -> None:
-    for node in case.directors_near():
+    for node in case.link_directors():
         case.links.outcomes[node] = NOT_CONNECTED
     with pytest.raises(PeerError):
         await case.ask()
-    count = len(case.links.asked)
+    count = len(case.links.requests)
     await trio.sleep(UNKNOWN_NODE_BAN_DURATION + 0.1)
     with pytest.raises(PeerError):
         await case.ask()
-    assert len(case.links.asked) == 2 * count
+    assert len(case.links.requests) == 2 * count
 
 
 async def test_remembered_failures_are_limited(case: Case) -> None:
@@ -278,66 +278,66 @@ async def test_remembered_failures_are_limited(case: Case) -> None:
     for number in range(MAX_BANS + 10):
         with pytest.raises(PeerError):
             await case.introductions.ask(f"{number:052}")
-    assert len(case.blame.unknown.banned(now=trio.current_time())) == MAX_BANS
+    assert len(case.bans.unknown.banned(now=trio.current_time())) == MAX_BANS
 
 
 # As a director
 
 
 async def test_director_forwards_over_an_existing_link(case: Case) -> None:
-    case.links.near, case.links.outcomes = {EVE}, {EVE: LINKED}
-    record = record_of(KEYS[1], HOME)
+    case.links.linked_nodes, case.links.outcomes = {EVE}, {EVE: LINKED}
+    record = signed_record(KEYS[1], ENDPOINT)
     assert await case.receive(Introduce(EVE, record)) == Introduced(LINKED)
-    assert case.links.asked == [(EVE, DialFor(record, (HOME,)))]
+    assert case.links.requests == [(EVE, DialFor(record, (ENDPOINT,)))]
 
 
 @pytest.mark.parametrize("node", [EVE, BOB, ANN])
 async def test_director_makes_no_link_to_forward(case: Case, node: str) -> None:
-    case.links.near = {BOB, DAN}
-    assert await case.receive(Introduce(node, record_of(KEYS[1], HOME))) == Introduced(NOT_CONNECTED)
-    assert case.links.asked == []
+    case.links.linked_nodes = {BOB, DAN}
+    assert await case.receive(Introduce(node, signed_record(KEYS[1], ENDPOINT))) == Introduced(NOT_CONNECTED)
+    assert case.links.requests == []
 
 
 async def test_unresponsive_target_is_reported_as_not_connected(case: Case) -> None:
-    case.links.near = {EVE}
-    assert await case.receive(Introduce(EVE, record_of(KEYS[1], HOME))) == Introduced(NOT_CONNECTED)
+    case.links.linked_nodes = {EVE}
+    assert await case.receive(Introduce(EVE, signed_record(KEYS[1], ENDPOINT))) == Introduced(NOT_CONNECTED)
 
 
 async def test_record_must_be_the_requesters_own(case: Case) -> None:
-    case.links.near = {EVE}
-    assert await case.receive(Introduce(EVE, record_of(KEYS[3], HOME))) == REFUSED
-    forged = record_of(KEYS[1], HOME)
+    case.links.linked_nodes = {EVE}
+    assert await case.receive(Introduce(EVE, signed_record(KEYS[3], ENDPOINT))) == REFUSED
+    forged = signed_record(KEYS[1], ENDPOINT)
     assert await case.receive(Introduce(EVE, forged[:-1] + bytes([forged[-1] ^ 1]))) == REFUSED
     assert await case.receive(Introduce(EVE, b"\xc1")) == REFUSED
-    assert case.links.asked == []
+    assert case.links.requests == []
 
 
 async def test_public_address_must_match_the_link(case: Case) -> None:
-    case.links.near, case.links.outcomes = {EVE}, {EVE: LINKED}
+    case.links.linked_nodes, case.links.outcomes = {EVE}, {EVE: LINKED}
     third_parties = [Endpoint("198.41.0.4", 443), Endpoint("127.0.0.1", 22), Endpoint("2001:500:200::b", 443)]
-    assert await case.receive(Introduce(EVE, record_of(KEYS[1], *third_parties))) == Introduced(UNREACHABLE)
-    assert case.links.asked == []
+    assert await case.receive(Introduce(EVE, signed_record(KEYS[1], *third_parties))) == Introduced(UNREACHABLE)
+    assert case.links.requests == []
 
 
 async def test_peer_over_its_rate_limit_is_refused(case: Case) -> None:
-    case.links.near, case.links.outcomes = {EVE}, {EVE: UNREACHABLE}
-    record = record_of(KEYS[1], HOME)
+    case.links.linked_nodes, case.links.outcomes = {EVE}, {EVE: UNREACHABLE}
+    record = signed_record(KEYS[1], ENDPOINT)
     responses = [
         await case.receive(Introduce(EVE, record)) for _ in range(int(MemberLimits().dials_burst_per_peer) + 3)
     ]
     assert responses.count(Introduced(UNREACHABLE)) == MemberLimits().dials_burst_per_peer
     assert responses[-1] == REFUSED
-    assert len(case.links.asked) == MemberLimits().dials_burst_per_peer
+    assert len(case.links.requests) == MemberLimits().dials_burst_per_peer
 
 
 @pytest.mark.parametrize(
-    ("endpoints", "host", "wanted"),
+    ("endpoints", "host", "expected"),
     [
-        ([HOME], "10.9.0.5", [HOME]),
-        ([HOME], "10.9.7.7", [HOME]),  # another of its interfaces
+        ([ENDPOINT], "10.9.0.5", [ENDPOINT]),
+        ([ENDPOINT], "10.9.7.7", [ENDPOINT]),  # another of its interfaces
         ([Endpoint("fd00::5", 7000)], "10.9.0.5", [Endpoint("fd00::5", 7000)]),
         ([Endpoint("198.41.0.4", 7000)], "198.41.0.4", [Endpoint("198.41.0.4", 7000)]),
-        ([Endpoint("198.41.0.4", 7000), HOME], "10.9.0.5", [HOME]),
+        ([Endpoint("198.41.0.4", 7000), ENDPOINT], "10.9.0.5", [ENDPOINT]),
         ([Endpoint("127.0.0.1", 7000)], "10.9.0.5", []),
         ([Endpoint("127.0.0.1", 7000)], "127.0.0.1", [Endpoint("127.0.0.1", 7000)]),
         ([Endpoint("10.9.0.5", port) for port in range(1, 9)], "10.9.0.5", MAX_ADDRESSES_DIALED),
@@ -345,10 +345,10 @@ async def test_peer_over_its_rate_limit_is_refused(case: Case) -> None:
     ],
 )
 def test_only_private_or_observed_addresses_are_dialable(
-    endpoints: list[Endpoint], host: str, wanted: list[Endpoint] | int
+    endpoints: list[Endpoint], host: str, expected: list[Endpoint] | int
 ) -> None:
     found = dialable_endpoints(NodeRecord(public_bytes(KEYS[1]), bytes(8), 1, tuple(endpoints), 0), host)
-    assert list(found) == (endpoints[:wanted] if isinstance(wanted, int) else wanted)
+    assert list(found) == (endpoints[:expected] if isinstance(expected, int) else expected)
 
 
 def test_introductions_have_a_common_rate_limit() -> None:
@@ -368,28 +368,28 @@ def test_rate_limiter_tracks_a_bounded_number_of_peers() -> None:
 
 
 async def dial_for(case: Case, *endpoints: Endpoint, peer: str = DAN, host: str = "10.9.0.9") -> Any:
-    record = record_of(KEYS[1], HOME, Endpoint("127.0.0.1", 7000))
+    record = signed_record(KEYS[1], ENDPOINT, Endpoint("127.0.0.1", 7000))
     return await case.receive(DialFor(record, endpoints), peer=peer, host=host)
 
 
-@pytest.mark.parametrize(("is_reached", "outcome"), [(True, LINKED), (False, UNREACHABLE)])
-async def test_node_dials_for_a_director_and_reports(case: Case, *, is_reached: bool, outcome: int) -> None:
-    case.links.is_reached = is_reached
-    assert await dial_for(case, HOME) == Introduced(outcome)
-    assert case.links.dialled == [(HOME, BOB)]  # The node at that address must be Bob.
+@pytest.mark.parametrize(("is_reachable", "outcome"), [(True, LINKED), (False, UNREACHABLE)])
+async def test_node_dials_for_a_director_and_reports(case: Case, *, is_reachable: bool, outcome: int) -> None:
+    case.links.is_reachable = is_reachable
+    assert await dial_for(case, ENDPOINT) == Introduced(outcome)
+    assert case.links.dialed == [(ENDPOINT, BOB)]  # The node at that address must be Bob.
 
 
 async def test_only_directors_can_request_a_dial_back(case: Case) -> None:
     case.directors.remove(DAN)
-    assert await dial_for(case, HOME) == REFUSED
-    assert case.links.dialled == []
+    assert await dial_for(case, ENDPOINT) == REFUSED
+    assert case.links.dialed == []
 
 
 async def test_dialed_endpoint_must_be_in_the_record(case: Case) -> None:
-    assert await dial_for(case, Endpoint("10.9.0.66", 80), Endpoint(HOME.host, 22)) == REFUSED
+    assert await dial_for(case, Endpoint("10.9.0.66", 80), Endpoint(ENDPOINT.host, 22)) == REFUSED
     assert await dial_for(case) == REFUSED
     assert await dial_for(case, Endpoint("127.0.0.1", 7000)) == REFUSED  # That address is this machine.
-    assert case.links.dialled == []
+    assert case.links.dialed == []
 
 
 async def test_local_director_may_request_a_loopback_address(case: Case) -> None:
@@ -397,11 +397,11 @@ async def test_local_director_may_request_a_loopback_address(case: Case) -> None
 
 
 async def test_malformed_record_is_not_dialed(case: Case) -> None:
-    assert await case.receive(DialFor(b"\xc1", (HOME,)), peer=DAN) == REFUSED
+    assert await case.receive(DialFor(b"\xc1", (ENDPOINT,)), peer=DAN) == REFUSED
 
 
 async def test_director_over_its_rate_limit_is_refused(case: Case, mock_clock: MockClock) -> None:
     assert mock_clock.rate == 0  # On a busy machine, real time would refill the rate limiter.
-    responses = [await dial_for(case, HOME) for _ in range(int(MemberLimits().dials_burst_per_peer) + 3)]
+    responses = [await dial_for(case, ENDPOINT) for _ in range(int(MemberLimits().dials_burst_per_peer) + 3)]
     assert responses[-1] == REFUSED
-    assert len(case.links.dialled) == MemberLimits().dials_burst_per_peer
+    assert len(case.links.dialed) == MemberLimits().dials_burst_per_peer

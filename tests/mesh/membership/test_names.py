@@ -22,11 +22,11 @@ from tests.mesh.world import world as links_world
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
-    from tests.world import Client, Room, World
+    from tests.world import Client, Cluster, World
 
 NOWHERE = Path("/nowhere")
 
-HOSTILE = (
+HOSTILE_NAMES = (
     "<script>alert(1)</script>",
     "ada\x1b[31m",
     "ada\u202egnp.exe",  # reverses the text that follows it
@@ -39,14 +39,14 @@ HOSTILE = (
 )
 
 
-def told(**names: str | None) -> MachineNames:
+def learned_names(**names: str | None) -> MachineNames:
     known = MachineNames(NOWHERE, "laptop")
     for node, name in zip((ANN, BOB, EVE), names.values(), strict=False):
         known.learn(node, Identify("1.0", name))
     return known
 
 
-async def peers_of(client: Client, condition: Any) -> Any:
+async def wait_peers(client: Client, condition: Any) -> Any:
     """Wait until the node's list of peers satisfies `condition`, and return the list."""
 
     async def matching_peers() -> Any:
@@ -56,12 +56,12 @@ async def peers_of(client: Client, condition: Any) -> Any:
     return await wait_until(matching_peers)
 
 
-async def test_teammates_see_each_others_names_and_versions(world: World, room: Room) -> None:
-    ann = await room.start("ann", name="Ada's laptop")
-    bob = await room.start("bob", ann)
-    [seen] = await peers_of(bob, lambda found: found and found[0]["name"])
+async def test_teammates_see_each_others_names_and_versions(world: World, cluster: Cluster) -> None:
+    ann = await cluster.start("ann", name="Ada's laptop")
+    bob = await cluster.start("bob", ann)
+    [seen] = await wait_peers(bob, lambda found: found and found[0]["name"])
     assert (seen["name"], seen["version"]) == ("Ada's laptop", __version__)
-    [seen] = await peers_of(ann, lambda found: found and found[0]["version"])
+    [seen] = await wait_peers(ann, lambda found: found and found[0]["version"])
     assert seen["name"] == (MachineNames(NOWHERE, None).own_name or None), "its host name by default"
     assert (await ann.status())["name"] == "Ada's laptop"
 
@@ -70,41 +70,41 @@ async def test_teammates_see_each_others_names_and_versions(world: World, room: 
     ("changes", "name"), [({}, "ada"), ({"subnets": ()}, None), ({"vpn_addresses": frozenset({"127.0.0.1"})}, None)]
 )
 async def test_public_swarm_exchanges_names_only_on_the_local_network(
-    world: World, room: Room, changes: dict[str, Any], name: str | None
+    world: World, cluster: Cluster, changes: dict[str, Any], name: str | None
 ) -> None:
-    ann = await room.start("ann", name="ada")
+    ann = await cluster.start("ann", name="ada")
     assert ann.node.mesh is not None
     ann.node.mesh.policy.is_public = True
     ann.node.mesh.local_addresses = replace(ann.node.mesh.local_addresses, **changes)
-    bob = await room.start("bob", ann, name="ada" if name is None else "bob")
-    [seen] = await peers_of(bob, lambda found: found and found[0]["version"])
+    bob = await cluster.start("bob", ann, name="ada" if name is None else "bob")
+    [seen] = await wait_peers(bob, lambda found: found and found[0]["version"])
     assert seen["name"] == name
-    [seen] = await peers_of(ann, lambda found: found and found[0]["version"])
+    [seen] = await wait_peers(ann, lambda found: found and found[0]["version"])
     assert seen["name"] == (name and "bob"), "a remote peer may not impersonate a nearby one"
 
 
-async def test_teammate_keeps_its_name_in_a_swarm_where_it_withholds_it(world: World, room: Room) -> None:
+async def test_teammate_keeps_its_name_in_a_swarm_where_it_withholds_it(world: World, cluster: Cluster) -> None:
     """The two nodes also share a swarm in which the name is withheld."""
-    ann = await room.start("ann", name="ada")
+    ann = await cluster.start("ann", name="ada")
     assert ann.node.mesh is not None
     ann.node.mesh.policy.is_public = True
     ann.node.mesh.local_addresses = replace(ann.node.mesh.local_addresses, subnets=())
-    bob = await room.start("bob", ann)
-    await peers_of(bob, lambda found: found and found[0]["version"])
+    bob = await cluster.start("bob", ann)
+    await wait_peers(bob, lambda found: found and found[0]["version"])
     await join(ann)
     await join(bob, ann)
     await wait_members(bob)
-    assert [peer["name"] for peer in await peers_of(bob, lambda found: found[0]["name"])] == ["ada"]
+    assert [peer["name"] for peer in await wait_peers(bob, lambda found: found[0]["name"])] == ["ada"]
     [office] = [swarm for swarm in (await bob.status())["swarms"] if swarm["name"] == "office"]
     assert [node["name"] for node in office["nodes"]] == ["ada"]
 
 
 async def test_unlinked_members_are_listed_and_identified(
-    world: World, room: Room, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(discovery_effort, "ENOUGH_LINKS", 1)
-    ann = await room.start("ann", name="ada")
-    bob, eve = await room.start("bob", ann), await room.start("eve", ann, name="eve")
+    ann = await cluster.start("ann", name="ada")
+    bob, eve = await cluster.start("bob", ann), await cluster.start("eve", ann, name="eve")
     mesh, names = bob.node.mesh, bob.node.mesh.context.names
     await wait_until(lambda: len(mesh.lookups.other_directors) == 2)
 
@@ -131,7 +131,7 @@ async def test_changed_host_name_is_sent_while_the_node_runs(tmp_path: Path, mon
         known = MachineNames(tmp_path, "")
         Identification(bob, known, lambda _here, _host: True)
         identification = Identification(ann, MachineNames(tmp_path, None), lambda _here, _host: True)
-        await ann.dial(w.places[bob.node_id][0], deadline=trio.current_time() + 5)
+        await ann.dial(w.endpoints[bob.node_id][0], deadline=trio.current_time() + 5)
         identification.identify_to(bob.node_id)
         nursery.start_soon(identification.run, 0.01)
         for name in ("old", "new"):
@@ -142,22 +142,25 @@ async def test_changed_host_name_is_sent_while_the_node_runs(tmp_path: Path, mon
 
 def test_ambiguous_name_is_shown_with_the_node_id() -> None:
     everybody = (ANN, BOB, EVE)
-    assert told(ann="ada", bob="bob", eve="").display_names(everybody) == {ANN: "ada", BOB: "bob"}
-    assert told(ann="ada", bob="Ada").display_names(everybody) == {ANN: f"ada ({ANN[:8]})", BOB: f"Ada ({BOB[:8]})"}
-    assert told(ann="ada", bob="Ada").display_names([ANN]) == {ANN: "ada"}
+    assert learned_names(ann="ada", bob="bob", eve="").display_names(everybody) == {ANN: "ada", BOB: "bob"}
+    assert learned_names(ann="ada", bob="Ada").display_names(everybody) == {
+        ANN: f"ada ({ANN[:8]})",
+        BOB: f"Ada ({BOB[:8]})",
+    }
+    assert learned_names(ann="ada", bob="Ada").display_names([ANN]) == {ANN: "ada"}
     for name in ("laptop", "outside", "This machine", "localhost", BOB[:8]):
-        assert told(ann=name).display_names(everybody) == {ANN: f"{name} ({ANN[:8]})"}
+        assert learned_names(ann=name).display_names(everybody) == {ANN: f"{name} ({ANN[:8]})"}
 
 
 def test_empty_name_clears_the_known_name_but_a_withheld_one_does_not() -> None:
-    known = told(ann="ada")
+    known = learned_names(ann="ada")
     known.learn(ANN, Identify("1.1", None))
     assert (known.display_names([ANN]), known.version(ANN)) == ({ANN: "ada"}, "1.1")
     known.learn(ANN, Identify("1.1", ""))
     assert known.display_names([ANN]) == {}
 
 
-@pytest.mark.parametrize("name", HOSTILE)
+@pytest.mark.parametrize("name", HOSTILE_NAMES)
 def test_name_that_is_not_plain_text_is_rejected(name: str) -> None:
     with pytest.raises(ValueError):
         Identify("1.0", name)

@@ -28,35 +28,35 @@ def record(
 
 
 @pytest.fixture
-async def own_record() -> NodeRecords:
+async def records() -> NodeRecords:
     membership = Membership(key(1), bytes(32), Random(1), now=0, distrust_accusations=False)
     roles = Roles(node_id(key(1)), 4000, membership, Random(1), frozenset, lambda _record: None)
     roles.network_changed((), 0, now=0)
     return NodeRecords(roles, AddressBook(DirectoryLimits()))
 
 
-def ports(own_record: NodeRecords, number: int) -> list[int]:
-    return [endpoint.port for endpoint in own_record.addresses(node_id(key(number)))]
+def ports(records: NodeRecords, number: int) -> list[int]:
+    return [endpoint.port for endpoint in records.addresses(node_id(key(number)))]
 
 
-async def test_older_record_does_not_replace_a_newer_one(own_record: NodeRecords) -> None:
-    own_record.learn(record(2, incarnation=5, port=5005))
-    own_record.learn(record(2, incarnation=4, port=4004))
-    assert ports(own_record, 2) == [5005]
-    own_record.learn(record(2, incarnation=6, port=6006))
-    assert ports(own_record, 2) == [6006]
+async def test_older_record_does_not_replace_a_newer_one(records: NodeRecords) -> None:
+    records.learn(record(2, incarnation=5, port=5005))
+    records.learn(record(2, incarnation=4, port=4004))
+    assert ports(records, 2) == [5005]
+    records.learn(record(2, incarnation=6, port=6006))
+    assert ports(records, 2) == [6006]
 
 
-async def test_newest_seeds_are_kept(own_record: NodeRecords) -> None:
+async def test_newest_seeds_are_kept(records: NodeRecords) -> None:
     for number in range(2, 2 + 2 * MAX_SEEDS):
-        own_record.learn(record(number, flags=SEED))
-    assert node_id(key(1 + 2 * MAX_SEEDS)) in own_record.seeds
-    assert len(own_record.seeds) == MAX_SEEDS
-    own_record.learn(record(1 + 2 * MAX_SEEDS, incarnation=2))
-    assert node_id(key(1 + 2 * MAX_SEEDS)) not in own_record.seeds
+        records.learn(record(number, flags=SEED))
+    assert node_id(key(1 + 2 * MAX_SEEDS)) in records.seeds
+    assert len(records.seeds) == MAX_SEEDS
+    records.learn(record(1 + 2 * MAX_SEEDS, incarnation=2))
+    assert node_id(key(1 + 2 * MAX_SEEDS)) not in records.seeds
 
 
-async def test_restarted_node_replaces_its_record_despite_a_lower_incarnation(own_record: NodeRecords) -> None:
-    own_record.learn(record(2, incarnation=5, port=5005))
-    own_record.learn(record(2, incarnation=1, port=4004, session=b"87654321"))
-    assert ports(own_record, 2) == [4004]
+async def test_restarted_node_replaces_its_record_despite_a_lower_incarnation(records: NodeRecords) -> None:
+    records.learn(record(2, incarnation=5, port=5005))
+    records.learn(record(2, incarnation=1, port=4004, session=b"87654321"))
+    assert ports(records, 2) == [4004]

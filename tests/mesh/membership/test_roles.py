@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 ANN, BOB, EVE = (node_id(key) for key in KEYS[:3])
 
 
-def record_of(key: Ed25519PrivateKey, flags: int = DIRECTOR, number: int = 1) -> SignedRecord:
+def signed_record(key: Ed25519PrivateKey, flags: int = DIRECTOR, number: int = 1) -> SignedRecord:
     record = NodeRecord(public_bytes(key), bytes(8), number, (Endpoint("10.9.0.1", 7000),), flags)
     return sign_record(record, key)
 
@@ -67,10 +67,10 @@ class FakeLinks:
     node_id: str = ANN
     port: int = 7000
     hosts: dict[str, str] = field(default_factory=dict)
-    answers: dict[tuple[str, type], object] = field(default_factory=dict)
+    responses: dict[tuple[str, type], object] = field(default_factory=dict)
     handlers: dict[type, Any] = field(default_factory=dict)
-    dialled: list[tuple[Endpoint, str | None]] = field(default_factory=list)
-    asked: list[tuple[str, object]] = field(default_factory=list)
+    dialed: list[tuple[Endpoint, str | None]] = field(default_factory=list)
+    requests: list[tuple[str, object]] = field(default_factory=list)
 
     def on(self, kind: type, handler: object) -> None:
         self.handlers[kind] = handler
@@ -80,16 +80,16 @@ class FakeLinks:
 
     async def dial(self, endpoint: Endpoint, *, expect: str | None, deadline: float) -> str:
         await trio.lowlevel.checkpoint()
-        self.dialled.append((endpoint, expect))
+        self.dialed.append((endpoint, expect))
         if endpoint.port == 1:
             raise PeerError(expect or "", "nobody there")
         return expect or ""
 
     async def ask(self, node: str, message: object, seconds: float) -> Any:
         await trio.lowlevel.checkpoint()
-        self.asked.append((node, message))
-        response = self.answers.get((node, type(message)))
-        if response is None and isinstance(message, ListDirectors) and (node, WhoDirects) in self.answers:
+        self.requests.append((node, message))
+        response = self.responses.get((node, type(message)))
+        if response is None and isinstance(message, ListDirectors) and (node, WhoDirects) in self.responses:
             raise PeerRefused(node, Code.UNKNOWN, "a number that is not known here")
         if response is None:
             raise PeerError(node, "does not answer")
@@ -121,10 +121,10 @@ class Case:
             self.machine.met(node, now=trio.current_time())
         self.roles.wake()
 
-    async def direct(self, *records: SignedRecord) -> None:
+    async def become_director(self, *records: SignedRecord) -> None:
         """Make Ann a director alongside the nodes with these records."""
-        self.links.answers[BOB, WhoDirects] = Directors(tuple(record.raw for record in records))
-        self.links.answers[BOB, DialBack] = DialBackReply(Endpoint("10.9.0.1", 7000))
+        self.links.responses[BOB, WhoDirects] = Directors(tuple(record.raw for record in records))
+        self.links.responses[BOB, DialBack] = DialBackReply(Endpoint("10.9.0.1", 7000))
         self.link(BOB)
         await run(self)
         assert self.machine.is_director
@@ -145,7 +145,7 @@ async def test_dial_back_goes_to_the_observed_address(case: Case, host: str) -> 
     """The dial-back opens a new connection, and one of two links between the same nodes is always closed."""
     endpoint = Endpoint(host, 7001)
     assert await case.ask(DialBack(7001), host=host) == DialBackReply(endpoint)
-    assert case.links.dialled == [(endpoint, BOB)]  # The node at that address must be Bob.
+    assert case.links.dialed == [(endpoint, BOB)]  # The node at that address must be Bob.
 
 
 @pytest.mark.parametrize(("host", "port"), [("10.9.0.2", 1), ("fe80::2", 7001), ("nonsense", 7001)])
@@ -154,22 +154,22 @@ async def test_failed_dial_back_is_reported(case: Case, host: str, port: int) ->
 
 
 async def test_own_record_is_first_in_the_list_for_older_nodes(autojump_clock: MockClock, case: Case) -> None:
-    records = [record_of(key) for key in KEYS[1:]]
-    await case.direct(*records)
-    response = await case.ask(WhoDirects(record_of(KEYS[1], 0).raw))
+    records = [signed_record(key) for key in KEYS[1:]]
+    await case.become_director(*records)
+    response = await case.ask(WhoDirects(signed_record(KEYS[1], 0).raw))
     assert isinstance(response, Directors)
     assert response.records[0] == case.machine.record.raw
     assert set(response.records[1:]) == {record.raw for record in records}
 
 
 async def test_requesters_record_is_learned(case: Case) -> None:
-    own = record_of(KEYS[1], 0)
+    own = signed_record(KEYS[1], 0)
     await case.ask(WhoDirects(own.raw))
     assert case.learned == [own]
 
 
 async def test_record_of_a_third_node_is_not_learned(case: Case) -> None:
-    assert isinstance(await case.ask(WhoDirects(record_of(KEYS[2]).raw)), Directors)
+    assert isinstance(await case.ask(WhoDirects(signed_record(KEYS[2]).raw)), Directors)
     assert case.learned == []
 
 
@@ -188,19 +188,21 @@ async def run(case: Case) -> None:
 async def test_successful_dial_back_makes_a_director(autojump_clock: MockClock, case: Case) -> None:
     case.link(BOB, EVE)
     endpoint = Endpoint("10.9.0.1", 7000)
-    answer_all(case, BOB, EVE)
+    respond_with_empty_lists(case, BOB, EVE)
     for node in (BOB, EVE):
-        case.links.answers[node, DialBack] = DialBackReply(endpoint)
+        case.links.responses[node, DialBack] = DialBackReply(endpoint)
     await run(case)
     assert case.machine.is_director
-    assert [message for _, message in case.links.asked if isinstance(message, DialBack)] == [DialBack(7000)]
+    assert [message for _, message in case.links.requests if isinstance(message, DialBack)] == [DialBack(7000)]
 
 
-@pytest.mark.parametrize("answer", [DialBackReply(None), DialBackReply(Endpoint("10.9.0.66", 80)), Directors(())])
-async def test_other_responses_do_not_make_a_director(autojump_clock: MockClock, case: Case, answer: object) -> None:
+@pytest.mark.parametrize("response", [DialBackReply(None), DialBackReply(Endpoint("10.9.0.66", 80)), Directors(())])
+async def test_other_responses_do_not_make_a_director(
+    autojump_clock: MockClock, case: Case, response: object
+) -> None:
     case.link(BOB)
-    answer_all(case, BOB)
-    case.links.answers[BOB, DialBack] = answer
+    respond_with_empty_lists(case, BOB)
+    case.links.responses[BOB, DialBack] = response
     await run(case)
     assert not case.machine.is_director
 
@@ -208,61 +210,61 @@ async def test_other_responses_do_not_make_a_director(autojump_clock: MockClock,
 async def test_node_without_listener_requests_no_dial_back(autojump_clock: MockClock, case: Case) -> None:
     case.listen(0)
     case.link(BOB)
-    answer_all(case, BOB)
+    respond_with_empty_lists(case, BOB)
     await run(case)
-    assert not [message for _, message in case.links.asked if isinstance(message, DialBack)]
+    assert not [message for _, message in case.links.requests if isinstance(message, DialBack)]
 
 
 async def test_only_signed_director_records_are_learned(autojump_clock: MockClock, case: Case) -> None:
-    good, leaf = record_of(KEYS[3]), record_of(KEYS[4], 0)
+    good, leaf = signed_record(KEYS[3]), signed_record(KEYS[4], 0)
     forged = good.raw[:-1] + bytes([good.raw[-1] ^ 1])
     case.link(BOB)
-    case.links.answers[BOB, WhoDirects] = Directors((b"", b"\xc1", forged, leaf.raw, good.raw))
+    case.links.responses[BOB, WhoDirects] = Directors((b"", b"\xc1", forged, leaf.raw, good.raw))
     await run(case)
     assert case.learned == [good]
 
 
 async def test_wrong_response_type_is_ignored(autojump_clock: MockClock, case: Case) -> None:
     case.link(BOB)
-    case.links.answers[BOB, WhoDirects] = DialBackReply(None)
+    case.links.responses[BOB, WhoDirects] = DialBackReply(None)
     await run(case)
     assert case.learned == []
 
 
-def rounds(case: Case) -> int:
-    return sum(isinstance(message, ListDirectors) for _, message in case.links.asked)
+def list_requests(case: Case) -> int:
+    return sum(isinstance(message, ListDirectors) for _, message in case.links.requests)
 
 
-def answer_all(case: Case, *nodes: str) -> None:
+def respond_with_empty_lists(case: Case, *nodes: str) -> None:
     for node in nodes:
-        case.links.answers[node, ListDirectors] = ListDirectorsReply(b"", ())
+        case.links.responses[node, ListDirectors] = ListDirectorsReply(b"", ())
 
 
 async def test_leaf_refreshes_from_three_nodes_less_and_less_often(autojump_clock: MockClock, case: Case) -> None:
     nodes = [node_id(key) for key in KEYS[1:7]]
-    answer_all(case, *nodes)
+    respond_with_empty_lists(case, *nodes)
     case.link(*nodes)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(case.roles.run)
         await wait_all_tasks_blocked()
-        assert rounds(case) == 6  # Each node might know different directors.
+        assert list_requests(case) == 6  # Each node might know different directors.
         await trio.sleep(FIRST_POLL_INTERVAL + 0.2)
-        assert rounds(case) == 9
+        assert list_requests(case) == 9
         await trio.sleep(60)
-        count_before = rounds(case)
+        count_before = list_requests(case)
         await trio.sleep(10 * MAX_POLL_INTERVAL)
-        assert 3 * 9 <= rounds(case) - count_before <= 3 * 11
+        assert 3 * 9 <= list_requests(case) - count_before <= 3 * 11
         nursery.cancel_scope.cancel()
 
 
 async def test_failed_dial_back_is_retried_in_a_second(autojump_clock: MockClock, case: Case) -> None:
     case.link(BOB)
-    answer_all(case, BOB)
+    respond_with_empty_lists(case, BOB)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(case.roles.run)
         await wait_all_tasks_blocked()
         endpoint = Endpoint("10.9.0.1", 7000)
-        case.links.answers[BOB, DialBack] = DialBackReply(endpoint)
+        case.links.responses[BOB, DialBack] = DialBackReply(endpoint)
         await trio.sleep(FIRST_POLL_INTERVAL + 0.2)
         assert case.machine.is_director
         nursery.cancel_scope.cancel()
@@ -270,27 +272,27 @@ async def test_failed_dial_back_is_retried_in_a_second(autojump_clock: MockClock
 
 async def test_slow_dial_back_does_not_delay_the_list(autojump_clock: MockClock, case: Case) -> None:
     case.link(BOB, EVE)
-    answer_all(case, BOB, EVE)
-    lost = case.links.answers[BOB, DialBack] = case.links.answers[EVE, DialBack] = trio.Event()
+    respond_with_empty_lists(case, BOB, EVE)
+    lost = case.links.responses[BOB, DialBack] = case.links.responses[EVE, DialBack] = trio.Event()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(case.roles.run)
         await wait_all_tasks_blocked()
         assert set(case.machine.required_links) == {BOB, EVE}
         await trio.sleep(FIRST_POLL_INTERVAL + 0.2)
-        assert rounds(case) == 4
-        assert sum(isinstance(message, DialBack) for _, message in case.links.asked) == 1
+        assert list_requests(case) == 4
+        assert sum(isinstance(message, DialBack) for _, message in case.links.requests) == 1
         lost.set()
         await wait_all_tasks_blocked()
-        asked = [node for node, message in case.links.asked if isinstance(message, DialBack)]
+        asked = [node for node, message in case.links.requests if isinstance(message, DialBack)]
         assert sorted(asked) == [BOB, EVE]
         nursery.cancel_scope.cancel()
 
 
 async def test_leaf_pins_links_by_rendezvous(autojump_clock: MockClock, case: Case) -> None:
-    records = {node_id(key): record_of(key) for key in KEYS[1:]}
+    records = {node_id(key): signed_record(key) for key in KEYS[1:]}
     preferred = homes(ANN.encode(), records, 4)
     for node in preferred[1:]:  # The first one is unreachable.
-        case.links.answers[node, WhoDirects] = Directors(tuple(record.raw for record in records.values()))
+        case.links.responses[node, WhoDirects] = Directors(tuple(record.raw for record in records.values()))
     case.link(preferred[3])
     await run(case)
     assert set(case.machine.required_links) == set(preferred[1:])
@@ -299,7 +301,7 @@ async def test_leaf_pins_links_by_rendezvous(autojump_clock: MockClock, case: Ca
 async def test_director_pins_no_links_and_becomes_a_leaf_after_a_network_change(
     autojump_clock: MockClock, case: Case
 ) -> None:
-    await case.direct(record_of(KEYS[1]))
+    await case.become_director(signed_record(KEYS[1]))
     assert set(case.machine.required_links) == set()
     case.machine.network_changed((), 0, now=trio.current_time())
     assert not case.machine.is_director
@@ -309,11 +311,11 @@ async def test_director_pins_no_links_and_becomes_a_leaf_after_a_network_change(
 async def test_candidate_opens_no_link_for_a_list_until_its_dial_back_fails(
     autojump_clock: MockClock, case: Case
 ) -> None:
-    records = {node_id(key): record_of(key) for key in (Ed25519PrivateKey.generate() for _ in range(6))}
+    records = {node_id(key): signed_record(key) for key in (Ed25519PrivateKey.generate() for _ in range(6))}
     preferred, failing = homes(ANN.encode(), records, 6), trio.Event()
     for node in preferred:
-        case.links.answers[node, WhoDirects] = Directors(tuple(record.raw for record in records.values()))
-        case.links.answers[node, DialBack] = failing
+        case.links.responses[node, WhoDirects] = Directors(tuple(record.raw for record in records.values()))
+        case.links.responses[node, DialBack] = failing
     case.link(*preferred[3:])
     async with trio.open_nursery() as nursery:
         nursery.start_soon(case.roles.run)
@@ -340,11 +342,11 @@ async def test_many_new_peers_are_all_queried_with_limited_concurrency(case: Cas
 
 
 async def test_leaf_forgets_directors_that_no_peer_lists(autojump_clock: MockClock, case: Case) -> None:
-    case.links.answers[BOB, WhoDirects] = Directors((record_of(KEYS[1]).raw, record_of(KEYS[0]).raw))
+    case.links.responses[BOB, WhoDirects] = Directors((signed_record(KEYS[1]).raw, signed_record(KEYS[0]).raw))
     case.link(BOB)
     await run(case)
     assert case.machine.view.directors == {BOB}  # Ann's own old record does not count.
-    case.links.answers.clear()
+    case.links.responses.clear()
     with trio.move_on_after(LIST_TTL + 1):
         await case.roles.run()
     assert case.machine.view.directors == set()
@@ -353,11 +355,11 @@ async def test_leaf_forgets_directors_that_no_peer_lists(autojump_clock: MockClo
 async def test_leaf_does_not_forward_directors_learned_from_another_leaf(
     autojump_clock: MockClock, case: Case
 ) -> None:
-    case.links.answers[BOB, WhoDirects] = Directors((record_of(KEYS[3]).raw,))
+    case.links.responses[BOB, WhoDirects] = Directors((signed_record(KEYS[3]).raw,))
     case.link(BOB)
     await run(case)
     assert case.machine.view.directors == {node_id(KEYS[3])}
-    assert await case.ask(WhoDirects(record_of(KEYS[1], 0).raw)) == Directors(())
+    assert await case.ask(WhoDirects(signed_record(KEYS[1], 0).raw)) == Directors(())
 
 
 async def test_long_uptime_flag_is_set_after_an_hour_on_one_network(autojump_clock, case: Case) -> None:
@@ -372,17 +374,17 @@ async def test_long_uptime_flag_is_set_after_an_hour_on_one_network(autojump_clo
 async def test_only_a_new_director_steps_down_when_all_seats_are_taken(autojump_clock, case: Case, after, stays):
     case.membership.seats = Seats(target=2)
     case.listen(7000)
-    await case.direct(record_of(KEYS[1]))
+    await case.become_director(signed_record(KEYS[1]))
     await trio.sleep(after)
-    records = [record_of(key, DIRECTOR | SERVES_LEAVES).raw for key in KEYS[2:4]]
-    case.links.answers[EVE, WhoDirects] = Directors(tuple(records))
+    records = [signed_record(key, DIRECTOR | SERVES_LEAVES).raw for key in KEYS[2:4]]
+    case.links.responses[EVE, WhoDirects] = Directors(tuple(records))
     case.link(EVE)
     await run(case)
     assert case.machine.is_director is stays
 
 
 async def test_leaf_can_lose_its_director_after_meeting_very_many_nodes(autojump_clock, case: Case) -> None:
-    answer_all(case, BOB)
+    respond_with_empty_lists(case, BOB)
     case.link(BOB)
     await run(case)
     case.link(*(member(number).id for number in range(2 * MAX_CONTACTS)))

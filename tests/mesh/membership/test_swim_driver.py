@@ -29,16 +29,16 @@ ACK = Ack(bytes(8), bytes(32), bytes(8), NEWS)
 DIGESTS = TableDigests(bytes(512), 0)
 CONTENTS = BucketContents(0, (), ())
 MISSING = Missing((), ())
-PLACE = Endpoint("10.9.0.2", 7000)
+ENDPOINT = Endpoint("10.9.0.2", 7000)
 
 
 class Machine:
     """A fake membership machine. It returns `pending_actions`, and records the driver's calls in `calls`."""
 
     def __init__(self) -> None:
-        self.heard: list[Any] = []
-        self.wanted: list[Any] = []
-        self.happened: list[Any] = []
+        self.calls: list[Any] = []
+        self.pending_actions: list[Any] = []
+        self.pending_events: list[Any] = []
         self.datagrams: list[Datagram] = []
         self.answer: Any = None
         self.timer = math.inf
@@ -47,11 +47,11 @@ class Machine:
         return self.timer
 
     def events(self) -> list[Any]:
-        pending_events, self.happened = self.happened, []
+        pending_events, self.pending_events = self.pending_events, []
         return pending_events
 
     def actions(self) -> list[Any]:
-        pending_actions, self.wanted = self.wanted, []
+        pending_actions, self.pending_actions = self.pending_actions, []
         return pending_actions
 
     def datagrams_to_send(self, *, now: float) -> list[Datagram]:
@@ -62,12 +62,12 @@ class Machine:
         self.timer = math.inf
 
     def receive_request(self, peer: str, message: object, *, now: float) -> object:
-        self.heard.append(("receive_request", peer, message))
+        self.calls.append(("receive_request", peer, message))
         return self.answer
 
     def __getattr__(self, name: str) -> Any:
         def record_call(*args: object, now: float, **more: object) -> None:
-            self.heard.append((name, *args))
+            self.calls.append((name, *args))
 
         return record_call
 
@@ -77,8 +77,8 @@ class Links:
 
     def __init__(self) -> None:
         self.handlers: dict[type, Any] = {}
-        self.says: object = PeerError("bob", "does not answer")
-        self.told: list[tuple[str, object]] = []
+        self.response: object = PeerError("bob", "does not answer")
+        self.notices: list[tuple[str, object]] = []
         self.limits = SimpleNamespace(dial_timeout=1.0)
 
     def on(self, kind: type, handler: object) -> None:
@@ -89,18 +89,18 @@ class Links:
 
     async def ask(self, node: str, message: object, seconds: float) -> Any:
         await trio.lowlevel.checkpoint()
-        if isinstance(self.says, Exception):
-            raise self.says
-        return self.says
+        if isinstance(self.response, Exception):
+            raise self.response
+        return self.response
 
     async def notify(self, node: str, message: object) -> None:
         await trio.lowlevel.checkpoint()
-        self.told.append((node, message))
+        self.notices.append((node, message))
 
     async def dial_untrusted(self, endpoint: Endpoint, *, deadline: float) -> str:
         await trio.lowlevel.checkpoint()
-        if isinstance(self.says, Exception):
-            raise self.says
+        if isinstance(self.response, Exception):
+            raise self.response
         return "bob"
 
 
@@ -111,11 +111,11 @@ class Case:
 
     async def act(self, action: object) -> list[Any]:
         """Make the machine return `action`, and return the calls that the driver makes as a result."""
-        self.machine.heard.clear()
-        self.machine.wanted = [action]
+        self.machine.calls.clear()
+        self.machine.pending_actions = [action]
         self.members.wake()
         await wait_all_tasks_blocked()
-        return self.machine.heard
+        return self.machine.calls
 
 
 @pytest.fixture
@@ -127,33 +127,33 @@ async def case(nursery: trio.Nursery) -> Case:
 
 async def test_probe_over_a_link_succeeds_or_fails(case: Case) -> None:
     assert await case.act(ProbeByLink("bob", PING)) == [("link_probe_failed", "bob")]
-    case.links.says = CONTENTS
+    case.links.response = CONTENTS
     assert await case.act(ProbeByLink("bob", PING)) == [("link_probe_failed", "bob")]
-    case.links.says = ACK
+    case.links.response = ACK
     assert await case.act(ProbeByLink("bob", PING)) == [("link_probe_succeeded", "bob", ACK)]
 
 
 async def test_request_over_a_link_succeeds_or_fails(case: Case) -> None:
     assert await case.act(AskByLink("bob", DIGESTS)) == [("link_failed", "bob")]
-    case.links.says = ACK
+    case.links.response = ACK
     assert await case.act(AskByLink("bob", DIGESTS)) == [("link_failed", "bob")]
-    case.links.says = CONTENTS
+    case.links.response = CONTENTS
     assert await case.act(AskByLink("bob", DIGESTS)) == [("link_answered", "bob", CONTENTS)]
 
 
 async def test_new_link_is_reported_to_the_machine(case: Case) -> None:
-    assert await case.act(MeetByLink(PLACE)) == []
-    case.links.says = ACK
-    assert await case.act(MeetByLink(PLACE)) == [("met", "bob")]
+    assert await case.act(MeetByLink(ENDPOINT)) == []
+    case.links.response = ACK
+    assert await case.act(MeetByLink(ENDPOINT)) == [("met", "bob")]
 
 
 async def test_notice_is_sent_over_a_link(case: Case) -> None:
     await case.act(TellByLink("bob", MISSING))
-    assert case.links.told == [("bob", MISSING)]
+    assert case.links.notices == [("bob", MISSING)]
 
 
 async def test_events_are_reported(case: Case) -> None:
-    case.machine.happened = [Died("bob")]
+    case.machine.pending_events = [Died("bob")]
     case.members.wake()
     assert case.events == [Died("bob")]
 
@@ -180,12 +180,12 @@ async def test_machine_answers_requests_over_links(case: Case, message: object) 
     case.machine.answer = ACK
     await case.links.handlers[type(message)](call)
     assert call.answer == ACK
-    assert case.machine.heard[-1] == ("receive_request", "bob", message)
+    assert case.machine.calls[-1] == ("receive_request", "bob", message)
 
 
 async def test_notice_over_a_link_reaches_the_machine(case: Case) -> None:
     await case.links.handlers[Missing](Call(MISSING))
-    assert case.machine.heard == [("receive_notice", "bob", MISSING)]
+    assert case.machine.calls == [("receive_notice", "bob", MISSING)]
 
 
 # Datagrams
@@ -213,10 +213,10 @@ async def test_datagrams_are_received_and_sent(pair: tuple[socket.socket, socket
         await nursery.start(case.members.run)
         other.sendto(b"hello", mine.getsockname())
         other.sendto(bytes(MAX_DATAGRAM + 500), mine.getsockname())
-        await wait_until(lambda: len(case.machine.heard) >= 2)
+        await wait_until(lambda: len(case.machine.calls) >= 2)
         host, port = other.getsockname()
-        assert case.machine.heard[0] == ("receive_datagram", b"hello", (host, port))
-        assert len(case.machine.heard[1][1]) == MAX_DATAGRAM + 1  # enough to detect that it is too long
+        assert case.machine.calls[0] == ("receive_datagram", b"hello", (host, port))
+        assert len(case.machine.calls[1][1]) == MAX_DATAGRAM + 1  # enough to detect that it is too long
         unreachable = Datagram(b"lost", ("255.255.255.255", 9))
         case.machine.datagrams = [unreachable, Datagram(b"other family", ("::1", 9)), Datagram(b"bye", (host, port))]
         case.members.wake()
@@ -229,13 +229,13 @@ async def test_leaving_is_announced(pair: tuple[socket.socket, socket.socket]) -
     case = Case(mine)
     async with trio.open_nursery() as nursery:
         await nursery.start(case.members.run)
-        case.machine.heard.clear()
+        case.machine.calls.clear()
         case.machine.datagrams = [Datagram(b"farewell", other.getsockname())]
         nursery.cancel_scope.cancel()
-    assert case.machine.heard == [("leave",)]
+    assert case.machine.calls == [("leave",)]
     assert await trio.to_thread.run_sync(other.recv, 100) == b"farewell"
     assert mine.fileno() == -1
-    case.machine.wanted = [TellByLink("bob", MISSING)]
+    case.machine.pending_actions = [TellByLink("bob", MISSING)]
     case.members.wake()  # This does nothing after the driver has stopped.
 
 

@@ -39,17 +39,17 @@ class FakePieceServer:
         self.data = data
         self.listed = data if listed is None else listed
         self.bodies = bodies or {}
-        self.asked: list[int] = []
+        self.requested: list[int] = []
 
-    def give(self, eve: Eve) -> None:
+    def install(self, eve: Eve) -> None:
         """Make `eve` handle Follow and GetPieces requests with this server."""
-        eve.answers[Follow] = self.following(eve.key)
-        eve.answers[GetPieces] = self.get
+        eve.handlers[Follow] = self.follow_handler(eve.key)
+        eve.handlers[GetPieces] = self.get
 
-    def following(self, key: Ed25519PrivateKey) -> Handler:
+    def follow_handler(self, key: Ed25519PrivateKey) -> Handler:
         async def follow(call: PeerRequest) -> None:
             await call.reply_stream(FollowAck())
-            await call.send(self.news(call.message.name, key))
+            await call.send(self.announcements(call.message.name, key))
             await trio.sleep_forever()
 
         return follow
@@ -61,7 +61,7 @@ class FakePieceServer:
         piece_list.finish(len(self.listed))
         return piece_list
 
-    def news(self, name: ObjectName, key: Ed25519PrivateKey) -> bytes:
+    def announcements(self, name: ObjectName, key: Ed25519PrivateKey) -> bytes:
         """Return the announcements of the complete piece list and of having every piece."""
         part = self.list(name, key).part(0, key)
         assert part is not None
@@ -72,6 +72,6 @@ class FakePieceServer:
         wanted: GetPieces = call.message
         await call.reply_stream(Pieces())
         for piece in range(wanted.first, wanted.first + wanted.count):
-            self.asked.append(piece)
+            self.requested.append(piece)
             await call.send(self.bodies.get(piece, self.data[piece * PIECE_SIZE : (piece + 1) * PIECE_SIZE]))
         await call.end()

@@ -29,10 +29,10 @@ from p2pmods.protocol.transfer.messages import (
 from p2pmods.protocol.wire.codec import encode, evolve
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.sink import BytesSink
-from tests.mesh.hostile_peer import silent
+from tests.mesh.hostile_peer import never_responding
 from tests.mesh.test_two_nodes import files_asked
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Room, World, wait_met, zip_h1
+from tests.world import WIDGET, Client, Cluster, World, wait_met, zip_h1
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -75,7 +75,7 @@ async def command(node: Client, sums: str | None) -> Any:
     return get
 
 
-async def start_pair(world: World, room: Room) -> tuple[Client, Client]:
+async def start_pair(world: World, room: Cluster) -> tuple[Client, Client]:
     """Start two offline nodes: Ann, whose module cache has WIDGET, and Bob, who has nothing."""
     world.publish()
     cache = fill_module_cache(world, world.directory / "ann-cache")
@@ -85,8 +85,8 @@ async def start_pair(world: World, room: Room) -> tuple[Client, Client]:
     return ann, bob
 
 
-async def test_files_in_go_sum_come_from_a_teammates_module_cache(world: World, room: Room) -> None:
-    _ann, bob = await start_pair(world, room)
+async def test_files_in_go_sum_come_from_a_teammates_module_cache(world: World, cluster: Cluster) -> None:
+    _ann, bob = await start_pair(world, cluster)
     get = await command(bob, go_sum(world))
     for kind, source in (("mod", "peer"), ("zip", "peer"), ("info", "store")):
         response = await get(WIDGET, kind)
@@ -94,11 +94,11 @@ async def test_files_in_go_sum_come_from_a_teammates_module_cache(world: World, 
     assert (await get(WIDGET, "zip")).content == world.zips[WIDGET]
 
 
-async def test_upstream_is_tried_before_requesting_by_hash(world: World, room: Room) -> None:
+async def test_upstream_is_tried_before_requesting_by_hash(world: World, cluster: Cluster) -> None:
     world.publish()
     cache = fill_module_cache(world, world.directory / "ann-cache")
-    ann = await room.start("ann", module_cache=str(cache), offline=True)
-    bob = await room.start("bob", ann)
+    ann = await cluster.start("ann", module_cache=str(cache), offline=True)
+    bob = await cluster.start("bob", ann)
     await wait_met(ann, bob)
     world.upstream.fault("", faults.status(404))
     response = await (await command(bob, go_sum(world)))(WIDGET, "zip")
@@ -106,10 +106,10 @@ async def test_upstream_is_tried_before_requesting_by_hash(world: World, room: R
     assert files_asked(world)
 
 
-async def test_pinned_file_is_served_only_to_commands_whose_go_sum_lists_it(world: World, room: Room) -> None:
-    ann, bob = await start_pair(world, room)
+async def test_pinned_file_is_served_only_to_commands_whose_go_sum_lists_it(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_pair(world, cluster)
     assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).status_code == 200
-    await room.stop(ann)
+    await cluster.stop(ann)
     assert (await bob.file(WIDGET, "zip")).status_code != 200
     assert (await (await command(bob, None))(WIDGET, "zip")).status_code == 503
     again = await (await command(bob, go_sum(world)))(WIDGET, "zip")
@@ -120,8 +120,8 @@ async def test_pinned_file_is_served_only_to_commands_whose_go_sum_lists_it(worl
 RUN_ADVICE = "`p2pmods run -- go build ./...`"
 
 
-async def test_build_without_a_go_sum_is_advised_to_use_run(world: World, room: Room) -> None:
-    ann, bob = await start_pair(world, room)
+async def test_build_without_a_go_sum_is_advised_to_use_run(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_pair(world, cluster)
     assert RUN_ADVICE in (await bob.file(WIDGET, "zip")).text.splitlines()[-1]
     assert [RUN_ADVICE in failure["advice"] for failure in (await bob.status())["failures"]] == [True]
     assert RUN_ADVICE not in (await (await command(bob, None))(WIDGET, "zip")).text, "the client already uses `run`"
@@ -129,7 +129,7 @@ async def test_build_without_a_go_sum_is_advised_to_use_run(world: World, room: 
     bob.node.mesh.policy.is_public = True
     assert RUN_ADVICE not in (await bob.file(WIDGET, "zip")).text
     bob.node.mesh.policy.is_public = False
-    await room.stop(ann)
+    await cluster.stop(ann)
 
     async def has_no_peers() -> bool:
         return not await bob.alive()
@@ -138,8 +138,8 @@ async def test_build_without_a_go_sum_is_advised_to_use_run(world: World, room: 
     assert RUN_ADVICE not in (await bob.file(WIDGET, "zip")).text, "no teammate is online"
 
 
-async def test_why_reports_the_provider_of_a_pinned_file(world: World, room: Room) -> None:
-    ann, bob = await start_pair(world, room)
+async def test_why_reports_the_provider_of_a_pinned_file(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_pair(world, cluster)
     assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).status_code == 200
     report = await bob.control("GET", f"why?module={WIDGET.path}&version={WIDGET.version}")
     [pinned] = report["pinned"]
@@ -147,25 +147,25 @@ async def test_why_reports_the_provider_of_a_pinned_file(world: World, room: Roo
     assert (pinned["source"]["kind"], pinned["source"]["id"]) == ("peer", ann.node_id)
 
 
-async def test_different_hash_in_go_sum_gets_nothing(world: World, room: Room) -> None:
-    _ann, bob = await start_pair(world, room)
+async def test_different_hash_in_go_sum_gets_nothing(world: World, cluster: Cluster) -> None:
+    _ann, bob = await start_pair(world, cluster)
     wrong = go_sum(world).replace(zip_h1(WIDGET, world.zips[WIDGET]), hash_go_mod(b"other"))
     response = await (await command(bob, wrong))(WIDGET, "zip")
     assert response.status_code == 503
 
 
-async def test_toolchain_still_requires_a_proof(world: World, room: Room) -> None:
+async def test_toolchain_still_requires_a_proof(world: World, cluster: Cluster) -> None:
     toolchain = world.publish(ModuleVersion("golang.org/toolchain", "v0.0.1-go1.25.0.linux-amd64"))
     fill_module_cache(world, world.directory / "ann-cache", toolchain)
-    _ann, bob = await start_pair(world, room)
+    _ann, bob = await start_pair(world, cluster)
     get = await command(bob, go_sum(world) + go_sum(world, toolchain))
     assert (await get(WIDGET, "mod")).status_code == 200
     assert (await get(toolchain, "mod")).status_code == 503
 
 
-async def test_public_peer_is_asked_only_for_hashes_with_a_proof(world: World, room: Room) -> None:
+async def test_public_peer_is_asked_only_for_hashes_with_a_proof(world: World, cluster: Cluster) -> None:
     """A cloned project can have any go.sum, and a network operator can block the checksum database."""
-    ann, bob = await start_pair(world, room)
+    ann, bob = await start_pair(world, cluster)
     assert ann.node.mesh is not None
     assert bob.node.mesh is not None
     bob.node.mesh.policy.is_public = True  # Ann now counts as a public peer, and her copy has no proof.
@@ -176,21 +176,23 @@ async def test_public_peer_is_asked_only_for_hashes_with_a_proof(world: World, r
 
 
 @pytest.mark.parametrize("holder", ["ann", "bob"])
-async def test_offline_public_peers_serve_a_file_with_a_cached_record(world: World, room: Room, holder: str) -> None:
+async def test_offline_public_peers_serve_a_file_with_a_cached_record(
+    world: World, cluster: Cluster, holder: str
+) -> None:
     """The record may be on either the requester or the provider."""
     world.publish()
     cache = fill_module_cache(world, world.directory / "ann-cache")
-    ann = await room.start("ann", module_cache=str(cache))
-    bob = await room.start("bob")
+    ann = await cluster.start("ann", module_cache=str(cache))
+    bob = await cluster.start("bob")
     if holder == "ann":
         await ann.wait_proven()
     else:
         assert (await bob.file(WIDGET, "mod")).status_code == 200
         await bob.wait_proven()
-    await room.stop(bob)
-    await room.stop(ann)
-    ann = await room.start("ann", module_cache=str(cache), offline=True)
-    bob = await room.start("bob", ann, offline=True)
+    await cluster.stop(bob)
+    await cluster.stop(ann)
+    ann = await cluster.start("ann", module_cache=str(cache), offline=True)
+    bob = await cluster.start("bob", ann, offline=True)
     await wait_met(ann, bob)
     for node in (ann, bob):
         assert node.node.mesh is not None
@@ -199,13 +201,13 @@ async def test_offline_public_peers_serve_a_file_with_a_cached_record(world: Wor
     assert response.content == world.zips[WIDGET]
 
 
-async def test_pinned_file_is_served_to_all_clients_once_verified(world: World, room: Room) -> None:
+async def test_pinned_file_is_served_to_all_clients_once_verified(world: World, cluster: Cluster) -> None:
     """The node then also offers it to peers."""
-    _ann, bob = await start_pair(world, room)
+    _ann, bob = await start_pair(world, cluster)
     get = await command(bob, go_sum(world))
     assert [(await get(WIDGET, kind)).status_code for kind in ("mod", "zip")] == [200, 200]
-    await room.stop(bob)
-    bob = await room.start("bob")  # The checksum database is reachable again.
+    await cluster.stop(bob)
+    bob = await cluster.start("bob")  # The checksum database is reachable again.
 
     async def offers_both() -> bool:
         return len((await bob.control("GET", "offered"))["files"]) >= 2
@@ -216,30 +218,30 @@ async def test_pinned_file_is_served_to_all_clients_once_verified(world: World, 
     assert (await bob.why(WIDGET))["pinned"] == []
 
 
-async def test_pinned_file_is_deleted_once_the_database_contradicts_it(world: World, room: Room) -> None:
+async def test_pinned_file_is_deleted_once_the_database_contradicts_it(world: World, cluster: Cluster) -> None:
     world.publish()
     genuine = world.zips[WIDGET]
     world.publish(text=b"package widget // forged\n", recorded=False)
     forged = go_sum(world)
     cache = fill_module_cache(world, world.directory / "ann-cache")
-    ann = await room.start("ann", module_cache=str(cache), offline=True)
-    bob = await room.start("bob", ann, offline=True)
+    ann = await cluster.start("ann", module_cache=str(cache), offline=True)
+    bob = await cluster.start("bob", ann, offline=True)
     await wait_met(ann, bob)
     assert (await (await command(bob, forged))(WIDGET, "zip")).status_code == 200
     world.upstream.files[f"/{FileKey(WIDGET, FileKind.ZIP).url_path}"] = genuine
-    await room.stop(bob)
-    bob = await room.start("bob")
+    await cluster.stop(bob)
+    bob = await cluster.start("bob")
     assert (await (await command(bob, forged))(WIDGET, "zip")).status_code == 403
     await wait_until(lambda: not list((bob.node.config.data / "pinned").iterdir()))
     assert (await bob.file(WIDGET, "zip")).content == genuine
 
 
-async def test_public_peer_gets_only_offered_files_by_hash(world: World, room: Room) -> None:
+async def test_public_peer_gets_only_offered_files_by_hash(world: World, cluster: Cluster) -> None:
     """A file whose proof is fetched because of the request becomes offered too."""
-    ann, bob = await start_pair(world, room)
+    ann, bob = await start_pair(world, cluster)
     assert (await (await command(bob, go_sum(world)))(WIDGET, "zip")).status_code == 200
-    await room.stop(bob)
-    bob = await room.start("bob", ann)
+    await cluster.stop(bob)
+    bob = await cluster.start("bob", ann)
     await wait_met(ann, bob)
     assert bob.node.mesh is not None
     bob.node.mesh.policy.is_public = True  # Ann now counts as a public peer.
@@ -257,8 +259,8 @@ async def test_public_peer_gets_only_offered_files_by_hash(world: World, room: R
     assert [file["kind"] for file in files] == ["zip"]
 
 
-async def test_corrupt_pinned_file_is_downloaded_again(world: World, room: Room) -> None:
-    _ann, bob = await start_pair(world, room)
+async def test_corrupt_pinned_file_is_downloaded_again(world: World, cluster: Cluster) -> None:
+    _ann, bob = await start_pair(world, cluster)
     get = await command(bob, go_sum(world))
     await get(WIDGET, "zip")
     (pinned,) = (bob.node.config.data / "pinned").glob("*.zip")
@@ -276,8 +278,8 @@ async def check(node: Client, sums: str) -> dict[str, list[Any]]:
     return response
 
 
-async def test_check_lists_the_peers_that_have_the_go_sum_hashes(world: World, room: Room) -> None:
-    ann, bob = await start_pair(world, room)
+async def test_check_lists_the_peers_that_have_the_go_sum_hashes(world: World, cluster: Cluster) -> None:
+    ann, bob = await start_pair(world, cluster)
     genuine = go_sum(world)
     files = [[WIDGET.path, WIDGET.version, kind, [ann.node_id]] for kind in ("mod", "zip")]
     assert (await check(bob, genuine))["peer"] == files
@@ -296,7 +298,7 @@ def by_hash(scene: Scene, module: ModuleVersion, kind: int = ZIP) -> GetByHash:
     return GetByHash(module.path, module.version, kind, digest)
 
 
-async def hold_unproven(scene: Scene, module: ModuleVersion) -> ModuleVersion:
+async def cache_unproven(scene: Scene, module: ModuleVersion) -> ModuleVersion:
     scene.world.publish(module, recorded=False)
     for kind in FileKind:
         assert (await scene.ann.get(FileKey(module, kind))).status_code == 200
@@ -305,7 +307,7 @@ async def hold_unproven(scene: Scene, module: ModuleVersion) -> ModuleVersion:
 
 @pytest.mark.parametrize("kind", [MOD, ZIP])
 async def test_teammate_gets_only_the_file_with_the_requested_hash(scene: Scene, kind: int) -> None:
-    module = await hold_unproven(scene, WIDGET)
+    module = await cache_unproven(scene, WIDGET)
     response = await scene.eve.ask(scene.ann, by_hash(scene, module, kind))
     body = b"".join([piece async for piece in response])
     assert body == (scene.world.zips[module] if kind == ZIP else f"module {module.path}\n".encode())
@@ -316,7 +318,7 @@ async def test_teammate_gets_only_the_file_with_the_requested_hash(scene: Scene,
 
 
 async def test_unverified_file_is_not_served_in_the_public_swarm(scene: Scene) -> None:
-    module = await hold_unproven(scene, WIDGET)
+    module = await cache_unproven(scene, WIDGET)
     assert scene.ann.node.mesh is not None
     scene.ann.node.mesh.policy.is_public = True
     with trio.fail_after(20), pytest.raises(PeerRefused):
@@ -342,7 +344,7 @@ async def test_neighbor_that_trickles_is_abandoned(scene: Scene) -> None:
 async def test_unresponsive_neighbor_is_waited_for_only_once(scene: Scene) -> None:
     scene.world.publish(recorded=False)
     for request in (GetByHash, FindFor):
-        scene.eve.links.on(request, scene.eve._recorded(request, silent))
+        scene.eve.links.on(request, scene.eve._recorded(request, never_responding))
     wanted = by_hash(scene, WIDGET)
     with trio.fail_after(20):
         for _ in range(2):
@@ -352,7 +354,7 @@ async def test_unresponsive_neighbor_is_waited_for_only_once(scene: Scene) -> No
 
 
 async def test_invalid_names_in_a_query_are_reported_as_missing(scene: Scene) -> None:
-    module = await hold_unproven(scene, WIDGET)
+    module = await cache_unproven(scene, WIDGET)
     await scene.ann.status()  # Wait until everything is written.
     known = by_hash(scene, module)
     files = [evolve(known, path="../../etc"), known, evolve(known, version="master"), evolve(known, h1=bytes(32))]

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 WANTED = Follow(ObjectName("example.com/m", "v1.0.0", None, bytes(16)), 0, b"")
 
 
-class FakeAnswer:
+class FakeResponse:
     """A response with the head `message` that returns all of `data` in one read. It also stands in for Links."""
 
     def __init__(self, message: object, data: bytes) -> None:
@@ -26,7 +26,7 @@ class FakeAnswer:
         self.data = data
         self.is_discarded = False
 
-    def __aiter__(self) -> FakeAnswer:
+    def __aiter__(self) -> FakeResponse:
         return self
 
     async def __anext__(self) -> bytes:
@@ -46,13 +46,13 @@ class FakeAnswer:
         return self
 
 
-def saying(count: int, message: object = FollowAck()) -> tuple[FakeAnswer, Links]:
-    response = FakeAnswer(message, count * pack_announcement(Have(b"\x01")))
+def announcing(count: int, message: object = FollowAck()) -> tuple[FakeResponse, Links]:
+    response = FakeResponse(message, count * pack_announcement(Have(b"\x01")))
     return response, cast("Links", response)
 
 
 async def test_flood_of_updates_does_not_block_other_tasks() -> None:
-    _, links = saying(1_000)
+    _, links = announcing(1_000)
     announcements: list[object] = []
     longest_run = 0
 
@@ -71,7 +71,7 @@ async def test_flood_of_updates_does_not_block_other_tasks() -> None:
 
 
 async def test_malformed_update_ends_following() -> None:
-    response, links = saying(1)
+    response, links = announcing(1)
 
     def reject(_news: object) -> None:
         raise MalformedData("news", "nonsense")
@@ -82,7 +82,7 @@ async def test_malformed_update_ends_following() -> None:
 
 
 async def test_wrong_response_type_ends_following() -> None:
-    response, links = saying(1, Have(b""))
+    response, links = announcing(1, Have(b""))
     announcements: list[object] = []
     with pytest.raises(MalformedData):
         await follow(links, "eve", WANTED, announcements.append, DownloadLimits())
@@ -91,7 +91,7 @@ async def test_wrong_response_type_ends_following() -> None:
 
 
 async def test_canceled_follow_discards_the_rest() -> None:
-    response, links = saying(1_000)
+    response, links = announcing(1_000)
     with trio.CancelScope() as scope:
         await follow(links, "eve", WANTED, lambda _news: scope.cancel(), DownloadLimits())
     assert scope.cancelled_caught

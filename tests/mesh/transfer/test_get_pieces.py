@@ -16,26 +16,26 @@ from p2pmods.protocol.transfer.messages import PIECE_SIZE, FollowAck, GetPieces,
 from p2pmods.protocol.transfer.piece_picker import PieceRequest
 from tests.mesh.world import KEYS
 
-GIVER = node_id(KEYS[1])
+PROVIDER = node_id(KEYS[1])
 NAME = ObjectName("example.org/acme/widget", "v1.0.0", bytes(32), None)
 ONE, TWO, THREE = (bytes([number]) * PIECE_SIZE for number in (1, 2, 3))
 
 
 @dataclass
-class Links:
+class FakeLinks:
     """Fake links that answer one request with a body made of `slices`."""
 
     slices: list[bytes]
     message: object = Pieces()
-    asked: list[dict[str, Any]] = field(default_factory=list)
+    requests: list[dict[str, Any]] = field(default_factory=list)
     discarded: int = 0
 
-    async def request(self, node: str, message: Any, **named: Any) -> Links:
+    async def request(self, node: str, message: Any, **named: Any) -> FakeLinks:
         await trio.lowlevel.checkpoint()
-        self.asked.append({"node": node, "message": message, **named})
+        self.requests.append({"node": node, "message": message, **named})
         return self
 
-    def __aiter__(self) -> Links:
+    def __aiter__(self) -> FakeLinks:
         return self
 
     async def __anext__(self) -> bytes:
@@ -49,13 +49,13 @@ class Links:
         self.discarded += 1
 
 
-async def get(links: Links, first: int = 4, count: int = 2, length: int | None = None) -> dict[int, bytes]:
+async def get(links: FakeLinks, first: int = 4, count: int = 2, length: int | None = None) -> dict[int, bytes]:
     pieces: dict[int, bytes] = {}
     untyped_links: Any = links
     await get_pieces(
         untyped_links,
         NAME,
-        PieceRequest(GIVER, first, count),
+        PieceRequest(PROVIDER, first, count),
         length,
         pieces.__setitem__,
         DownloadLimits(request_timeout=7),
@@ -66,22 +66,22 @@ async def get(links: Links, first: int = 4, count: int = 2, length: int | None =
 async def test_body_is_split_at_piece_boundaries() -> None:
     body = ONE + TWO
     for size in (PIECE_SIZE - 1, PIECE_SIZE, PIECE_SIZE + 1, 2 * PIECE_SIZE):
-        links = Links([body[at : at + size] for at in range(0, len(body), size)])
+        links = FakeLinks([body[at : at + size] for at in range(0, len(body), size)])
         assert await get(links) == {4: ONE, 5: TWO}
         assert links.discarded == 1
 
 
 async def test_request_has_a_deadline() -> None:
-    links = Links([ONE, TWO])
+    links = FakeLinks([ONE, TWO])
     before = trio.current_time()
     await get(links)
-    (request,) = links.asked
-    assert (request["node"], request["message"]) == (GIVER, GetPieces(NAME, 4, 2))
+    (request,) = links.requests
+    assert (request["node"], request["message"]) == (PROVIDER, GetPieces(NAME, 4, 2))
     assert before + 7 <= request["deadline"] <= trio.current_time() + 7
 
 
 async def test_last_piece_may_be_shorter() -> None:
-    assert await get(Links([ONE, b"end"]), length=5 * PIECE_SIZE + 3) == {4: ONE, 5: b"end"}
+    assert await get(FakeLinks([ONE, b"end"]), length=5 * PIECE_SIZE + 3) == {4: ONE, 5: b"end"}
 
 
 @pytest.mark.parametrize(
@@ -97,14 +97,14 @@ async def test_last_piece_may_be_shorter() -> None:
     ],
 )
 async def test_wrong_body_length_is_an_error(slices: list[bytes], length: int | None) -> None:
-    links = Links(list(slices))
+    links = FakeLinks(list(slices))
     with pytest.raises(PeerError, match="data than requested"):
         await get(links, length=length)
     assert links.discarded == 1
 
 
 async def test_wrong_response_type_is_an_error() -> None:
-    links = Links([ONE, TWO], message=FollowAck())
+    links = FakeLinks([ONE, TWO], message=FollowAck())
     with pytest.raises(PeerError):
         await get(links)
     assert links.discarded == 1

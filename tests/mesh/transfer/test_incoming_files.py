@@ -36,7 +36,7 @@ def receiver(tmp_path: Path) -> Iterator[Spool]:
     spool.discard()
 
 
-class Reading:
+class ReaderTask:
     """A reader in its own task, which records the bytes that it got and how it ended."""
 
     def __init__(self, nursery: trio.Nursery, incoming: IncomingFile, offset: int = 0) -> None:
@@ -64,15 +64,15 @@ async def test_readers_can_start_at_any_offset(receiver: Spool) -> None:
     sizes: list[int] = []
     incoming = incoming_file(receiver, sizes)
     async with trio.open_nursery() as nursery:
-        early = Reading(nursery, incoming)
+        early = ReaderTask(nursery, incoming)
         await wait_all_tasks_blocked()
         incoming.write(b"abc")
         await wait_all_tasks_blocked()
         assert early.data == b"abc"
-        middle, ahead = Reading(nursery, incoming, 1), Reading(nursery, incoming, 4)
+        middle, ahead = ReaderTask(nursery, incoming, 1), ReaderTask(nursery, incoming, 4)
         incoming.write(b"def")
         incoming.finish()
-        late = Reading(nursery, incoming)
+        late = ReaderTask(nursery, incoming)
     assert (early.data, middle.data, ahead.data, late.data) == (b"abcdef", b"bcdef", b"ef", b"abcdef")
     assert {reading.end for reading in (early, middle, ahead, late)} == {"complete"}
     assert sizes == [3, 6, 6]  # The last report is for completion.
@@ -83,13 +83,13 @@ async def test_readers_continue_when_memory_moves_to_a_file(receiver: Spool) -> 
     pieces = [os.urandom(MAX_IN_MEMORY // 2) for _ in range(7)]
     async with trio.open_nursery() as nursery:
         slow = incoming.reader(0)
-        first = Reading(nursery, incoming)
+        first = ReaderTask(nursery, incoming)
         incoming.write(pieces[0])
         beginning = await anext(slow)
         for piece in pieces[1:]:
             incoming.write(piece)
             await wait_all_tasks_blocked()
-        last = Reading(nursery, incoming, MAX_IN_MEMORY)
+        last = ReaderTask(nursery, incoming, MAX_IN_MEMORY)
         incoming.finish()
     with slow:
         rest = b"".join([piece async for piece in slow])
@@ -111,7 +111,7 @@ async def test_reader_survives_moving_the_file(receiver: Spool) -> None:
 async def test_reader_without_bytes_survives_a_restart(receiver: Spool) -> None:
     incoming = incoming_file(receiver)
     async with trio.open_nursery() as nursery:
-        reading = Reading(nursery, incoming)
+        reading = ReaderTask(nursery, incoming)
         await wait_all_tasks_blocked()
         incoming.restart()
         incoming.on_servers([SERVER])
@@ -138,7 +138,7 @@ async def test_unnamed_source_does_not_inherit_trust(receiver: Spool) -> None:
     incoming.restart()
     incoming.write(b"secret")
     async with trio.open_nursery() as nursery:
-        reading = Reading(nursery, incoming)
+        reading = ReaderTask(nursery, incoming)
         await wait_all_tasks_blocked()
         assert (incoming.visible_size, reading.data) == (0, b"")
         incoming.stop("download failed")
@@ -147,7 +147,7 @@ async def test_unnamed_source_does_not_inherit_trust(receiver: Spool) -> None:
 async def test_reader_with_bytes_fails_after_a_restart(receiver: Spool) -> None:
     incoming = incoming_file(receiver)
     async with trio.open_nursery() as nursery:
-        reading = Reading(nursery, incoming)
+        reading = ReaderTask(nursery, incoming)
         incoming.write(b"old")
         await wait_all_tasks_blocked()
         incoming.restart()
@@ -155,7 +155,7 @@ async def test_reader_with_bytes_fails_after_a_restart(receiver: Spool) -> None:
         assert incoming.size == 0
         incoming.write(b"newer")
         incoming.finish()
-        late = Reading(nursery, incoming)
+        late = ReaderTask(nursery, incoming)
     assert (reading.data, reading.end) == (b"old", "download restarted from another source")
     assert (late.data, late.end) == (b"newer", "complete")
 
@@ -181,11 +181,11 @@ async def test_restart_during_a_read_is_detected(
 async def test_readers_fail_when_the_file_stops(receiver: Spool) -> None:
     incoming = incoming_file(receiver)
     async with trio.open_nursery() as nursery:
-        reading = Reading(nursery, incoming)
+        reading = ReaderTask(nursery, incoming)
         incoming.write(b"abc")
         await wait_all_tasks_blocked()
         incoming.stop("the upstream is gone")
-        late = Reading(nursery, incoming)
+        late = ReaderTask(nursery, incoming)
     assert (reading.data, reading.end) == (b"abc", "the upstream is gone")
     assert (late.data, late.end) == (b"", "the upstream is gone")
 
@@ -196,7 +196,7 @@ async def test_stop_after_finish_does_nothing(receiver: Spool) -> None:
     incoming.finish()
     incoming.stop("late")
     async with trio.open_nursery() as nursery:
-        reading = Reading(nursery, incoming)
+        reading = ReaderTask(nursery, incoming)
     assert (reading.data, reading.end) == (b"abc", "complete")
 
 

@@ -38,8 +38,17 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.wire.codec import evolve
 from tests.mesh.fakes import InMemory, open_gate
-from tests.mesh.hostile_peer import TOKEN, digest, open_eve, refusing, replying, sending, silent, versions_at
-from tests.mesh.hostile_setup import HASTY
+from tests.mesh.hostile_peer import (
+    TOKEN,
+    digest,
+    never_responding,
+    open_eve,
+    refusing,
+    replying,
+    sending,
+    versions_at,
+)
+from tests.mesh.hostile_setup import SHORT_TIMEOUTS
 from tests.mesh.transfer.fake_piece_server import FakePieceServer
 from tests.polling import wait_until
 from tests.world import noise
@@ -54,14 +63,14 @@ if TYPE_CHECKING:
     from tests.mesh.hostile_peer import Eve
     from tests.mesh.hostile_setup import Scene
 
-COUNT = 20  # approximate number of pieces in each zip
+PIECE_COUNT = 20  # approximate number of pieces in each zip
 
 
 def publish_large(scene: Scene, module: ModuleVersion | None = None) -> ModuleVersion:
-    return scene.world.publish(module or scene.versions(), text=noise(2 * COUNT * PIECE_SIZE))
+    return scene.world.publish(module or scene.versions(), text=noise(2 * PIECE_COUNT * PIECE_SIZE))
 
 
-def struck(scene: Scene, eve: Eve) -> bool:
+def is_banned(scene: Scene, eve: Eve) -> bool:
     return scene.mesh.bans.is_banned(eve.node_id)
 
 
@@ -72,34 +81,34 @@ async def check_from_peer(scene: Scene, module: ModuleVersion) -> None:
     assert response.headers["P2pmods-Source"] == "peer"
     assert response.content == scene.world.zips[module]
     await scene.ann.wait_proven()
-    await scene.check_kept()
+    await scene.check_store()
 
 
-def holding(scene: Scene, module: ModuleVersion) -> bytes:
+def make_eve_provider(scene: Scene, module: ModuleVersion) -> bytes:
     """Make Eve a provider of the zip, and return its contents."""
     good = scene.world.zips[module]
-    scene.eve.says_that_she_holds(good, digest(good))
+    scene.eve.pretend_to_have(good, digest(good))
     return good
 
 
 async def test_honest_provider_works(scene: Scene) -> None:
     module = publish_large(scene)
-    server = FakePieceServer(holding(scene, module))
-    server.give(scene.eve)
+    server = FakePieceServer(make_eve_provider(scene, module))
+    server.install(scene.eve)
     await check_from_peer(scene, module)
-    assert sorted(server.asked) == list(range(len(server.data) // PIECE_SIZE + 1))
+    assert sorted(server.requested) == list(range(len(server.data) // PIECE_SIZE + 1))
     assert scene.eve.count(GetFile) == 0
 
 
 async def test_signer_of_a_wrong_piece_list_is_banned(scene: Scene) -> None:
     module = publish_large(scene)
-    good = holding(scene, module)
-    FakePieceServer(good[:100] + b"!" + good[101:]).give(scene.eve)
+    good = make_eve_provider(scene, module)
+    FakePieceServer(good[:100] + b"!" + good[101:]).install(scene.eve)
     await scene.check_served_from_upstream(module)
-    assert struck(scene, scene.eve)
+    assert is_banned(scene, scene.eve)
     requested = scene.eve.count(Follow)
     other = publish_large(scene)
-    holding(scene, other)
+    make_eve_provider(scene, other)
     await scene.check_served_from_upstream(other)
     assert scene.eve.count(Follow) == requested
 
@@ -107,20 +116,20 @@ async def test_signer_of_a_wrong_piece_list_is_banned(scene: Scene) -> None:
 async def test_sender_of_a_list_with_an_unknown_signer_is_banned(scene: Scene) -> None:
     """Banning the signer would be useless, because Eve can make a new key for each list."""
     module = publish_large(scene)
-    good = holding(scene, module)
+    good = make_eve_provider(scene, module)
     server = FakePieceServer(good[:100] + b"!" + good[101:])
-    scene.eve.answers[Follow] = server.following(Ed25519PrivateKey.generate())
-    scene.eve.answers[GetPieces] = server.get
+    scene.eve.handlers[Follow] = server.follow_handler(Ed25519PrivateKey.generate())
+    scene.eve.handlers[GetPieces] = server.get
     await scene.check_served_from_upstream(module)
-    assert struck(scene, scene.eve)
+    assert is_banned(scene, scene.eve)
 
 
 async def test_provider_whose_pieces_do_not_match_the_list_is_banned(scene: Scene) -> None:
     module = publish_large(scene)
-    good = holding(scene, module)
-    FakePieceServer(bytes(len(good)), listed=good).give(scene.eve)
+    good = make_eve_provider(scene, module)
+    FakePieceServer(bytes(len(good)), listed=good).install(scene.eve)
     await scene.check_served_from_upstream(module)
-    assert struck(scene, scene.eve)
+    assert is_banned(scene, scene.eve)
 
 
 async def test_one_bad_piece_is_refetched_alone(scene: Scene, tmp_path: Path) -> None:
@@ -131,26 +140,26 @@ async def test_one_bad_piece_is_refetched_alone(scene: Scene, tmp_path: Path) ->
         )
         good = scene.world.zips[module]
         wrong, right = FakePieceServer(good, bodies={3: bytes(PIECE_SIZE)}), FakePieceServer(good)
-        wrong.give(scene.eve)
-        right.give(dan)
-        let_others_begin(right, dan, scene.eve)
+        wrong.install(scene.eve)
+        right.install(dan)
+        delay_dan(right, dan, scene.eve)
         holders = (scene.eve.holder(good, digest(good)), dan.holder(good, digest(good)))
         both = replying(Providers(holders, (scene.eve.record, dan.record)))
         for eve in (scene.eve, dan):
-            eve.answers[Claim] = both
+            eve.handlers[Claim] = both
         await check_from_peer(scene, module)
-        assert struck(scene, scene.eve)
-        assert not struck(scene, dan)
-        requested_twice = [piece for piece in wrong.asked if piece in right.asked]
+        assert is_banned(scene, scene.eve)
+        assert not is_banned(scene, dan)
+        requested_twice = [piece for piece in wrong.requested if piece in right.requested]
         assert 3 in requested_twice
-        assert len(set(right.asked)) < COUNT  # Eve's earlier pieces were kept.
+        assert len(set(right.requested)) < PIECE_COUNT  # Eve's earlier pieces were kept.
 
 
-def let_others_begin(giver: FakePieceServer, dan: Eve, eve: Eve) -> None:
+def delay_dan(server: FakePieceServer, dan: Eve, eve: Eve) -> None:
     """Make Dan offer nothing until the bad piece has been requested from Eve."""
-    follow = giver.following(dan.key)
+    follow = server.follow_handler(dan.key)
 
-    get = eve.answers[GetPieces]
+    get = eve.handlers[GetPieces]
     requested = trio.Event()
 
     async def note(call: PeerRequest) -> None:
@@ -162,17 +171,17 @@ def let_others_begin(giver: FakePieceServer, dan: Eve, eve: Eve) -> None:
         await requested.wait()
         await follow(call)
 
-    eve.answers[GetPieces] = note
-    dan.answers[Follow] = later
+    eve.handlers[GetPieces] = note
+    dan.handlers[Follow] = later
 
 
-def follow_ways(eve: Eve, giver: FakePieceServer) -> dict[str, Handler]:
+def failing_follow_handlers(eve: Eve, server: FakePieceServer) -> dict[str, Handler]:
     """Return handlers, by name, that make a Follow fail immediately."""
 
-    def news(*all_of_them: object, end: bool = True) -> Handler:
+    def news(*announcements: object, end: bool = True) -> Handler:
         async def handler(call: PeerRequest) -> None:
             await call.reply_stream(FollowAck())
-            for item in all_of_them:
+            for item in announcements:
                 await call.send(item if isinstance(item, bytes) else pack_announcement(item))
             if end:
                 await call.end()
@@ -196,7 +205,7 @@ def follow_ways(eve: Eve, giver: FakePieceServer) -> dict[str, Handler]:
     }
 
 
-NONSENSE = {
+PROTOCOL_VIOLATIONS = {
     "another head",
     "not a message",
     "another message",
@@ -206,27 +215,27 @@ NONSENSE = {
 }
 
 
-@HASTY
+@SHORT_TIMEOUTS
 @pytest.mark.parametrize("role", ["holder", "fetcher"])
-@pytest.mark.parametrize("way", list(follow_ways(None, None)))  # type: ignore[arg-type]
+@pytest.mark.parametrize("way", list(failing_follow_handlers(None, None)))  # type: ignore[arg-type]
 async def test_upstream_is_used_when_following_the_provider_fails(scene: Scene, way: str, role: str) -> None:
     module = publish_large(scene)
     server = FakePieceServer(scene.world.zips[module])
     if role == "holder":
-        holding(scene, module)
+        make_eve_provider(scene, module)
     else:
-        fetching_large(scene)
-    scene.eve.answers[Follow] = follow_ways(scene.eve, server)[way]
+        make_eve_fetcher(scene)
+    scene.eve.handlers[Follow] = failing_follow_handlers(scene.eve, server)[way]
     await scene.check_served_from_upstream(module)
     assert scene.eve.count(Follow) >= 1
-    if way in NONSENSE or role == "holder":  # A fetcher that sends nothing is abandoned for other reasons.
-        assert struck(scene, scene.eve) == (way in NONSENSE)
+    if way in PROTOCOL_VIOLATIONS or role == "holder":  # A fetcher that sends nothing is abandoned for other reasons.
+        assert is_banned(scene, scene.eve) == (way in PROTOCOL_VIOLATIONS)
 
 
-def fetching_large(scene: Scene) -> None:
+def make_eve_fetcher(scene: Scene) -> None:
     """Make Eve claim to be the fetcher and to have received many bytes."""
     growing = ActiveDownload(scene.eve.node_id, TOKEN, 4 << 20)
-    scene.eve.answers[Claim] = replying(Wait(growing, limited=False, record=scene.eve.record))
+    scene.eve.handlers[Claim] = replying(Wait(growing, limited=False, record=scene.eve.record))
 
 
 async def drip(call: PeerRequest) -> None:
@@ -236,7 +245,7 @@ async def drip(call: PeerRequest) -> None:
         await trio.sleep(0.05)
 
 
-def get_ways() -> dict[str, Handler]:
+def failing_get_handlers() -> dict[str, Handler]:
     async def die(call: PeerRequest) -> None:
         await call.reply_stream(Pieces())
         await call.send(bytes(100))
@@ -249,53 +258,53 @@ def get_ways() -> dict[str, Handler]:
         "refused": refusing(STOPPED),
         "dead": die,
         "always busy": refusing(BUSY),
-        "silent": silent,
+        "silent": never_responding,
         "a head and no more": sending(Pieces()),
         "drip": drip,
     }
 
 
-@HASTY
-@pytest.mark.parametrize("way", list(get_ways()))
+@SHORT_TIMEOUTS
+@pytest.mark.parametrize("way", list(failing_get_handlers()))
 async def test_upstream_is_used_when_the_provider_withholds_pieces(scene: Scene, way: str) -> None:
     module = publish_large(scene)
-    FakePieceServer(holding(scene, module)).give(scene.eve)
-    scene.eve.answers[GetPieces] = get_ways()[way]
+    FakePieceServer(make_eve_provider(scene, module)).install(scene.eve)
+    scene.eve.handlers[GetPieces] = failing_get_handlers()[way]
     await scene.check_served_from_upstream(module)
     assert scene.eve.count(GetPieces) >= 1
 
 
-@HASTY
+@SHORT_TIMEOUTS
 async def test_stalled_fetcher_is_abandoned(scene: Scene) -> None:
     module = publish_large(scene)
-    holding(scene, module)
+    make_eve_provider(scene, module)
 
     async def nothing(call: PeerRequest) -> None:
         await call.reply_stream(FollowAck())
         await trio.sleep_forever()
 
-    scene.eve.answers[Follow] = nothing
+    scene.eve.handlers[Follow] = nothing
     await scene.check_served_from_upstream(module)
 
 
 async def test_fetchers_list_must_be_its_own(scene: Scene, tmp_path: Path) -> None:
     """Dan's list is correct, but he is not the fetcher."""
     module = publish_large(scene)
-    fetching_large(scene)
+    make_eve_fetcher(scene)
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
         server = FakePieceServer(scene.world.zips[module])
-        scene.eve.answers[Follow], scene.eve.answers[GetPieces] = server.following(dan.key), server.get
+        scene.eve.handlers[Follow], scene.eve.handlers[GetPieces] = server.follow_handler(dan.key), server.get
         await scene.check_served_from_upstream(module)
-        assert server.asked == []
+        assert server.requested == []
 
 
-@HASTY
+@SHORT_TIMEOUTS
 async def test_list_of_another_object_is_rejected(scene: Scene) -> None:
     """Eve sends a valid zip of the module, but not the object that she advertised."""
     module = publish_large(scene)
     good = scene.world.zips[module]
-    scene.eve.says_that_she_holds(good, digest(b"another"))
-    FakePieceServer(good).give(scene.eve)
+    scene.eve.pretend_to_have(good, digest(b"another"))
+    FakePieceServer(good).install(scene.eve)
     with trio.fail_after(15):
         response = await scene.ann.file(module, "zip")
     assert response.content == good
@@ -304,12 +313,12 @@ async def test_list_of_another_object_is_rejected(scene: Scene) -> None:
 # Requests that an untrusted peer sends to Ann
 
 
-async def read_until_whole(answer: PeerResponse) -> list[object]:
+async def read_until_whole(response: PeerResponse) -> list[object]:
     """Read the announcements of a Follow until the list is complete and all pieces are available."""
     reader, announcements = AnnouncementReader(), list[object]()
     have, count = 0, None
     while count is None or have != first_bits(count):
-        for news in reader.feed(await anext(answer)):
+        for news in reader.feed(await anext(response)):
             announcements.append(news)
             if isinstance(news, Have):
                 have |= unpack(news.pieces, MAX_PIECES)
@@ -318,7 +327,7 @@ async def read_until_whole(answer: PeerResponse) -> list[object]:
     return announcements
 
 
-async def kept_object(scene: Scene) -> ObjectName:
+async def store_large_zip(scene: Scene) -> ObjectName:
     """Put a large verified zip in Ann's store, and return its object name."""
     module = publish_large(scene)
     await scene.ann.file(module, "zip")
@@ -327,7 +336,7 @@ async def kept_object(scene: Scene) -> ObjectName:
 
 
 async def test_only_followers_get_pieces(scene: Scene) -> None:
-    name = await kept_object(scene)
+    name = await store_large_zip(scene)
     with pytest.raises(PeerRefused):
         await scene.eve.ask(scene.ann, GetPieces(name, 0, 1))
     response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
@@ -336,7 +345,7 @@ async def test_only_followers_get_pieces(scene: Scene) -> None:
     got = await scene.eve.ask(scene.ann, GetPieces(name, 0, 16))
     good = scene.world.zips[next(iter(scene.world.zips))]
     assert b"".join([data async for data in got]) == good[: 16 * PIECE_SIZE]
-    for first, count in ((MAX_PIECES - 1, 1), (COUNT, 16)):
+    for first, count in ((MAX_PIECES - 1, 1), (PIECE_COUNT, 16)):
         with pytest.raises(PeerRefused):
             await scene.eve.ask(scene.ann, GetPieces(name, first, count))
     await response.discard()
@@ -344,10 +353,10 @@ async def test_only_followers_get_pieces(scene: Scene) -> None:
         await ask_until_refused(scene, GetPieces(name, 0, 1))
 
 
-async def ask_until_refused(scene: Scene, question: GetPieces) -> None:
+async def ask_until_refused(scene: Scene, request: GetPieces) -> None:
     """Repeat the request until Ann notices that Eve has stopped following."""
     while True:
-        await (await scene.eve.ask(scene.ann, question)).discard()
+        await (await scene.eve.ask(scene.ann, request)).discard()
 
 
 @contextmanager
@@ -361,17 +370,17 @@ def fetched_by_ann(scene: Scene) -> Iterator[tuple[ObjectName, IncomingFile]]:
 
 @pytest.mark.parametrize("way", ["not a message", "another message"])
 async def test_follower_that_sends_a_malformed_announcement_is_banned(scene: Scene, way: str) -> None:
-    scene.eve.answers[Follow] = follow_ways(scene.eve, FakePieceServer(b""))[way]
+    scene.eve.handlers[Follow] = failing_follow_handlers(scene.eve, FakePieceServer(b""))[way]
     with fetched_by_ann(scene) as (name, _), trio.fail_after(5):
         response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
-        await wait_until(lambda: struck(scene, scene.eve))
+        await wait_until(lambda: is_banned(scene, scene.eve))
         await response.discard()
 
 
 @pytest.mark.parametrize("way", ["refused", "no news", "an end in the middle", "more pieces than there can be"])
 async def test_silent_follower_gets_all_pieces(scene: Scene, way: str) -> None:
     """The follower is offered more pieces each time it has downloaded the previous ones."""
-    scene.eve.answers[Follow] = follow_ways(scene.eve, FakePieceServer(b""))[way]
+    scene.eve.handlers[Follow] = failing_follow_handlers(scene.eve, FakePieceServer(b""))[way]
     with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
         response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
         growing.write(bytes(3 * MAX_ASSIGNED * PIECE_SIZE))
@@ -396,7 +405,7 @@ async def test_follower_is_offered_what_it_lacks(scene: Scene) -> None:
         announced.set()
         await trio.sleep_forever()
 
-    scene.eve.answers[Follow] = announce
+    scene.eve.handlers[Follow] = announce
     with fetched_by_ann(scene) as (name, growing), trio.fail_after(10):
         response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
         await announced.wait()
@@ -436,17 +445,17 @@ async def test_pieces_stop_when_the_link_proves_to_be_a_vpn(scene: Scene) -> Non
         await response.discard()
 
 
-async def first_pieces(answer: PeerResponse) -> int:
+async def first_pieces(response: PeerResponse) -> int:
     """Return the pieces in the first Have announcement."""
     reader = AnnouncementReader()
     while True:
-        for news in reader.feed(await anext(answer)):
+        for news in reader.feed(await anext(response)):
             if isinstance(news, Have):
                 return unpack(news.pieces, MAX_PIECES)
 
 
 async def test_missing_object_cannot_be_followed(scene: Scene) -> None:
-    name = await kept_object(scene)
+    name = await store_large_zip(scene)
     for other in (
         evolve(name, sha256=digest(b"other")),
         evolve(name, version="v9.9.9", sha256=None, token=TOKEN),
@@ -458,7 +467,7 @@ async def test_missing_object_cannot_be_followed(scene: Scene) -> None:
 
 async def test_follow_needs_the_followers_own_record(scene: Scene, tmp_path: Path) -> None:
     """With another node's record, a follower could direct peers to any node."""
-    name = await kept_object(scene)
+    name = await store_large_zip(scene)
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
         for record in (dan.record, b"", b"x" * 100):
             with pytest.raises(PeerRefused):
@@ -467,7 +476,7 @@ async def test_follow_needs_the_followers_own_record(scene: Scene, tmp_path: Pat
 
 @pytest.mark.limits(mesh=MeshLimits(upload=UploadLimits(max_followers=1)))
 async def test_extra_followers_only_learn_of_the_others(scene: Scene, tmp_path: Path) -> None:
-    name = await kept_object(scene)
+    name = await store_large_zip(scene)
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
         first = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
         second = await dan.ask(scene.ann, Follow(name, 0, dan.record))

@@ -20,8 +20,8 @@ from p2pmods.protocol.transfer.messages import (
     MetadataHead,
 )
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip, deflate, make_module_zip
-from tests.mesh.hostile_peer import digest, open_eve, refusing, replying, sending, silent, versions_at
-from tests.mesh.hostile_setup import HASTY
+from tests.mesh.hostile_peer import digest, never_responding, open_eve, refusing, replying, sending, versions_at
+from tests.mesh.hostile_setup import SHORT_TIMEOUTS
 from tests.polling import wait_until
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ def bomb(module: ModuleVersion) -> bytes:
     )
 
 
-def vast(module: ModuleVersion) -> bytes:
+def oversized(module: ModuleVersion) -> bytes:
     """Return a zip whose declared size is larger than any module may be."""
     first, second = entries(module)
     return craft_zip([first, CraftedEntry(second.name, second.content, central={"size": 600 << 20})])
@@ -74,10 +74,10 @@ def entries(module: ModuleVersion) -> list[CraftedEntry]:
 def unreadable(module: ModuleVersion) -> bytes:
     """Return a zip with the right hash whose stream Go's reader rejects but a faster reader accepts."""
     first, second = entries(module)
-    return craft_zip([first, CraftedEntry(second.name, second.content, raw=loose(second.content))])
+    return craft_zip([first, CraftedEntry(second.name, second.content, raw=deflate_incomplete_codes(second.content))])
 
 
-def loose(content: bytes) -> bytes:
+def deflate_incomplete_codes(content: bytes) -> bytes:
     """Deflate `content` with an incomplete set of Huffman codes, in which each symbol has five bits."""
     symbols = sorted({*content, 256})
     bits = [1, 0, 1]  # the final block, with dynamic Huffman codes
@@ -106,7 +106,7 @@ def empty(module: ModuleVersion) -> bytes:
     return b""
 
 
-BAD_ZIPS = [poisoned, ambiguous, doubled, bomb, vast, unreadable, nonsense, empty]
+BAD_ZIPS = [poisoned, ambiguous, doubled, bomb, oversized, unreadable, nonsense, empty]
 
 
 @pytest.mark.parametrize("make", BAD_ZIPS, ids=lambda make: make.__name__)
@@ -115,8 +115,8 @@ async def test_bad_zip_from_a_provider_is_rejected_and_the_provider_banned(
 ) -> None:
     module, other = scene.next_version(), scene.next_version()
     bad = make(module)
-    scene.eve.says_that_she_holds(bad, digest(bad))
-    scene.eve.answers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
+    scene.eve.pretend_to_have(bad, digest(bad))
+    scene.eve.handlers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
     await scene.check_served_from_upstream(module)
     assert scene.eve.count(GetFile) == 1
     await scene.check_served_from_upstream(other)
@@ -125,9 +125,9 @@ async def test_bad_zip_from_a_provider_is_rejected_and_the_provider_banned(
 
 async def test_upstream_is_used_when_the_fetcher_offers_pieces_it_lacks(scene: Scene) -> None:
     module = scene.next_version()
-    scene.eve.says_that_she_fetches()
-    scene.eve.answers[GetFile] = refusing(IN_PIECES)
-    scene.eve.answers[Follow] = refusing(NOT_HELD)
+    scene.eve.pretend_to_fetch()
+    scene.eve.handlers[GetFile] = refusing(IN_PIECES)
+    scene.eve.handlers[Follow] = refusing(NOT_HELD)
     await scene.check_served_from_upstream(module)
     assert scene.eve.count(Follow) >= 1
 
@@ -137,8 +137,8 @@ async def test_bad_zip_from_a_fetcher_is_rejected_and_the_fetcher_banned(
     scene: Scene, make: Callable[[ModuleVersion], bytes]
 ) -> None:
     module, other = scene.next_version(), scene.next_version()
-    scene.eve.says_that_she_fetches()
-    scene.eve.answers[GetFile] = sending(FileHead(None, None), make(module))
+    scene.eve.pretend_to_fetch()
+    scene.eve.handlers[GetFile] = sending(FileHead(None, None), make(module))
     await scene.check_served_from_upstream(module)
     requests = scene.eve.count(GetFile)
     assert requests >= 1
@@ -171,13 +171,13 @@ def handlers(data: bytes) -> dict[str, Handler]:
     }
 
 
-@HASTY
+@SHORT_TIMEOUTS
 @pytest.mark.parametrize("way", list(handlers(b"x")))
 async def test_upstream_is_used_when_the_provider_does_not_deliver(scene: Scene, way: str) -> None:
     module = scene.next_version()
     good = scene.world.zips[module]
-    scene.eve.says_that_she_holds(good, digest(good))
-    scene.eve.answers[GetFile] = handlers(good)[way]
+    scene.eve.pretend_to_have(good, digest(good))
+    scene.eve.handlers[GetFile] = handlers(good)[way]
     await scene.check_served_from_upstream(module)
     assert scene.eve.count(GetFile) >= 1
 
@@ -190,22 +190,22 @@ async def drip(call: PeerRequest) -> None:
         await trio.sleep(0.05)
 
 
-async def pour(call: PeerRequest) -> None:
+async def flood(call: PeerRequest) -> None:
     """Send an endless body."""
     await call.reply_stream(FileHead(None, None))
     while True:
         await call.send(bytes(1 << 16))
 
 
-SLOW = {"silent": silent, "a head and no more": sending(FileHead(None, None)), "drip": drip, "pour": pour}
+SLOW = {"silent": never_responding, "a head and no more": sending(FileHead(None, None)), "drip": drip, "pour": flood}
 
 
-@HASTY
+@SHORT_TIMEOUTS
 @pytest.mark.parametrize("way", list(SLOW))
 async def test_upstream_is_used_when_the_fetcher_is_too_slow(scene: Scene, way: str) -> None:
     module, other = scene.next_version(), scene.next_version()
-    scene.eve.says_that_she_fetches()
-    scene.eve.answers[GetFile] = SLOW[way]
+    scene.eve.pretend_to_fetch()
+    scene.eve.handlers[GetFile] = SLOW[way]
     await scene.check_served_from_upstream(module)
     await scene.check_served_from_upstream(other)
     await wait_until(lambda: not scene.mesh.links.statistics().reserved_bytes, timeout=10)
@@ -231,7 +231,7 @@ async def test_broken_transfer_does_not_blame_the_next_provider(scene: Scene, tm
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
         both = versions_at(dan.node_id, scene.ann.node.node_id, iter(lambda: scene.versions().version, ""))
         module, other = scene.world.publish(both()), scene.world.publish(both())
-        scene.eve.answers[GetFile], dan.answers[GetFile] = break_off, honest
+        scene.eve.handlers[GetFile], dan.handlers[GetFile] = break_off, honest
 
         async def name_both(call: PeerRequest) -> None:
             data = scene.world.zips[
@@ -240,13 +240,13 @@ async def test_broken_transfer_does_not_blame_the_next_provider(scene: Scene, tm
             holders = (scene.eve.holder(data, digest(data)), dan.holder(data, digest(data)))
             await call.reply(Providers(holders, (scene.eve.record, dan.record)))
 
-        scene.eve.answers[Claim] = dan.answers[Claim] = name_both
+        scene.eve.handlers[Claim] = dan.handlers[Claim] = name_both
         for candidate in (module, other):
             response = await scene.ann.file(candidate, "zip")
             assert response.headers["P2pmods-Source"] == "peer"
             assert response.content == scene.world.zips[candidate]
         assert scene.eve.count(GetFile) == 1
-        assert [message.offset for message in dan.heard if isinstance(message, GetFile)] == [100, 0, 0]
+        assert [message.offset for message in dan.received if isinstance(message, GetFile)] == [100, 0, 0]
 
 
 async def test_short_transfer_resumes_at_the_next_provider(scene: Scene, tmp_path: Path) -> None:
@@ -266,9 +266,9 @@ async def test_short_transfer_resumes_at_the_next_provider(scene: Scene, tmp_pat
         )
         data = scene.world.zips[module]
         holders = (scene.eve.holder(data, digest(data)), dan.holder(data, digest(data)))
-        scene.eve.answers[GetFile], dan.answers[GetFile] = half, rest
+        scene.eve.handlers[GetFile], dan.handlers[GetFile] = half, rest
         providers = replying(Providers(holders, (scene.eve.record, dan.record)))
-        scene.eve.answers[Claim] = dan.answers[Claim] = providers
+        scene.eve.handlers[Claim] = dan.handlers[Claim] = providers
         response = await scene.ann.file(module, "zip")
         assert response.headers["P2pmods-Source"] == "peer"
-        assert [message.offset for message in dan.heard if isinstance(message, GetFile)] == [100]
+        assert [message.offset for message in dan.received if isinstance(message, GetFile)] == [100]

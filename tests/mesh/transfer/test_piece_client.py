@@ -46,21 +46,21 @@ if TYPE_CHECKING:
 
     from trio.testing import MockClock
 
-ME, *GIVERS = KEYS[:3]
+ME, *PROVIDERS = KEYS[:3]
 DATA = Random(1).randbytes(PIECE_SIZE)
 NAME = ObjectName("example.org/acme/widget", "v1.0.0", hashlib.sha256(DATA).digest(), None)
 
 
 @dataclass
-class FakeAnswer:
+class FakeResponse:
     node_id: str
     message: object
     body: bytes
     delay: float = 0.0
     ends: bool = True
-    lasts: float = math.inf
+    duration: float = math.inf
 
-    def __aiter__(self) -> FakeAnswer:
+    def __aiter__(self) -> FakeResponse:
         return self
 
     async def __anext__(self) -> bytes:
@@ -69,7 +69,7 @@ class FakeAnswer:
             body, self.body = self.body, b""
             return body
         if not self.ends:
-            await trio.sleep(self.lasts)
+            await trio.sleep(self.duration)
         raise StopAsyncIteration
 
     async def discard(self) -> None:
@@ -81,15 +81,15 @@ class FakeLinks:
     """Fake links on which every provider has the only piece, and sends it just as it is requested from another."""
 
     node_id: str = field(default_factory=lambda: node_id(ME))
-    asked: list[str] = field(default_factory=list)
+    requested: list[str] = field(default_factory=list)
 
     async def request(self, node: str, message: Any, *, deadline: float) -> Any:
         await trio.lowlevel.checkpoint()
         if isinstance(message, Follow):
-            key = next(key for key in GIVERS if node_id(key) == node)
-            return FakeAnswer(node, FollowAck(), FakePieceServer(DATA).news(message.name, key), ends=False)
-        self.asked.append(node)
-        return FakeAnswer(node, Pieces(), DATA, delay=ENDGAME_HEDGE_DELAY)
+            key = next(key for key in PROVIDERS if node_id(key) == node)
+            return FakeResponse(node, FollowAck(), FakePieceServer(DATA).announcements(message.name, key), ends=False)
+        self.requested.append(node)
+        return FakeResponse(node, Pieces(), DATA, delay=ENDGAME_HEDGE_DELAY)
 
 
 @pytest.mark.parametrize("_round", range(16))
@@ -105,11 +105,11 @@ async def test_piece_arrives_while_another_request_starts(
         received: list[int] = []
         with trio.fail_after(10):
             await piece_client.download(
-                NAME, [node_id(key) for key in GIVERS], PieceBuffer(spool, open_gate()), received.append
+                NAME, [node_id(key) for key in PROVIDERS], PieceBuffer(spool, open_gate()), received.append
             )
         assert spool.read(0, PIECE_SIZE) == DATA
         assert received == [PIECE_SIZE]
-        assert links.asked
+        assert links.requests
         assert banned == []
     finally:
         piece_client.piece_sources.close()
@@ -120,7 +120,7 @@ LARGE = Random(2).randbytes(20 * PIECE_SIZE)
 TOKEN = b"t" * 16
 
 
-class Room:
+class ScriptedPeers:
     """Fake links to providers with scripted announcements and scripted responses to piece requests."""
 
     def __init__(self, data: bytes, **named: bytes | None) -> None:
@@ -132,7 +132,7 @@ class Room:
         self.gone: dict[str, float] = {}  # seconds after which each provider's announcements end
         self.late: dict[str, float] = {}  # seconds before each provider's first announcement
         self.followed: list[str] = []
-        self.asked: list[str] = []
+        self.requested: list[str] = []
         self.blamed_first = ""
 
     async def request(self, node: str, message: Any, *, deadline: float) -> Any:
@@ -142,16 +142,16 @@ class Room:
             if node not in self.news:
                 raise PeerError(node, "not there")
             duration, delay = self.gone.get(node, math.inf), self.late.get(node, 0.0)
-            return FakeAnswer(node, FollowAck(), self.news[node], delay, ends=False, lasts=duration)
-        self.asked.append(node)
+            return FakeResponse(node, FollowAck(), self.news[node], delay, ends=False, duration=duration)
+        self.requested.append(node)
         if self.busy.get(node, 0):
             self.busy[node] -= 1
             raise PeerRefused(node, BUSY, "gives enough already")
         start = message.first * PIECE_SIZE
-        return FakeAnswer(node, Pieces(), self.honest.data[start : start + message.count * PIECE_SIZE], delay=0.01)
+        return FakeResponse(node, Pieces(), self.honest.data[start : start + message.count * PIECE_SIZE], delay=0.01)
 
-    def says(self, key: Ed25519PrivateKey, giver: FakePieceServer | None = None) -> None:
-        self.news[node_id(key)] = (giver or self.honest).news(self.name, key)
+    def announce(self, key: Ed25519PrivateKey, server: FakePieceServer | None = None) -> None:
+        self.news[node_id(key)] = (server or self.honest).announcements(self.name, key)
 
     async def gather(
         self, directory: Path, *sources: Ed25519PrivateKey, signer: Ed25519PrivateKey | None = None
@@ -180,27 +180,27 @@ class Room:
 
 
 async def test_busy_provider_is_asked_again(tmp_path: Path, autojump_clock: MockClock) -> None:
-    peers = Room(LARGE, sha256=hashlib.sha256(LARGE).digest())
-    peers.says(GIVERS[0])
-    peers.busy = {node_id(GIVERS[0]): 9}
-    assert await peers.gather(tmp_path, GIVERS[0]) == (LARGE, [])
+    peers = ScriptedPeers(LARGE, sha256=hashlib.sha256(LARGE).digest())
+    peers.announce(PROVIDERS[0])
+    peers.busy = {node_id(PROVIDERS[0]): 9}
+    assert await peers.gather(tmp_path, PROVIDERS[0]) == (LARGE, [])
 
 
 async def test_provider_with_a_different_list_is_not_banned(tmp_path: Path, autojump_clock: MockClock) -> None:
     """Both may be honest, but pieces of two lists cannot be mixed."""
-    peers = Room(LARGE, sha256=hashlib.sha256(LARGE).digest())
-    peers.says(GIVERS[0])
-    peers.says(GIVERS[1], FakePieceServer(bytes(len(LARGE))))
-    peers.late = {node_id(GIVERS[1]): 0.005}
-    assert await peers.gather(tmp_path, *GIVERS[:2]) == (LARGE, [])
-    assert set(peers.asked) == {node_id(GIVERS[0])}
+    peers = ScriptedPeers(LARGE, sha256=hashlib.sha256(LARGE).digest())
+    peers.announce(PROVIDERS[0])
+    peers.announce(PROVIDERS[1], FakePieceServer(bytes(len(LARGE))))
+    peers.late = {node_id(PROVIDERS[1]): 0.005}
+    assert await peers.gather(tmp_path, *PROVIDERS[:2]) == (LARGE, [])
+    assert set(peers.requested) == {node_id(PROVIDERS[0])}
 
 
 async def test_followed_peers_are_limited(tmp_path: Path, autojump_clock: MockClock) -> None:
     keys = [Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32) for number in range(100, 140)]
-    peers = Room(LARGE, sha256=hashlib.sha256(LARGE).digest())
+    peers = ScriptedPeers(LARGE, sha256=hashlib.sha256(LARGE).digest())
     for key in keys:
-        peers.says(key)
+        peers.announce(key)
     records = [sign_record(NodeRecord(public_bytes(key), bytes(8), 1, (), 0), key).raw for key in keys[1:]]
     named = b"".join(
         pack_announcement(OtherFollowers(tuple(records[at : at + MAX_OTHERS])))
@@ -213,8 +213,8 @@ async def test_followed_peers_are_limited(tmp_path: Path, autojump_clock: MockCl
 
 async def test_download_fails_when_fetcher_and_progress_stop(tmp_path: Path, autojump_clock: MockClock) -> None:
     """The other provider also follows the fetcher, and has half of the zip."""
-    fetcher, other = GIVERS[:2]
-    peers = Room(LARGE, token=TOKEN)
+    fetcher, other = PROVIDERS[:2]
+    peers = ScriptedPeers(LARGE, token=TOKEN)
     whole = FakePieceServer(LARGE)
     part = whole.list(peers.name, fetcher).part(0, fetcher)
     record = sign_record(NodeRecord(public_bytes(other), bytes(8), 1, (), 0), other).raw
@@ -232,12 +232,12 @@ async def test_download_fails_when_fetcher_and_progress_stop(tmp_path: Path, aut
 
 async def test_fetcher_without_free_slots_is_not_treated_as_gone(tmp_path: Path, autojump_clock: MockClock) -> None:
     """The fetcher has no free slot and only names a follower, and its upstream is slow."""
-    fetcher, other = GIVERS[:2]
-    peers = Room(LARGE, token=TOKEN)
+    fetcher, other = PROVIDERS[:2]
+    peers = ScriptedPeers(LARGE, token=TOKEN)
     record = sign_record(NodeRecord(public_bytes(other), bytes(8), 1, (), 0), other).raw
     peers.news = {
         node_id(fetcher): pack_announcement(OtherFollowers((record,))),
-        node_id(other): peers.honest.news(peers.name, fetcher),
+        node_id(other): peers.honest.announcements(peers.name, fetcher),
     }
     peers.gone, peers.late = {node_id(fetcher): 0.0}, {node_id(other): 5.0}
     assert await peers.gather(tmp_path, fetcher, signer=fetcher) == (LARGE, [])
@@ -245,11 +245,11 @@ async def test_fetcher_without_free_slots_is_not_treated_as_gone(tmp_path: Path,
 
 async def test_wrong_list_end_is_blamed_on_its_sender(tmp_path: Path, autojump_clock: MockClock) -> None:
     """The honest provider has sent only the start of its list when the other sends the end of one."""
-    honest, malicious = GIVERS[:2]
+    honest, malicious = PROVIDERS[:2]
     unknown_key = Ed25519PrivateKey.generate()
     half = 10 * PIECE_SIZE
     wrong = LARGE[:half] + bytes(len(LARGE) - half)
-    peers = Room(wrong, sha256=hashlib.sha256(LARGE).digest())
+    peers = ScriptedPeers(wrong, sha256=hashlib.sha256(LARGE).digest())
     begun = PieceList(peers.name, public_bytes(honest))
     for at in range(0, half, PIECE_SIZE):
         begun.append(hashlib.sha256(LARGE[at : at + PIECE_SIZE]).digest())

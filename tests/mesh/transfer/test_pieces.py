@@ -6,9 +6,16 @@ import trio
 
 from p2pmods.protocol.transfer.messages import PIECE_SIZE
 from p2pmods.testing import upstream_faults as faults
-from tests.mesh.test_two_nodes import ask_in_vain, check_taken_over, download, fetch_all, files_asked, start_room
+from tests.mesh.test_two_nodes import (
+    check_taken_over,
+    download,
+    fetch_all,
+    files_asked,
+    request_until_stopped,
+    start_nodes,
+)
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, Room, World, noise, wait_met, wait_offered
+from tests.world import WIDGET, Client, Cluster, World, noise, wait_met, wait_offered
 
 SIZE = 6 << 20  # approximate size of the zip in bytes
 
@@ -18,18 +25,18 @@ def publish_large(world: World) -> int:
     return len(world.zips[world.publish(text=noise(2 * SIZE))])
 
 
-def given(client: Client) -> int:
+def uploaded(client: Client) -> int:
     """Return the number of bytes that `client` has sent to peers."""
     assert client.node.mesh is not None
     return client.node.mesh.sender.statistics().bytes
 
 
-async def test_large_zip_comes_from_its_provider(world: World, room: Room) -> None:
+async def test_large_zip_comes_from_its_provider(world: World, cluster: Cluster) -> None:
     publish_large(world)
-    ann = await room.start("ann")
+    ann = await cluster.start("ann")
     await download(ann)
     await ann.wait_proven()
-    bob = await room.start("bob", ann)
+    bob = await cluster.start("bob", ann)
     await wait_met(ann, bob)
     await wait_offered(bob)
     upstream_requests = files_asked(world)
@@ -43,9 +50,9 @@ async def test_large_zip_comes_from_its_provider(world: World, room: Room) -> No
     assert (await bob.file(WIDGET, "zip")).content == world.zips[WIDGET]
 
 
-async def test_waiting_nodes_share_pieces(world: World, room: Room) -> None:
+async def test_waiting_nodes_share_pieces(world: World, cluster: Cluster) -> None:
     size = publish_large(world)
-    nodes = await start_room(room, 5)
+    nodes = await start_nodes(cluster, 5)
     world.upstream.fault("v1.0.0.zip", faults.trickle(size // 20, 0.05))
     sources = await fetch_all(nodes)
     assert sorted(sources) == ["peer"] * 4 + ["upstream"]
@@ -53,14 +60,14 @@ async def test_waiting_nodes_share_pieces(world: World, room: Room) -> None:
     fetcher = nodes[sources.index("upstream")]
     for node in nodes:
         assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
-        assert node is fetcher or given(node) > 0
-    assert 0.9 * size < given(fetcher) < 1.5 * size
+        assert node is fetcher or uploaded(node) > 0
+    assert 0.9 * size < uploaded(fetcher) < 1.5 * size
 
 
-async def test_pieces_survive_a_change_of_fetcher(world: World, room: Room) -> None:
+async def test_pieces_survive_a_change_of_fetcher(world: World, cluster: Cluster) -> None:
     """The other nodes download only the pieces that they lack from the new fetcher."""
     size = publish_large(world)
-    nodes = await start_room(room, 4)
+    nodes = await start_nodes(cluster, 4)
     begun, half = trio.Event(), trio.Event()
 
     async def stall_at_half(exchange: faults.Exchange) -> None:
@@ -80,7 +87,7 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, room: Room) -> N
     sources: list[str] = []
     async with trio.open_nursery() as nursery:
         first = nodes[0]
-        nursery.start_soon(ask_in_vain, first)
+        nursery.start_soon(request_until_stopped, first)
         await begun.wait()
 
         async def fetch_rest() -> None:
@@ -90,7 +97,7 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, room: Room) -> N
         await half.wait()
         enough = size // 2 - 3 * PIECE_SIZE
         await wait_until(lambda: min(received(node) for node in nodes[1:]) >= enough)
-        nursery.start_soon(room.stop, first)
+        nursery.start_soon(cluster.stop, first)
     check_taken_over(world, sources)
     for node in nodes[1:]:
         assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]

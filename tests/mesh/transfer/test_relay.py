@@ -42,7 +42,7 @@ KEY = FileKey(WIDGET, FileKind.ZIP)
 SHA, TOKEN = b"\1" * 32, b"\2" * 16
 
 
-def question(*, token: bytes | None = None, module: ModuleVersion = WIDGET, node: str = BOB) -> FetchFor:
+def relay_request(*, token: bytes | None = None, module: ModuleVersion = WIDGET, node: str = BOB) -> FetchFor:
     return FetchFor(node, module.path, module.version, 0, SHA if token is None else None, token)
 
 
@@ -59,54 +59,54 @@ class FakeCall:
 
 
 @dataclass
-class Case:
+class RelayHarness:
     """The relay of Dan, a director with a link to Bob.
 
     Downloads finish when `download_done` is set, or fail with `failure`.
     """
 
     nursery: trio.Nursery
-    near: set[str] = field(default_factory=lambda: {BOB})
-    held: set[str] = field(default_factory=set)
+    linked: set[str] = field(default_factory=lambda: {BOB})
+    stored: set[str] = field(default_factory=set)
     private: str = "example.org/private"
     handlers: dict[type, Any] = field(default_factory=dict)
-    brought: list[Holder | ActiveDownload] = field(default_factory=list)
+    downloads: list[Holder | ActiveDownload] = field(default_factory=list)
     jobs: list[RelayJob] = field(default_factory=list)
-    given: list[tuple[str, GetFile]] = field(default_factory=list)
+    uploads: list[tuple[str, GetFile]] = field(default_factory=list)
     found: list[FileKey] = field(default_factory=list)
-    come: trio.Event = field(default_factory=trio.Event)
+    download_done: trio.Event = field(default_factory=trio.Event)
     failure: PeerError | None = None
 
     def __post_init__(self) -> None:
         policy = SharingPolicy("sum.example.org", lambda path: path.startswith(self.private), is_public=True)
         peer_files: Any = SimpleNamespace(open_file=self._open, has_by_hash=lambda key, _h1: key in self.found)
-        sender: Any = SimpleNamespace(send_file=self._give, send_by_hash=self._give)
+        sender: Any = SimpleNamespace(send_file=self._upload, send_by_hash=self._upload)
         links: Any = SimpleNamespace(
-            on=self.handlers.__setitem__, linked=lambda: frozenset(self.near), request=self._request
+            on=self.handlers.__setitem__, linked=lambda: frozenset(self.linked), request=self._request
         )
         introductions: Any = SimpleNamespace(directors_for=lambda _node: (ANN, DAN), relay_only_nodes=frozenset)
         self.policy = policy
         self.answers: dict[str, Any] = {}
-        self.asked: list[tuple[str, Any]] = []
+        self.requests: list[tuple[str, Any]] = []
         self.relay = ZipRelay(links, introductions, policy, peer_files, sender)
-        self.relay.download = self._bring
+        self.relay.download = self._download
         self.relay.download_by_hash = self._find
 
     def _open(self, _key: FileKey, sha256: str) -> Any:
-        return trio.CancelScope() if sha256 in self.held else None  # any context manager
+        return trio.CancelScope() if sha256 in self.stored else None  # any context manager
 
-    async def _give(self, call: Any) -> None:
+    async def _upload(self, call: Any) -> None:
         await trio.lowlevel.checkpoint()
-        self.given.append((call.peer, call.message))
+        self.uploads.append((call.peer, call.message))
 
-    async def _bring(self, key: FileKey, source: Holder | ActiveDownload, job: RelayJob) -> None:
+    async def _download(self, key: FileKey, source: Holder | ActiveDownload, job: RelayJob) -> None:
         assert key.kind is FileKind.ZIP
-        self.brought.append(source)
+        self.downloads.append(source)
         self.jobs.append(job)
         if self.failure is not None:
             raise self.failure
         job.started.set()
-        await self.come.wait()
+        await self.download_done.wait()
 
     async def _find(self, key: FileKey, _h1: str) -> None:
         await trio.lowlevel.checkpoint()
@@ -114,7 +114,7 @@ class Case:
 
     async def _request(self, node: str, message: Any, **_: Any) -> Any:
         await trio.lowlevel.checkpoint()
-        self.asked.append((node, message))
+        self.requests.append((node, message))
         if isinstance(self.answers[node], PeerError):
             raise self.answers[node]
         return self.answers[node]
@@ -126,101 +126,101 @@ class Case:
 
 
 @pytest.fixture
-async def case() -> AsyncIterator[Case]:
+async def case() -> AsyncIterator[RelayHarness]:
     async with trio.open_nursery() as nursery:
-        case = Case(nursery)
+        case = RelayHarness(nursery)
         await nursery.start(case.relay.run)
         yield case
         nursery.cancel_scope.cancel()
 
 
-async def test_zip_is_relayed_while_it_arrives(case: Case) -> None:
-    assert await case.receive(question()) is None
-    assert case.brought == [Holder(BOB, SHA, 0, 0)]
-    [(peer, wanted)] = case.given
+async def test_zip_is_relayed_while_it_arrives(case: RelayHarness) -> None:
+    assert await case.receive(relay_request()) is None
+    assert case.downloads == [Holder(BOB, SHA, 0, 0)]
+    [(peer, wanted)] = case.uploads
     assert (peer, wanted.key, wanted.offset, wanted.sha256) == (EVE, KEY, 0, None)
     assert [wanted.token] == [job.token for job in case.jobs]
 
 
-async def test_incoming_zip_is_relayed_under_a_new_token(case: Case) -> None:
-    assert await case.receive(question(token=TOKEN)) is None
-    assert case.brought == [ActiveDownload(BOB, TOKEN, 0)]
-    assert case.given[0][1].token not in (None, TOKEN)
+async def test_incoming_zip_is_relayed_under_a_new_token(case: RelayHarness) -> None:
+    assert await case.receive(relay_request(token=TOKEN)) is None
+    assert case.downloads == [ActiveDownload(BOB, TOKEN, 0)]
+    assert case.uploads[0][1].token not in (None, TOKEN)
 
 
-async def test_stored_zip_is_sent_directly(case: Case) -> None:
-    case.held.add(SHA.hex())
-    assert await case.receive(question()) is None
-    assert case.brought == []
-    assert case.given == [(EVE, GetFile(WIDGET.path, WIDGET.version, ZIP, 0, SHA))]
+async def test_stored_zip_is_sent_directly(case: RelayHarness) -> None:
+    case.stored.add(SHA.hex())
+    assert await case.receive(relay_request()) is None
+    assert case.downloads == []
+    assert case.uploads == [(EVE, GetFile(WIDGET.path, WIDGET.version, ZIP, 0, SHA))]
 
 
-async def test_requests_for_one_zip_share_a_job(case: Case) -> None:
+async def test_requests_for_one_zip_share_a_job(case: RelayHarness) -> None:
     for peer in (ANN, EVE):
-        assert await case.receive(question(), peer=peer) is None
-    assert len(case.brought) == 1
-    assert len({wanted.token for _, wanted in case.given}) == 1
+        assert await case.receive(relay_request(), peer=peer) is None
+    assert len(case.downloads) == 1
+    assert len({wanted.token for _, wanted in case.uploads}) == 1
 
 
 @pytest.mark.parametrize(
     ("message", "peer"),
     [
-        (question(node=ANN), EVE),  # There is no link to Ann.
-        (question(), BOB),  # The requester names itself.
-        (question(module=ModuleVersion("example.org/private/thing", "v1.0.0")), EVE),
+        (relay_request(node=ANN), EVE),  # There is no link to Ann.
+        (relay_request(), BOB),  # The requester names itself.
+        (relay_request(module=ModuleVersion("example.org/private/thing", "v1.0.0")), EVE),
         (FetchFor(BOB, "../etc", "v1.0.0", 0, SHA, None), EVE),
     ],
     ids=["no link", "itself", "private", "no path"],
 )
-async def test_private_paths_and_unlinked_nodes_are_refused(case: Case, message: FetchFor, peer: str) -> None:
+async def test_private_paths_and_unlinked_nodes_are_refused(case: RelayHarness, message: FetchFor, peer: str) -> None:
     assert await case.receive(message, peer=peer) == NOT_HELD
-    assert case.brought == []
-    assert case.given == []
+    assert case.downloads == []
+    assert case.uploads == []
 
 
-async def test_paused_node_does_not_relay(case: Case) -> None:
+async def test_paused_node_does_not_relay(case: RelayHarness) -> None:
     case.policy.paused = True
-    assert await case.receive(question()) == BUSY
-    assert case.brought == []
+    assert await case.receive(relay_request()) == BUSY
+    assert case.downloads == []
 
 
-async def test_node_without_store_does_not_relay(case: Case) -> None:
+async def test_node_without_store_does_not_relay(case: RelayHarness) -> None:
     case.relay.download = None
-    assert await case.receive(question()) == NOT_HELD
+    assert await case.receive(relay_request()) == NOT_HELD
 
 
 def numbered(number: int) -> FetchFor:
-    return question(token=bytes([number]) * 16)
+    return relay_request(token=bytes([number]) * 16)
 
 
-async def test_jobs_per_peer_are_limited(case: Case) -> None:
+async def test_jobs_per_peer_are_limited(case: RelayHarness) -> None:
     codes = [await case.receive(numbered(number)) for number in range(UploadLimits().max_relayed_per_peer + 2)]
     assert codes == [None] * UploadLimits().max_relayed_per_peer + [BUSY] * 2
     assert await case.receive(numbered(100), peer=ANN) is None
 
 
-async def test_jobs_are_limited_and_freed(case: Case) -> None:
+async def test_jobs_are_limited_and_freed(case: RelayHarness) -> None:
     peers = [f"{number:052}" for number in range(UploadLimits().max_relayed + 1)]
     codes = [await case.receive(numbered(number), peer=peer) for number, peer in enumerate(peers)]
     assert codes == [None] * UploadLimits().max_relayed + [BUSY]
-    case.come.set()
+    case.download_done.set()
     await wait_all_tasks_blocked()
     assert await case.receive(numbered(50), peer=peers[0]) is None
     assert case.relay._jobs_per_peer.total() <= 1
 
 
-async def test_failed_job_can_be_started_again(case: Case) -> None:
+async def test_failed_job_can_be_started_again(case: RelayHarness) -> None:
     case.failure = PeerError(BOB, "has it no more")
     for _ in range(UploadLimits().max_relayed_per_peer + 1):
-        assert await case.receive(question()) is None
-    assert len(case.brought) == UploadLimits().max_relayed_per_peer + 1
+        assert await case.receive(relay_request()) is None
+    assert len(case.downloads) == UploadLimits().max_relayed_per_peer + 1
 
 
 @pytest.mark.parametrize(("sha256", "token"), [(None, None), (SHA, TOKEN)])
 def test_request_needs_exactly_one_object_name(sha256: bytes | None, token: bytes | None) -> None:
     with pytest.raises(ValueError, match="exactly one of"):
         FetchFor(BOB, WIDGET.path, WIDGET.version, 0, sha256, token)
-    good = encode(question())
+    good = encode(relay_request())
     with pytest.raises(MalformedData):
         decode(good.replace(b"\xc4\x20" + SHA, b"\xc0"))
 
@@ -230,14 +230,14 @@ def test_request_needs_exactly_one_object_name(sha256: bytes | None, token: byte
 WANTED = GetFile(WIDGET.path, WIDGET.version, ZIP, 7, SHA)
 
 
-async def test_directors_are_asked_in_turn(case: Case) -> None:
+async def test_directors_are_asked_in_turn(case: RelayHarness) -> None:
     case.answers = {ANN: PeerRefused(ANN, NOT_HELD, ""), DAN: "answer"}
     assert await case.relay.ask(BOB, WANTED, deadline=0) == "answer"  # type: ignore[comparison-overlap]
     message = FetchFor(BOB, WIDGET.path, WIDGET.version, 7, SHA, None)
-    assert case.asked == [(ANN, message), (DAN, message)]
+    assert case.requests == [(ANN, message), (DAN, message)]
 
 
-async def test_busy_director_may_be_retried(case: Case) -> None:
+async def test_busy_director_may_be_retried(case: RelayHarness) -> None:
     case.answers = {ANN: PeerRefused(ANN, BUSY, ""), DAN: PeerError(DAN, "gone")}
     with pytest.raises(PeerRefused) as caught:
         await case.relay.ask(BOB, WANTED, deadline=0)
@@ -245,7 +245,7 @@ async def test_busy_director_may_be_retried(case: Case) -> None:
 
 
 @dataclass
-class FakeAnswer:
+class FakeResponse:
     node_id: str
     message: object
     body: bytes = b"zip"
@@ -259,11 +259,11 @@ class FakeAnswer:
 
 
 @dataclass
-class Ways:
+class FakeRoutes:
     """Fake links and a fake relay: Bob is unreachable, and Dan relays for him."""
 
     direct: Any = field(default_factory=lambda: PeerNotReached(BOB, "unreachable"))
-    through: Any = field(default_factory=lambda: FakeAnswer(DAN, FileHead(None, None)))
+    through: Any = field(default_factory=lambda: FakeResponse(DAN, FileHead(None, None)))
     is_known: bool = False
     tried: list[str] = field(default_factory=list)
 
@@ -298,25 +298,25 @@ def _no_temp() -> Any:
 
 
 async def test_relaying_director_counts_as_the_sender() -> None:
-    routes = Ways()
+    routes = FakeRoutes()
     assert await routes.receive() == [DAN]
     assert routes.tried == ["direct", "through"]
 
 
 async def test_unreachable_node_is_not_dialed_again() -> None:
-    routes = Ways(is_known=True)
+    routes = FakeRoutes(is_known=True)
     assert await routes.receive() == [DAN]
     assert routes.tried == ["through"]
 
 
 async def test_direct_download_uses_no_relay() -> None:
-    routes = Ways(is_known=True)
+    routes = FakeRoutes(is_known=True)
     with pytest.raises(PeerNotReached):
         await routes.receiving.download_whole(KEY, Holder(BOB, SHA, 3, 0), BytesSink())
     assert routes.tried == ["direct"]
 
 
-class Dripping(FakeAnswer):
+class Dripping(FakeResponse):
     async def __aiter__(self) -> AsyncIterator[bytes]:
         while True:
             await trio.sleep(1)
@@ -324,7 +324,7 @@ class Dripping(FakeAnswer):
 
 
 async def test_trickling_provider_times_out_for_relays_and_seeds(autojump_clock: MockClock) -> None:
-    receiving, holder = Ways(direct=Dripping(BOB, FileHead(1000, SHA))).receiving, Holder(BOB, SHA, 1000, 0)
+    receiving, holder = FakeRoutes(direct=Dripping(BOB, FileHead(1000, SHA))).receiving, Holder(BOB, SHA, 1000, 0)
     with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
         await receiving.download_whole(KEY, holder, BytesSink())
     with trio.fail_after(16), pytest.raises(PeerError, match="too slow"):
@@ -332,13 +332,13 @@ async def test_trickling_provider_times_out_for_relays_and_seeds(autojump_clock:
 
 
 async def test_provider_must_name_the_object() -> None:
-    routes = Ways(direct=FakeAnswer(BOB, FileHead(None, None)))
+    routes = FakeRoutes(direct=FakeResponse(BOB, FileHead(None, None)))
     with pytest.raises(PeerError, match="different file"):
         await routes.receive()
 
 
 async def test_director_must_not_name_another_object() -> None:
-    routes = Ways(through=FakeAnswer(DAN, FileHead(3, bytes(32))))
+    routes = FakeRoutes(through=FakeResponse(DAN, FileHead(3, bytes(32))))
     with pytest.raises(PeerError, match="different file"):
         await routes.receive()
 
@@ -349,7 +349,7 @@ async def test_director_must_not_name_another_object() -> None:
 async def test_relayed_zip_is_verified_before_it_is_stored(scene: Scene) -> None:
     module = scene.next_version()
     bad = make_module_zip(module, {"go.mod": b"module example.org/acme/widget\n", "widget.go": b"package evil\n"})
-    scene.eve.answers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
+    scene.eve.handlers[GetFile] = sending(FileHead(len(bad), digest(bad)), bad, length=len(bad))
     download, key, job = scene.mesh.relay.download, FileKey(module, FileKind.ZIP), RelayJob(bytes(16))
     assert download is not None
     holder = scene.eve.holder(bad, digest(bad))
@@ -365,21 +365,21 @@ async def test_relayed_zip_is_verified_before_it_is_stored(scene: Scene) -> None
     assert seen[0].size == len(bad)  # The requester could read it, and does its own verification.
     assert len(scene.mesh.incoming_files) == 0
     assert scene.mesh.bans.is_banned(scene.eve.node_id)
-    await scene.check_kept()
+    await scene.check_store()
 
 
-async def test_concurrent_requests_by_hash_share_one_download(case: Case) -> None:
+async def test_concurrent_requests_by_hash_share_one_download(case: RelayHarness) -> None:
     case.policy.is_public = False
     wanted = FindFor(WIDGET.path, WIDGET.version, ZIP, SHA)
     async with trio.open_nursery() as nursery:
         for _ in range(5):
             nursery.start_soon(case.receive, wanted)
-    assert (case.found, len(case.given)) == ([KEY], 5)
+    assert (case.found, len(case.uploads)) == ([KEY], 5)
 
 
 @pytest.mark.parametrize("why", ["public", "private", "paused", "no name"])
-async def test_request_by_hash_is_not_forwarded_for_unshared_files(case: Case, why: str) -> None:
+async def test_request_by_hash_is_not_forwarded_for_unshared_files(case: RelayHarness, why: str) -> None:
     case.policy.is_public, case.policy.paused = why == "public", why == "paused"
     path = {"private": case.private, "no name": "../etc"}.get(why, WIDGET.path)
     await case.receive(FindFor(path, WIDGET.version, ZIP, SHA))
-    assert (case.found, len(case.given)) == ([], 1), "it is handled as a GetByHash, which is refused"
+    assert (case.found, len(case.uploads)) == ([], 1), "it is handled as a GetByHash, which is refused"

@@ -16,20 +16,20 @@ from p2pmods.protocol.directory.slow_peer import ReceiveRate, SlowPeerLimits
 if TYPE_CHECKING:
     from trio.testing import MockClock
 
-FLOOR = SlowPeerLimits().min_rate
-WHOLE = 100  # seconds that a complete transfer takes
+MIN_RATE = SlowPeerLimits().min_rate
+FULL_DURATION = 100  # seconds that a complete transfer takes
 
 
 @pytest.mark.parametrize(
     ("count", "every", "others", "is_growing", "lasts"),
     [
-        (FLOOR, 1, 0, False, WHOLE),
-        (10 * FLOOR, 10, 0, False, WHOLE),
-        (FLOOR // 4, 1, FLOOR, False, WHOLE),
-        (FLOOR // 2, 1, 0, False, 30),
+        (MIN_RATE, 1, 0, False, FULL_DURATION),
+        (10 * MIN_RATE, 10, 0, False, FULL_DURATION),
+        (MIN_RATE // 4, 1, MIN_RATE, False, FULL_DURATION),
+        (MIN_RATE // 2, 1, 0, False, 30),
         (1, 1, 0, False, 15),
         (0, math.inf, 0, False, 15),
-        (1, 1, 0, True, WHOLE),
+        (1, 1, 0, True, FULL_DURATION),
         (0, math.inf, 0, True, 15),
     ],
     ids=["at the floor", "in bursts", "among others", "half", "trickles", "silent", "grows", "does not grow"],
@@ -39,7 +39,7 @@ async def test_transfer_is_aborted_only_when_the_peer_is_too_slow(
 ) -> None:
     rate, started = ReceiveRate(SlowPeerLimits()), trio.current_time()
     with suppress(PeerError), abort_if_slow(rate, "eve", is_growing=is_growing) as received:
-        while trio.current_time() < started + WHOLE:
+        while trio.current_time() < started + FULL_DURATION:
             await trio.sleep(every)
             rate.received(others, now=trio.current_time())
             received(count)

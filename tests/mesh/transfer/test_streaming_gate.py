@@ -15,7 +15,7 @@ from p2pmods.trust.evidence import Pin, SumdbProof
 from p2pmods.trust.files import ExpectedHash
 
 DATABASE, PATH, H1 = "sum.example.org", "example.org/a", "h1:a"
-PUBLIC, INSIDE = "public", "inside"
+PUBLIC, INTERNAL = "public", "inside"
 RECORD = ExpectedHash(H1, SumdbProof(DATABASE, 0, 1))
 
 
@@ -35,7 +35,7 @@ def test_gate_opens_with_record_and_public_source() -> None:
     assert not gate.is_open  # The source is not known yet.
 
 
-@pytest.mark.parametrize("servers", [None, [], [INSIDE], [PUBLIC, INSIDE], [INSIDE, PUBLIC]])
+@pytest.mark.parametrize("servers", [None, [], [INTERNAL], [PUBLIC, INTERNAL], [INTERNAL, PUBLIC]])
 def test_other_sources_open_it_once_the_zip_is_verified(servers: list[str] | None) -> None:
     gate = new_gate()
     gate.set_expected_hash(RECORD)
@@ -48,7 +48,7 @@ def test_other_sources_open_it_once_the_zip_is_verified(servers: list[str] | Non
 def test_one_private_part_closes_it_until_a_restart() -> None:
     gate = new_gate()
     gate.set_expected_hash(RECORD)
-    for servers in ([PUBLIC], [INSIDE], [PUBLIC]):
+    for servers in ([PUBLIC], [INTERNAL], [PUBLIC]):
         gate.comes_from(servers)
     assert not gate.is_open
     gate.begin()

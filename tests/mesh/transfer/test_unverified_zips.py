@@ -30,7 +30,7 @@ from p2pmods.upstream import file_url
 from p2pmods.upstream.file_url import file_path
 from p2pmods.upstream.proxy.client import ProxyClient
 from tests.mesh.hostile_peer import TOKEN, open_eve, replying, versions_at
-from tests.mesh.test_two_nodes import fetch_all, start_room
+from tests.mesh.test_two_nodes import fetch_all, start_nodes
 from tests.mesh.transfer.fake_piece_server import FakePieceServer
 from tests.polling import wait_until
 from tests.world import noise, zip_h1
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.links.request import PeerRequest
     from tests.mesh.hostile_setup import Scene
-    from tests.world import Room, World
+    from tests.world import Cluster, World
 
 SMALL, LARGE = 300_000, 2 << 20  # approximate zip sizes in bytes: one is streamed whole, the other in pieces
 
@@ -50,7 +50,7 @@ class Halfway:
     """A source that pauses in the middle of a zip until `resume` is set."""
 
     reached: trio.Event = field(default_factory=trio.Event)
-    go_on: trio.Event = field(default_factory=trio.Event)
+    resume: trio.Event = field(default_factory=trio.Event)
 
     async def __call__(self, exchange: faults.Exchange) -> None:
         """Send the response in two halves. This makes the object usable as an upstream fault."""
@@ -60,7 +60,7 @@ class Halfway:
     async def send(self, data: bytes, send: Callable[[bytes], Any]) -> None:
         await send(data[: len(data) // 2])
         self.reached.set()
-        await self.go_on.wait()
+        await self.resume.wait()
         await send(data[len(data) // 2 :])
 
 
@@ -85,10 +85,10 @@ class Spy:
         ]
         async with trio.open_nursery() as nursery:
             for wanted in requests:
-                nursery.start_soon(self._take, "whole", wanted)
-            nursery.start_soon(self._take, "news", Follow(name, 0, self.scene.eve.record))
+                nursery.start_soon(self._attempt, "whole", wanted)
+            nursery.start_soon(self._attempt, "news", Follow(name, 0, self.scene.eve.record))
             while len(self.ends) < len(requests):
-                await self._take("pieces", GetPieces(name, 0, 1))
+                await self._attempt("pieces", GetPieces(name, 0, 1))
                 self.ends.pop()
                 await trio.sleep(0.05)
             nursery.cancel_scope.cancel()  # The announcements of a complete file never end.
@@ -101,7 +101,7 @@ class Spy:
         growing: ActiveDownload = await wait_until(lookup, timeout=40)
         return growing
 
-    async def _take(self, what: str, wanted: object) -> None:
+    async def _attempt(self, what: str, wanted: object) -> None:
         data, end = b"", "complete"
         try:
             async for piece in await self.scene.eve.ask(self.scene.ann, wanted):
@@ -111,23 +111,23 @@ class Spy:
             end = error.reason
         self.ends.append(end)
 
-    async def learn(self, size: int) -> None:
+    async def wait_for_bytes(self, size: int) -> None:
         """Wait until Eve has `size` bytes of the stream, an announcement and a piece."""
         await wait_until(lambda: len(self.whole) >= size and self.news and self.pieces, timeout=40)
 
-    async def sizes_told(self) -> set[int]:
+    async def reported_sizes(self) -> set[int]:
         """Wait for the next lease renewal, and return the byte counts that renewals have reported to the homes."""
         before = self.scene.eve.count(Renew)
         await wait_until(lambda: self.scene.eve.count(Renew) != before, timeout=40)
-        return {message.received for message in self.scene.eve.heard if isinstance(message, Renew)}
+        return {message.received for message in self.scene.eve.received if isinstance(message, Renew)}
 
-    async def check_nothing_learnt(self) -> None:
-        assert await self.sizes_told() == {0}
+    async def check_nothing_leaked(self) -> None:
+        assert await self.reported_sizes() == {0}
         assert (self.whole, self.news, self.pieces, self.ends) == (b"", b"", b"", [])
 
     async def released(self) -> Release:
         """Wait for the release of the lease that is sent to the homes, and return it."""
-        heard = self.scene.eve.heard
+        heard = self.scene.eve.received
         release: Release = await wait_until(
             lambda: next((message for message in heard if isinstance(message, Release)), None), timeout=40
         )
@@ -148,7 +148,7 @@ async def fetching(spy: Spy, halfway: Halfway, status: int = 200) -> AsyncIterat
             nursery.start_soon(spy.run)
             await halfway.reached.wait()
             yield spy
-            halfway.go_on.set()
+            halfway.resume.set()
     assert responses[0].status_code == status
     assert status != 200 or responses[0].content == spy.scene.world.zips[spy.module]
 
@@ -170,8 +170,8 @@ async def test_public_zip_is_shared_while_it_arrives(scene: Scene, size: int) ->
     module = publish(scene, size)
     data = scene.world.zips[module]
     async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
-        await spy.learn(len(data) // 2)
-        assert max(await spy.sizes_told()) == len(data) // 2
+        await spy.wait_for_bytes(len(data) // 2)
+        assert max(await spy.reported_sizes()) == len(data) // 2
         assert data.startswith(spy.whole)
         assert spy.pieces == data[:PIECE_SIZE]
     assert spy.whole == data
@@ -181,7 +181,7 @@ async def test_public_zip_is_shared_while_it_arrives(scene: Scene, size: int) ->
 
 
 @dataclass
-class Where:
+class SourceContext:
     """The context for setting up a source. `intranet` is the URL of the same upstream at a private address."""
 
     scene: Scene
@@ -212,30 +212,30 @@ async def intranet(scene: Scene) -> AsyncIterator[str]:
         nursery.cancel_scope.cancel()
 
 
-def server_inside(where: Where) -> Halfway:
-    where.use(where.intranet)
-    return stop_halfway(where.scene)
+def internal_server(context: SourceContext) -> Halfway:
+    context.use(context.intranet)
+    return stop_halfway(context.scene)
 
 
-def credentials(where: Where) -> Halfway:
-    where.monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
-    return stop_halfway(where.scene)
+def credentials(context: SourceContext) -> Halfway:
+    context.monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
+    return stop_halfway(context.scene)
 
 
-def redirect_inside(where: Where) -> Halfway:
-    url = f"{where.intranet}/{FileKey(where.module, FileKind.ZIP).url_path}"
-    where.scene.world.upstream.fault(".zip", faults.redirect(url), times=1)
-    return stop_halfway(where.scene)
+def redirect_to_internal(context: SourceContext) -> Halfway:
+    url = f"{context.intranet}/{FileKey(context.module, FileKind.ZIP).url_path}"
+    context.scene.world.upstream.fault(".zip", faults.redirect(url), times=1)
+    return stop_halfway(context.scene)
 
 
-def second_upstream_inside(where: Where) -> Halfway:
+def internal_second_upstream(context: SourceContext) -> Halfway:
     """Use an internal upstream after the first one has failed."""
-    where.use(f"{where.scene.world.upstream.url},{where.intranet}")
-    where.scene.world.upstream.fault(".zip", faults.status(404), times=1)
-    return stop_halfway(where.scene)
+    context.use(f"{context.scene.world.upstream.url},{context.intranet}")
+    context.scene.world.upstream.fault(".zip", faults.status(404), times=1)
+    return stop_halfway(context.scene)
 
 
-def version_control(where: Where) -> Halfway:
+def version_control(context: SourceContext) -> Halfway:
     halfway = Halfway()
 
     class Repository:
@@ -243,53 +243,54 @@ def version_control(where: Where) -> Halfway:
             async def write(data: bytes) -> None:
                 sink.write(data)
 
-            await halfway.send(where.data, write)
+            await halfway.send(context.data, write)
 
         def statistics(self) -> None:
             return None
 
-    upstream = where.scene.ann.node.upstream
-    where.monkeypatch.setattr(upstream, "_vcs", Repository())
-    where.monkeypatch.setattr(upstream, "_no_proxy", Patterns(where.module.path))
+    upstream = context.scene.ann.node.upstream
+    context.monkeypatch.setattr(upstream, "_vcs", Repository())
+    context.monkeypatch.setattr(upstream, "_no_proxy", Patterns(context.module.path))
     # The record still comes through the proxy, so that the test never contacts a database on the internet.
-    where.monkeypatch.setattr(upstream, "_is_noproxy_lookup", lambda _endpoint: False)
+    context.monkeypatch.setattr(upstream, "_is_noproxy_lookup", lambda _endpoint: False)
     return halfway
 
 
-def directory(where: Where) -> Halfway:
+def directory(context: SourceContext) -> Halfway:
     """Use a `file://` proxy that is read in two parts."""
     halfway, token = Halfway(), trio.lowlevel.current_trio_token()
-    path = where.directory / FileKey(where.module, FileKind.ZIP).url_path
+    path = context.directory / FileKey(context.module, FileKind.ZIP).url_path
     path.parent.mkdir(parents=True)
-    path.write_bytes(where.data)
-    where.use(f"{where.directory.as_uri()},{where.scene.world.upstream.url}")
+    path.write_bytes(context.data)
+    context.use(f"{context.directory.as_uri()},{context.scene.world.upstream.url}")
 
     async def wait() -> None:
         halfway.reached.set()
-        await halfway.go_on.wait()
+        await halfway.resume.wait()
 
     class Slow(io.BytesIO):
         def read(self, _size: int | None = None) -> bytes:
             if self.tell():
                 trio.from_thread.run(wait, trio_token=token)
-            return super().read(len(where.data) // 2 + 1)
+            return super().read(len(context.data) // 2 + 1)
 
-    where.monkeypatch.setattr(file_url, "_open", lambda url, name, _: Slow(Path(file_path(url, name)).read_bytes()))
+    context.monkeypatch.setattr(file_url, "_open", lambda url, name, _: Slow(Path(file_path(url, name)).read_bytes()))
     return halfway
 
 
 @pytest.mark.parametrize("size", [SMALL, LARGE])
 @pytest.mark.parametrize(
-    "source", [server_inside, credentials, redirect_inside, second_upstream_inside, version_control, directory]
+    "source",
+    [internal_server, credentials, redirect_to_internal, internal_second_upstream, version_control, directory],
 )
 async def test_non_public_zip_is_shared_once_verified(
     scene: Scene, intranet: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: Any, size: int
 ) -> None:
     module = publish(scene, size)
     async with fetching(
-        Spy(scene, module), source(Where(scene, module, intranet, tmp_path / "proxy", monkeypatch))
+        Spy(scene, module), source(SourceContext(scene, module, intranet, tmp_path / "proxy", monkeypatch))
     ) as spy:
-        await spy.check_nothing_learnt()
+        await spy.check_nothing_leaked()
     assert spy.whole == scene.world.zips[module]
     release = await spy.released()
     assert release.reason == DONE
@@ -303,12 +304,12 @@ async def test_teammates_stream_a_zip_from_an_internal_server(
     monkeypatch.setattr(streaming_gate, "is_machine_local_address", lambda _server: False)
     scene.mesh.policy.is_public = is_public
     module = publish(scene)
-    context = Where(scene, module, intranet, tmp_path, monkeypatch)
-    async with fetching(Spy(scene, module), server_inside(context)) as spy:
+    context = SourceContext(scene, module, intranet, tmp_path, monkeypatch)
+    async with fetching(Spy(scene, module), internal_server(context)) as spy:
         if is_public:
-            await spy.check_nothing_learnt()
+            await spy.check_nothing_leaked()
         else:
-            await spy.learn(len(context.data) // 2)
+            await spy.wait_for_bytes(len(context.data) // 2)
     assert spy.whole == context.data
 
 
@@ -317,31 +318,31 @@ async def test_restart_from_a_local_source_is_hidden(
 ) -> None:
     module, first = publish(scene), 100_000
     data, spy = scene.world.zips[module], Spy(scene, module)
-    Where(scene, module, intranet, tmp_path, monkeypatch).use(f"{scene.world.upstream.url},{intranet}")
+    SourceContext(scene, module, intranet, tmp_path, monkeypatch).use(f"{scene.world.upstream.url},{intranet}")
 
     async def break_off(exchange: faults.Exchange) -> None:
         await exchange.send_head(exchange.response)
         await exchange.stream.send_all(data[:first])
-        await spy.learn(first)
+        await spy.wait_for_bytes(first)
         exchange.abort()
 
     scene.world.upstream.fault(".zip", break_off, times=1)
     scene.world.upstream.fault(".zip", faults.status(404), times=1)
     async with fetching(spy, stop_halfway(scene)):
-        scene.eve.heard.clear()
-        assert await spy.sizes_told() == {0}
+        scene.eve.received.clear()
+        assert await spy.reported_sizes() == {0}
     assert spy.whole == data[:first]
 
 
 # Cases in which peers learn nothing at all
 
 
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 async def test_new_private_pattern_applies_at_once(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     module = publish(scene)
     half = len(scene.world.zips[module]) // 2
     async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
-        await spy.learn(half)
+        await spy.wait_for_bytes(half)
         monkeypatch.setattr(scene.mesh.policy, "_is_private", lambda path: path == module.path)
     assert len(spy.whole) == half
     assert (await spy.released()).holding is None
@@ -369,11 +370,11 @@ def record_of_the_mod_alone(scene: Scene, module: ModuleVersion, _data: bytes) -
     scene.world.log.add(module, None, hash_go_mod(f"module {module.path}\n".encode()))
 
 
-def unreached(scene: Scene, _module: ModuleVersion, _data: bytes) -> None:
+def unreachable(scene: Scene, _module: ModuleVersion, _data: bytes) -> None:
     scene.world.upstream.fault("/sumdb/", faults.status(500))
 
 
-@pytest.mark.parametrize("database", [unrecorded, record_of_the_mod_alone, unreached])
+@pytest.mark.parametrize("database", [unrecorded, record_of_the_mod_alone, unreachable])
 @pytest.mark.parametrize("size", [SMALL, LARGE])
 async def test_zip_without_record_is_not_shared(scene: Scene, database: Any, size: int) -> None:
     module = publish(scene, size, recorded=False)
@@ -382,14 +383,14 @@ async def test_zip_without_record_is_not_shared(scene: Scene, database: Any, siz
         release = await spy.released()  # Half of the zip is still missing.
         assert (release.reason, release.holding) == (FAILED, None)
     assert (spy.whole, spy.news, spy.pieces) == (b"", b"", b"")
-    assert {message.received for message in scene.eve.heard if isinstance(message, Renew)} <= {0}
+    assert {message.received for message in scene.eve.received if isinstance(message, Renew)} <= {0}
 
 
 async def test_peers_are_not_told_to_wait_for_a_zip_without_a_record(scene: Scene) -> None:
     scene.world.upstream.fault("/sumdb/", faults.hang())
     async with fetching(Spy(scene, publish(scene)), stop_halfway(scene)) as spy:
-        await spy.check_nothing_learnt()
-        assert not any(message.limited for message in scene.eve.heard if isinstance(message, Renew))
+        await spy.check_nothing_leaked()
+        assert not any(message.limited for message in scene.eve.received if isinstance(message, Renew))
 
 
 async def test_late_record_releases_the_bytes_so_far(scene: Scene) -> None:
@@ -402,9 +403,9 @@ async def test_late_record_releases_the_bytes_so_far(scene: Scene) -> None:
 
     scene.world.upstream.fault("/lookup/", answer_late)
     async with fetching(Spy(scene, module), stop_halfway(scene)) as spy:
-        await spy.check_nothing_learnt()
+        await spy.check_nothing_leaked()
         may_answer.set()
-        await spy.learn(len(data) // 2)
+        await spy.wait_for_bytes(len(data) // 2)
     assert spy.whole == data
 
 
@@ -413,7 +414,7 @@ async def test_zip_with_wrong_hash_is_not_shared(scene: Scene) -> None:
     other = make_module_zip(module, {"go.mod": f"module {module.path}\n".encode()})
     scene.world.log.add(module, zip_h1(module, other), None)
     async with fetching(Spy(scene, module), stop_halfway(scene), status=403) as spy:
-        await spy.learn(len(scene.world.zips[module]) // 2)
+        await spy.wait_for_bytes(len(scene.world.zips[module]) // 2)
     assert spy.name is not None
     for wanted in (
         GetFile(module.path, module.version, ZIP, 0, None, spy.name.token),
@@ -432,15 +433,15 @@ async def test_peers_zip_is_passed_on_only_with_its_record(scene: Scene, tmp_pat
     server, half = FakePieceServer(scene.world.zips[module]), trio.Event()
 
     async def get_half(call: PeerRequest) -> None:
-        if len(server.asked) * PIECE_SIZE > LARGE // 2:
+        if len(server.requested) * PIECE_SIZE > LARGE // 2:
             half.set()
             await trio.sleep_forever()
         await server.get(call)
 
-    server.give(scene.eve)
-    scene.eve.answers[GetPieces] = get_half
+    server.install(scene.eve)
+    scene.eve.handlers[GetPieces] = get_half
     growing = ActiveDownload(scene.eve.node_id, TOKEN, 4 << 20)
-    scene.eve.answers[Claim] = replying(Wait(growing, limited=False, record=scene.eve.record))
+    scene.eve.handlers[Claim] = replying(Wait(growing, limited=False, record=scene.eve.record))
     news = b""
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan, trio.open_nursery() as nursery:
         nursery.start_soon(scene.ann.file, module, "zip")
@@ -458,11 +459,11 @@ async def test_peers_zip_is_passed_on_only_with_its_record(scene: Scene, tmp_pat
 
 
 async def test_mirror_with_credentials_is_asked_once(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
     world.publish(text=noise(2 * LARGE))
-    nodes = await start_room(room, 3)
+    nodes = await start_nodes(cluster, 3)
     world.upstream.fault("v1.0.0.zip", faults.trickle(LARGE // 10, 0.1))
     assert sorted(await fetch_all(nodes)) == ["peer", "peer", "upstream"]
     assert world.asked("v1.0.0.zip") == 1
@@ -473,33 +474,33 @@ async def test_mirror_with_credentials_is_asked_once(
 
 @pytest.mark.limits(mesh=MeshLimits(slow_peer=SlowPeerLimits(budget=1.0, first_extension=0.5, extension=2.0)))
 async def test_waiting_nodes_do_not_request_from_a_slow_mirror_with_credentials(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A second copy on the same uplink would help nobody. A stalled source would be abandoned after 3 s here."""
     monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
     monkeypatch.setattr(claimant, "RENEW_INTERVAL", 0.5)
     world.publish(text=noise(2 * SMALL))
-    nodes = await start_room(room, 3)
+    nodes = await start_nodes(cluster, 3)
     world.upstream.fault("v1.0.0.zip", faults.trickle(SMALL // 60, 0.1))
     assert sorted(await fetch_all(nodes)) == ["peer", "peer", "upstream"]
     assert world.asked("v1.0.0.zip") == 1
 
 
-@pytest.mark.usefixtures("only_asked")
+@pytest.mark.usefixtures("no_prefetch")
 async def test_provider_of_a_zip_also_sends_its_record(
-    world: World, room: Room, monkeypatch: pytest.MonkeyPatch
+    world: World, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A home may not use its mirror credentials for peers, so otherwise each node would request every record."""
     monkeypatch.setattr(ProxyClient, "is_anonymous", lambda *_: False)
     world.publish(text=noise(2 * SMALL))
-    nodes = await start_room(room, 4)
+    nodes = await start_nodes(cluster, 4)
     assert sorted(await fetch_all(nodes)) == ["peer"] * 3 + ["upstream"]
     assert world.asked("/lookup/") == 1
 
 
-async def test_without_database_nobody_waits_for_a_fetcher(world: World, room: Room) -> None:
+async def test_without_database_nobody_waits_for_a_fetcher(world: World, cluster: Cluster) -> None:
     world.publish()
-    nodes = await start_room(room, 3)
+    nodes = await start_nodes(cluster, 3)
     world.upstream.fault("/sumdb/", faults.status(503))
     with trio.fail_after(10):
         assert await fetch_all(nodes) == ["upstream"] * 3

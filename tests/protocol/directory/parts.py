@@ -15,25 +15,25 @@ from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.messages import Claim, Holding
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
-from simulations.virtual.directory_cluster import ABLE, MODULE, member
+from simulations.virtual.directory_cluster import CAN_VERIFY, MODULE, member
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.protocol.directory.limits import DirectoryLimits
     from p2pmods.protocol.directory.messages import Capabilities
-    from simulations.virtual.directory_node import RoomMember
+    from simulations.virtual.directory_node import ClusterMember
 
 T = TypeVar("T")
 
 
-def key_of(module: str) -> bytes:
+def key_for(module: str) -> bytes:
     if "@" not in module:
         raise MalformedData("module", "no version")
     return hashlib.sha256(module.encode()).digest()[:16]
 
 
-KEY = key_of(MODULE)
+KEY = key_for(MODULE)
 MEMBERS = [member(number) for number in range(8)]
 BY_ID = {one.id: one for one in MEMBERS}
 RANKED = [BY_ID[node] for node in homes(KEY, BY_ID, len(BY_ID))]  # in rendezvous order for KEY
@@ -46,35 +46,35 @@ def holding(number: int = 0) -> Holding:
     return Holding(digest[:16], digest, 1000 + number)
 
 
-def holding_of(key: bytes) -> Holding:
+def holding_for(key: bytes) -> Holding:
     return Holding(key, key * 2, 1000)
 
 
-def home_of(
-    one: RoomMember,
-    directors: Iterable[RoomMember] = (FIRST, SECOND, THIRD),
+def make_home(
+    node: ClusterMember,
+    directors: Iterable[ClusterMember] = (FIRST, SECOND, THIRD),
     seed: int = 1,
-    is_line_slow: Any = lambda *, now: False,
-    excluded: BanList | None = None,
+    is_uplink_slow: Any = lambda *, now: False,
+    fetcher_bans: BanList | None = None,
     limits: DirectoryLimits | None = None,
 ) -> LeaseHome:
     """Return the state machine of a home that knows these `directors`."""
-    rng = Random(f"{one.id} {seed}")
+    rng = Random(f"{node.id} {seed}")
     return LeaseHome(
-        one.id,
-        one.key,
+        node.id,
+        node.key,
         Rendezvous(d.id for d in directors),
         ProviderRecords(rng),
         rng,
-        key_of,
-        is_line_slow,
-        excluded or BanList(duration=SHORT_BAN_DURATION),
+        key_for,
+        is_uplink_slow,
+        fetcher_bans or BanList(duration=SHORT_BAN_DURATION),
         limits,
     )
 
 
-def a_claim(one: RoomMember, ability: Capabilities = ABLE, **fields: Any) -> Claim:
-    return Claim(MODULE, ability, one.record, **fields)
+def make_claim(node: ClusterMember, capabilities: Capabilities = CAN_VERIFY, **fields: Any) -> Claim:
+    return Claim(MODULE, capabilities, node.record, **fields)
 
 
 def replies(actions: Iterable[object]) -> dict[int, Any]:
@@ -86,7 +86,7 @@ def asks(actions: Iterable[object]) -> list[Ask]:
     return [action for action in actions if isinstance(action, Ask)]
 
 
-def of(kind: type[T], actions: Iterable[object]) -> list[T]:
+def of_type(kind: type[T], actions: Iterable[object]) -> list[T]:
     return [action for action in actions if isinstance(action, kind)]
 
 

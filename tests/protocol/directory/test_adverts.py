@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 HOMES = [one.id for one in MEMBERS[:5]]
 
 
-class Town:
+class AdvertNetwork:
     """One provider, Ann, and the homes that she advertises to. Time advances in steps."""
 
     def __init__(self, directors: list[str], limits: DirectoryLimits | None = None) -> None:
@@ -47,7 +47,7 @@ class Town:
             else:
                 self.ann.answered(ask.ask_id, answer, now=self.now)
 
-    def settle(self) -> None:
+    def run_until_idle(self) -> None:
         for _ in range(400):
             if self.ann.next_timer() == float("inf"):
                 return
@@ -64,88 +64,88 @@ class Town:
 
 
 def test_each_home_learns_only_its_own_keys() -> None:
-    network = Town(HOMES)
+    network = AdvertNetwork(HOMES)
     for number in range(50):
         network.ann.advertise(holding(number))
-    network.settle()
+    network.run_until_idle()
     for home in HOMES:
         assert network.keys_at(home) == network.keys_for(home, list(range(50)))
 
 
 def test_withdrawn_key_is_removed_from_all_homes() -> None:
-    network = Town(HOMES)
+    network = AdvertNetwork(HOMES)
     network.ann.advertise(holding(1))
-    network.settle()
+    network.run_until_idle()
     network.ann.withdraw(holding(1).key)
     network.ann.withdraw(holding(2).key)
-    network.settle()
+    network.run_until_idle()
     assert all(network.keys_at(home) == set() for home in HOMES)
 
 
 def test_unchanged_file_is_advertised_only_once() -> None:
-    network = Town(HOMES)
+    network = AdvertNetwork(HOMES)
     network.ann.advertise(holding(1))
-    network.settle()
+    network.run_until_idle()
     network.sent.clear()
     network.ann.advertise(holding(1))
-    network.settle()
+    network.run_until_idle()
     assert network.sent == []
 
 
 def test_lost_advert_is_retransmitted() -> None:
-    network = Town(HOMES[:1])
+    network = AdvertNetwork(HOMES[:1])
     network.ann.advertise(holding(1))
     network.step(lose="question")
     assert network.keys_at(HOMES[0]) == set()
-    network.settle()
+    network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(1).key}
 
 
 def test_lost_ack_does_not_restart_the_log() -> None:
-    network = Town(HOMES[:1])
+    network = AdvertNetwork(HOMES[:1])
     network.ann.advertise(holding(1))
-    network.settle()
+    network.run_until_idle()
     network.ann.advertise(holding(2))
     network.step(1, lose="answer")
     network.ann.advertise(holding(3))
-    network.settle()
+    network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(n).key for n in (1, 2, 3)}
     assert [ask.message.starts_log for ask in network.sent] == [True, False, False, False]
 
 
 def test_home_that_lost_its_state_gets_the_full_list() -> None:
-    network = Town(HOMES[:1])
+    network = AdvertNetwork(HOMES[:1])
     for number in range(5):
         network.ann.advertise(holding(number))
-    network.settle()
+    network.run_until_idle()
     network.homes[HOMES[0]].clear()
     network.ann.advertise(holding(5))
     network.ann.withdraw(holding(0).key)
-    network.settle()
+    network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(n).key for n in range(1, 6)}
 
 
 def test_new_session_replaces_the_entries_of_the_old_one() -> None:
-    network = Town(HOMES[:1])
+    network = AdvertNetwork(HOMES[:1])
     network.ann.advertise(holding(1))
-    network.settle()
+    network.run_until_idle()
     network.ann = Advertiser(b"session2", ANN.record, network.view)
     network.ann.advertise(holding(2))
-    network.settle()
+    network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(2).key}
 
 
 def test_director_change_readvertises_only_keys_whose_homes_changed() -> None:
-    network = Town(HOMES[:4])
+    network = AdvertNetwork(HOMES[:4])
     held = list(range(200))
     for number in held:
         network.ann.advertise(holding(number))
-    network.settle()
+    network.run_until_idle()
     before = {n: network.view.homes(holding(n).key) for n in held}
     network.sent.clear()
     network.view.set_view(View(frozenset(HOMES)))
     network.ann.directors_changed()
-    network.settle()
+    network.run_until_idle()
     changed = {holding(n).key for n in held if network.view.homes(holding(n).key) != before[n]}
     added = {one.key for ask in network.sent for one in ask.message.added}
     removed = {key for ask in network.sent for key in ask.message.removed}
@@ -156,44 +156,44 @@ def test_director_change_readvertises_only_keys_whose_homes_changed() -> None:
 
 
 def test_a_former_director_gets_no_adverts() -> None:
-    network = Town(HOMES[:1])
+    network = AdvertNetwork(HOMES[:1])
     network.ann.advertise(holding(1))
     network.view.set_view(View(frozenset([])))
     network.ann.directors_changed()
-    network.settle()
+    network.run_until_idle()
     assert network.sent == []
 
 
 def test_long_list_is_sent_in_rate_limited_batches() -> None:
-    network = Town(HOMES[:1])
+    network = AdvertNetwork(HOMES[:1])
     for number in range(3 * MAX_DELTAS + 1):
         network.ann.advertise(holding(number))
     for _ in range(10):
         network.step(0.01)
     assert len(network.sent) == 1  # the next follows after 0.1 s
-    network.settle()
+    network.run_until_idle()
     assert [len(ask.message.added) for ask in network.sent] == [MAX_DELTAS] * 3 + [1]
 
 
 def test_provider_respects_the_key_limit_of_a_home() -> None:
-    network = Town(HOMES[:1], DirectoryLimits(max_keys_per_peer=5))
+    network = AdvertNetwork(HOMES[:1], DirectoryLimits(max_keys_per_peer=5))
     for number in range(9):
         network.ann.advertise(holding(number))
-    network.settle()
+    network.run_until_idle()
     assert sum(len(ask.message.added) for ask in network.sent) == 5
     network.ann.withdraw(holding(0).key)
     network.ann.withdraw(holding(8).key)
     network.ann.advertise(holding(9))
-    network.settle()
+    network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(number).key for number in (1, 2, 3, 4, 9)}
     network.homes[HOMES[0]].clear()
     network.ann.withdraw(holding(9).key)
-    network.settle()
+    network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(number).key for number in (1, 2, 3, 4, 5)}
 
 
 def test_the_rate_limit_is_shared_by_all_homes() -> None:
-    network = Town([one.id for one in MEMBERS])
+    network = AdvertNetwork([one.id for one in MEMBERS])
     for number in range(200):
         network.ann.advertise(holding(number))
     network.homes = {one.id: ProviderRecords(Random(1)) for one in MEMBERS}
@@ -209,7 +209,7 @@ def test_the_rate_limit_is_shared_by_all_homes() -> None:
 
 
 def test_retries_to_an_unresponsive_home_back_off() -> None:
-    network = Town(HOMES[:1])
+    network = AdvertNetwork(HOMES[:1])
     network.ann.advertise(holding(1))
     times = []
     for _ in range(12):
@@ -269,7 +269,7 @@ def test_least_recently_active_provider_is_evicted_at_the_log_limit() -> None:
     )
 )
 def test_homes_converge_on_the_advertised_files(history: list[tuple[str, int]]) -> None:
-    network, held = Town(HOMES[:3]), set[int]()
+    network, held = AdvertNetwork(HOMES[:3]), set[int]()
     for what, number in history:
         if what == "hold":
             network.ann.advertise(holding(number))
@@ -286,48 +286,48 @@ def test_homes_converge_on_the_advertised_files(history: list[tuple[str, int]]) 
             network.step(0.2, lose=what.removeprefix("lose "))
     for number in range(8, 60):  # a new advert makes a home that lost its log notice that
         network.ann.advertise(holding(number))
-    network.settle()
+    network.run_until_idle()
     for home in network.view.directors:
         assert network.keys_at(home) == network.keys_for(home, [*held, *range(8, 60)])
 
 
 def test_callback_reports_a_home_that_responds_again() -> None:
-    network = Town(HOMES[:1])
+    network = AdvertNetwork(HOMES[:1])
     back: list[str] = []
     network.ann.on_home_recovered = back.append
     network.ann.advertise(holding(1))
-    network.settle()
+    network.run_until_idle()
     assert back == []
     network.ann.advertise(holding(2))
     network.step(lose="question")
-    network.settle()
+    network.run_until_idle()
     assert back == HOMES[:1]
     network.ann.advertise(holding(3))
-    network.settle()
+    network.run_until_idle()
     assert back == HOMES[:1]
 
 
 def test_director_change_is_processed_in_batches():
-    network = Town(HOMES[:4])
+    network = AdvertNetwork(HOMES[:4])
     for number in range(2000):
         network.ann.advertise(holding(number))
-    network.settle()
+    network.run_until_idle()
     network.view.set_view(View(frozenset(HOMES)))
     network.ann.directors_changed()
     for ask in network.ann.due(now=network.now):
         network.ann.unanswered(ask.ask_id, now=network.now)
     assert network.ann.next_timer() <= network.now  # more work is due immediately
-    network.settle()
+    network.run_until_idle()
     assert network.keys_at(HOMES[4]) == network.keys_for(HOMES[4], list(range(2000)))
 
 
 def test_home_that_left_and_returned_gets_everything_again():
-    network = Town(HOMES)
+    network = AdvertNetwork(HOMES)
     network.ann.advertise(holding(1))
-    network.settle()
+    network.run_until_idle()
     for directors in (HOMES[1:], HOMES):
         network.view.set_view(View(frozenset(directors)))
         network.ann.directors_changed()
     network.homes[HOMES[0]] = ProviderRecords(Random(1))
-    network.settle()
+    network.run_until_idle()
     assert network.keys_at(HOMES[0]) == network.keys_for(HOMES[0], [1])

@@ -20,11 +20,11 @@ def version(number: int) -> ModuleVersion:
     return ModuleVersion("example.org/m", f"v1.0.{number}")
 
 
-def zip_of(number: int) -> FileKey:
+def zip_key(number: int) -> FileKey:
     return FileKey(version(number), FileKind.ZIP)
 
 
-def mod_of(number: int) -> FileKey:
+def mod_key(number: int) -> FileKey:
     return FileKey(version(number), FileKind.MOD)
 
 
@@ -36,16 +36,16 @@ def filled(*keys: FileKey) -> CopyQueue:
 
 
 def test_files_of_one_version_become_one_delayed_copy() -> None:
-    queue = filled(mod_of(1), zip_of(1), zip_of(1), mod_of(2))
+    queue = filled(mod_key(1), zip_key(1), zip_key(1), mod_key(2))
     assert len(queue) == 2
     assert queue.next(now=LIMITS.first_try_delay - 0.01) is None
     assert queue.next_timer() == LIMITS.first_try_delay
     first, second = queue.next(now=LIMITS.first_try_delay), queue.next(now=LIMITS.first_try_delay)
     assert (first, second) == (Copy(version(1), True), Copy(version(2), False))
     assert first is not None
-    assert first.file_keys == (mod_of(1), zip_of(1))
+    assert first.file_keys == (mod_key(1), zip_key(1))
     assert second is not None
-    assert second.file_keys == (mod_of(2),)
+    assert second.file_keys == (mod_key(2),)
     assert queue.next(now=1e9) is None
     assert queue.next_timer() == math.inf
     queue.done(first, now=2.0)
@@ -54,20 +54,20 @@ def test_files_of_one_version_become_one_delayed_copy() -> None:
 
 
 def test_zip_requested_during_the_metadata_copy_stays_queued() -> None:
-    queue = filled(mod_of(1))
+    queue = filled(mod_key(1))
     copy = queue.next(now=LIMITS.first_try_delay)
     assert copy == Copy(version(1), False)
-    queue.put(zip_of(1), BOB, now=1.5, unix_time=NOON)
+    queue.put(zip_key(1), BOB, now=1.5, unix_time=NOON)
     queue.done(copy, now=2.0)
     again = queue.next(now=2.0)
     assert again == Copy(version(1), True)
-    queue.put(mod_of(1), BOB, now=2.1, unix_time=NOON)
+    queue.put(mod_key(1), BOB, now=2.1, unix_time=NOON)
     queue.done(again, now=2.2)
     assert len(queue) == 0
 
 
 def test_copies_that_fail_are_retried_and_dropped_after_a_week() -> None:
-    queue = filled(zip_of(1))
+    queue = filled(zip_key(1))
     now, delays = LIMITS.first_try_delay, []
     for _ in range(12):
         copy = queue.next(now=now)
@@ -92,23 +92,23 @@ def test_copies_that_fail_are_retried_and_dropped_after_a_week() -> None:
 def test_the_queue_is_bounded_per_peer_and_in_total() -> None:
     queue = CopyQueue()
     for number in range(LIMITS.max_queued_per_peer):
-        assert queue.put(mod_of(number), ANN, now=0.0, unix_time=NOON)
-    assert not queue.put(mod_of(LIMITS.max_queued_per_peer), ANN, now=0.0, unix_time=NOON)
-    assert queue.put(zip_of(1), ANN, now=0.0, unix_time=NOON)  # this version is already queued
+        assert queue.put(mod_key(number), ANN, now=0.0, unix_time=NOON)
+    assert not queue.put(mod_key(LIMITS.max_queued_per_peer), ANN, now=0.0, unix_time=NOON)
+    assert queue.put(zip_key(1), ANN, now=0.0, unix_time=NOON)  # this version is already queued
     for number in range(LIMITS.max_queued_per_peer, LIMITS.max_queued):
-        assert queue.put(mod_of(number), f"peer {number // 1000}", now=0.0, unix_time=NOON)
-    assert not queue.put(mod_of(LIMITS.max_queued), BOB, now=0.0, unix_time=NOON)
+        assert queue.put(mod_key(number), f"peer {number // 1000}", now=0.0, unix_time=NOON)
+    assert not queue.put(mod_key(LIMITS.max_queued), BOB, now=0.0, unix_time=NOON)
     copy = queue.next(now=LIMITS.first_try_delay)
     assert copy is not None
     queue.done(copy, now=LIMITS.first_try_delay)
-    assert queue.put(mod_of(LIMITS.max_queued), ANN, now=0.0, unix_time=NOON)
+    assert queue.put(mod_key(LIMITS.max_queued), ANN, now=0.0, unix_time=NOON)
 
 
 @given(st.lists(st.tuples(st.integers(0, 9), st.booleans()), max_size=30))
 def test_the_queue_survives_a_restart(puts: list[tuple[int, bool]]) -> None:
     queue = CopyQueue()
     for number, with_zip in puts:
-        queue.put(zip_of(number) if with_zip else mod_of(number), ANN, now=0.0, unix_time=NOON + number)
+        queue.put(zip_key(number) if with_zip else mod_key(number), ANN, now=0.0, unix_time=NOON + number)
     queue.next(now=LIMITS.first_try_delay)  # a copy in progress is saved too
     other = CopyQueue()
     other.restore(queue.entries(), now=100.0)
@@ -124,6 +124,6 @@ def test_the_queue_survives_a_restart(puts: list[tuple[int, bool]]) -> None:
 
 def test_restore_respects_the_queue_limit() -> None:
     queue = CopyQueue()
-    entries = [(zip_of(number), NOON) for number in range(LIMITS.max_queued + 5)]
+    entries = [(zip_key(number), NOON) for number in range(LIMITS.max_queued + 5)]
     queue.restore([*entries[:2], *entries], now=0.0)
     assert len(queue) == LIMITS.max_queued - 2

@@ -19,63 +19,68 @@ from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.renewals import Renewals
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from simulations.virtual.conditions import Conditions
-from simulations.virtual.directory_cluster import VirtualRoom
+from simulations.virtual.directory_cluster import DirectoryCluster
 
 if TYPE_CHECKING:
     from simulations.virtual.network import Network
 
 MODULES = [f"example.com/m{number}@v1.0.0" for number in range(3)]
-PATIENCE = SlowPeerLimits(claim_budget=25.0)
-CHANGE = 10.0  # seconds after a change of homes during which two leases are allowed
-SETTLED = 2 * RENEW_INTERVAL  # seconds within which one of two leases must end
+SLOW_PEER_LIMITS = SlowPeerLimits(claim_budget=25.0)
+HOME_CHANGE_GRACE = 10.0  # seconds after a change of homes during which two leases are allowed
+DUPLICATE_LEASE_TIMEOUT = 2 * RENEW_INTERVAL  # seconds within which one of two leases must end
 DECIDED = (ClaimState.FETCHING, ClaimState.ALONE, ClaimState.ENDED)
 BOUND = 3
 
 
-class Watch:
+class InvariantChecker:
     """Checks the invariants after every event. `changed` is when the homes last changed in any node's view."""
 
-    def __init__(self, room: VirtualRoom) -> None:
-        self.room = room
+    def __init__(self, cluster: DirectoryCluster) -> None:
+        self.cluster = cluster
         self.sides: tuple[set[str], ...] = ()
-        self.changed = -CHANGE
+        self.changed = -HOME_CHANGE_GRACE
         self.frozen: dict[str, float] = {}  # nodes that are stalled or asleep, and until when
         self.doubled: dict[tuple[bytes, int], float] = {}  # keys that have two fetchers, and since when
-        room.network.invariant(self)
+        cluster.network.invariant(self)
 
     def __call__(self, network: Network) -> None:
-        awake = [name for name in self.room.up() if self.frozen.get(name, -1.0) + 1 < network.now]
-        if network.now > self.changed + CHANGE:
-            self.one_lease(awake)
+        awake = [name for name in self.cluster.up() if self.frozen.get(name, -1.0) + 1 < network.now]
+        if network.now > self.changed + HOME_CHANGE_GRACE:
+            self.check_single_lease(awake)
         else:
             self.doubled = {}
-        self.no_claim_without_end(awake, network)
+        self.check_claims_end(awake, network)
         for name in awake:
-            assert len(self.room[name].home._key_states) <= BOUND
-            assert len(self.room[name].providers.table) <= BOUND
+            assert len(self.cluster[name].home._key_states) <= BOUND
+            assert len(self.cluster[name].providers.table) <= BOUND
 
-    def one_lease(self, awake: list[str]) -> None:
+    def check_single_lease(self, awake: list[str]) -> None:
         leases = Counter(
-            (key, self.side_of(name)) for name in awake for key in self.room[name].fetching if self.is_live(name, key)
+            (key, self.side_of(name))
+            for name in awake
+            for key in self.cluster[name].fetching
+            if self.is_live(name, key)
         )
-        now = self.room.network.now
+        now = self.cluster.network.now
         self.doubled = {key: self.doubled.get(key, now) for key, count in leases.items() if count > 1}
-        assert all(now <= since + SETTLED for since in self.doubled.values()), f"two leases at {now}"
+        assert all(now <= since + DUPLICATE_LEASE_TIMEOUT for since in self.doubled.values()), f"two leases at {now}"
 
     def is_live(self, name: str, key: bytes) -> bool:
         """Return whether any home still knows this lease. A replaced fetcher finds out only at its next renewal."""
-        owned_lease = self.room[name].downloads[key].claimant.owned_lease
-        leases = [self.room[home].home.find_lease(key) for home in self.room.up()]
+        owned_lease = self.cluster[name].downloads[key].claimant.owned_lease
+        leases = [self.cluster[home].home.find_lease(key) for home in self.cluster.up()]
         return any(
             lease is not None and owned_lease is not None and lease.terms == owned_lease.terms for lease in leases
         )
 
-    def no_claim_without_end(self, awake: list[str], network: Network) -> None:
+    def check_claims_end(self, awake: list[str], network: Network) -> None:
         for name in awake:
-            for download in self.room[name].downloads.values():
-                deadline = download.began + PATIENCE.claim_budget
-                earned = download.received / PATIENCE.min_claim_rate
-                deadline = max(deadline, min(deadline + earned, download.last + PATIENCE.claim_budget))
+            for download in self.cluster[name].downloads.values():
+                deadline = download.started_at + SLOW_PEER_LIMITS.claim_budget
+                earned = download.received / SLOW_PEER_LIMITS.min_claim_rate
+                deadline = max(
+                    deadline, min(deadline + earned, download.last_data_at + SLOW_PEER_LIMITS.claim_budget)
+                )
                 overdue = network.clock(name) > deadline + 0.001
                 assert not overdue or download.claimant.state in DECIDED
 
@@ -86,54 +91,54 @@ class Watch:
 class History:
     """One seeded sequence of events in a cluster of ten nodes."""
 
-    def __init__(self, seed: int, *, troubles: bool) -> None:
+    def __init__(self, seed: int, *, faults: bool) -> None:
         self.rng = Random(seed)
-        self.room = VirtualRoom(
+        self.cluster = DirectoryCluster(
             10,
             seed=seed,
             directors=8,
-            conditions=Conditions(most_delay=0.03),
-            patience=PATIENCE,
+            conditions=Conditions(max_delay=0.03),
+            slow_peer_limits=SLOW_PEER_LIMITS,
             limits=DirectoryLimits(max_leases=BOUND, max_keys=BOUND),
         )
-        self.room.upstream_takes = self.rng.choice([2.0, 8.0, 30.0])
-        self.watch = Watch(self.room)
-        self.distrust()
+        self.cluster.upstream_duration = self.rng.choice([2.0, 8.0, 30.0])
+        self.checker = InvariantChecker(self.cluster)
+        self.ban_random_homes()
         at = 0.0
         while at < 60:
             at += self.rng.expovariate(1 / 6)
-            self.room.network.at(at, self.trouble if troubles and self.rng.random() < 0.3 else self.burst)
+            self.cluster.network.at(at, self.inject_fault if faults and self.rng.random() < 0.3 else self.burst)
 
     def run(self) -> None:
-        self.room.network.run(95)
+        self.cluster.network.run(95)
 
-    def distrust(self) -> None:
+    def ban_random_homes(self) -> None:
         """Make some nodes ban one randomly chosen director each."""
-        for name in self.room.up():
+        for name in self.cluster.up():
             if self.rng.random() < 0.4:
-                banned = self.rng.choice(sorted(self.room.directors))
-                self.room[name].strikes.ban(banned, now=0)
+                banned = self.rng.choice(sorted(self.cluster.directors))
+                self.cluster[name].bans.ban(banned, now=0)
 
     def burst(self) -> None:
         module = self.rng.choice(MODULES)
-        free = [name for name in self.room.up() if self.room.key_of(module) not in self.room[name].downloads]
+        free = [name for name in self.cluster.up() if self.cluster.key_of(module) not in self.cluster[name].downloads]
         who = self.rng.sample(free, self.rng.randint(0, len(free)))
-        self.room.want(who, module)
+        self.cluster.want(who, module)
 
-    def trouble(self) -> None:
-        cluster, now = self.room, self.room.network.now
+    def inject_fault(self) -> None:
+        cluster, now = self.cluster, self.cluster.network.now
         match self.rng.choice(["kill", "partition", "heal", "stall", "sleep"]):
             case "kill" if len(cluster.up()) > 6:
                 cluster.kill(self.rng.choice(cluster.up()))
                 self.homes_change(now)
-            case "partition" if not self.watch.sides:
+            case "partition" if not self.checker.sides:
                 names = cluster.up()
                 self.rng.shuffle(names)
-                self.watch.sides = (set(names[:4]), set(names[4:]))
-                cluster.partition(*self.watch.sides)
+                self.checker.sides = (set(names[:4]), set(names[4:]))
+                cluster.partition(*self.checker.sides)
                 self.homes_change(now)
-            case "heal" if self.watch.sides:
-                self.watch.sides = ()
+            case "heal" if self.checker.sides:
+                self.checker.sides = ()
                 cluster.heal()
                 self.homes_change(now)
             case "stall":
@@ -142,31 +147,31 @@ class History:
                 self.freeze(now, sleep=True)
 
     def freeze(self, now: float, *, sleep: bool) -> None:
-        name, seconds = self.rng.choice(self.room.up()), self.rng.uniform(1, 8)
-        if self.watch.frozen.get(name, -1.0) > now:
+        name, seconds = self.rng.choice(self.cluster.up()), self.rng.uniform(1, 8)
+        if self.checker.frozen.get(name, -1.0) > now:
             return
-        self.watch.frozen[name] = now + seconds
-        (self.room.network.sleep if sleep else self.room.network.stall)(name, seconds)
-        self.watch.changed = max(self.watch.changed, now + seconds)  # while frozen, it is a missing home
+        self.checker.frozen[name] = now + seconds
+        (self.cluster.network.sleep if sleep else self.cluster.network.stall)(name, seconds)
+        self.checker.changed = max(self.checker.changed, now + seconds)  # while frozen, it is a missing home
 
     def homes_change(self, now: float) -> None:
-        self.watch.changed = max(self.watch.changed, now + self.room.detection)
+        self.checker.changed = max(self.checker.changed, now + self.cluster.detection_delay)
 
 
 @pytest.mark.parametrize("seed", range(10))
 def test_the_invariants_hold_without_faults(seed: int) -> None:
-    History(seed, troubles=False).run()
+    History(seed, faults=False).run()
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_the_invariants_hold_with_faults(seed: int) -> None:
-    History(seed, troubles=True).run()
+    History(seed, faults=True).run()
 
 
-def broken_within(seeds: int, *, troubles: bool = False) -> bool:
+def broken_within(seeds: int, *, faults: bool = False) -> bool:
     for seed in range(seeds):
         try:
-            History(seed, troubles=troubles).run()
+            History(seed, faults=faults).run()
         except AssertionError:
             return True
     return False
@@ -187,4 +192,4 @@ def test_the_invariants_catch_leases_that_end_too_early(monkeypatch: pytest.Monk
 
 def test_the_invariants_catch_a_claim_that_ignores_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Claimant, "next_timer", lambda self, *, now: math.inf)
-    assert broken_within(20, troubles=True)
+    assert broken_within(20, faults=True)

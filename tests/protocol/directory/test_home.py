@@ -39,12 +39,12 @@ from tests.protocol.directory.parts import (
     KEY,
     SECOND,
     THIRD,
-    a_claim,
     asks,
     changed,
-    holding_of,
-    home_of,
-    of,
+    holding_for,
+    make_claim,
+    make_home,
+    of_type,
     replies,
 )
 
@@ -53,34 +53,34 @@ if TYPE_CHECKING:
     from typing import Any
 
     from p2pmods.protocol.directory.home import LeaseHome
-    from simulations.virtual.directory_node import RoomMember
+    from simulations.virtual.directory_node import ClusterMember
 
 
-def granted(home: LeaseHome, who: RoomMember = ANN, *, now: float = 0.0, call: int = 1) -> SignedLease:
+def granted(home: LeaseHome, who: ClusterMember = ANN, *, now: float = 0.0, call: int = 1) -> SignedLease:
     """Have `who` claim the zip, and return the lease that it is granted."""
-    answer = replies(home.claim(call, who.id, a_claim(who), now=now))[call]
+    answer = replies(home.claim(call, who.id, make_claim(who), now=now))[call]
     assert isinstance(answer, Grant)
     return answer.terms
 
 
-def renew(terms: SignedLease, who: RoomMember = ANN, *, received: int = 0, limited: bool = False) -> Renew:
+def renew(terms: SignedLease, who: ClusterMember = ANN, *, received: int = 0, limited: bool = False) -> Renew:
     return Renew(KEY, terms, received, limited, who.record)
 
 
-def running(home: LeaseHome, who: RoomMember = ANN, *, now: float = 0.0, received: int = 0) -> SignedLease:
+def running(home: LeaseHome, who: ClusterMember = ANN, *, now: float = 0.0, received: int = 0) -> SignedLease:
     """Return a lease that was granted to `who` and has been renewed once."""
     terms = granted(home, who, now=now)
     assert home.renew(who.id, renew(terms, who, received=received), now=now) == []
     return terms
 
 
-def terms_by(home: RoomMember, who: RoomMember = ANN) -> SignedLease:
+def terms_by(home: ClusterMember, who: ClusterMember = ANN) -> SignedLease:
     """Return a lease that `home` signed for `who`."""
     return sign_lease(home.key, KEY, who.id, home.id[:16].encode())
 
 
-def told(actions: Iterable[object]) -> dict[str, object]:
-    return {action.node: action.message for action in of(Tell, actions)}
+def notices(actions: Iterable[object]) -> dict[str, object]:
+    return {action.node: action.message for action in of_type(Tell, actions)}
 
 
 # Who may get a lease.
@@ -88,81 +88,81 @@ def told(actions: Iterable[object]) -> dict[str, object]:
 
 def test_a_fetcher_that_renews_at_other_homes_has_not_failed() -> None:
     """More directors have joined, so this one is no longer a home of the key."""
-    home = home_of(FAY, [FAY, DAN])
+    home = make_home(FAY, [FAY, DAN])
     home.renew(ANN.id, renew(terms_by(DAN)), now=0)
     home._rendezvous.set_view(View(frozenset([FAY.id, FIRST.id, SECOND.id, THIRD.id])))
     home.handle_timer(now=20)
     home._rendezvous.set_view(View(frozenset([FAY.id])))
-    assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN), now=21))[2], Grant)
+    assert isinstance(replies(home.claim(2, ANN.id, make_claim(ANN), now=21))[2], Grant)
 
 
 def test_unbanned_fetcher_may_get_leases_for_other_zips() -> None:
     """A partition ends the leases of all nodes on the other side."""
-    home = home_of(FIRST, [FIRST], excluded=(fetcher_bans := BanList(duration=SHORT_BAN_DURATION)))
+    home = make_home(FIRST, [FIRST], fetcher_bans=(fetcher_bans := BanList(duration=SHORT_BAN_DURATION)))
     running(home)
     home.handle_timer(now=10)
     fetcher_bans.unban(ANN.id, now=11)
-    other = changed(a_claim(ANN), module="example.com/other@v1.0.0")
+    other = changed(make_claim(ANN), module="example.com/other@v1.0.0")
     assert isinstance(replies(home.claim(2, ANN.id, other, now=11))[2], Grant)
-    assert replies(home.claim(3, ANN.id, a_claim(ANN), now=11)) == {3: FetchYourself(0)}
+    assert replies(home.claim(3, ANN.id, make_claim(ANN), now=11)) == {3: FetchYourself(0)}
 
 
 def test_after_an_outage_failed_fetchers_may_fetch_again() -> None:
-    home = home_of(FIRST, [FIRST], excluded=(fetcher_bans := BanList(duration=SHORT_BAN_DURATION)))
+    home = make_home(FIRST, [FIRST], fetcher_bans=(fetcher_bans := BanList(duration=SHORT_BAN_DURATION)))
     for at, who in ((0, ANN), (20, BOB)):
         running(home, who, now=at)
         home.handle_timer(now=at + 10)
-    assert isinstance(replies(home.claim(2, ANN.id, a_claim(ANN), now=31))[2], FetchYourself)
+    assert isinstance(replies(home.claim(2, ANN.id, make_claim(ANN), now=31))[2], FetchYourself)
     fetcher_bans.unban_all(now=31)
     home.forget_failures(now=31)
-    assert isinstance(replies(home.claim(3, ANN.id, a_claim(ANN), now=31))[3], Grant)
+    assert isinstance(replies(home.claim(3, ANN.id, make_claim(ANN), now=31))[3], Grant)
 
 
 # The life cycle of a lease.
 
 
 def test_finished_fetcher_becomes_a_provider() -> None:
-    home = home_of(FIRST)
+    home = make_home(FIRST)
     terms = running(home)
-    home.release(ANN.id, Release(KEY, terms.token, DONE, holding_of(KEY)), now=1)
-    assert replies(home.claim(2, BOB.id, a_claim(BOB), now=1))[2].holders[0].node == ANN.id
+    home.release(ANN.id, Release(KEY, terms.token, DONE, holding_for(KEY)), now=1)
+    assert replies(home.claim(2, BOB.id, make_claim(BOB), now=1))[2].holders[0].node == ANN.id
 
 
 def test_release_cannot_advertise_a_different_key() -> None:
-    home = home_of(FIRST)
+    home = make_home(FIRST)
     terms = running(home)
-    home.release(ANN.id, Release(KEY, terms.token, DONE, holding_of(bytes(16))), now=1)
+    home.release(ANN.id, Release(KEY, terms.token, DONE, holding_for(bytes(16))), now=1)
     assert not home._providers.table._nodes
 
 
 def test_fetcher_that_reports_its_own_lease_as_stalled_gets_a_new_one() -> None:
-    home = home_of(FIRST, [FIRST])
+    home = make_home(FIRST, [FIRST])
     old = running(home)
-    assert replies(home.claim(2, ANN.id, a_claim(ANN), now=1))[2] == Grant(old)
-    new = replies(home.claim(3, ANN.id, a_claim(ANN, stalled=old.token), now=1))[3].terms
+    assert replies(home.claim(2, ANN.id, make_claim(ANN), now=1))[2] == Grant(old)
+    new = replies(home.claim(3, ANN.id, make_claim(ANN, stalled=old.token), now=1))[3].terms
     assert new.token != old.token
     assert home.renew(ANN.id, renew(old), now=1.1) == []
-    assert replies(home.claim(4, BOB.id, a_claim(BOB), now=1.2))[4].download.token == new.token
+    assert replies(home.claim(4, BOB.id, make_claim(BOB), now=1.2))[4].download.token == new.token
 
 
 def test_only_homes_may_end_a_lease_on_behalf_of_its_fetcher() -> None:
-    home = home_of(FIRST, [FIRST, SECOND, THIRD, FAY])
+    home = make_home(FIRST, [FIRST, SECOND, THIRD, FAY])
     terms = running(home)
-    for_ann = a_claim(ANN, claimant=ANN.id, stalled=terms.token)
+    for_ann = make_claim(ANN, claimant=ANN.id, stalled=terms.token)
     assert replies(home.claim(2, FAY.id, for_ann, now=1)) == {2: Grant(terms)}
     assert home.find_lease(KEY).terms == terms  # type: ignore[union-attr]
     assert replies(home.claim(3, SECOND.id, for_ann, now=1))[3].terms.token != terms.token
 
 
 def test_repeated_complaint_counts_despite_a_slow_uplink() -> None:
-    home = home_of(FIRST, [FIRST], is_line_slow=lambda *, now: True)
+    home = make_home(FIRST, [FIRST], is_uplink_slow=lambda *, now: True)
     terms = advancing(home, now=2)
     assert all(answer.limited for answer in complain(home, terms, now=3).values())
     assert any(isinstance(answer, Grant) for answer in complain(home, terms, now=3.2).values())
 
 
 def test_fluctuating_byte_count_is_not_progress() -> None:
-    home = home_of(FIRST, [FIRST], is_line_slow=lambda *, now: True)
+    home = make_home(FIRST, [FIRST], is_uplink_slow=lambda *, now: True)
     terms = advancing(home, now=2)
     for second in range(3, 11):
         home.renew(ANN.id, renew(terms, received=second % 2 * 9000), now=second)
@@ -170,16 +170,16 @@ def test_fluctuating_byte_count_is_not_progress() -> None:
 
 
 def test_only_the_fetcher_gets_a_new_lease_by_naming_its_token() -> None:
-    home = home_of(FIRST, [FIRST])
+    home = make_home(FIRST, [FIRST])
     terms = running(home)
-    assert isinstance(replies(home.claim(2, BOB.id, a_claim(BOB, stalled=terms.token), now=1))[2], Wait)
+    assert isinstance(replies(home.claim(2, BOB.id, make_claim(BOB, stalled=terms.token), now=1))[2], Wait)
 
 
 # Renewals.
 
 
 def test_notice_about_an_unknown_lease_leaves_no_state() -> None:
-    home = home_of(FIRST)
+    home = make_home(FIRST)
     terms = terms_by(SECOND)
     for i in range(3):
         key = bytes([i]) * 16
@@ -189,39 +189,39 @@ def test_notice_about_an_unknown_lease_leaves_no_state() -> None:
 
 
 def test_a_renewal_with_another_nodes_record_is_refused() -> None:
-    home = home_of(FIRST)
+    home = make_home(FIRST)
     terms = granted(home)
     with pytest.raises(MalformedData):
         home.renew(ANN.id, renew(terms, BOB), now=0)
 
 
 def test_a_failed_fetcher_that_comes_back_is_stopped() -> None:
-    home = home_of(FIRST, [FIRST])
+    home = make_home(FIRST, [FIRST])
     terms = running(home)
     home.handle_timer(now=10)
-    assert told(home.renew(ANN.id, renew(terms), now=11)) == {ANN.id: Stop(KEY, terms.token, None, None)}
+    assert notices(home.renew(ANN.id, renew(terms), now=11)) == {ANN.id: Stop(KEY, terms.token, None, None)}
 
 
 @pytest.mark.parametrize(
     ("anns", "bobs", "loser"), [(10, 20, ANN), (20, 10, BOB), (10, 10, max(ANN, BOB, key=lambda m: m.id))]
 )
-def test_of_two_fetchers_the_one_with_fewer_bytes_is_stopped(anns: int, bobs: int, loser: RoomMember) -> None:
-    home = home_of(FIRST)
+def test_of_two_fetchers_the_one_with_fewer_bytes_is_stopped(anns: int, bobs: int, loser: ClusterMember) -> None:
+    home = make_home(FIRST)
     running(home, ANN, received=anns)
     theirs = terms_by(SECOND, BOB)
-    stop = told(home.renew(BOB.id, renew(theirs, BOB, received=bobs), now=1))
+    stop = notices(home.renew(BOB.id, renew(theirs, BOB, received=bobs), now=1))
     winner = BOB if loser is ANN else ANN
     message = stop[loser.id]
     assert isinstance(message, Stop)
     assert message.instead is not None
     assert message.instead.fetcher == winner.id
     assert message.record == winner.record
-    assert replies(home.claim(9, EVE.id, a_claim(EVE), now=1))[9].download.fetcher == winner.id
+    assert replies(home.claim(9, EVE.id, make_claim(EVE), now=1))[9].download.fetcher == winner.id
 
 
 def two_fetchers(*, at: float) -> tuple[LeaseHome, SignedLease, SignedLease]:
     """Return a home with two leases: Ann has more bytes and renewed at 0, and Bob renews his at `at`."""
-    home = home_of(FIRST)
+    home = make_home(FIRST)
     anns, bobs = running(home, ANN, received=20), terms_by(SECOND, BOB)
     assert home.renew(BOB.id, renew(bobs, BOB, received=10), now=at) == []
     return home, anns, bobs
@@ -229,8 +229,8 @@ def two_fetchers(*, at: float) -> tuple[LeaseHome, SignedLease, SignedLease]:
 
 def test_fetcher_is_not_stopped_in_favor_of_one_that_may_be_dead() -> None:
     home, anns, bobs = two_fetchers(at=1.5)
-    assert replies(home.claim(9, EVE.id, a_claim(EVE), now=1.5))[9].download.token == anns.token
-    assert told(home.renew(ANN.id, renew(anns, received=30), now=2)).keys() == {BOB.id}
+    assert replies(home.claim(9, EVE.id, make_claim(EVE), now=1.5))[9].download.token == anns.token
+    assert notices(home.renew(ANN.id, renew(anns, received=30), now=2)).keys() == {BOB.id}
     assert home.renew(ANN.id, renew(anns, received=40), now=4) == []
     assert home.renew(BOB.id, renew(bobs, BOB, received=10), now=5.5) == []
 
@@ -239,7 +239,7 @@ def test_a_fetcher_that_stops_renewing_leaves_the_lease_to_the_rival() -> None:
     home, _, bobs = two_fetchers(at=1.5)
     assert home.renew(BOB.id, renew(bobs, BOB, received=15), now=3.5) == []
     assert home.renew(BOB.id, renew(bobs, BOB, received=16), now=5.5) == []
-    assert replies(home.claim(9, EVE.id, a_claim(EVE), now=3.5))[9].download.token == bobs.token
+    assert replies(home.claim(9, EVE.id, make_claim(EVE), now=3.5))[9].download.token == bobs.token
 
 
 def test_released_rival_lease_is_forgotten() -> None:
@@ -248,20 +248,20 @@ def test_released_rival_lease_is_forgotten() -> None:
     assert home.renew(ANN.id, renew(anns, received=30), now=2) == []
 
 
-@pytest.mark.parametrize("how", ["released", "complained about"])
-def test_when_a_lease_ends_the_rival_takes_over(how: str) -> None:
+@pytest.mark.parametrize("ending", ["released", "complained about"])
+def test_when_a_lease_ends_the_rival_takes_over(ending: str) -> None:
     home, anns, bobs = two_fetchers(at=1.5)
-    if how == "released":
+    if ending == "released":
         home.release(ANN.id, Release(KEY, anns.token, LEFT), now=2)
-        answers = replies(home.claim(9, EVE.id, a_claim(EVE), now=2))
+        answers = replies(home.claim(9, EVE.id, make_claim(EVE), now=2))
     else:
-        answers = replies(home.claim(9, EVE.id, a_claim(EVE, stalled=anns.token), now=3))
+        answers = replies(home.claim(9, EVE.id, make_claim(EVE, stalled=anns.token), now=3))
     assert answers[9].download.token == bobs.token
 
 
 def test_only_the_first_home_stops_fetchers() -> None:
-    home = home_of(SECOND)
-    home.renew(ANN.id, renew(granted(home_of(FIRST))), now=0)
+    home = make_home(SECOND)
+    home.renew(ANN.id, renew(granted(make_home(FIRST))), now=0)
     theirs = terms_by(THIRD, BOB)
     assert home.renew(BOB.id, renew(theirs, BOB, received=999), now=1) == []
     lease = home.find_lease(KEY)
@@ -270,29 +270,29 @@ def test_only_the_first_home_stops_fetchers() -> None:
 
 
 def test_other_homes_track_both_fetchers_until_one_is_stopped() -> None:
-    home, anns, bobs = home_of(SECOND), terms_by(FIRST), terms_by(SECOND, BOB)
+    home, anns, bobs = make_home(SECOND), terms_by(FIRST), terms_by(SECOND, BOB)
     home.renew(BOB.id, renew(bobs, BOB), now=0)
     home.renew(ANN.id, renew(anns), now=0)
-    avoiding = a_claim(EVE, avoid=(FIRST.id,), stalled=bobs.token, urgent=True)
+    avoiding = make_claim(EVE, avoid=(FIRST.id,), stalled=bobs.token, urgent=True)
     assert replies(home.claim(8, EVE.id, avoiding, now=1))[8].download.token == anns.token
     home.release(BOB.id, Release(KEY, bobs.token, STOPPED), now=1)
-    assert replies(home.claim(9, DAN.id, a_claim(DAN, avoid=(FIRST.id,)), now=1))[9].download.token == anns.token
+    assert replies(home.claim(9, DAN.id, make_claim(DAN, avoid=(FIRST.id,)), now=1))[9].download.token == anns.token
 
 
 def test_claimant_is_not_referred_to_a_dead_rival_or_to_itself() -> None:
-    home, anns, bobs = home_of(SECOND), terms_by(FIRST), terms_by(SECOND, BOB)
+    home, anns, bobs = make_home(SECOND), terms_by(FIRST), terms_by(SECOND, BOB)
     home.renew(ANN.id, renew(anns), now=0)
     home.renew(BOB.id, renew(bobs, BOB), now=0)
-    itself = a_claim(BOB, avoid=(FIRST.id,), stalled=anns.token)
+    itself = make_claim(BOB, avoid=(FIRST.id,), stalled=anns.token)
     assert replies(home.claim(7, BOB.id, itself, now=1))[7].download.token == anns.token
     home.renew(ANN.id, renew(anns), now=2)
-    complaint = a_claim(EVE, avoid=(FIRST.id,), stalled=anns.token)
+    complaint = make_claim(EVE, avoid=(FIRST.id,), stalled=anns.token)
     assert replies(home.claim(8, EVE.id, complaint, now=2))[8].download.token == bobs.token
     assert replies(home.claim(9, EVE.id, complaint, now=4))[9].download.token == anns.token
 
 
 def test_the_same_fetcher_under_two_tokens_is_one_fetcher() -> None:
-    home = home_of(FIRST)
+    home = make_home(FIRST)
     running(home)
     assert home.renew(ANN.id, renew(terms_by(SECOND)), now=1) == []
 
@@ -301,19 +301,19 @@ def test_the_same_fetcher_under_two_tokens_is_one_fetcher() -> None:
 
 
 def test_claim_is_forwarded_to_a_better_home_only_once() -> None:
-    home = home_of(SECOND)
-    (ask,) = asks(home.claim(1, ANN.id, a_claim(ANN), now=0))
+    home = make_home(SECOND)
+    (ask,) = asks(home.claim(1, ANN.id, make_claim(ANN), now=0))
     assert (ask.node, ask.message.claimant) == (FIRST.id, ANN.id)
     answer = Wait(ActiveDownload(BOB.id, bytes(16), 0), False, None)
     assert replies(home.answered(ask.ask_id, answer, now=0)) == {1: answer}
-    passed = home_of(THIRD).claim(1, SECOND.id, changed(a_claim(ANN), claimant=ANN.id), now=0)
+    passed = make_home(THIRD).claim(1, SECOND.id, changed(make_claim(ANN), claimant=ANN.id), now=0)
     assert isinstance(replies(passed)[1], Grant)
 
 
 @pytest.mark.parametrize("answer", [None, AdvertAck(bytes(8), None)])
 def test_home_decides_a_claim_itself_if_forwarding_fails(answer: object) -> None:
-    home = home_of(SECOND)
-    (ask,) = asks(home.claim(1, ANN.id, a_claim(ANN), now=0))
+    home = make_home(SECOND)
+    (ask,) = asks(home.claim(1, ANN.id, make_claim(ANN), now=0))
     assert isinstance(replies(home.answered(ask.ask_id, answer, now=0.5))[1], Grant)
     assert home.answered(ask.ask_id, answer, now=0.6) == []
 
@@ -325,7 +325,7 @@ def advancing(home: LeaseHome, *, now: float) -> SignedLease:
     """Return the lease of Ann, who has two waiters and has just reported progress."""
     terms = running(home, now=now - 2)
     for call, who in ((2, BOB), (3, EVE)):
-        home.claim(call, who.id, a_claim(who), now=now - 2)
+        home.claim(call, who.id, make_claim(who), now=now - 2)
     home.renew(ANN.id, renew(terms, received=9000), now=now)
     return terms
 
@@ -334,12 +334,12 @@ def complain(home: LeaseHome, terms: SignedLease, *, now: float) -> dict[int, An
     """Have both waiters complain, and return the responses."""
     actions = []
     for call, who in ((4, BOB), (5, EVE)):
-        actions += home.claim(call, who.id, a_claim(who, stalled=terms.token, urgent=True), now=now)
+        actions += home.claim(call, who.id, make_claim(who, stalled=terms.token, urgent=True), now=now)
     return replies(actions)
 
 
 def test_home_with_a_slow_uplink_replaces_a_fetcher_without_progress() -> None:
-    home = home_of(FIRST, [FIRST], is_line_slow=lambda *, now: True)
+    home = make_home(FIRST, [FIRST], is_uplink_slow=lambda *, now: True)
     terms = advancing(home, now=2)
     for second in range(3, 10, 2):
         home.renew(ANN.id, renew(terms, received=9000), now=second)
@@ -347,21 +347,21 @@ def test_home_with_a_slow_uplink_replaces_a_fetcher_without_progress() -> None:
 
 
 def test_a_second_fetcher_as_slow_as_the_first_is_kept() -> None:
-    home = home_of(FIRST, [FIRST])
+    home = make_home(FIRST, [FIRST])
     answers = complain(home, advancing(home, now=2), now=3)
     granted = [answer.terms for answer in answers.values() if isinstance(answer, Grant)]
     (terms,) = granted
     who, other = (BOB, EVE) if terms.fetcher == BOB.id else (EVE, BOB)
     home.renew(who.id, renew(terms, who, received=1), now=4)
-    again = home.claim(6, other.id, a_claim(other, stalled=terms.token, urgent=True), now=5)
+    again = home.claim(6, other.id, make_claim(other, stalled=terms.token, urgent=True), now=5)
     assert replies(again)[6].limited
 
 
 def test_complaints_are_answered_when_the_lease_ends() -> None:
-    home = home_of(FIRST, [FIRST])
+    home = make_home(FIRST, [FIRST])
     terms = running(home, now=7)
-    home.claim(2, BOB.id, a_claim(BOB, stalled=terms.token, urgent=True), now=8)
-    actions = home.release(ANN.id, Release(KEY, terms.token, DONE, holding_of(KEY)), now=8.1)
+    home.claim(2, BOB.id, make_claim(BOB, stalled=terms.token, urgent=True), now=8)
+    actions = home.release(ANN.id, Release(KEY, terms.token, DONE, holding_for(KEY)), now=8.1)
     assert isinstance(replies(actions)[2], Providers)
 
 
@@ -369,10 +369,10 @@ def test_complaints_are_answered_when_the_lease_ends() -> None:
 
 
 def test_with_too_many_keys_claimants_fetch_alone() -> None:
-    home = home_of(FIRST, [FIRST], limits=DirectoryLimits(max_leases=3))
+    home = make_home(FIRST, [FIRST], limits=DirectoryLimits(max_leases=3))
     kinds = []
     for n in range(5):
-        claim = changed(a_claim(ANN), module=f"a.com/m{n}@v1")
+        claim = changed(make_claim(ANN), module=f"a.com/m{n}@v1")
         kinds.append(type(replies(home.claim(n, ANN.id, claim, now=0))[n]))
     assert kinds == [Grant] * 3 + [FetchYourself] * 2
     assert len(home._key_states) == 3
@@ -383,15 +383,15 @@ def test_with_too_many_keys_claimants_fetch_alone() -> None:
 
 
 def test_complaints_beyond_the_limit_are_answered_immediately() -> None:
-    home = home_of(FIRST, [FIRST], limits=DirectoryLimits(max_pending_complaints=2))
+    home = make_home(FIRST, [FIRST], limits=DirectoryLimits(max_pending_complaints=2))
     terms = running(home, now=7)
-    urgent = a_claim(BOB, stalled=terms.token, urgent=True)
+    urgent = make_claim(BOB, stalled=terms.token, urgent=True)
     assert home.claim(2, BOB.id, urgent, now=8) == home.claim(3, BOB.id, urgent, now=8) == []
     assert replies(home.claim(4, BOB.id, urgent, now=8))[4].download.token == terms.token
 
 
 def test_a_finished_key_leaves_no_state() -> None:
-    home = home_of(FIRST, [FIRST])
+    home = make_home(FIRST, [FIRST])
     terms = running(home)
     home.release(ANN.id, Release(KEY, terms.token, DONE), now=1)
     while (at := home.next_timer()) < math.inf:
@@ -400,51 +400,51 @@ def test_a_finished_key_leaves_no_state() -> None:
 
 
 def test_sleep_clears_a_homes_state_and_refuses_waiting_complaints() -> None:
-    home = home_of(FIRST, [FIRST])
+    home = make_home(FIRST, [FIRST])
     terms = running(home)
-    home.claim(2, BOB.id, a_claim(BOB, stalled=terms.token, urgent=True), now=1)
-    assert [refuse.call_id for refuse in of(Refuse, home.wake())] == [2]
+    home.claim(2, BOB.id, make_claim(BOB, stalled=terms.token, urgent=True), now=1)
+    assert [refuse.call_id for refuse in of_type(Refuse, home.wake())] == [2]
     assert len(home._key_states) == 0
     assert home.next_timer() == math.inf
 
 
 def test_sleep_refuses_forwarded_claims() -> None:
-    home = home_of(SECOND)
-    home.claim(1, ANN.id, a_claim(ANN), now=0)
-    assert [refuse.call_id for refuse in of(Refuse, home.wake())] == [1]
+    home = make_home(SECOND)
+    home.claim(1, ANN.id, make_claim(ANN), now=0)
+    assert [refuse.call_id for refuse in of_type(Refuse, home.wake())] == [1]
 
 
 # The meaning of a claimant's nodes to avoid.
 
 
 def test_avoided_home_is_still_listed_as_a_provider_unless_the_claim_is_urgent() -> None:
-    home = home_of(SECOND)
-    home._providers.table.add(FIRST.id, holding_of(KEY), now=0)
-    question = a_claim(ANN, avoid=(FIRST.id,), stalled=bytes(16))
+    home = make_home(SECOND)
+    home._providers.table.add(FIRST.id, holding_for(KEY), now=0)
+    question = make_claim(ANN, avoid=(FIRST.id,), stalled=bytes(16))
     assert isinstance(replies(home.claim(1, ANN.id, question, now=0))[1], Providers)
     assert isinstance(replies(home.claim(2, ANN.id, changed(question, urgent=True), now=0))[2], Grant)
 
 
 def test_home_that_is_avoided_as_a_provider_lists_the_other_providers() -> None:
-    home = home_of(THIRD, [FIRST, SECOND, THIRD, FAY])
+    home = make_home(THIRD, [FIRST, SECOND, THIRD, FAY])
     for provider in (THIRD, BOB):
-        home._providers.table.add(provider.id, holding_of(KEY), now=0)
-    claim = a_claim(ANN, avoid=(FIRST.id, SECOND.id, THIRD.id), urgent=True)
+        home._providers.table.add(provider.id, holding_for(KEY), now=0)
+    claim = make_claim(ANN, avoid=(FIRST.id, SECOND.id, THIRD.id), urgent=True)
     assert [one.node for one in replies(home.claim(1, ANN.id, claim, now=0))[1].holders] == [BOB.id]
 
 
 def test_claimant_that_asks_about_the_second_fetcher_is_not_referred_to_the_first() -> None:
-    home, second = home_of(THIRD), terms_by(SECOND, BOB)
+    home, second = make_home(THIRD), terms_by(SECOND, BOB)
     home.renew(ANN.id, renew(terms_by(FIRST)), now=0)
     home.renew(BOB.id, renew(second, BOB), now=1)
-    question = a_claim(EVE, avoid=(FIRST.id, SECOND.id), stalled=second.token)
+    question = make_claim(EVE, avoid=(FIRST.id, SECOND.id), stalled=second.token)
     assert replies(home.claim(1, EVE.id, question, now=2))[1].download.fetcher == BOB.id
 
 
 def test_fetcher_that_just_stepped_down_is_listed_when_it_finishes() -> None:
-    home = home_of(FIRST)
-    home._providers.table.add(ANN.id, holding_of(bytes(16)), now=0)
+    home = make_home(FIRST)
+    home._providers.table.add(ANN.id, holding_for(bytes(16)), now=0)
     home._providers.table.mark_dead(ANN.id, now=0)
-    home.release(ANN.id, Release(KEY, running(home).token, DONE, holding_of(KEY)), now=1)
-    assert isinstance(replies(home.claim(2, BOB.id, a_claim(BOB), now=1))[2], Providers)
+    home.release(ANN.id, Release(KEY, running(home).token, DONE, holding_for(KEY)), now=1)
+    assert isinstance(replies(home.claim(2, BOB.id, make_claim(BOB), now=1))[2], Providers)
     assert not home._providers.table.holders(bytes(16), None, now=1)

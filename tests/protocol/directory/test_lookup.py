@@ -10,13 +10,13 @@ from p2pmods.protocol.directory.lookup import HEDGE_DELAY, LookupRound
 from p2pmods.protocol.directory.messages import MAX_BATCH, ActiveDownload, Location, LookupReply
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from simulations.virtual.directory_cluster import MODULE
-from tests.protocol.directory.parts import ANN, FIRST, KEY, MEMBERS, SECOND, THIRD, key_of
+from tests.protocol.directory.parts import ANN, FIRST, KEY, MEMBERS, SECOND, THIRD, key_for
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.protocol.directory.actions import Ask
-    from simulations.virtual.directory_node import RoomMember
+    from simulations.virtual.directory_node import ClusterMember
 
 HERE = Location((), ActiveDownload(ANN.id, bytes(16), 0))
 NOWHERE = Location((), None)
@@ -28,13 +28,13 @@ class Search:
     def __init__(
         self,
         modules: Iterable[str] = (MODULE,),
-        directors: Iterable[RoomMember] = (FIRST, SECOND, THIRD),
-        stretch: float = 1,
+        directors: Iterable[ClusterMember] = (FIRST, SECOND, THIRD),
+        timeout_scale: float = 1,
     ) -> None:
-        self.strikes = BanList(ANN.id)
-        wanted = {key_of(module): module for module in modules}
+        self.bans = BanList(ANN.id)
+        wanted = {key_for(module): module for module in modules}
         view = Rendezvous(one.id for one in directors)
-        self.round = LookupRound(wanted, view, self.strikes, stretch, now=0)
+        self.round = LookupRound(wanted, view, self.bans, timeout_scale, now=0)
         self.asks = self.round.start()
 
 
@@ -86,7 +86,7 @@ def test_slow_home_triggers_a_hedged_request_to_the_second() -> None:
 
 
 def test_timeout_scale_delays_the_hedge_and_the_deadline() -> None:
-    search = Search(stretch=4)
+    search = Search(timeout_scale=4)
     assert search.round.handle_timer(now=3 * HEDGE_DELAY) == []
     assert len(search.round.handle_timer(now=4 * HEDGE_DELAY)) == 1
     assert search.round.next_timer() == 4
@@ -96,15 +96,15 @@ def test_after_a_failure_the_next_home_is_asked_at_once() -> None:
     search = Search()
     (second,) = search.round.unanswered(search.asks[0].ask_id, now=0.05)
     assert second.node == SECOND.id
-    assert search.strikes.avoided(now=1) == {FIRST.id}
-    assert not search.strikes.avoided(now=FIRST_TIMEOUT_BAN_DURATION + 1)
+    assert search.bans.avoided(now=1) == {FIRST.id}
+    assert not search.bans.avoided(now=FIRST_TIMEOUT_BAN_DURATION + 1)
 
 
 def test_mismatched_response_counts_as_a_failure() -> None:
     search = Search()
     (second,) = search.round.answered(search.asks[0].ask_id, LookupReply((), ()), now=0.05)
     assert second.node == SECOND.id
-    assert search.strikes.avoided(now=FIRST_TIMEOUT_BAN_DURATION + 1) == {FIRST.id}
+    assert search.bans.avoided(now=FIRST_TIMEOUT_BAN_DURATION + 1) == {FIRST.id}
 
 
 def test_a_failure_after_the_hedge_waits_for_the_hedge() -> None:

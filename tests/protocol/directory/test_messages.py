@@ -52,29 +52,29 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.identity.records import MAX_RECORD
 from p2pmods.protocol.wire.codec import MAX_INT, MAX_MESSAGE, decode, encode, registered
-from simulations.virtual.directory_cluster import ABLE
+from simulations.virtual.directory_cluster import CAN_VERIFY
 from tests.protocol.directory.parts import ANN, KEY, holding
 
 NODE = ANN.id
 HOLDER = Holder(NODE, bytes(32), MAX_SIZE, MAX_AGE)
-GROWING = ActiveDownload(NODE, bytes(16), MAX_SIZE)
+DOWNLOAD = ActiveDownload(NODE, bytes(16), MAX_SIZE)
 TERMS = SignedLease(NODE, bytes(16), NODE, bytes(64))
 RECORD = bytes(MAX_RECORD)
 NAME = "x" * MAX_NAME
 
 LARGEST = [
-    Claim(NAME, ABLE, RECORD, (NODE,) * MAX_AVOIDED, bytes(16), True, NODE),
+    Claim(NAME, CAN_VERIFY, RECORD, (NODE,) * MAX_AVOIDED, bytes(16), True, NODE),
     Providers((HOLDER,) * MAX_HOLDERS, (RECORD,) * MAX_HOLDERS),
-    Wait(GROWING, True, RECORD),
+    Wait(DOWNLOAD, True, RECORD),
     Grant(TERMS),
     FetchYourself(2000),
     GrantIntent(KEY, TERMS, RECORD, bytes(16)),
     GrantIntentReply(TERMS, (HOLDER,) * MAX_HOLDERS, (RECORD,) * MAX_HOLDERS),
     Renew(KEY, TERMS, MAX_SIZE, True, RECORD),
     Release(KEY, bytes(16), 3, holding()),
-    Stop(KEY, bytes(16), GROWING, RECORD),
+    Stop(KEY, bytes(16), DOWNLOAD, RECORD),
     Lookup((NAME,) * MAX_BATCH),
-    LookupReply((Location((HOLDER,) * MAX_LOOKUP_HOLDERS, GROWING),) * MAX_BATCH, (RECORD,) * MAX_LOOKUP_RECORDS),
+    LookupReply((Location((HOLDER,) * MAX_LOOKUP_HOLDERS, DOWNLOAD),) * MAX_BATCH, (RECORD,) * MAX_LOOKUP_RECORDS),
     Advert(bytes(8), MAX_INT - 1, True, RECORD, (holding(),) * MAX_DELTAS, (KEY,) * MAX_DELTAS),
     AdvertAck(bytes(8), MAX_INT),
     Replicate((NAME,) * MAX_REPLICATE_FILES),

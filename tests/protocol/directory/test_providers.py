@@ -21,7 +21,7 @@ def table() -> ProviderTable:
     return ProviderTable(Random(1), DirectoryLimits())
 
 
-def nodes_of(
+def provider_ids(
     table: ProviderTable, held: Holding, now: float = 0.0, without: frozenset[str] = frozenset()
 ) -> set[str]:
     return {holder.node for holder in table.holders(held.key, 32, now=now, without=without)}
@@ -46,7 +46,7 @@ def test_age_is_not_negative_if_the_clock_went_back(table: ProviderTable) -> Non
 def test_excluded_nodes_are_not_listed(table: ProviderTable) -> None:
     for node in (ANN, BOB):
         table.add(node, holding(), now=0)
-    assert nodes_of(table, holding(), without=frozenset([ANN])) == {BOB}
+    assert provider_ids(table, holding(), without=frozenset([ANN])) == {BOB}
 
 
 def test_withdrawn_file_is_not_listed(table: ProviderTable) -> None:
@@ -54,7 +54,7 @@ def test_withdrawn_file_is_not_listed(table: ProviderTable) -> None:
     table.remove(ANN, holding().key)
     table.remove(ANN, holding().key)
     table.remove(BOB, holding().key)
-    assert nodes_of(table, holding()) == set()
+    assert provider_ids(table, holding()) == set()
     assert not len(table)
     assert not table._nodes
 
@@ -63,7 +63,7 @@ def test_a_key_keeps_32_providers_and_always_the_newest(table: ProviderTable) ->
     names = ids(200)
     for number, node in enumerate(names):
         table.add(node, holding(), now=number)
-    kept = nodes_of(table, holding())
+    kept = provider_ids(table, holding())
     assert len(kept) == MAX_HOLDERS
     assert set(names[-8:]) <= kept
     assert kept & set(names[:150])  # some older ones survive too
@@ -81,11 +81,11 @@ def test_dead_providers_are_forgotten_after_a_minute(table: ProviderTable) -> No
     table.add(ANN, holding(), now=0)
     table.add(BOB, holding(), now=0)
     table.mark_dead(ANN, now=100)
-    assert nodes_of(table, holding()) == {BOB}
+    assert provider_ids(table, holding()) == {BOB}
     assert table.next_timer() == 160
     table.handle_timer(now=160)
     table.mark_alive(ANN)
-    assert nodes_of(table, holding()) == {BOB}
+    assert provider_ids(table, holding()) == {BOB}
 
 
 def test_a_provider_that_comes_back_in_time_keeps_its_entries(table: ProviderTable) -> None:
@@ -93,7 +93,7 @@ def test_a_provider_that_comes_back_in_time_keeps_its_entries(table: ProviderTab
     table.mark_dead(ANN, now=100)
     table.mark_alive(ANN)
     table.handle_timer(now=1000)
-    assert nodes_of(table, holding()) == {ANN}
+    assert provider_ids(table, holding()) == {ANN}
 
 
 def test_one_provider_cannot_fill_the_table() -> None:
@@ -109,7 +109,7 @@ def test_least_recently_used_key_is_evicted_first() -> None:
         table.add(ANN, holding(number), now=0)
     table.holders(holding(0).key, 1, now=0)
     table.add(BOB, holding(3), now=0)
-    assert [bool(nodes_of(table, holding(n))) for n in range(4)] == [True, False, True, True]
+    assert [bool(provider_ids(table, holding(n))) for n in range(4)] == [True, False, True, True]
     assert len(table) == 3
 
 

@@ -11,8 +11,8 @@ from p2pmods.protocol.directory.claimant import ClaimState
 from p2pmods.protocol.directory.messages import MAX_FETCH_DELAY
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from simulations.virtual.conditions import Conditions
-from simulations.virtual.directory_cluster import MODULE, UNABLE, VirtualRoom
-from simulations.virtual.directory_node import Lie
+from simulations.virtual.directory_cluster import CANNOT_VERIFY, MODULE, DirectoryCluster
+from simulations.virtual.directory_node import Misbehavior
 
 if TYPE_CHECKING:
     from random import Random
@@ -21,25 +21,25 @@ OTHER = "example.com/other@v1.0.0"
 
 
 @dataclass(frozen=True, slots=True)
-class Late(Conditions):
+class DelayedLinks(Conditions):
     """A network that delays one message in twenty by up to 2 s, along with those behind it on the same link."""
 
     def link_delay(self, rng: Random) -> float | None:
         return rng.uniform(0.1, 2.0) if rng.random() < 0.05 else rng.uniform(0.0002, 0.002)
 
 
-def burst(room: VirtualRoom, module: str = MODULE) -> None:
-    room.want(room.up(), module)
+def burst(cluster: DirectoryCluster, module: str = MODULE) -> None:
+    cluster.want(cluster.up(), module)
 
 
-def lies(room: VirtualRoom, who: tuple[str, ...], lie: Lie) -> None:
-    for member in room.members:
+def make_malicious(cluster: DirectoryCluster, who: tuple[str, ...], behavior: Misbehavior) -> None:
+    for member in cluster.members:
         if member.id in who:
-            member.lie = lie
+            member.misbehavior = behavior
 
 
-def states(room: VirtualRoom) -> set[ClaimState]:
-    return {download.claimant.state for download in room.downloads().values()}
+def states(cluster: DirectoryCluster) -> set[ClaimState]:
+    return {download.claimant.state for download in cluster.downloads().values()}
 
 
 # No failures.
@@ -47,23 +47,23 @@ def states(room: VirtualRoom) -> set[ClaimState]:
 
 @pytest.mark.parametrize("nodes", [2, 3, 8, 40])
 def test_of_simultaneous_claimants_one_fetches(nodes: int) -> None:
-    cluster = VirtualRoom(nodes)
+    cluster = DirectoryCluster(nodes)
     burst(cluster)
     elapsed = cluster.run_until_all_have_it()
     assert cluster.copies() == 1
     assert elapsed is not None
-    assert elapsed < cluster.upstream_takes + 0.5
+    assert elapsed < cluster.upstream_duration + 0.5
 
 
 def test_leaves_are_served_like_directors() -> None:
-    cluster = VirtualRoom(20, directors=4)
+    cluster = DirectoryCluster(20, directors=4)
     cluster.want(cluster.up()[4:])
     assert cluster.run_until_all_have_it() is not None
     assert cluster.copies() == 1
 
 
 def test_later_claimant_downloads_from_providers() -> None:
-    cluster = VirtualRoom(8)
+    cluster = DirectoryCluster(8)
     cluster.want([0])
     cluster.run_until_all_have_it()
     cluster.network.run(1)
@@ -75,19 +75,19 @@ def test_later_claimant_downloads_from_providers() -> None:
 
 
 def test_a_single_node_waits_for_nobody() -> None:
-    cluster = VirtualRoom(1)
+    cluster = DirectoryCluster(1)
     burst(cluster)
-    assert cluster.run_until_all_have_it() == pytest.approx(cluster.upstream_takes)
+    assert cluster.run_until_all_have_it() == pytest.approx(cluster.upstream_duration)
 
 
 def test_a_change_of_homes_forgets_neither_holders_nor_fetchers() -> None:
-    cluster = VirtualRoom(12, directors=3)
-    cluster.upstream_takes = 30
+    cluster = DirectoryCluster(12, directors=3)
+    cluster.upstream_duration = 30
     cluster.want([5])
     cluster.want([6], OTHER)
     cluster.network.run(1)
     cluster.directors = frozenset(member.id for member in cluster.members[:12])
-    cluster.tell_all()
+    cluster.publish_views()
     cluster.network.run(3)
     cluster.want(range(7, 12))
     cluster.want(range(7, 12), OTHER)
@@ -97,7 +97,7 @@ def test_a_change_of_homes_forgets_neither_holders_nor_fetchers() -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_late_messages_cause_no_second_copy(seed: int) -> None:
-    cluster = VirtualRoom(20, seed=seed, conditions=Late())
+    cluster = DirectoryCluster(20, seed=seed, conditions=DelayedLinks())
     burst(cluster)
     assert cluster.run_until_all_have_it() is not None
     assert cluster.copies() == 1
@@ -106,13 +106,13 @@ def test_late_messages_cause_no_second_copy(seed: int) -> None:
 @pytest.mark.parametrize("after", [0.05, 0.1, 0.2, 0.3, 0.5])
 @pytest.mark.parametrize("nodes", [3, 5, 8])
 def test_fetcher_that_dies_while_waiters_query_the_homes_is_replaced(nodes: int, after: float) -> None:
-    cluster = VirtualRoom(nodes, conditions=Conditions(least_delay=0.15, most_delay=0.2))
+    cluster = DirectoryCluster(nodes, conditions=Conditions(min_delay=0.15, max_delay=0.2))
     cluster.link_breaks_after = 0.05
-    cluster.upstream_takes = 60
+    cluster.upstream_duration = 60
     cluster.want([0])
     cluster.network.run(1.5)
     fetchers = cluster.fetchers()
-    lies(cluster, tuple(fetchers), Lie.SENDS_NOTHING)
+    make_malicious(cluster, tuple(fetchers), Misbehavior.SENDS_NOTHING)
     cluster.want(range(1, nodes))
     asking = [cluster[number] for number in range(1, nodes)]
     assert cluster.network.run_until(lambda: any(node.is_asking_again for node in asking), within=10) is not None
@@ -123,20 +123,20 @@ def test_fetcher_that_dies_while_waiters_query_the_homes_is_replaced(nodes: int,
 
 
 def test_nodes_that_avoid_different_homes_agree_on_one_fetcher() -> None:
-    cluster = VirtualRoom(12)
+    cluster = DirectoryCluster(12)
     for number, home in enumerate([*cluster.homes(), *cluster.homes()]):
-        cluster[number].strikes.ban(home, now=0)
+        cluster[number].bans.ban(home, now=0)
     burst(cluster)
     assert cluster.run_until_all_have_it() is not None
     assert cluster.sent() == 1  # two leases were granted, but one fetcher was stopped before its first byte
 
 
 def test_claims_are_forwarded_if_claimants_do_not_know_the_first_home() -> None:
-    cluster = VirtualRoom(12)
+    cluster = DirectoryCluster(12)
     best = cluster.homes()[0]
     for name in set(cluster.up()).difference(cluster.homes()):
         cluster.views[name] = cluster.directors - {best}
-    cluster.tell_all()
+    cluster.publish_views()
     burst(cluster)
     assert cluster.run_until_all_have_it() is not None
     assert cluster.copies() == 1
@@ -146,7 +146,7 @@ def test_claims_are_forwarded_if_claimants_do_not_know_the_first_home() -> None:
 
 
 def test_a_killed_fetcher_is_replaced_within_seconds() -> None:
-    cluster = VirtualRoom(12)
+    cluster = DirectoryCluster(12)
     burst(cluster)
     cluster.network.run(2)
     (fetcher,) = cluster.fetchers()
@@ -158,7 +158,7 @@ def test_a_killed_fetcher_is_replaced_within_seconds() -> None:
 
 
 def test_fetcher_that_loses_power_is_detected_after_three_seconds() -> None:
-    cluster = VirtualRoom(12)
+    cluster = DirectoryCluster(12)
     cluster.link_breaks_after = 1000
     burst(cluster)
     cluster.network.run(2)
@@ -166,12 +166,12 @@ def test_fetcher_that_loses_power_is_detected_after_three_seconds() -> None:
     assert cluster.network.run_until(lambda: bool(cluster.fetchers()), within=5) is not None
     elapsed = cluster.run_until_all_have_it()
     assert elapsed is not None
-    assert elapsed < cluster.upstream_takes + 1
+    assert elapsed < cluster.upstream_duration + 1
     assert cluster.copies() == 2
 
 
 def test_a_stalled_fetcher_is_replaced_and_loses_its_lease() -> None:
-    cluster = VirtualRoom(12)
+    cluster = DirectoryCluster(12)
     burst(cluster)
     cluster.network.run(2)
     (fetcher,) = cluster.fetchers()
@@ -183,12 +183,12 @@ def test_a_stalled_fetcher_is_replaced_and_loses_its_lease() -> None:
 
 
 def test_fetcher_that_renews_but_sends_nothing_gets_one_replacement() -> None:
-    cluster = VirtualRoom(12)
-    cluster.upstream_takes = 40
+    cluster = DirectoryCluster(12)
+    cluster.upstream_duration = 40
     burst(cluster)
     cluster.network.run_until(lambda: bool(cluster.fetchers()), within=1)
     (first,) = cluster.fetchers()
-    lies(cluster, (first,), Lie.SENDS_NOTHING)
+    make_malicious(cluster, (first,), Misbehavior.SENDS_NOTHING)
     cluster.network.run(12)
     assert len([name for name in cluster.fetchers() if name != first]) == 1
     cluster.network.run(40)
@@ -197,8 +197,8 @@ def test_fetcher_that_renews_but_sends_nothing_gets_one_replacement() -> None:
 
 
 def test_after_two_failed_fetchers_nodes_go_upstream_at_staggered_times() -> None:
-    cluster = VirtualRoom(13)
-    cluster.upstream_takes = 30
+    cluster = DirectoryCluster(13)
+    cluster.upstream_duration = 30
     cluster.want([name for name in cluster.up() if name not in cluster.homes()])  # the first home sees both failures
     for _ in range(2):
         cluster.network.run_until(lambda: bool(cluster.fetchers()), within=10)
@@ -206,13 +206,13 @@ def test_after_two_failed_fetchers_nodes_go_upstream_at_staggered_times() -> Non
         cluster.kill(cluster.fetchers()[0])
     cluster.network.run(12)
     assert cluster.fetchers() == []
-    started = sorted(download.fetch.since for download in cluster.downloads().values() if download.fetch)
+    started = sorted(download.fetch.started_at for download in cluster.downloads().values() if download.fetch)
     assert len(started) == 8
     assert 0.3 < started[-1] - started[0] < MAX_FETCH_DELAY / 1000 + 1
 
 
 def test_a_killed_fetcher_that_returns_is_served_like_any_node() -> None:
-    cluster = VirtualRoom(6)
+    cluster = DirectoryCluster(6)
     burst(cluster)
     cluster.network.run(1)
     (fetcher,) = cluster.fetchers()
@@ -227,26 +227,26 @@ def test_a_killed_fetcher_that_returns_is_served_like_any_node() -> None:
 # Fetchers that cannot share a zip until it is complete, because their upstream needs a password or is internal.
 
 
-def behind_a_password(nodes: int, *, takes: float) -> VirtualRoom:
-    cluster = VirtualRoom(nodes)
-    cluster.only_whole, cluster.upstream_takes = True, takes
+def behind_a_password(nodes: int, *, duration: float) -> DirectoryCluster:
+    cluster = DirectoryCluster(nodes)
+    cluster.only_whole, cluster.upstream_duration = True, duration
     burst(cluster)
     return cluster
 
 
-@pytest.mark.parametrize("takes", [20, 280])
+@pytest.mark.parametrize("duration", [20, 280])
 @pytest.mark.parametrize("nodes", [2, 8])
-def test_waiting_for_a_zip_that_cannot_be_streamed_causes_no_second_download(nodes: int, takes: float) -> None:
-    cluster = behind_a_password(nodes, takes=takes)
+def test_waiting_for_a_zip_that_cannot_be_streamed_causes_no_second_download(nodes: int, duration: float) -> None:
+    cluster = behind_a_password(nodes, duration=duration)
     elapsed = cluster.run_until_all_have_it(within=400)
     assert elapsed is not None
-    assert elapsed < takes + 1
+    assert elapsed < duration + 1
     assert cluster.copies() == 1
 
 
 @pytest.mark.parametrize("loses_power", [True, False])
 def test_non_streaming_fetcher_that_dies_gets_one_replacement(*, loses_power: bool) -> None:
-    cluster = behind_a_password(8, takes=60)
+    cluster = behind_a_password(8, duration=60)
     cluster.network.run(30)
     cluster.link_breaks_after = 1000 if loses_power else 0.3
     cluster.kill(cluster.fetchers()[0])
@@ -256,7 +256,7 @@ def test_non_streaming_fetcher_that_dies_gets_one_replacement(*, loses_power: bo
 
 
 def test_non_streaming_fetcher_that_stalls_gets_one_replacement() -> None:
-    cluster = behind_a_password(8, takes=60)
+    cluster = behind_a_password(8, duration=60)
     cluster.network.run(30)
     (first,) = cluster.fetchers()
     cluster.member(first).download.rate = 0
@@ -267,10 +267,10 @@ def test_non_streaming_fetcher_that_stalls_gets_one_replacement() -> None:
 
 @pytest.mark.parametrize("nodes", [2, 8])
 def test_fetcher_that_falsely_reports_progress_cannot_block_waiters_forever(nodes: int) -> None:
-    cluster = behind_a_password(nodes, takes=10)
+    cluster = behind_a_password(nodes, duration=10)
     cluster.network.run_until(lambda: bool(cluster.fetchers()), within=1)
     (malicious,) = cluster.fetchers()
-    lies(cluster, (malicious,), Lie.PROMISES)
+    make_malicious(cluster, (malicious,), Misbehavior.FAKES_PROGRESS)
     cluster.member(malicious).download.rate = 0
     honest = [download for name, download in cluster.downloads().items() if name != malicious]
     cluster.network.run(SlowPeerLimits().limited_timeout + 30)
@@ -282,17 +282,17 @@ def test_fetcher_that_falsely_reports_progress_cannot_block_waiters_forever(node
 
 
 def test_an_undetected_death_of_a_home_costs_a_second() -> None:
-    cluster = VirtualRoom(12)
+    cluster = DirectoryCluster(12)
     cluster.kill(cluster.homes()[0])
     burst(cluster)
     elapsed = cluster.run_until_all_have_it()
     assert elapsed is not None
-    assert elapsed < cluster.upstream_takes + 1.5
+    assert elapsed < cluster.upstream_duration + 1.5
     assert cluster.copies() == 1
 
 
 def test_a_lease_outlives_the_home_that_granted_it() -> None:
-    cluster = VirtualRoom(12)
+    cluster = DirectoryCluster(12)
     home = cluster.homes()[0]
     cluster.want([name for name in cluster.up() if name != home][:6])
     cluster.network.run(1)
@@ -302,36 +302,36 @@ def test_a_lease_outlives_the_home_that_granted_it() -> None:
     assert cluster.copies() == 1
 
 
-@pytest.mark.parametrize("lie", [Lie.ALWAYS_WAIT, Lie.DEAF])
-def test_malicious_home_costs_a_few_seconds_only_once(lie: Lie) -> None:
-    cluster = VirtualRoom(12)
+@pytest.mark.parametrize("behavior", [Misbehavior.ALWAYS_WAIT, Misbehavior.DEAF])
+def test_malicious_home_costs_a_few_seconds_only_once(behavior: Misbehavior) -> None:
+    cluster = DirectoryCluster(12)
     malicious = cluster.homes()[0]
-    lies(cluster, (malicious,), lie)
+    make_malicious(cluster, (malicious,), behavior)
     honest = [name for name in cluster.up() if name != malicious]
     cluster.want(honest)
     elapsed = cluster.run_until_all_have_it()
     assert elapsed is not None
-    assert elapsed < cluster.upstream_takes + 5
+    assert elapsed < cluster.upstream_duration + 5
     assert cluster.copies() <= 2
     again = next(m for m in (f"a.com/m{n}@v1.0.0" for n in range(1000)) if cluster.homes(m)[0] == malicious)
     cluster.want(honest, again)
     elapsed = cluster.run_until_all_have_it(again)
     assert elapsed is not None
-    assert elapsed < cluster.upstream_takes + 1
+    assert elapsed < cluster.upstream_duration + 1
 
 
 def test_two_malicious_homes_delay_the_download_but_do_not_prevent_it() -> None:
-    cluster = VirtualRoom(12)
-    lies(cluster, cluster.homes()[:2], Lie.ALWAYS_WAIT)
+    cluster = DirectoryCluster(12)
+    make_malicious(cluster, cluster.homes()[:2], Misbehavior.ALWAYS_WAIT)
     cluster.want([name for name in cluster.up() if name not in cluster.homes()])
     elapsed = cluster.run_until_all_have_it()
     assert elapsed is not None
-    assert elapsed < cluster.upstream_takes + 12
+    assert elapsed < cluster.upstream_duration + 12
 
 
 def test_nodes_still_get_the_zip_if_all_homes_are_malicious() -> None:
-    cluster = VirtualRoom(8)
-    lies(cluster, tuple(cluster.up()), Lie.ALWAYS_WAIT)
+    cluster = DirectoryCluster(8)
+    make_malicious(cluster, tuple(cluster.up()), Misbehavior.ALWAYS_WAIT)
     burst(cluster)
     assert cluster.run_until_all_have_it(within=60) is not None
 
@@ -340,8 +340,8 @@ def test_nodes_still_get_the_zip_if_all_homes_are_malicious() -> None:
 
 
 def test_each_side_of_a_partition_has_one_lease_until_it_heals() -> None:
-    cluster = VirtualRoom(12)
-    cluster.upstream_takes = 40
+    cluster = DirectoryCluster(12)
+    cluster.upstream_duration = 40
     names = cluster.up()
     one, other = set(names[:6]), set(names[6:])
     cluster.partition(one, other)
@@ -360,7 +360,7 @@ def test_each_side_of_a_partition_has_one_lease_until_it_heals() -> None:
 
 
 def test_nodes_that_start_together_agree_on_one_fetcher() -> None:
-    cluster = VirtualRoom(16)
+    cluster = DirectoryCluster(16)
     cluster.cold = True
     cluster.views = {member.id: frozenset([member.id]) for member in cluster.members}
     for number, member in enumerate(cluster.members):
@@ -371,23 +371,23 @@ def test_nodes_that_start_together_agree_on_one_fetcher() -> None:
     assert cluster.copies() == 1
 
 
-def start(room: VirtualRoom, name: str) -> None:
+def start(cluster: DirectoryCluster, name: str) -> None:
     """Start a node that knows no peers. It claims the zip immediately, and discovers the others within 0.5 s."""
-    room.network.restart(name)
-    room.want([name])
+    cluster.network.restart(name)
+    cluster.want([name])
     for step in range(1, 6):
-        room.network.at(room.network.now + 0.1 * step, lambda step=step: meet(room, name, step))  # type: ignore[misc]
+        cluster.network.at(cluster.network.now + 0.1 * step, lambda step=step: meet(cluster, name, step))  # type: ignore[misc]
 
 
-def meet(room: VirtualRoom, name: str, step: int) -> None:
-    known = frozenset(room.up()[: step * 4]) | {name}
-    room.network.touch(name, lambda _, now: room[name].see(known, now=now))
+def meet(cluster: DirectoryCluster, name: str, step: int) -> None:
+    known = frozenset(cluster.up()[: step * 4]) | {name}
+    cluster.network.touch(name, lambda _, now: cluster[name].see(known, now=now))
 
 
 def test_an_incapable_node_fetches_only_for_itself() -> None:
-    cluster = VirtualRoom(5)
+    cluster = DirectoryCluster(5)
     for member in cluster.members:
-        member.ability = UNABLE
+        member.ability = CANNOT_VERIFY
     burst(cluster)
     assert cluster.run_until_all_have_it() is not None
     assert cluster.copies() == 5
@@ -395,9 +395,9 @@ def test_an_incapable_node_fetches_only_for_itself() -> None:
 
 
 def test_an_incapable_node_waits_for_a_capable_one() -> None:
-    cluster = VirtualRoom(5)
+    cluster = DirectoryCluster(5)
     for member in cluster.members[1:]:
-        member.ability = UNABLE
+        member.ability = CANNOT_VERIFY
     cluster.want([0])
     cluster.network.run(1)
     cluster.want(range(1, 5))
@@ -406,8 +406,8 @@ def test_an_incapable_node_waits_for_a_capable_one() -> None:
 
 
 def test_a_home_that_slept_grants_no_second_lease_after_a_renewal() -> None:
-    cluster = VirtualRoom(8)
-    cluster.upstream_takes = 60
+    cluster = DirectoryCluster(8)
+    cluster.upstream_duration = 60
     home = cluster.homes()[0]
     others = [name for name in cluster.up() if name != home]
     cluster.want(others[:3])
@@ -419,8 +419,8 @@ def test_a_home_that_slept_grants_no_second_lease_after_a_renewal() -> None:
 
 
 def test_a_fetcher_that_slept_has_lost_its_lease() -> None:
-    cluster = VirtualRoom(8)
-    cluster.upstream_takes = 30
+    cluster = DirectoryCluster(8)
+    cluster.upstream_duration = 30
     burst(cluster)
     cluster.network.run(2)
     (fetcher,) = cluster.fetchers()
@@ -433,7 +433,7 @@ def test_a_fetcher_that_slept_has_lost_its_lease() -> None:
 
 @pytest.mark.parametrize("jump", [-3600.0, 3600.0])
 def test_clock_jump_does_not_prevent_the_download(jump: float) -> None:
-    cluster = VirtualRoom(8)
+    cluster = DirectoryCluster(8)
     burst(cluster)
     cluster.network.run(1)
     for number in (0, 3):
@@ -443,7 +443,7 @@ def test_clock_jump_does_not_prevent_the_download(jump: float) -> None:
 
 def test_the_same_seed_gives_the_same_history() -> None:
     def digest() -> str:
-        cluster = VirtualRoom(6, seed=9, conditions=Late())
+        cluster = DirectoryCluster(6, seed=9, conditions=DelayedLinks())
         burst(cluster)
         cluster.network.run(10)
         return cluster.network.trace.digest()

@@ -177,7 +177,7 @@ def test_since_last_ban_measures_from_the_latest_active_ban() -> None:
     assert failed.since_last_ban(now=80) == math.inf
 
 
-FLOOR = SlowPeerLimits().min_rate
+MIN_RATE = SlowPeerLimits().min_rate
 
 
 def fetch_at(rate: int, *, seconds: int) -> ReceiveRate:
@@ -188,21 +188,21 @@ def fetch_at(rate: int, *, seconds: int) -> ReceiveRate:
 
 
 def test_uplink_counts_as_slow_for_a_minute() -> None:
-    receive_rate = fetch_at(FLOOR // 2, seconds=8)
+    receive_rate = fetch_at(MIN_RATE // 2, seconds=8)
     assert receive_rate.is_uplink_slow(now=8)
     assert receive_rate.is_uplink_slow(now=67)
     assert not receive_rate.is_uplink_slow(now=68)
 
 
-@pytest.mark.parametrize(("rate", "seconds"), [(FLOOR // 2, 4), (2 * FLOOR, 60)], ids=["too short", "fast"])
+@pytest.mark.parametrize(("rate", "seconds"), [(MIN_RATE // 2, 4), (2 * MIN_RATE, 60)], ids=["too short", "fast"])
 def test_short_or_fast_download_does_not_mark_the_uplink_slow(rate: int, seconds: int) -> None:
     assert not fetch_at(rate, seconds=seconds).is_uplink_slow(now=seconds)
 
 
 def test_uplink_that_became_fast_no_longer_counts_as_slow() -> None:
-    receive_rate = fetch_at(FLOOR // 2, seconds=8)
+    receive_rate = fetch_at(MIN_RATE // 2, seconds=8)
     for second in range(9, 15):
-        receive_rate.fetched(2 * FLOOR, is_first=False, now=second)
+        receive_rate.fetched(2 * MIN_RATE, is_first=False, now=second)
     assert not receive_rate.is_uplink_slow(now=15)
 
 

@@ -7,14 +7,14 @@ from random import Random
 import pytest
 
 from simulations.virtual.conditions import Conditions
-from simulations.virtual.directory_cluster import VirtualRoom
-from simulations.virtual.directory_node import Lie
+from simulations.virtual.directory_cluster import DirectoryCluster
+from simulations.virtual.directory_node import Misbehavior
 
 NETWORKS = {
     "a good one": Conditions(),
     "tasks in any order": Conditions(jumble=0.02),
-    "a slow one": Conditions(most_delay=0.03, jumble=0.01),
-    "a very slow one": Conditions(most_delay=0.1, jumble=0.1),
+    "a slow one": Conditions(max_delay=0.03, jumble=0.01),
+    "a very slow one": Conditions(max_delay=0.1, jumble=0.1),
     "one that loses": Conditions(loss=0.02, jumble=0.01),
 }
 
@@ -24,47 +24,47 @@ class TakeOver:
 
     def __init__(self, seed: int, conditions: Conditions) -> None:
         self.rng = rng = Random(seed)
-        self.room = cluster = VirtualRoom(rng.choice([4, 5, 8, 12]), seed=seed, conditions=conditions)
-        cluster.upstream_takes = rng.choice([4.0, 8.0, 20.0])
+        self.cluster = cluster = DirectoryCluster(rng.choice([4, 5, 8, 12]), seed=seed, conditions=conditions)
+        cluster.upstream_duration = rng.choice([4.0, 8.0, 20.0])
         cluster.link_breaks_after = rng.choice([0.0, 0.01, 0.3, 1.0])
-        cluster.detection = rng.choice([0.0, 0.3, 3.0])
-        cluster.spread = rng.choice([0.0, 0.1, 0.4])
-        self.goes = 0
-        self.struck = cluster.homes()[0] if rng.random() < 0.5 else ""
-        self.distrust()
+        cluster.detection_delay = rng.choice([0.0, 0.3, 3.0])
+        cluster.detection_jitter = rng.choice([0.0, 0.1, 0.4])
+        self.failures = 0
+        self.banned_home = cluster.homes()[0] if rng.random() < 0.5 else ""
+        self.ban_first_home()
         within = rng.choice([0.0, 0.5, 3.0])
         for name in cluster.up():
             cluster.network.at(rng.uniform(0, within), lambda name=name: self.want(name))  # type: ignore[misc]
 
     def run(self) -> None:
-        cluster, rng = self.room, self.rng
+        cluster, rng = self.cluster, self.rng
         cluster.network.run(rng.uniform(0, 3))
         fetchers = cluster.fetchers()
-        if fetchers and fetchers[0] != self.struck:
-            self.end(fetchers[0])
+        if fetchers and fetchers[0] != self.banned_home:
+            self.fail_fetcher(fetchers[0])
         assert cluster.run_until_all_have_it(within=60) is not None
         # If two homes grant a lease at the same time, they resolve that within a second.
-        assert cluster.sent() <= (2.3 if self.goes else 1.02)
+        assert cluster.sent() <= (2.3 if self.failures else 1.02)
 
     def want(self, name: str) -> None:
-        if self.room.is_up(name):
-            self.room.want([name])
+        if self.cluster.is_up(name):
+            self.cluster.want([name])
 
-    def distrust(self) -> None:
+    def ban_first_home(self) -> None:
         """In some histories, make some nodes ban the first home. No home is killed in those histories."""
-        for name in self.room.up():
-            if self.struck and self.rng.random() < 0.4:
-                self.room[name].strikes.ban(self.struck, now=0)
+        for name in self.cluster.up():
+            if self.banned_home and self.rng.random() < 0.4:
+                self.cluster[name].bans.ban(self.banned_home, now=0)
 
-    def end(self, fetcher: str) -> None:
-        cluster, rng = self.room, self.rng
+    def fail_fetcher(self, fetcher: str) -> None:
+        cluster, rng = self.cluster, self.rng
         how = rng.choice(["is killed", "stops", "stalls and is killed", "stalls and stops", "dies with a home"])
         if how.startswith("stalls"):
-            next(one for one in cluster.members if one.id == fetcher).lie = Lie.SENDS_NOTHING
+            next(one for one in cluster.members if one.id == fetcher).misbehavior = Misbehavior.SENDS_NOTHING
             cluster.network.run(rng.uniform(0, 5.5))
-        self.goes = 1
+        self.failures = 1
         (cluster.stop if how.endswith("stops") else cluster.kill)(fetcher)
-        if how == "dies with a home" and not self.struck:
+        if how == "dies with a home" and not self.banned_home:
             cluster.network.run(rng.uniform(0, 0.5))
             cluster.kill(
                 rng.choice([one for one in cluster.homes() if cluster.is_up(one) and one not in cluster.fetchers()])

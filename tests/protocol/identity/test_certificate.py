@@ -43,7 +43,7 @@ def context(kind: ssl._SSLMethod, certificate: Certificate, directory: Path) -> 
     return result
 
 
-def shake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[str, str]:
+def handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[str, str]:
     """Run a handshake, and return the node IDs that the client and the server see. Raises ssl.SSLError."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = (client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True))
@@ -64,7 +64,7 @@ def shake(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[str, str]:
 def test_two_members_see_each_others_node_ids(tmp_path: Path) -> None:
     client = context(ssl.PROTOCOL_TLS_CLIENT, issue_certificate(OFFICE, ANN), tmp_path)
     server = context(ssl.PROTOCOL_TLS_SERVER, issue_certificate(OFFICE, BOB), tmp_path)
-    assert shake(client, server) == (node_id(BOB), node_id(ANN))
+    assert handshake(client, server) == (node_id(BOB), node_id(ANN))
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_a_member_of_another_swarm_is_refused_on_both_sides(other: Swarm, tmp_pa
     outsider = issue_certificate(other, BOB)
     for client, server in ((members[0], outsider), (outsider, members[1])):
         with pytest.raises(ssl.SSLError):
-            shake(
+            handshake(
                 context(ssl.PROTOCOL_TLS_CLIENT, client, tmp_path), context(ssl.PROTOCOL_TLS_SERVER, server, tmp_path)
             )
 
@@ -86,7 +86,7 @@ def test_a_leaf_cannot_sign_for_others(tmp_path: Path) -> None:
         issue_certificate(OFFICE, BOB).chain_pem, issue_certificate(OFFICE, BOB).key_pem, ann.chain_pem
     )
     with pytest.raises(ssl.SSLError):
-        shake(
+        handshake(
             context(ssl.PROTOCOL_TLS_CLIENT, as_authority, tmp_path),
             context(ssl.PROTOCOL_TLS_SERVER, issue_certificate(OFFICE, BOB), tmp_path),
         )

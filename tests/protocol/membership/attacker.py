@@ -16,16 +16,16 @@ from p2pmods.protocol.wire.seal import seal
 
 if TYPE_CHECKING:
     from p2pmods.protocol.membership.actions import Address
-    from simulations.virtual.membership_cluster import Cluster
+    from simulations.virtual.membership_cluster import MembershipCluster
 
-HERE: Address = ("192.0.2.66", 6666)
+ATTACKER_ADDRESS: Address = ("192.0.2.66", 6666)
 
 
 def key_number(number: int) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(hashlib.sha256(f"attacker {number}".encode()).digest())
 
 
-def record_of(
+def make_record(
     key: Ed25519PrivateKey, host: str = "192.0.2.66", incarnation: int = 1, flags: int = DIRECTOR
 ) -> SignedRecord:
     return sign_record(NodeRecord(public_bytes(key), bytes(8), incarnation, (Endpoint(host, 6666),), flags), key)
@@ -34,7 +34,7 @@ def record_of(
 class Attacker:
     """Injects arbitrary messages, from any address, into a simulated cluster."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: MembershipCluster) -> None:
         self.cluster = cluster
         self.key = key_number(0)
         self.rng = Random(66)
@@ -42,21 +42,21 @@ class Attacker:
     def seal(self, plain: bytes) -> bytes:
         return seal(self.cluster.datagram_key, plain, self.rng.randbytes(12))
 
-    def send(self, to: str, message: Any, sender: Address = HERE) -> int:
+    def send(self, to: str, message: Any, sender: Address = ATTACKER_ADDRESS) -> int:
         """Send a message, and return the size of the datagram."""
         return self.send_plain(to, encode(message), sender)
 
-    def send_plain(self, to: str, plain: bytes, sender: Address = HERE) -> int:
+    def send_plain(self, to: str, plain: bytes, sender: Address = ATTACKER_ADDRESS) -> int:
         data = self.seal(plain)
         self.cluster.network.inject(data, self.cluster.network.nodes[to].address, sender=sender)
         return len(data)
 
-    def tell(
-        self, to: str, *records: bytes, accusations: tuple[Accusation, ...] = (), sender: Address = HERE
+    def gossip(
+        self, to: str, *records: bytes, accusations: tuple[Accusation, ...] = (), sender: Address = ATTACKER_ADDRESS
     ) -> None:
         self.send(to, Gossip(News(records, accusations)), sender)
 
-    def ping(self, to: str, *records: bytes, sender: Address = HERE, padding: bytes = b"") -> int:
+    def ping(self, to: str, *records: bytes, sender: Address = ATTACKER_ADDRESS, padding: bytes = b"") -> int:
         target = public_key_from_id(self.cluster.id_of(to))
         ping = Ping(self.rng.randbytes(8), public_bytes(self.key), target, bytes(8), News(records), padding)
         return self.send(to, ping, sender)

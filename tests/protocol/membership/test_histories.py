@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from p2pmods.protocol.membership.core import MAX_QUEUED
 from p2pmods.protocol.membership.table import MAX_GONE, MAX_MEMBERS
 from simulations.virtual.conditions import Conditions
-from simulations.virtual.membership_cluster import Cluster
+from simulations.virtual.membership_cluster import MembershipCluster
 
 if TYPE_CHECKING:
     from simulations.virtual.network import Network
@@ -26,7 +26,7 @@ class Step:
     fault: str
     who: str
     amount: float
-    then: float
+    delay: float
 
 
 steps = st.builds(
@@ -45,7 +45,7 @@ conditions = st.builds(
 )
 
 
-def happen(cluster: Cluster, step: Step) -> None:
+def apply_step(cluster: MembershipCluster, step: Step) -> None:
     network, who = cluster.network, step.who
     others = set(NAMES) - {who}
     match step.fault:
@@ -69,10 +69,10 @@ def happen(cluster: Cluster, step: Step) -> None:
             cluster.leave(who)
         case _:
             pass
-    cluster.run(step.then)
+    cluster.run(step.delay)
 
 
-def within_caps(cluster: Cluster) -> None:
+def assert_within_limits(cluster: MembershipCluster) -> None:
     for name in cluster:
         statistics = cluster[name].statistics()
         assert statistics.members <= MAX_MEMBERS + 1
@@ -81,26 +81,28 @@ def within_caps(cluster: Cluster) -> None:
         assert 1 <= statistics.health <= 8
 
 
-def history(seed: int, weather: Conditions, faults: list[Step], *, hearsay_only: bool) -> Cluster:
-    cluster = Cluster(seed, NAMES, weather, hearsay_only=hearsay_only)
+def history(
+    seed: int, conditions: Conditions, faults: list[Step], *, distrust_accusations: bool
+) -> MembershipCluster:
+    cluster = MembershipCluster(seed, NAMES, conditions, hearsay_only=distrust_accusations)
 
     def check_limits(network: Network) -> None:
         if network.trace.events % 16 == 0:
-            within_caps(cluster)
+            assert_within_limits(cluster)
 
     cluster.network.invariant(check_limits)
     cluster.run(10)
     for step in faults:
-        happen(cluster, step)
+        apply_step(cluster, step)
     return cluster
 
 
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.integers(0, 1000), conditions, st.lists(steps, max_size=8), st.booleans())
 def test_every_reachable_node_is_seen_alive_in_the_end(
-    seed: int, weather: Conditions, faults: list[Step], hearsay_only: bool
+    seed: int, conditions: Conditions, internal_errors: list[Step], distrust_accusations: bool
 ) -> None:
-    cluster = history(seed, weather, faults, hearsay_only=hearsay_only)
+    cluster = history(seed, conditions, internal_errors, distrust_accusations=distrust_accusations)
     cluster.network.heal()
     cluster.network.conditions = Conditions()
     for name in NAMES:
@@ -112,7 +114,10 @@ def test_every_reachable_node_is_seen_alive_in_the_end(
 @settings(max_examples=4, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.integers(0, 1000), conditions, st.lists(steps, max_size=5), st.booleans())
 def test_the_same_seed_gives_the_same_trace(
-    seed: int, weather: Conditions, faults: list[Step], hearsay_only: bool
+    seed: int, conditions: Conditions, internal_errors: list[Step], distrust_accusations: bool
 ) -> None:
-    traces = {history(seed, weather, faults, hearsay_only=hearsay_only).network.trace.digest() for _ in range(2)}
+    traces = {
+        history(seed, conditions, internal_errors, distrust_accusations=distrust_accusations).network.trace.digest()
+        for _ in range(2)
+    }
     assert len(traces) == 1

@@ -39,8 +39,8 @@ from p2pmods.protocol.membership.table import (
     OfferResult,
 )
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, encode, encode_part
-from simulations.virtual.membership_cluster import Cluster
-from tests.protocol.membership.attacker import HERE, Attacker, key_number, record_of
+from simulations.virtual.membership_cluster import MembershipCluster
+from tests.protocol.membership.attacker import ATTACKER_ADDRESS, Attacker, key_number, make_record
 
 if TYPE_CHECKING:
     from simulations.virtual.program import Action
@@ -48,72 +48,72 @@ if TYPE_CHECKING:
 FIVE = ["ann", "bob", "eve", "kim", "max"]
 
 
-def besieged(*, hearsay_only: bool = True, seed: int = 1) -> tuple[Cluster, Attacker]:
-    cluster = Cluster(seed, FIVE, hearsay_only=hearsay_only)
+def cluster_with_attacker(*, distrust_accusations: bool = True, seed: int = 1) -> tuple[MembershipCluster, Attacker]:
+    cluster = MembershipCluster(seed, FIVE, hearsay_only=distrust_accusations)
     cluster.settle()
     cluster.run(20)
     return cluster, Attacker(cluster)
 
 
-def sent(cluster: Cluster) -> int:
+def bytes_sent(cluster: MembershipCluster) -> int:
     return sum(node.traffic.datagram_bytes_out for node in cluster.network.nodes.values())
 
 
 def test_a_forged_record_is_ignored() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     known = cluster["ann"].members()[cluster.id_of("bob")]
     newer = attrs.evolve(known.record, incarnation=99, flags=0)  # type: ignore[misc]
     forged = msgpack.packb([encode_part(newer), bytes(64)])
     flipped = known.raw[:-1] + bytes([known.raw[-1] ^ 1])
-    attacker.tell("ann", forged, flipped, b"", b"\xc0", known.raw[:-1])
+    attacker.gossip("ann", forged, flipped, b"", b"\xc0", known.raw[:-1])
     cluster.run(1)
     assert cluster["ann"].members()[cluster.id_of("bob")] == known
     assert cluster["ann"].statistics().counters.malformed == 5
 
 
 def test_a_forged_suspicion_is_ignored() -> None:
-    cluster, attacker = besieged(hearsay_only=False)
+    cluster, attacker = cluster_with_attacker(distrust_accusations=False)
     honest = attacker.accuse("bob", key=cluster.key("eve"))
-    attacker.tell("ann", accusations=(attrs.evolve(honest, signature=bytes(64)),))  # type: ignore[misc]
+    attacker.gossip("ann", accusations=(attrs.evolve(honest, signature=bytes(64)),))  # type: ignore[misc]
     kim = public_bytes(cluster.key("kim"))
-    attacker.tell("ann", accusations=(attrs.evolve(honest, accuser=kim),))  # type: ignore[misc]
+    attacker.gossip("ann", accusations=(attrs.evolve(honest, accuser=kim),))  # type: ignore[misc]
     cluster.run(0.1)
     assert cluster.state(of="bob", at="ann") is MemberState.ALIVE
     assert cluster["ann"].statistics().counters.malformed == 2
-    attacker.tell("ann", accusations=(honest,))
+    attacker.gossip("ann", accusations=(honest,))
     assert cluster.state(of="bob", at="ann") is MemberState.SUSPECT
 
 
 def test_forged_suspicion_is_ignored_among_untrusted_peers() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     honest = attacker.accuse("bob", key=cluster.key("eve"))
     for name in ("ann", "bob"):
-        attacker.tell(name, accusations=(attrs.evolve(honest, signature=bytes(64)),))  # type: ignore[misc]
+        attacker.gossip(name, accusations=(attrs.evolve(honest, signature=bytes(64)),))  # type: ignore[misc]
     cluster.run(0.1)
     assert [cluster[name].statistics().counters.malformed for name in ("ann", "bob")] == [1, 1]
     assert cluster["bob"].statistics().counters.refutations == 0
 
 
 def test_untrusted_peers_cannot_degrade_local_health() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     for number in range(20):
-        attacker.tell("bob", accusations=(attacker.accuse("bob", key=key_number(number)),))
+        attacker.gossip("bob", accusations=(attacker.accuse("bob", key=key_number(number)),))
         cluster.run(0.1)
     assert cluster["bob"].statistics().counters.refutations > 0
     assert cluster["bob"].statistics().health == 1
 
 
 def test_an_accusation_by_a_non_member_is_ignored() -> None:
-    cluster, attacker = besieged(hearsay_only=False)
-    attacker.tell("ann", accusations=(attacker.accuse("bob"),))
+    cluster, attacker = cluster_with_attacker(distrust_accusations=False)
+    attacker.gossip("ann", accusations=(attacker.accuse("bob"),))
     cluster.run(10)
     assert cluster.events(Suspected) == []
 
 
 def test_accusation_from_an_untrusted_peer_only_triggers_a_probe() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     cluster.run(120)
-    attacker.tell("ann", accusations=(attacker.accuse("bob", key=cluster.key("eve")),))
+    attacker.gossip("ann", accusations=(attacker.accuse("bob", key=cluster.key("eve")),))
     before = cluster["ann"].statistics().counters.probes
     cluster.run(3)
     assert cluster.state(of="bob", at="ann") is MemberState.ALIVE
@@ -122,38 +122,40 @@ def test_accusation_from_an_untrusted_peer_only_triggers_a_probe() -> None:
 
 
 def test_an_accusation_against_an_earlier_incarnation_is_ignored() -> None:
-    cluster, attacker = besieged(hearsay_only=False)
+    cluster, attacker = cluster_with_attacker(distrust_accusations=False)
     old = attacker.accuse("bob", key=cluster.key("eve"))
     cluster.announce("bob", flags=1)
     cluster.run(2)
-    attacker.tell("ann", accusations=(old,))
-    attacker.tell("bob", accusations=(old,))
+    attacker.gossip("ann", accusations=(old,))
+    attacker.gossip("bob", accusations=(old,))
     cluster.run(1)
     assert cluster.events(Suspected) == []
     assert cluster["bob"].statistics().counters.refutations == 0
 
 
 def test_many_accusers_cannot_kill_a_live_node() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     for number in range(30):
-        attacker.tell("ann", record_of(key_number(number)).raw)
+        attacker.gossip("ann", make_record(key_number(number)).raw)
     for _ in range(60):
         accusations = tuple(attacker.accuse("bob", key=key_number(number)) for number in range(4))
         for name in FIVE:
-            attacker.tell(name, accusations=accusations)
+            attacker.gossip(name, accusations=accusations)
         cluster.run(0.5)
     assert cluster.events(Died, of="bob") == []
     assert cluster["bob"].statistics().counters.refutations <= 5 + 30 * 0.2 + 1
 
 
 def test_replayed_datagrams_change_nothing() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     recorded: list[tuple[bytes, tuple[str, int], tuple[str, int]]] = []
     original = cluster.network.inject
     old = cluster["ann"].members()[cluster.id_of("bob")]
     cluster.announce("bob", flags=5)
     cluster.run(5)
-    recorded.extend((attacker.seal(encode(Gossip(News((old.raw,))))), a, HERE) for a in [("10.0.0.1", 7000)] * 50)
+    recorded.extend(
+        (attacker.seal(encode(Gossip(News((old.raw,))))), a, ATTACKER_ADDRESS) for a in [("10.0.0.1", 7000)] * 50
+    )
     for data, to, sender in recorded:
         original(data, to, sender=sender)
     cluster.run(5)
@@ -162,17 +164,17 @@ def test_replayed_datagrams_change_nothing() -> None:
 
 
 def test_ack_with_an_unknown_nonce_is_ignored() -> None:
-    cluster, attacker = besieged()
-    attacker.send("ann", Ack(bytes(8), public_bytes(attacker.key), bytes(8), News((record_of(attacker.key).raw,))))
+    cluster, attacker = cluster_with_attacker()
+    attacker.send("ann", Ack(bytes(8), public_bytes(attacker.key), bytes(8), News((make_record(attacker.key).raw,))))
     attacker.send("ann", ProbeReport(bytes(8), answered=True))
     cluster.run(0.01)
     assert node_id(attacker.key) not in cluster["ann"].members()
 
 
 def test_ack_to_an_unvalidated_address_is_no_larger_than_the_ping() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     for number in range(1, 30):  # so that there is plenty of news
-        attacker.tell("ann", record_of(key_number(number), f"192.0.2.{number}").raw)
+        attacker.gossip("ann", make_record(key_number(number), f"192.0.2.{number}").raw)
     for padding in (0, 50, 300, 1000):
         before = cluster.network.nodes["ann"].traffic
         datagrams, size = before.datagrams_out, before.datagram_bytes_out
@@ -183,9 +185,9 @@ def test_ack_to_an_unvalidated_address_is_no_larger_than_the_ping() -> None:
 
 
 def test_validated_address_gets_full_size_acks() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     for number in range(1, 30):
-        attacker.tell("ann", record_of(key_number(number), f"192.0.2.{number}").raw)
+        attacker.gossip("ann", make_record(key_number(number), f"192.0.2.{number}").raw)
     traffic = cluster.network.nodes["ann"].traffic
     before = traffic.datagram_bytes_out
     ping_size = attacker.ping("ann", sender=cluster.network.nodes["bob"].address)
@@ -193,11 +195,11 @@ def test_validated_address_gets_full_size_acks() -> None:
 
 
 def test_an_address_known_only_from_a_record_gets_small_pings() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     sizes: list[int] = []
     cluster.network.add("victim", lambda now, rng: Listener(sizes), ("192.0.2.66", 6666))
     for number in range(60):
-        attacker.tell("ann", record_of(key_number(number)).raw)
+        attacker.gossip("ann", make_record(key_number(number)).raw)
     cluster.run(30)
     assert sizes
     assert max(sizes) <= 600  # a ping to a dead member carries its record and an accusation
@@ -227,7 +229,7 @@ class Listener:
 
 
 def test_a_flood_from_one_source_is_dropped() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     for _ in range(20):
         for _ in range(300):
             attacker.ping("ann")
@@ -237,7 +239,7 @@ def test_a_flood_from_one_source_is_dropped() -> None:
 
 
 def test_flood_from_many_sources_does_not_starve_members() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     cluster.run(30)
     for second in range(10):
         for i in range(3000):
@@ -249,26 +251,26 @@ def test_flood_from_many_sources_does_not_starve_members() -> None:
     assert cluster.events(Suspected) == []
 
 
-@pytest.mark.parametrize(("is_public", "most"), [(True, Seats().vetting_threshold), (False, MAX_MEMBERS + 1)])
-def test_a_thousand_invented_members_do_not_displace_honest_ones(is_public: bool, most: int) -> None:
-    cluster, attacker = besieged(hearsay_only=is_public)
+@pytest.mark.parametrize(("is_public", "max_members"), [(True, Seats().vetting_threshold), (False, MAX_MEMBERS + 1)])
+def test_a_thousand_invented_members_do_not_displace_honest_ones(is_public: bool, max_members: int) -> None:
+    cluster, attacker = cluster_with_attacker(distrust_accusations=is_public)
     for number in range(1000):
-        attacker.tell("ann", record_of(key_number(number), f"198.18.{number >> 8}.{number & 255}").raw)
+        attacker.gossip("ann", make_record(key_number(number), f"198.18.{number >> 8}.{number & 255}").raw)
         if number % 50 == 0:
             cluster.run(0.5)
-            assert cluster["ann"].statistics().members <= most
-    assert cluster["ann"].statistics().members == most
+            assert cluster["ann"].statistics().members <= max_members
+    assert cluster["ann"].statistics().members == max_members
     assert {cluster.id_of(name) for name in FIVE} <= cluster["ann"].members().keys()
 
 
 def test_members_per_host_are_limited() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     for number in range(MAX_PER_HOST + 20):
-        attacker.tell("ann", record_of(key_number(number)).raw)
+        attacker.gossip("ann", make_record(key_number(number)).raw)
     assert len(cluster["ann"].members()) == len(FIVE) + MAX_PER_HOST
     elsewhere = key_number(5000)
-    attacker.tell("ann", record_of(elsewhere, "192.0.2.1").raw)
-    attacker.tell("ann", record_of(elsewhere, "192.0.2.66", incarnation=2).raw)
+    attacker.gossip("ann", make_record(elsewhere, "192.0.2.1").raw)
+    attacker.gossip("ann", make_record(elsewhere, "192.0.2.66", incarnation=2).raw)
     known = cluster["ann"].members()[node_id(elsewhere)].record
     assert known.endpoints[0].host == "192.0.2.1"
 
@@ -277,7 +279,7 @@ def test_the_table_of_gone_nodes_is_bounded_and_drops_the_oldest() -> None:
     table = MemberTable(max_per_host=None)
     nodes = []
     for number in range(MAX_GONE + 5):
-        record = record_of(key_number(number))
+        record = make_record(key_number(number))
         nodes.append(record.record.public_key)
         assert table.offer(record) is OfferResult.JOINED
         table.mark_gone(nodes[-1], Gone(record))
@@ -290,34 +292,34 @@ def test_the_table_of_gone_nodes_is_bounded_and_drops_the_oldest() -> None:
 def test_the_gossip_queue_is_bounded_and_drops_the_most_sent() -> None:
     gossip_queue = GossipQueue()
     for number in range(MAX_QUEUED + 5):
-        gossip_queue.add_record(record_of(key_number(number)))
+        gossip_queue.add_record(make_record(key_number(number)))
     assert len(gossip_queue) == MAX_QUEUED
 
 
 def test_a_record_without_director_flag_or_address_adds_no_member() -> None:
     table = MemberTable(max_per_host=None)
-    assert table.offer(record_of(key_number(1), flags=0)) is OfferResult.IGNORED
-    nowhere = attrs.evolve(record_of(key_number(1)).record, endpoints=())  # type: ignore[misc]
+    assert table.offer(make_record(key_number(1), flags=0)) is OfferResult.IGNORED
+    nowhere = attrs.evolve(make_record(key_number(1)).record, endpoints=())  # type: ignore[misc]
     assert table.offer(sign_record(nowhere, key_number(1))) is OfferResult.IGNORED
     assert len(table) == 0
 
 
 def test_replayed_old_records_are_not_mistaken_for_a_clone() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     old = cluster["bob"].members()[cluster.id_of("bob")].raw
     cluster.network.crash("bob")
     cluster.network.restart("bob")
     cluster.run(5)
     for _ in range(20):
         for name in FIVE:
-            attacker.tell(name, old)
+            attacker.gossip(name, old)
         cluster.run(1)
     assert cluster.is_settled()
     assert cluster.events(ClonedIdentity) == []
 
 
 def test_relayed_probes_are_bounded_and_answered() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     bob = public_key_from_id(cluster.id_of("bob"))
     traffic = cluster.network.nodes["ann"].traffic
     before = traffic.datagrams_out
@@ -344,30 +346,32 @@ BOMBS = [
 
 @pytest.mark.parametrize("bomb", BOMBS, ids=range(len(BOMBS)))
 def test_a_msgpack_bomb_is_ignored(bomb: bytes) -> None:
-    cluster, attacker = besieged()
-    before = sent(cluster)
+    cluster, attacker = cluster_with_attacker()
+    before = bytes_sent(cluster)
     attacker.send_plain("ann", bomb)
-    assert sent(cluster) == before
+    assert bytes_sent(cluster) == before
     assert cluster["ann"].statistics().members == 5
 
 
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=1100))
 def test_arbitrary_datagrams_are_harmless(plain: bytes) -> None:
-    WORN.send_plain("ann", plain)
-    WORN.cluster.network.inject(plain, WORN.cluster.network.nodes["ann"].address, sender=HERE)
-    WORN.cluster.run(0.1)
-    assert WORN.cluster["ann"].statistics().members == 5
+    SHARED_ATTACKER.send_plain("ann", plain)
+    SHARED_ATTACKER.cluster.network.inject(
+        plain, SHARED_ATTACKER.cluster.network.nodes["ann"].address, sender=ATTACKER_ADDRESS
+    )
+    SHARED_ATTACKER.cluster.run(0.1)
+    assert SHARED_ATTACKER.cluster["ann"].statistics().members == 5
 
 
-WORN = besieged()[1]
+SHARED_ATTACKER = cluster_with_attacker()[1]
 
 
 def test_a_peer_can_send_only_records_that_were_asked_for() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     ann, mallory = cluster["ann"], node_id(attacker.key)
     now = cluster.network.clock("ann")
-    records = (record_of(attacker.key).raw,)
+    records = (make_record(attacker.key).raw,)
     ann.receive_notice(mallory, Missing(records, ()), now=now)
     ann.link_answered(mallory, BucketContents(1, records, ()), now=now)
     ann.receive_notice(mallory, Gossip(News(records)), now=now)
@@ -375,13 +379,13 @@ def test_a_peer_can_send_only_records_that_were_asked_for() -> None:
     assert ann.receive_request(mallory, TableDigests(bytes(8 * BUCKETS), 0), now=now) is not None
     ann.receive_notice(mallory, Missing(records, ()), now=now)
     assert mallory in ann.members()
-    more = (record_of(key_number(1)).raw,)
+    more = (make_record(key_number(1)).raw,)
     ann.receive_notice(mallory, Missing(more, ()), now=now)
     assert node_id(key_number(1)) not in ann.members()
 
 
 def test_a_ping_over_a_link_must_name_the_links_peer() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     ann, now = cluster["ann"], cluster.network.clock("ann")
     ping = Ping(bytes(8), public_bytes(attacker.key), b"", bytes(8), News())
     assert ann.receive_request(cluster.id_of("bob"), ping, now=now) is None
@@ -391,7 +395,7 @@ def test_a_ping_over_a_link_must_name_the_links_peer() -> None:
 
 
 def test_repeated_requests_for_the_table_are_refused() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     ann, now = cluster["ann"], cluster.network.clock("ann")
     request = TableDigests(bytes(8 * BUCKETS), 0)
     answers = [ann.receive_request(node_id(attacker.key), request, now=now) for _ in range(100)]
@@ -399,9 +403,9 @@ def test_repeated_requests_for_the_table_are_refused() -> None:
 
 
 def test_a_full_table_is_sent_in_bounded_messages() -> None:
-    cluster, attacker = besieged(hearsay_only=False)
+    cluster, attacker = cluster_with_attacker(distrust_accusations=False)
     for number in range(400):
-        attacker.tell("ann", record_of(key_number(number), f"198.18.{number >> 8}.{number & 255}").raw)
+        attacker.gossip("ann", make_record(key_number(number), f"198.18.{number >> 8}.{number & 255}").raw)
         if number % 50 == 0:
             cluster.run(0.5)
     ann, now = cluster["ann"], cluster.network.clock("ann")
@@ -420,11 +424,11 @@ def test_a_full_table_is_sent_in_bounded_messages() -> None:
 
 
 def test_real_director_is_admitted_while_invented_ones_are_rejected() -> None:
-    cluster, attacker = besieged()
+    cluster, attacker = cluster_with_attacker()
     for number in range(100):
-        attacker.tell("ann", record_of(key_number(number), f"198.18.0.{number}").raw)
+        attacker.gossip("ann", make_record(key_number(number), f"198.18.0.{number}").raw)
     # Bob's host, but not Bob's key
-    attacker.tell("ann", record_of(key_number(100), cluster.endpoint("bob").host).raw)
+    attacker.gossip("ann", make_record(key_number(100), cluster.endpoint("bob").host).raw)
     cluster.add("new")
     cluster.run(5)
     assert cluster.id_of("new") in cluster["ann"].members()

@@ -31,17 +31,17 @@ from p2pmods.protocol.membership.messages import (
 from p2pmods.protocol.membership.table import CLONE_WINDOW, OwnIncarnations, Suspicion
 from p2pmods.protocol.wire.codec import decode, encode
 from p2pmods.protocol.wire.seal import seal, unseal
-from tests.protocol.membership.attacker import key_number, record_of
+from tests.protocol.membership.attacker import key_number, make_record
 
 if TYPE_CHECKING:
     from p2pmods.protocol.membership.actions import Address
 
 SECRET = bytes(32)
 BOB, EVE, KIM = key_number(1), key_number(2), key_number(3)
-PLACES = {public_bytes(key): (f"192.0.2.{i}", 6666) for i, key in enumerate((BOB, EVE, KIM), start=1)}
+ADDRESSES = {public_bytes(key): (f"192.0.2.{i}", 6666) for i, key in enumerate((BOB, EVE, KIM), start=1)}
 
 
-class Alone:
+class MachineDriver:
     """Drives the machine of Ann, a director that knows Bob, Eve and Kim."""
 
     def __init__(self) -> None:
@@ -51,18 +51,18 @@ class Alone:
         self.ann = Membership(self.key, SECRET, Random(1), now=0.0, distrust_accusations=False)
         self.ann.set_own_record((Endpoint("192.0.2.100", 7000),), DIRECTOR, now=0.0)
         for key in (BOB, EVE, KIM):
-            address = PLACES[public_bytes(key)]
-            self.hear(Gossip(News((record_of(key, address[0]).raw,))), address)
+            address = ADDRESSES[public_bytes(key)]
+            self.deliver(Gossip(News((make_record(key, address[0]).raw,))), address)
         self.sent()
 
-    def hear(self, message: object, sender: Address) -> None:
+    def deliver(self, message: object, sender: Address) -> None:
         self.ann.receive_datagram(seal(SECRET, encode(message), bytes(12)), sender, now=self.now)
 
     def sent(self) -> list[tuple[Any, Address]]:
         """Return the messages that were sent since the last call, with their destinations."""
         return [(decode(unseal(SECRET, d.data)), d.to) for d in self.ann.datagrams_to_send(now=self.now)]
 
-    def until(self, kind: type) -> tuple[Any, Address]:
+    def run_until_sent(self, kind: type) -> tuple[Any, Address]:
         """Run the timers until a message of this kind is sent, and return it with its destination."""
         for _ in range(200):
             for message, to in self.sent():
@@ -78,24 +78,24 @@ def ack(ping: Ping, sender: bytes) -> Ack:
 
 
 def test_only_an_ack_from_the_target_ends_a_probe() -> None:
-    driver = Alone()
-    ping, to = driver.until(Ping)
-    assert PLACES[ping.target] == to
-    other = next(node for node in PLACES if node != ping.target)
-    driver.hear(ack(ping, other), to)
-    request, _ = driver.until(ProbeRequest)
+    driver = MachineDriver()
+    ping, to = driver.run_until_sent(Ping)
+    assert ADDRESSES[ping.target] == to
+    other = next(node for node in ADDRESSES if node != ping.target)
+    driver.deliver(ack(ping, other), to)
+    request, _ = driver.run_until_sent(ProbeRequest)
     assert request.target == ping.target
-    driver.hear(ack(ping, ping.target), to)
+    driver.deliver(ack(ping, ping.target), to)
     assert driver.ann.statistics().counters.failed_probes == 0
-    driver.until(Ping)
+    driver.run_until_sent(Ping)
     assert driver.ann.statistics().counters.failed_probes == 0
 
 
 def test_an_unanswered_probe_tries_three_relays_and_fails() -> None:
-    driver = Alone()
-    ping, _ = driver.until(Ping)
+    driver = MachineDriver()
+    ping, _ = driver.run_until_sent(Ping)
     started = driver.now
-    driver.until(ProbeRequest)
+    driver.run_until_sent(ProbeRequest)
     assert driver.now - started == pytest.approx(0.5)
     assert [a.ping for a in driver.ann.actions() if isinstance(a, ProbeByLink)] == [ping]
     while not driver.ann.statistics().counters.failed_probes:
@@ -107,12 +107,12 @@ def test_an_unanswered_probe_tries_three_relays_and_fails() -> None:
 
 
 def test_a_report_counts_once_and_only_from_a_relay() -> None:
-    driver = Alone()
-    driver.until(Ping)
-    request, relay = driver.until(ProbeRequest)
-    driver.hear(ProbeReport(bytes(8), answered=True), relay)
+    driver = MachineDriver()
+    driver.run_until_sent(Ping)
+    request, relay = driver.run_until_sent(ProbeRequest)
+    driver.deliver(ProbeReport(bytes(8), answered=True), relay)
     for _ in range(3):
-        driver.hear(ProbeReport(request.nonce, answered=False), relay)
+        driver.deliver(ProbeReport(request.nonce, answered=False), relay)
     while not driver.ann.statistics().counters.failed_probes:
         driver.now = driver.ann.next_timer()
         driver.ann.handle_timer(now=driver.now)
@@ -121,24 +121,24 @@ def test_a_report_counts_once_and_only_from_a_relay() -> None:
 
 @pytest.mark.parametrize("way", ["relay", "link"])
 def test_one_indirect_answer_is_enough(way: str) -> None:
-    driver = Alone()
-    ping, _ = driver.until(Ping)
-    request, relay = driver.until(ProbeRequest)
+    driver = MachineDriver()
+    ping, _ = driver.run_until_sent(Ping)
+    request, relay = driver.run_until_sent(ProbeRequest)
     if way == "relay":
-        driver.hear(ProbeReport(request.nonce, answered=True), relay)
+        driver.deliver(ProbeReport(request.nonce, answered=True), relay)
     else:
         [probe] = [action for action in driver.ann.actions() if isinstance(action, ProbeByLink)]
-        other = next(node for node in PLACES if node != ping.target)
+        other = next(node for node in ADDRESSES if node != ping.target)
         driver.ann.link_probe_succeeded(probe.node_id, ack(ping, other), now=driver.now)
         driver.ann.link_probe_succeeded(probe.node_id, ack(ping, ping.target), now=driver.now)
-    driver.until(Ping)
+    driver.run_until_sent(Ping)
     assert driver.ann.statistics().counters.failed_probes == 0
 
 
 def test_an_ack_over_a_link_must_name_the_links_peer() -> None:
-    driver = Alone()
-    ping, _ = driver.until(Ping)
-    driver.until(ProbeRequest)
+    driver = MachineDriver()
+    ping, _ = driver.run_until_sent(Ping)
+    driver.run_until_sent(ProbeRequest)
     driver.ann.link_probe_succeeded(node_id(driver.key), ack(ping, ping.target), now=driver.now)
     driver.now += 0.5
     driver.ann.handle_timer(now=driver.now)
@@ -146,41 +146,41 @@ def test_an_ack_over_a_link_must_name_the_links_peer() -> None:
 
 
 def test_relay_reports_success_or_failure() -> None:
-    driver = Alone()
+    driver = MachineDriver()
     requester = ("192.0.2.77", 7)
     bob, eve = public_bytes(BOB), public_bytes(EVE)
-    driver.hear(ProbeRequest(b"question", bob), requester)
+    driver.deliver(ProbeRequest(b"question", bob), requester)
     [(ping, to)] = driver.sent()
-    assert (ping.target, to) == (bob, PLACES[bob])
-    driver.hear(ack(ping, eve), to)
+    assert (ping.target, to) == (bob, ADDRESSES[bob])
+    driver.deliver(ack(ping, eve), to)
     assert driver.sent() == []
-    driver.hear(ack(ping, bob), to)
+    driver.deliver(ack(ping, bob), to)
     assert driver.sent() == [(ProbeReport(b"question", answered=True), requester)]
-    driver.hear(ack(ping, bob), to)
+    driver.deliver(ack(ping, bob), to)
     assert driver.sent() == []
-    driver.hear(ProbeRequest(b"another1", bob), requester)
-    report, to = driver.until(ProbeReport)
+    driver.deliver(ProbeRequest(b"another1", bob), requester)
+    report, to = driver.run_until_sent(ProbeReport)
     assert (report, to) == (ProbeReport(b"another1", answered=False), requester)
-    driver.hear(ProbeRequest(b"another2", public_bytes(key_number(9))), requester)
+    driver.deliver(ProbeRequest(b"another2", public_bytes(key_number(9))), requester)
     assert (ProbeReport(b"another2", answered=False), requester) in driver.sent()
 
 
 def test_a_ping_for_another_node_gets_no_answer() -> None:
-    driver = Alone()
-    driver.hear(Ping(bytes(8), public_bytes(BOB), public_bytes(EVE), bytes(8), News()), ("192.0.2.1", 6666))
+    driver = MachineDriver()
+    driver.deliver(Ping(bytes(8), public_bytes(BOB), public_bytes(EVE), bytes(8), News()), ("192.0.2.1", 6666))
     assert driver.sent() == []
 
 
 def test_node_that_introduces_itself_with_a_stale_record_gets_the_newer_one() -> None:
-    driver = Alone()
+    driver = MachineDriver()
     bob = public_bytes(BOB)
-    newer = record_of(BOB, "192.0.2.1", incarnation=7)
-    driver.hear(Gossip(News((newer.raw,))), PLACES[bob])
+    newer = make_record(BOB, "192.0.2.1", incarnation=7)
+    driver.deliver(Gossip(News((newer.raw,))), ADDRESSES[bob])
     while driver.ann.statistics().gossip_queue:
-        driver.until(Gossip)
-    older = record_of(BOB, "192.0.2.9", incarnation=3)
+        driver.run_until_sent(Gossip)
+    older = make_record(BOB, "192.0.2.9", incarnation=3)
     ping = Ping(bytes(8), bob, b"", bytes(8), News((older.raw,)), bytes(600))
-    driver.hear(ping, PLACES[bob])
+    driver.deliver(ping, ADDRESSES[bob])
     [answer] = [message for message, _ in driver.sent() if isinstance(message, Ack)]
     assert newer.raw in answer.news.records
     assert driver.ann.members()[node_id(BOB)] == newer
@@ -188,7 +188,7 @@ def test_node_that_introduces_itself_with_a_stale_record_gets_the_newer_one() ->
 
 @pytest.mark.parametrize("datagrams_pass", [False, True])
 def test_address_is_pinged_five_times_and_dialed_if_datagrams_are_blocked(datagrams_pass: bool) -> None:
-    driver = Alone()
+    driver = MachineDriver()
     if datagrams_pass:
         driver.ann._core.sources.mark_validated(("198.18.0.2", 7000), driver.now)
     driver.ann.join([Endpoint("198.18.0.1", port) for port in range(1, 100)], now=driver.now)
@@ -205,14 +205,14 @@ def test_address_is_pinged_five_times_and_dialed_if_datagrams_are_blocked(datagr
 
 
 def test_own_address_is_not_contacted() -> None:
-    driver = Alone()
+    driver = MachineDriver()
     driver.ann.join([Endpoint("192.0.2.100", 7000)], now=driver.now)
     assert driver.sent() == []
 
 
 def test_bucket_contents_that_were_not_asked_for_are_ignored() -> None:
-    driver = Alone()
-    new = record_of(key_number(9), "192.0.2.9")
+    driver = MachineDriver()
+    new = make_record(key_number(9), "192.0.2.9")
     driver.ann.link_answered(node_id(BOB), BucketContents(1, (new.raw,), ()), now=driver.now)
     driver.ann.link_answered(node_id(EVE), BucketContents(1, (new.raw,), ()), now=driver.now)
     assert node_id(key_number(9)) not in driver.ann.members()
@@ -225,10 +225,10 @@ def test_a_leaf_neither_sends_nor_answers() -> None:
     leaf.met(node_id(EVE), now=0)
     leaf.wake(now=1)
     leaf.leave(now=1)
-    ping = Ping(bytes(8), public_bytes(EVE), b"", bytes(8), News((record_of(EVE).raw,)))
+    ping = Ping(bytes(8), public_bytes(EVE), b"", bytes(8), News((make_record(EVE).raw,)))
     leaf.receive_datagram(seal(SECRET, encode(ping), bytes(12)), ("192.0.2.2", 1), now=2)
     assert leaf.receive_request(node_id(EVE), ping, now=2) is None
-    leaf.receive_notice(node_id(EVE), Missing((record_of(EVE).raw,), ()), now=2)
+    leaf.receive_notice(node_id(EVE), Missing((make_record(EVE).raw,), ()), now=2)
     assert not leaf.datagrams_to_send(now=2)
     assert not leaf.actions()
     assert not leaf.events()
@@ -237,13 +237,13 @@ def test_a_leaf_neither_sends_nor_answers() -> None:
 
 
 def test_a_node_met_over_a_link_is_pinged_unless_it_is_a_member() -> None:
-    driver = Alone()
+    driver = MachineDriver()
     driver.ann.met(node_id(BOB), now=driver.now)
     assert driver.ann.actions() == []
     driver.ann.met(node_id(key_number(9)), now=driver.now)
     [action] = driver.ann.actions()
     assert isinstance(action, ProbeByLink)
-    new = record_of(key_number(9), "192.0.2.9")
+    new = make_record(key_number(9), "192.0.2.9")
     answer = Ack(action.ping.nonce, public_bytes(key_number(9)), bytes(8), News((new.raw,)))
     driver.ann.link_probe_succeeded(action.node_id, answer, now=driver.now)
     assert action.node_id in driver.ann.members()
@@ -252,11 +252,11 @@ def test_a_node_met_over_a_link_is_pinged_unless_it_is_a_member() -> None:
 
 
 def test_the_number_of_peers_that_may_send_missing_records_is_bounded() -> None:
-    driver = Alone()
+    driver = MachineDriver()
     for number in range(100, 170):
         driver.now += 1
         driver.ann.receive_request(node_id(key_number(number)), TableDigests(bytes(512), 0), now=driver.now)
-    new = record_of(key_number(9), "192.0.2.9")
+    new = make_record(key_number(9), "192.0.2.9")
     driver.ann.receive_notice(node_id(key_number(100)), Missing((new.raw,), ()), now=driver.now)
     assert node_id(key_number(9)) not in driver.ann.members()
     driver.ann.receive_notice(node_id(key_number(169)), Missing((new.raw,), ()), now=driver.now)
@@ -264,19 +264,19 @@ def test_the_number_of_peers_that_may_send_missing_records_is_bounded() -> None:
 
 
 def test_unanswered_anti_entropy_request_does_not_block_later_ones() -> None:
-    driver = Alone()
+    driver = MachineDriver()
     asked: list[AskByLink] = []
     while driver.now < 90:
         driver.now = driver.ann.next_timer()
         driver.ann.handle_timer(now=driver.now)
         for message, to in driver.sent():
             if isinstance(message, Ping) and message.target:
-                driver.hear(Ack(message.nonce, message.target, b"differs!", News()), to)
+                driver.deliver(Ack(message.nonce, message.target, b"differs!", News()), to)
         asked += [action for action in driver.ann.actions() if isinstance(action, AskByLink)]
     assert 2 <= len(asked) <= 4
 
 
-def foreign(session: bytes, incarnation: int, flags: int = DIRECTOR) -> Any:
+def record_from_session(session: bytes, incarnation: int, flags: int = DIRECTOR) -> Any:
     record = NodeRecord(public_bytes(BOB), session, incarnation, (Endpoint("192.0.2.1", 1),), flags)
     return sign_record(record, BOB)
 
@@ -285,27 +285,27 @@ def test_two_higher_incarnations_within_a_minute_indicate_a_clone() -> None:
     for delay, is_cloned in ((CLONE_WINDOW - 1, True), (CLONE_WINDOW + 1, False)):
         own = OwnIncarnations(BOB, b"mine....", 0)
         own.publish((Endpoint("192.0.2.1", 1),), DIRECTOR)
-        assert own.must_refute(foreign(b"other...", 5), 100)
+        assert own.must_refute(record_from_session(b"other...", 5), 100)
         assert own.refute().record.incarnation == 6
-        assert not own.must_refute(foreign(b"other...", 5), 101)
-        assert own.must_refute(foreign(b"other...", 7), 100 + delay)
+        assert not own.must_refute(record_from_session(b"other...", 5), 101)
+        assert own.must_refute(record_from_session(b"other...", 7), 100 + delay)
         assert own.is_cloned is is_cloned
 
 
 def test_equal_incarnation_or_departure_does_not_indicate_a_clone() -> None:
     own = OwnIncarnations(BOB, b"\0mine...", 0)
     own.publish((Endpoint("192.0.2.1", 1),), DIRECTOR)
-    assert own.must_refute(foreign(b"\xffother..", 1), 1)
+    assert own.must_refute(record_from_session(b"\xffother..", 1), 1)
     assert own.refute().record.incarnation == 2
-    assert own.must_refute(foreign(b"\xffother..", 2), 2)
+    assert own.must_refute(record_from_session(b"\xffother..", 2), 2)
     own.refute()
-    assert own.must_refute(foreign(b"\xffother..", 9, flags=0), 3)
+    assert own.must_refute(record_from_session(b"\xffother..", 9, flags=0), 3)
     assert own.refute().record.incarnation == 10
     assert not own.is_cloned
 
 
 def test_redundant_accusations_are_not_stored() -> None:
-    record = record_of(BOB).record
+    record = make_record(BOB).record
     suspicion = Suspicion(accuse(record, key_number(10)), 0)
     assert [suspicion.confirm(accuse(record, key_number(n))) for n in (10, 11, 12, 13, 14)] == [
         False,
@@ -330,11 +330,11 @@ def test_news_respects_its_size_and_count_limits() -> None:
 
 def test_a_new_record_replaces_older_news_of_the_node() -> None:
     gossip_queue = GossipQueue()
-    old = record_of(BOB)
+    old = make_record(BOB)
     gossip_queue.add_record(old)
     gossip_queue.add_accusation(accuse(old.record, EVE))
     assert len(gossip_queue) == 2
-    new = record_of(BOB, incarnation=2)
+    new = make_record(BOB, incarnation=2)
     gossip_queue.add_record(new)
     builder = NewsBuilder(1000)
     gossip_queue.take(builder, 2)
@@ -344,12 +344,12 @@ def test_a_new_record_replaces_older_news_of_the_node() -> None:
 
 
 def test_news_does_not_shorten_a_probe() -> None:
-    driver = Alone()
+    driver = MachineDriver()
     driver.now = 200.0  # idle
     driver.ann.handle_timer(now=driver.now)
-    driver.until(Ping)
+    driver.run_until_sent(Ping)
     started = driver.now
-    driver.hear(Gossip(News((record_of(key_number(9), "192.0.2.9").raw,))), ("192.0.2.9", 6666))
+    driver.deliver(Gossip(News((make_record(key_number(9), "192.0.2.9").raw,))), ("192.0.2.9", 6666))
     while not driver.ann.statistics().counters.failed_probes:
         driver.now = driver.ann.next_timer()
         driver.ann.handle_timer(now=driver.now)
@@ -357,18 +357,18 @@ def test_news_does_not_shorten_a_probe() -> None:
 
 
 def test_a_stalled_machine_waits_once_more_before_it_suspects() -> None:
-    driver = Alone()
-    ping, to = driver.until(Ping)
+    driver = MachineDriver()
+    ping, to = driver.run_until_sent(Ping)
     driver.now += 60
     driver.ann.handle_timer(now=driver.now)
-    driver.hear(ack(ping, ping.target), to)
+    driver.deliver(ack(ping, ping.target), to)
     assert driver.ann.statistics().suspects == 0
     assert driver.ann.statistics().counters.failed_probes == 0
 
 
 def test_a_clock_that_goes_back_stops_no_timer() -> None:
-    driver = Alone()
-    driver.until(Ping)
+    driver = MachineDriver()
+    driver.run_until_sent(Ping)
     due = driver.ann.next_timer() - driver.now
     driver.now -= 1000
     driver.ann.handle_timer(now=driver.now)
@@ -376,7 +376,7 @@ def test_a_clock_that_goes_back_stops_no_timer() -> None:
 
 
 def test_old_first_contacts_are_forgotten() -> None:
-    driver = Alone()
+    driver = MachineDriver()
     driver.ann.join([Endpoint("198.18.0.1", 1)], now=driver.now)
     [(first, to)] = driver.sent()
     for number in range(100, 100 + 2 * MAX_CONTACTS):
@@ -384,25 +384,25 @@ def test_old_first_contacts_are_forgotten() -> None:
         for message, address in driver.sent():
             if number < 100 + MAX_CONTACTS - 1:
                 continue
-            driver.hear(ack(message, public_bytes(key_number(number))), address)
+            driver.deliver(ack(message, public_bytes(key_number(number))), address)
     for _ in range(3):
         driver.now += 1.2
         driver.ann.handle_timer(now=driver.now)
         driver.sent()
     key = key_number(9)
-    late = Ack(first.nonce, public_bytes(key), bytes(8), News((record_of(key, "198.18.0.1").raw,)))
-    driver.hear(late, to)
+    late = Ack(first.nonce, public_bytes(key), bytes(8), News((make_record(key, "198.18.0.1").raw,)))
+    driver.deliver(late, to)
     assert node_id(key) not in driver.ann.members()
 
 
 def test_large_records_are_sent_in_bounded_messages() -> None:
-    driver = Alone()
+    driver = MachineDriver()
     endpoints = tuple(Endpoint(f"2001:db8:1111:2222:3333:4444:5555:{i:x}", 60000) for i in range(1, 9))
     for number in range(100, 240):
         key = key_number(number)
         record = NodeRecord(public_bytes(key), bytes(8), 1, endpoints, DIRECTOR)
         driver.now += 0.01
-        driver.hear(Gossip(News((sign_record(record, key).raw,))), ("198.18.0.1", 1))
+        driver.deliver(Gossip(News((sign_record(record, key).raw,))), ("198.18.0.1", 1))
     answer = driver.ann.receive_request(node_id(BOB), TableDigests(bytes(512), 0), now=driver.now)
     assert answer is not None
     assert 16 << 10 < len(encode(answer)) <= 33 << 10
@@ -419,7 +419,7 @@ def test_a_stall_during_a_probe_does_not_keep_the_machine_busy(monkeypatch: pyte
         set_timer(self, name, when)
 
     monkeypatch.setattr(Timers, "set", counted)
-    driver = Alone()
+    driver = MachineDriver()
     for stall in (0.0, 2.0, 0.0, 30.0) * 20:
         count = 0
         driver.now = driver.ann.next_timer() + stall

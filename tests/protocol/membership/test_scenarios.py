@@ -7,30 +7,32 @@ import pytest
 from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Died, Joined, Left, Suspected
 from p2pmods.protocol.membership.table import MemberState
 from simulations.virtual.conditions import Conditions
-from simulations.virtual.membership_cluster import Cluster
+from simulations.virtual.membership_cluster import MembershipCluster
 
 FIVE = ["ann", "bob", "eve", "kim", "max"]
 TWELVE = [f"n{i}" for i in range(12)]
-BOTH = pytest.mark.parametrize("hearsay_only", [False, True], ids=["trusted peers", "untrusted peers"])
+BOTH_TRUST_MODES = pytest.mark.parametrize("hearsay_only", [False, True], ids=["trusted peers", "untrusted peers"])
 
 
-def settled(names: list[str], *, seed: int = 1, hearsay_only: bool = False, loss: float = 0) -> Cluster:
-    cluster = Cluster(seed, names, Conditions(loss=loss), hearsay_only=hearsay_only)
+def converged_cluster(
+    names: list[str], *, seed: int = 1, distrust_accusations: bool = False, loss: float = 0
+) -> MembershipCluster:
+    cluster = MembershipCluster(seed, names, Conditions(loss=loss), hearsay_only=distrust_accusations)
     cluster.settle()
     cluster.run(20)
     return cluster
 
 
 def test_a_single_node_is_a_member_of_its_swarm_and_sends_nothing() -> None:
-    cluster = settled(["ann"])
+    cluster = converged_cluster(["ann"])
     assert list(cluster["ann"].members()) == [cluster.id_of("ann")]
     assert cluster["ann"].statistics().counters.datagrams_out == 0
 
 
-@BOTH
+@BOTH_TRUST_MODES
 @pytest.mark.parametrize("seed", range(3))
 def test_a_join_is_seen_by_all_within_three_seconds(seed: int, *, hearsay_only: bool) -> None:
-    cluster = settled(TWELVE, seed=seed, hearsay_only=hearsay_only)
+    cluster = converged_cluster(TWELVE, seed=seed, distrust_accusations=hearsay_only)
     cluster.run(120)
     cluster.add("late")
     cluster.run(3)
@@ -38,9 +40,9 @@ def test_a_join_is_seen_by_all_within_three_seconds(seed: int, *, hearsay_only: 
     assert {h.name for h in cluster.events(Joined, of="late")} == set(TWELVE)
 
 
-@BOTH
+@BOTH_TRUST_MODES
 def test_a_killed_node_is_suspected_and_dead_for_all(*, hearsay_only: bool) -> None:
-    cluster = settled(TWELVE, hearsay_only=hearsay_only)
+    cluster = converged_cluster(TWELVE, distrust_accusations=hearsay_only)
     cluster.network.crash("n5")
     cluster.run(60)
     assert {h.name for h in cluster.events(Died, of="n5")} == set(TWELVE) - {"n5"}
@@ -49,7 +51,7 @@ def test_a_killed_node_is_suspected_and_dead_for_all(*, hearsay_only: bool) -> N
 
 
 def test_a_suspect_has_time_to_refute() -> None:
-    cluster = settled(["ann", "bob"])
+    cluster = converged_cluster(["ann", "bob"])
     cluster.network.crash("bob")
     cluster.run(60)
     [suspected], [died] = cluster.events(Suspected), cluster.events(Died)
@@ -57,7 +59,7 @@ def test_a_suspect_has_time_to_refute() -> None:
 
 
 def test_a_suspect_refutes_with_a_higher_incarnation() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     before = cluster["ann"].members()[cluster.id_of("bob")].record.incarnation
     cluster.network.partition({"bob"}, set(FIVE) - {"bob"})
     cluster.network.run_until(lambda: bool(cluster.events(Suspected, of="bob")), within=30)
@@ -69,9 +71,9 @@ def test_a_suspect_refutes_with_a_higher_incarnation() -> None:
     assert cluster.events(Changed, of="bob")
 
 
-@BOTH
+@BOTH_TRUST_MODES
 def test_two_halves_of_a_swarm_find_each_other_again(*, hearsay_only: bool) -> None:
-    cluster = settled(TWELVE, hearsay_only=hearsay_only)
+    cluster = converged_cluster(TWELVE, distrust_accusations=hearsay_only)
     cluster.network.partition(set(TWELVE[:5]), set(TWELVE[5:]))
     cluster.run(300)
     assert cluster.state(of="n1", at="n7") is cluster.state(of="n7", at="n1") is MemberState.DEAD
@@ -82,7 +84,7 @@ def test_two_halves_of_a_swarm_find_each_other_again(*, hearsay_only: bool) -> N
 
 
 def test_a_node_that_was_cut_off_for_long_comes_back_by_itself() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     cluster.network.partition({"ann"}, set(FIVE) - {"ann"})
     cluster.run(1800)
     assert len(cluster["ann"].members()) == 1
@@ -91,7 +93,7 @@ def test_a_node_that_was_cut_off_for_long_comes_back_by_itself() -> None:
 
 
 def test_a_stalled_node_suspects_nobody_and_comes_back() -> None:
-    cluster = settled(TWELVE)
+    cluster = converged_cluster(TWELVE)
     cluster.network.stall("n3", 60)
     cluster.run(59)
     assert cluster.state(of="n3", at="n4") is MemberState.DEAD
@@ -102,7 +104,7 @@ def test_a_stalled_node_suspects_nobody_and_comes_back() -> None:
 
 
 def test_nodes_that_stall_often_do_not_declare_healthy_ones_dead() -> None:
-    cluster = settled(TWELVE)
+    cluster = converged_cluster(TWELVE)
     for round_ in range(20):
         for name in ("n0", "n1", "n2"):
             cluster.network.stall(name, 1.5 + (round_ % 3))
@@ -114,7 +116,7 @@ def test_nodes_that_stall_often_do_not_declare_healthy_ones_dead() -> None:
 @pytest.mark.parametrize("links", [True, False])
 @pytest.mark.parametrize("seed", range(2))
 def test_five_percent_loss_kills_no_node(seed: int, *, links: bool) -> None:
-    cluster = settled(TWELVE, seed=seed, loss=0.05)
+    cluster = converged_cluster(TWELVE, seed=seed, loss=0.05)
     if not links:
         for name in TWELVE:
             cluster.network.reach.block_links(name)
@@ -122,9 +124,9 @@ def test_five_percent_loss_kills_no_node(seed: int, *, links: bool) -> None:
     assert cluster.events(Died) == []
 
 
-@BOTH
+@BOTH_TRUST_MODES
 def test_thirty_percent_loss_kills_no_live_node(*, hearsay_only: bool) -> None:
-    cluster = settled(TWELVE, loss=0.3, hearsay_only=hearsay_only)
+    cluster = converged_cluster(TWELVE, loss=0.3, distrust_accusations=hearsay_only)
     cluster.run(60)
     cluster.network.crash("n5")
     cluster.run(60)
@@ -134,7 +136,7 @@ def test_thirty_percent_loss_kills_no_live_node(*, hearsay_only: bool) -> None:
 
 
 def test_duplicate_late_and_damaged_datagrams_change_nothing() -> None:
-    cluster = Cluster(3, TWELVE, Conditions(duplicate=0.3, reorder=0.3, late=0.4, corrupt=0.05))
+    cluster = MembershipCluster(3, TWELVE, Conditions(duplicate=0.3, reorder=0.3, late=0.4, corrupt=0.05))
     cluster.settle()
     cluster.run(300)
     assert cluster.is_settled()
@@ -144,7 +146,7 @@ def test_duplicate_late_and_damaged_datagrams_change_nothing() -> None:
 
 @pytest.mark.parametrize("seconds", [3600.0, -3600.0])
 def test_a_clock_that_jumps_kills_no_node(seconds: float) -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     cluster.network.jump_clock("ann", seconds)
     cluster.run(60)
     assert cluster.is_settled()
@@ -155,7 +157,7 @@ def test_a_clock_that_jumps_kills_no_node(seconds: float) -> None:
 
 
 def test_a_node_that_slept_is_back_as_soon_as_it_wakes() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     cluster.network.sleep("ann", 3600)
     cluster.run(3599)
     assert cluster.state(of="ann", at="bob") is MemberState.DEAD
@@ -165,16 +167,16 @@ def test_a_node_that_slept_is_back_as_soon_as_it_wakes() -> None:
 
 
 def test_sleep_clears_all_suspicions() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     cluster.network.crash("bob")
     cluster.network.run_until(lambda: cluster.state(of="bob", at="ann") is MemberState.SUSPECT, within=30)
     cluster["ann"].wake(now=cluster.network.clock("ann") + 100)
     assert cluster.state(of="bob", at="ann") is MemberState.ALIVE
 
 
-@BOTH
+@BOTH_TRUST_MODES
 def test_record_of_a_restarted_node_is_accepted(*, hearsay_only: bool) -> None:
-    cluster = settled(FIVE, hearsay_only=hearsay_only)
+    cluster = converged_cluster(FIVE, distrust_accusations=hearsay_only)
     cluster["bob"].set_own_record((cluster.endpoint("bob"),), 5, now=cluster.network.clock("bob"))
     cluster.run(5)
     old = cluster["ann"].members()[cluster.id_of("bob")].record
@@ -189,7 +191,7 @@ def test_record_of_a_restarted_node_is_accepted(*, hearsay_only: bool) -> None:
 
 
 def test_node_that_restarts_after_being_declared_dead_rejoins() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     cluster.network.crash("bob")
     cluster.run(120)
     cluster.network.restart("bob")
@@ -198,7 +200,7 @@ def test_node_that_restarts_after_being_declared_dead_rejoins() -> None:
 
 
 def test_repeated_restarts_are_not_mistaken_for_a_clone() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     for _ in range(10):
         cluster.network.crash("bob")
         cluster.run(5)
@@ -209,7 +211,7 @@ def test_repeated_restarts_are_not_mistaken_for_a_clone() -> None:
 
 
 def test_a_cloned_key_is_noticed() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     cluster.add("copy", key_of="bob")
     cluster.run(30)
     assert {h.name for h in cluster.events(ClonedIdentity)} & {"bob", "copy"}
@@ -218,14 +220,14 @@ def test_a_cloned_key_is_noticed() -> None:
 
 
 def test_refutations_between_clones_are_rate_limited() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     cluster.add("copy", key_of="bob")
     cluster.run(200)
     assert cluster["bob"].statistics().counters.refutations <= 5 + 200 * 0.2 + 1
 
 
 def test_a_node_that_leaves_is_gone_at_once_without_suspicion() -> None:
-    cluster = settled(TWELVE)
+    cluster = converged_cluster(TWELVE)
     cluster.leave("n4")
     cluster.run(2)
     assert {h.name for h in cluster.events(Left, of="n4")} == set(TWELVE) - {"n4"}
@@ -237,7 +239,7 @@ def test_a_node_that_leaves_is_gone_at_once_without_suspicion() -> None:
 
 
 def test_director_that_steps_down_leaves_and_stops_sending() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     cluster.announce("bob", flags=4)
     cluster.run(2)
     assert cluster.state(of="bob", at="ann") is MemberState.LEFT
@@ -248,7 +250,7 @@ def test_director_that_steps_down_leaves_and_stops_sending() -> None:
 
 
 def test_with_udp_blocked_the_links_are_enough() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     cluster.network.reach.block_datagrams("kim")
     cluster.run(300)
     assert cluster.events(Died) == []
@@ -258,14 +260,14 @@ def test_with_udp_blocked_the_links_are_enough() -> None:
 
 
 def test_a_node_without_udp_joins_over_a_link() -> None:
-    cluster = settled(["ann", "bob"])
+    cluster = converged_cluster(["ann", "bob"])
     cluster.network.reach.block_datagrams("kim")
     cluster.add("kim")
     cluster.settle(20)
 
 
 def test_with_links_blocked_datagrams_still_find_dead_nodes() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     for name in FIVE:
         cluster.network.reach.block_links(name)
     cluster.run(60)
@@ -276,7 +278,7 @@ def test_with_links_blocked_datagrams_still_find_dead_nodes() -> None:
 
 
 def test_a_node_that_two_cannot_reach_stays_alive() -> None:
-    cluster = settled(FIVE)
+    cluster = converged_cluster(FIVE)
     for other in ("ann", "bob"):
         cluster.network.reach.block("eve", other)
         cluster.network.reach.block(other, "eve")
@@ -285,7 +287,7 @@ def test_a_node_that_two_cannot_reach_stays_alive() -> None:
 
 
 def test_anti_entropy_delivers_a_missed_record() -> None:
-    cluster = settled(TWELVE)
+    cluster = converged_cluster(TWELVE)
     cluster.network.partition({"n11"}, set(TWELVE) - {"n11"})
     cluster.add("late")  # It is in no partition group, so it reaches everyone, but nobody can tell n11 about it.
     cluster.network.reach.block("n11", "late")
@@ -299,7 +301,7 @@ def test_anti_entropy_delivers_a_missed_record() -> None:
 
 
 def test_equal_tables_are_not_compared() -> None:
-    cluster = settled(TWELVE)
+    cluster = converged_cluster(TWELVE)
     before = sum(cluster[name].statistics().counters.anti_entropy for name in TWELVE)
     sent = sum(node.traffic.link_messages_out for node in cluster.network.nodes.values())
     cluster.run(600)
@@ -309,7 +311,7 @@ def test_equal_tables_are_not_compared() -> None:
 
 @pytest.mark.parametrize("count", [12, 30])
 def test_an_idle_member_costs_less_than_half_a_kilobyte_a_second(count: int) -> None:
-    cluster = settled([f"n{i}" for i in range(count)])
+    cluster = converged_cluster([f"n{i}" for i in range(count)])
     cluster.run(80)
     before = {name: node.traffic.datagram_bytes_out for name, node in cluster.network.nodes.items()}
     cluster.run(300)
@@ -320,7 +322,7 @@ def test_an_idle_member_costs_less_than_half_a_kilobyte_a_second(count: int) -> 
 
 def test_the_same_seed_gives_the_same_history() -> None:
     def history(seed: int) -> str:
-        cluster = Cluster(seed, TWELVE, Conditions(loss=0.1, duplicate=0.1, reorder=0.1, corrupt=0.1))
+        cluster = MembershipCluster(seed, TWELVE, Conditions(loss=0.1, duplicate=0.1, reorder=0.1, corrupt=0.1))
         cluster.run(20)
         cluster.network.crash("n2")
         cluster.network.stall("n3", 5)
@@ -333,7 +335,7 @@ def test_the_same_seed_gives_the_same_history() -> None:
 @pytest.mark.parametrize("seed", range(6))
 def test_two_dead_nodes_that_restart_together_are_seen_alive(seed: int) -> None:
     """The second node contacts only the first, which does not know its old session. The rest consider it dead."""
-    cluster = Cluster(seed, ["a", "b", "c", "d"])
+    cluster = MembershipCluster(seed, ["a", "b", "c", "d"])
     cluster.run(10)
     for name in ("a", "b"):
         cluster.network.crash(name)

@@ -9,14 +9,14 @@ from p2pmods.protocol.wire.codec import decode, encode
 from simulations.virtual.directory_cluster import member
 
 RECORDS = [open_record(member(number).record) for number in range(MAX_LISTED + 10)]
-OWN = b"the own record"
+OWN_RECORD = b"the own record"
 
 
 def exchange(reader, listed):
     """Run one exchange to completion, and return the number of bytes that it took."""
     size, is_done = 0, False
     while not is_done:
-        request = encode(reader.next_request(OWN))
+        request = encode(reader.next_request(OWN_RECORD))
         answer = encode(listed.answer(decode(request)))
         size, is_done = size + len(request) + len(answer), reader.receive(decode(answer), reader.list.records)
     assert reader.list.records == listed.records
@@ -34,7 +34,7 @@ def test_longest_list_arrives_whole_and_is_truncated_for_legacy_nodes():
     listed = DirectorList(RECORDS)
     assert len(listed.records) == MAX_LISTED
     exchange(ListReader(is_legacy=False), listed)
-    assert len(listed.answer(WhoDirects(OWN)).records) == MAX_RECORDS
+    assert len(listed.answer(WhoDirects(OWN_RECORD)).records) == MAX_RECORDS
 
 
 def test_exchange_ends_if_the_peer_withholds_listed_records():

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-def dealing(known: int, *followers: str) -> PieceDistribution:
+def make_distribution(known: int, *followers: str) -> PieceDistribution:
     distribution = PieceDistribution()
     for node in followers:
         distribution.joined(node, now=0)
@@ -34,44 +34,44 @@ def dealing(known: int, *followers: str) -> PieceDistribution:
     return distribution
 
 
-def shown(one: PieceDistribution, node: str) -> set[int]:
-    return set(iter_pieces(one.shown_to(node)))
+def shown(distribution: PieceDistribution, node: str) -> set[int]:
+    return set(iter_pieces(distribution.shown_to(node)))
 
 
-def dealt(one: PieceDistribution, *followers: str) -> list[str]:
+def assignee_first(distribution: PieceDistribution, *followers: str) -> list[str]:
     """Return the follower that was assigned the only piece, followed by the others."""
-    (first,) = [node for node in followers if shown(one, node)]
+    (first,) = [node for node in followers if shown(distribution, node)]
     return [first, *(node for node in followers if node != first)]
 
 
-def take(one: PieceDistribution, node: str, *pieces: int, now: float = 0) -> None:
+def download(distribution: PieceDistribution, node: str, *pieces: int, now: float = 0) -> None:
     for piece in pieces:
-        one.sent(node, piece, now=now)
+        distribution.sent(node, piece, now=now)
 
 
 def test_each_piece_is_shown_to_one_follower() -> None:
-    distribution = dealing(6, "ann", "bob", "eve")
+    distribution = make_distribution(6, "ann", "bob", "eve")
     assigned = [shown(distribution, node) for node in ("ann", "bob", "eve")]
     assert sorted(piece for hand in assigned for piece in hand) == list(range(6))
     assert [len(hand) for hand in assigned] == [2, 2, 2]
 
 
 def test_non_follower_is_shown_no_assigned_piece() -> None:
-    assert shown(dealing(6, "ann"), "mallory") == set()
+    assert shown(make_distribution(6, "ann"), "mallory") == set()
 
 
 def test_assigned_pieces_per_follower_are_limited() -> None:
-    distribution = dealing(100, "ann", "bob")
+    distribution = make_distribution(100, "ann", "bob")
     assert len(shown(distribution, "ann")) == MAX_ASSIGNED
-    take(distribution, "ann", *shown(distribution, "ann"))
+    download(distribution, "ann", *shown(distribution, "ann"))
     assert len(shown(distribution, "ann")) == 2 * MAX_ASSIGNED
     assert len(shown(distribution, "bob")) == MAX_ASSIGNED
 
 
 def test_faster_follower_is_assigned_more() -> None:
-    distribution = dealing(20 * MAX_ASSIGNED, "ann", "bob")
+    distribution = make_distribution(20 * MAX_ASSIGNED, "ann", "bob")
     for now in range(10):
-        take(distribution, "ann", *shown(distribution, "ann"), now=now / 10)
+        download(distribution, "ann", *shown(distribution, "ann"), now=now / 10)
     assert len(shown(distribution, "ann")) > 5 * len(shown(distribution, "bob"))
 
 
@@ -96,15 +96,15 @@ def test_piece_that_several_followers_have_is_not_assigned() -> None:
 
 
 def test_piece_obtained_elsewhere_frees_its_assignment() -> None:
-    distribution = dealing(100, "ann")
+    distribution = make_distribution(100, "ann")
     distribution.has("ann", distribution.shown_to("ann"), now=0)
     assert len(shown(distribution, "ann")) == 2 * MAX_ASSIGNED
 
 
 def test_piece_that_is_not_passed_on_is_reassigned() -> None:
-    distribution = dealing(1, "ann", "bob")
-    first, other = dealt(distribution, "ann", "bob")
-    take(distribution, first, 0)
+    distribution = make_distribution(1, "ann", "bob")
+    first, other = assignee_first(distribution, "ann", "bob")
+    download(distribution, first, 0)
     assert distribution.next_timer() == SPREAD_TIMEOUT
     distribution.advance(now=SPREAD_TIMEOUT - 0.1)
     assert shown(distribution, other) == set()
@@ -113,32 +113,32 @@ def test_piece_that_is_not_passed_on_is_reassigned() -> None:
 
 
 def test_a_piece_that_was_passed_on_is_shown_to_all_in_the_end() -> None:
-    distribution = dealing(1, "ann", "bob", "eve")
-    first, second, third = dealt(distribution, "ann", "bob", "eve")
-    take(distribution, first, 0)
+    distribution = make_distribution(1, "ann", "bob", "eve")
+    first, second, third = assignee_first(distribution, "ann", "bob", "eve")
+    download(distribution, first, 0)
     distribution.has(second, 1, now=0.1)
     distribution.advance(now=SPREAD_TIMEOUT)
     assert shown(distribution, third) == {0}
 
 
 def test_no_piece_is_opened_while_another_waits_to_be_sent() -> None:
-    distribution = dealing(2, "ann", "bob")
+    distribution = make_distribution(2, "ann", "bob")
     (piece,) = shown(distribution, "ann")
-    take(distribution, "ann", piece, now=0)
+    download(distribution, "ann", piece, now=0)
     distribution.has("bob", 1 << piece, now=0)
     distribution.joined("eve", now=0)
     assert SPREAD_TIMEOUT > BUSY_DELAY
     distribution.advance(now=SPREAD_TIMEOUT)
     assert shown(distribution, "eve") == set()
     (waiting,) = shown(distribution, "bob") - {piece}
-    take(distribution, "bob", waiting, now=SPREAD_TIMEOUT)
+    download(distribution, "bob", waiting, now=SPREAD_TIMEOUT)
     assert shown(distribution, "eve") == {piece}
 
 
 def test_pieces_of_an_idle_follower_are_reassigned() -> None:
-    distribution = dealing(2 * MAX_ASSIGNED, "ann", "bob")
+    distribution = make_distribution(2 * MAX_ASSIGNED, "ann", "bob")
     assigned = shown(distribution, "ann")
-    take(distribution, "bob", *shown(distribution, "bob"), now=0.1)
+    download(distribution, "bob", *shown(distribution, "bob"), now=0.1)
     distribution.advance(now=LATE_TIMEOUT - 0.1)
     assert not assigned & shown(distribution, "bob")
     assert distribution.next_timer() <= LATE_TIMEOUT
@@ -149,35 +149,37 @@ def test_pieces_of_an_idle_follower_are_reassigned() -> None:
 
 
 def test_lost_pieces_are_not_assigned_to_an_idle_follower() -> None:
-    distribution = dealing(1, "ann", "bob")
+    distribution = make_distribution(1, "ann", "bob")
     idle, other = ("ann", "bob") if shown(distribution, "ann") else ("bob", "ann")
     distribution.advance(now=LATE_TIMEOUT)
     distribution.joined("eve", now=LATE_TIMEOUT)
     distribution.grew(2, now=LATE_TIMEOUT)
     assert shown(distribution, "eve") == {1}
-    take(distribution, "eve", 1, now=LATE_TIMEOUT)
+    download(distribution, "eve", 1, now=LATE_TIMEOUT)
     distribution.left("eve", now=LATE_TIMEOUT)
     assert 1 in shown(distribution, other)
     assert 1 not in shown(distribution, idle)
 
 
 def test_a_piece_that_only_an_idle_follower_lacks_is_open_to_it() -> None:
-    distribution = dealing(1, "ann")
+    distribution = make_distribution(1, "ann")
     distribution.advance(now=LATE_TIMEOUT)
     distribution.grew(2, now=LATE_TIMEOUT)
     assert shown(distribution, "ann") == {0, 1}
 
 
-@pytest.mark.parametrize("pause", [0.1, 0.5 * BUSY_DELAY, 0.95 * BUSY_DELAY, 1.1 * BUSY_DELAY, 0.95 * LATE_TIMEOUT])
-def test_a_follower_cannot_keep_one_piece_from_the_others(pause: float) -> None:
-    distribution = dealing(2 * MAX_ASSIGNED, "mallory", "bob")
+@pytest.mark.parametrize(
+    "interval", [0.1, 0.5 * BUSY_DELAY, 0.95 * BUSY_DELAY, 1.1 * BUSY_DELAY, 0.95 * LATE_TIMEOUT]
+)
+def test_a_follower_cannot_keep_one_piece_from_the_others(interval: float) -> None:
+    distribution = make_distribution(2 * MAX_ASSIGNED, "mallory", "bob")
     kept, *taken = shown(distribution, "mallory")
-    take(distribution, "bob", *shown(distribution, "bob"))
+    download(distribution, "bob", *shown(distribution, "bob"))
     now = 0.0
     while not shown(distribution, "bob") >= {kept} and now < 60:
-        now += pause
+        now += interval
         distribution.advance(now=now)
-        take(distribution, "mallory", taken[0], now=now)
+        download(distribution, "mallory", taken[0], now=now)
     assert now < 0.9 * SlowPeerLimits().max_stall
 
 
@@ -192,29 +194,29 @@ def test_two_followers_cannot_hide_pieces_for_long() -> None:
     while not shown(distribution, "bob") >= set(range(MAX_ASSIGNED, 100)) and now < 60:
         now += 0.5 * BUSY_DELAY
         distribution.advance(now=now)
-        take(distribution, "mallory", min(shown(distribution, "mallory")), now=now)
+        download(distribution, "mallory", min(shown(distribution, "mallory")), now=now)
     assert now < 0.9 * SlowPeerLimits().max_stall
 
 
 def test_late_follower_is_assigned_pieces_again_after_a_download() -> None:
-    distribution = dealing(MAX_ASSIGNED, "ann")
+    distribution = make_distribution(MAX_ASSIGNED, "ann")
     distribution.advance(now=LATE_TIMEOUT)
     distribution.grew(2 * MAX_ASSIGNED, now=LATE_TIMEOUT)
     assert len(shown(distribution, "ann")) == MAX_ASSIGNED
-    take(distribution, "ann", 0, now=LATE_TIMEOUT)
+    download(distribution, "ann", 0, now=LATE_TIMEOUT)
     assert len(shown(distribution, "ann")) == 2 * MAX_ASSIGNED
 
 
 def test_a_slow_uplink_makes_no_follower_late() -> None:
     """Every follower waits a long time for its turn, but gets one."""
     nodes = [str(number) for number in range(7)]
-    distribution = dealing(7 * MAX_ASSIGNED, *nodes)
+    distribution = make_distribution(7 * MAX_ASSIGNED, *nodes)
     assigned = {node: list(iter_pieces(distribution.shown_to(node))) for node in nodes}
     now, sent = 0.0, []
     for turn in range(MAX_ASSIGNED):
         for node in nodes:
             now += 0.9 * BUSY_DELAY
-            take(distribution, node, assigned[node][turn], now=now)
+            download(distribution, node, assigned[node][turn], now=now)
             sent.append(assigned[node][turn])
             distribution.advance(now=now)
         others = {
@@ -223,29 +225,29 @@ def test_a_slow_uplink_makes_no_follower_late() -> None:
         assert others == set()
 
 
-@pytest.mark.parametrize("took", [True, False])
-def test_pieces_of_a_follower_that_left_are_reassigned(took: bool) -> None:
-    distribution = dealing(4, "ann")
-    if took:
-        take(distribution, "ann", 0, 1, 2, 3)
+@pytest.mark.parametrize("has_downloaded", [True, False])
+def test_pieces_of_a_follower_that_left_are_reassigned(has_downloaded: bool) -> None:
+    distribution = make_distribution(4, "ann")
+    if has_downloaded:
+        download(distribution, "ann", 0, 1, 2, 3)
     distribution.left("ann", now=0)
     distribution.joined("bob", now=0)
     assert shown(distribution, "bob") == {0, 1, 2, 3}
 
 
 def test_pieces_that_another_follower_has_are_not_reassigned() -> None:
-    distribution = dealing(1, "ann", "bob", "eve")
-    first, second, third = dealt(distribution, "ann", "bob", "eve")
-    take(distribution, first, 0)
+    distribution = make_distribution(1, "ann", "bob", "eve")
+    first, second, third = assignee_first(distribution, "ann", "bob", "eve")
+    download(distribution, first, 0)
     distribution.has(second, 1, now=0)
     distribution.left(first, now=0)
     assert shown(distribution, third) == set()
 
 
 def test_pieces_whose_holders_all_left_are_reassigned() -> None:
-    distribution = dealing(2, "ann", "bob")
+    distribution = make_distribution(2, "ann", "bob")
     (piece,) = shown(distribution, "ann")
-    take(distribution, "ann", piece)
+    download(distribution, "ann", piece)
     distribution.has("bob", 1 << piece, now=0)
     distribution.advance(now=SPREAD_TIMEOUT)
     distribution.left("ann", now=SPREAD_TIMEOUT)
@@ -256,8 +258,8 @@ def test_pieces_whose_holders_all_left_are_reassigned() -> None:
 
 
 def test_pieces_of_a_late_follower_are_not_assigned_a_third_time() -> None:
-    distribution = dealing(1, "ann", "bob")
-    first, _ = dealt(distribution, "ann", "bob")
+    distribution = make_distribution(1, "ann", "bob")
+    first, _ = assignee_first(distribution, "ann", "bob")
     distribution.advance(now=LATE_TIMEOUT)
     distribution.joined("eve", now=LATE_TIMEOUT)
     distribution.left(first, now=LATE_TIMEOUT)
@@ -265,35 +267,35 @@ def test_pieces_of_a_late_follower_are_not_assigned_a_third_time() -> None:
 
 
 def test_piece_that_a_late_follower_downloads_is_not_reassigned() -> None:
-    distribution = dealing(2 * MAX_ASSIGNED, "ann", "bob")
+    distribution = make_distribution(2 * MAX_ASSIGNED, "ann", "bob")
     mine, others = shown(distribution, "ann"), shown(distribution, "bob")
     distribution.grew(3 * MAX_ASSIGNED, now=1)
-    take(distribution, "bob", *others, now=1)
+    download(distribution, "bob", *others, now=1)
     distribution.advance(now=LATE_TIMEOUT)
     taken = min(mine)
-    take(distribution, "ann", taken, now=LATE_TIMEOUT)
-    take(distribution, "bob", *shown(distribution, "bob"), now=LATE_TIMEOUT)
+    download(distribution, "ann", taken, now=LATE_TIMEOUT)
+    download(distribution, "bob", *shown(distribution, "bob"), now=LATE_TIMEOUT)
     assert mine - {taken} <= shown(distribution, "bob")
     assert taken not in shown(distribution, "bob")
 
 
 def test_a_new_follower_is_shown_what_all_others_were_shown() -> None:
-    distribution = dealing(3 * MAX_ASSIGNED, "ann")
+    distribution = make_distribution(3 * MAX_ASSIGNED, "ann")
     for _ in range(3):
-        take(distribution, "ann", *shown(distribution, "ann"))
+        download(distribution, "ann", *shown(distribution, "ann"))
     distribution.advance(now=SPREAD_TIMEOUT)
     distribution.joined("bob", now=SPREAD_TIMEOUT)
     assert shown(distribution, "bob") == set(range(3 * MAX_ASSIGNED))
 
 
 def test_an_idle_follower_does_not_keep_pieces_from_being_opened() -> None:
-    distribution = dealing(MAX_ASSIGNED + 1, "ann", "bob")
+    distribution = make_distribution(MAX_ASSIGNED + 1, "ann", "bob")
     idle = "ann" if 0 in shown(distribution, "bob") else "bob"
     other = "bob" if idle == "ann" else "ann"
-    take(distribution, other, 0)
+    download(distribution, other, 0)
     distribution.has(idle, 1, now=0)
     distribution.advance(now=LATE_TIMEOUT)
-    take(distribution, other, *shown(distribution, other) - {0}, now=LATE_TIMEOUT)
+    download(distribution, other, *shown(distribution, other) - {0}, now=LATE_TIMEOUT)
     distribution.joined("eve", now=LATE_TIMEOUT)
     assert 0 in shown(distribution, "eve")
 
@@ -310,7 +312,7 @@ def test_two_followers_that_claim_every_piece_cause_only_a_short_delay() -> None
 
 
 def test_unknown_followers_change_nothing() -> None:
-    distribution = dealing(2, "ann")
+    distribution = make_distribution(2, "ann")
     distribution.has("mallory", first_bits(2), now=0)
     distribution.sent("mallory", 0, now=0)
     distribution.left("mallory", now=0)
@@ -318,53 +320,53 @@ def test_unknown_followers_change_nothing() -> None:
 
 
 def test_no_timer_is_set_without_assigned_pieces() -> None:
-    assert dealing(4).next_timer() == math.inf
+    assert make_distribution(4).next_timer() == math.inf
 
 
 class Followers:
     """Simulated followers: some pass pieces on, some do not, some download nothing, and occasionally one leaves."""
 
-    def __init__(self, one: PieceDistribution, count: int, silent: float, rng: Random) -> None:
-        self.one, self.rng = one, rng
+    def __init__(self, distribution: PieceDistribution, count: int, selfish_fraction: float, rng: Random) -> None:
+        self.distribution, self.rng = distribution, rng
         self.have = {str(number): 0 for number in range(count)}
         others = list(self.have)[1:]
-        self.selfish = {node for node in others if rng.random() < silent}
-        self.idle = {node for node in others if rng.random() < silent / 2}
+        self.selfish = {node for node in others if rng.random() < selfish_fraction}
+        self.idle = {node for node in others if rng.random() < selfish_fraction / 2}
         for node in self.have:
-            one.joined(node, now=0)
+            distribution.joined(node, now=0)
 
-    def takers(self) -> list[str]:
+    def downloaders(self) -> list[str]:
         return [node for node in self.have if node not in self.idle]
 
     def step(self, now: float) -> None:
-        for node in self.takers():
-            self.take(node, now)
+        for node in self.downloaders():
+            self.download(node, now)
         others = list(self.have)[1:]
         if others and self.rng.random() < 0.01:
             leaver = self.rng.choice(others)
-            self.one.left(leaver, now=now)
+            self.distribution.left(leaver, now=now)
             del self.have[leaver]
 
-    def take(self, node: str, now: float) -> None:
-        if from_here := self.one.shown_to(node) & ~self.have[node]:
+    def download(self, node: str, now: float) -> None:
+        if from_here := self.distribution.shown_to(node) & ~self.have[node]:
             piece = self.rng.choice(list(iter_pieces(from_here)))
             self.have[node] |= 1 << piece
-            self.one.sent(node, piece, now=now)
+            self.distribution.sent(node, piece, now=now)
         for other in sorted(self.have.keys() - self.selfish):
             lacks = self.have[other] & ~self.have[node]
             if lacks and self.rng.random() < 0.5:
                 self.have[node] |= 1 << self.rng.choice(list(iter_pieces(lacks)))
         if node not in self.selfish:
-            self.one.has(node, self.have[node], now=now)
+            self.distribution.has(node, self.have[node], now=now)
 
 
 @given(st.integers(1, 60), st.integers(1, 6), st.floats(0, 1), st.integers(0, 1 << 30))
 @settings(max_examples=100, deadline=None)
-def test_every_follower_gets_every_piece(known: int, count: int, silent: float, seed: int) -> None:
+def test_every_follower_gets_every_piece(known: int, count: int, selfish_fraction: float, seed: int) -> None:
     """The timer must also always lie in the future."""
     rng = Random(seed)
     distribution = PieceDistribution()
-    followers = Followers(distribution, count, silent, rng)
+    followers = Followers(distribution, count, selfish_fraction, rng)
     grown = 0
     for step in range(4000):
         now = step / 20
@@ -373,12 +375,12 @@ def test_every_follower_gets_every_piece(known: int, count: int, silent: float, 
         followers.step(now)
         distribution.advance(now=now)
         assert distribution.next_timer() > now
-        if grown == known and all(followers.have[node] == first_bits(known) for node in followers.takers()):
+        if grown == known and all(followers.have[node] == first_bits(known) for node in followers.downloaders()):
             return
     raise AssertionError("a follower never received all pieces")
 
 
-def calls_of(work: Callable[[], object]) -> int:
+def count_calls(work: Callable[[], object]) -> int:
     """Return the number of function calls that `work` makes, a measure of cost that is the same on every machine."""
     count = 0
 
@@ -395,14 +397,14 @@ def calls_of(work: Callable[[], object]) -> int:
 
 
 def test_a_long_pool_is_not_searched_for_every_message() -> None:
-    distribution = dealing(0, *map(str, range(20)), "mallory")
+    distribution = make_distribution(0, *map(str, range(20)), "mallory")
     distribution.has("mallory", first_bits(MAX_PIECES), now=0)
     distribution.grew(MAX_PIECES, now=0)
-    assert calls_of(lambda: distribution.advance(now=0)) < 1_000
+    assert count_calls(lambda: distribution.advance(now=0)) < 1_000
 
 
 def test_announcement_of_known_pieces_is_cheap() -> None:
-    distribution = dealing(0, *map(str, range(20)), "mallory")
+    distribution = make_distribution(0, *map(str, range(20)), "mallory")
     distribution.has("mallory", first_bits(MAX_PIECES), now=0)
     distribution.grew(MAX_PIECES, now=0)
-    assert calls_of(lambda: distribution.has("mallory", 1, now=0)) < 10
+    assert count_calls(lambda: distribution.has("mallory", 1, now=0)) < 10

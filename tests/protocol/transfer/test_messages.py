@@ -23,19 +23,24 @@ from p2pmods.protocol.transfer.messages import (
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, decode, encode
 
 NAME = ObjectName("example.org/acme/widget", "v1.0.0", None, bytes(16))
-NEWS = [PieceHashes(0, bytes(64), None, bytes(32), bytes(64)), Have(b"\3"), OtherFollowers((b"record",)), Have(b"")]
+ANNOUNCEMENTS = [
+    PieceHashes(0, bytes(64), None, bytes(32), bytes(64)),
+    Have(b"\3"),
+    OtherFollowers((b"record",)),
+    Have(b""),
+]
 
 
-@pytest.mark.parametrize("slice_size", [1, 2, 3, 50, 10_000])
-def test_announcements_are_decoded_from_chunks_of_any_size(slice_size: int) -> None:
-    data = b"".join(map(pack_announcement, NEWS))
+@pytest.mark.parametrize("chunk_size", [1, 2, 3, 50, 10_000])
+def test_announcements_are_decoded_from_chunks_of_any_size(chunk_size: int) -> None:
+    data = b"".join(map(pack_announcement, ANNOUNCEMENTS))
     reader = AnnouncementReader()
     decoded = [
         announcement
-        for at in range(0, len(data), slice_size)
-        for announcement in reader.feed(data[at : at + slice_size])
+        for at in range(0, len(data), chunk_size)
+        for announcement in reader.feed(data[at : at + chunk_size])
     ]
-    assert decoded == NEWS
+    assert decoded == ANNOUNCEMENTS
 
 
 @pytest.mark.parametrize(
@@ -45,7 +50,7 @@ def test_announcements_are_decoded_from_chunks_of_any_size(slice_size: int) -> N
         b"\0\1\xc1",
         pack_announcement(Pieces()),
         pack_announcement(GetVersions("a.example/b")),
-        pack_announcement(NEWS[1])[:2] + b"\x92\x50\xc0",
+        pack_announcement(ANNOUNCEMENTS[1])[:2] + b"\x92\x50\xc0",
     ],
 )
 def test_malformed_announcement_is_refused(data: bytes) -> None:

@@ -22,11 +22,11 @@ from p2pmods.protocol.transfer.piece_picker import (
 )
 
 
-def download(known: int, *, complete: bool = True, **neighbours: int) -> PiecePicker:
+def make_picker(known: int, *, complete: bool = True, **neighbors: int) -> PiecePicker:
     """Return a picker whose `neighbors` have the given pieces."""
     picker = PiecePicker(Random(1))
     picker.known, picker.is_list_complete = known, complete
-    for node, pieces in neighbours.items():
+    for node, pieces in neighbors.items():
         picker.joined(node)
         picker.has(node, pieces)
     return picker
@@ -36,11 +36,11 @@ def covered(requests: list[PieceRequest]) -> int:
     return sum(span(request.first, request.count) for request in requests)
 
 
-def bring(one: PiecePicker, request: PieceRequest, now: float) -> list[PieceRequest]:
+def deliver(picker: PiecePicker, request: PieceRequest, now: float) -> list[PieceRequest]:
     redundant = []
     for piece in range(request.first, request.first + request.count):
-        redundant += one.arrived(request.node, piece, now=now)
-    one.ended(request)
+        redundant += picker.arrived(request.node, piece, now=now)
+    picker.ended(request)
     return redundant
 
 
@@ -61,39 +61,39 @@ def test_every_piece_is_downloaded_once_if_all_neighbors_deliver(known: int, nod
         request = in_flight.pop(rng.randrange(len(in_flight)))
         assert not received & span(request.first, request.count)
         received |= span(request.first, request.count)
-        assert bring(picker, request, 0) == []
+        assert deliver(picker, request, 0) == []
     assert received == first_bits(known)
     assert picker.is_idle
 
 
 def test_the_number_of_requested_pieces_is_bounded() -> None:
     everything = first_bits(4000)
-    picker = download(4000)
+    picker = make_picker(4000)
     for number in range(60):
         picker.joined(str(number))
         picker.has(str(number), everything)
     requests = picker.next(now=0)
     assert MAX_PIECES_IN_FLIGHT <= sum(request.count for request in requests) < MAX_PIECES_IN_FLIGHT + MAX_SPAN
-    bring(picker, requests[0], 1)
+    deliver(picker, requests[0], 1)
     assert sum(request.count for request in picker.next(now=1)) <= requests[0].count + MAX_SPAN
 
 
 def test_a_complete_download_has_no_timer() -> None:
-    picker = download(1, ann=1)
+    picker = make_picker(1, ann=1)
     for request in picker.next(now=0):
-        bring(picker, request, 0)
+        deliver(picker, request, 0)
     assert picker.next_timer(now=0) == math.inf
 
 
 def test_only_listed_pieces_that_a_neighbor_has_are_requested() -> None:
-    picker = download(4, ann=0b110010)
+    picker = make_picker(4, ann=0b110010)
     assert covered(picker.next(now=0)) == 0b10
     assert picker.next(now=0) == []
 
 
 def test_rare_pieces_come_first() -> None:
     everything = first_bits(64)
-    picker = download(64, ann=everything, bob=everything, eve=everything | 1)
+    picker = make_picker(64, ann=everything, bob=everything, eve=everything | 1)
     for other in ("ann", "bob"):
         picker.left(other)
         picker.joined(other)
@@ -105,7 +105,7 @@ def test_rare_pieces_come_first() -> None:
 
 def test_requests_are_spread_over_the_neighbors() -> None:
     everything = first_bits(64)
-    requests = download(64, ann=everything, bob=everything, eve=everything).next(now=0)
+    requests = make_picker(64, ann=everything, bob=everything, eve=everything).next(now=0)
     counts = {
         node: sum(request.count for request in requests if request.node == node) for node in ("ann", "bob", "eve")
     }
@@ -114,16 +114,16 @@ def test_requests_are_spread_over_the_neighbors() -> None:
 
 
 def test_neighbor_that_sent_the_most_is_asked_first() -> None:
-    picker = download(8, ann=0b11, bob=0)
+    picker = make_picker(8, ann=0b11, bob=0)
     for request in picker.next(now=0):
-        bring(picker, request, 0)
+        deliver(picker, request, 0)
     picker.has("ann", 0b100)
     picker.has("bob", 0b100)
     assert [request.node for request in picker.next(now=0)] == ["ann"]
 
 
 def test_late_piece_is_requested_from_a_second_neighbor() -> None:
-    picker = download(100, complete=False, ann=0b1)
+    picker = make_picker(100, complete=False, ann=0b1)
     (late,) = picker.next(now=0)
     picker.has("ann", 0b110)
     picker.joined("bob")
@@ -136,14 +136,14 @@ def test_late_piece_is_requested_from_a_second_neighbor() -> None:
 
 
 def test_late_neighbor_gets_no_more_requests() -> None:
-    picker = download(100, complete=False, ann=0b1)
+    picker = make_picker(100, complete=False, ann=0b1)
     assert len(picker.next(now=0)) == 1
     picker.has("ann", 0b100)
     assert picker.next(now=HEDGE_DELAY + 0.1) == []
 
 
 def test_requests_are_hedged_sooner_in_the_endgame() -> None:
-    picker = download(1, ann=1, bob=1)
+    picker = make_picker(1, ann=1, bob=1)
     assert len(picker.next(now=0)) == 1
     assert picker.next(now=ENDGAME_HEDGE_DELAY - 0.01) == []
     assert len(picker.next(now=ENDGAME_HEDGE_DELAY + 0.01)) == 1
@@ -151,7 +151,7 @@ def test_requests_are_hedged_sooner_in_the_endgame() -> None:
 
 
 def test_requests_to_a_neighbor_that_left_are_dropped() -> None:
-    picker = download(2, ann=0b11, bob=0b11)
+    picker = make_picker(2, ann=0b11, bob=0b11)
     first = picker.next(now=0)
     for request in first:
         picker.ended(request)
@@ -165,7 +165,7 @@ def test_requests_to_a_neighbor_that_left_are_dropped() -> None:
 
 
 def test_busy_neighbor_is_not_asked_for_a_while() -> None:
-    picker = download(2, ann=0b11)
+    picker = make_picker(2, ann=0b11)
     picker.busy("ann", now=0)
     assert picker.next(now=BUSY_RETRY_DELAY / 2) == []
     assert picker.next_timer(now=BUSY_RETRY_DELAY / 2) == BUSY_RETRY_DELAY
@@ -173,12 +173,12 @@ def test_busy_neighbor_is_not_asked_for_a_while() -> None:
 
 
 def test_a_growing_list_is_never_complete() -> None:
-    picker = download(1, complete=False, ann=1)
-    bring(picker, picker.next(now=0)[0], 0)
+    picker = make_picker(1, complete=False, ann=1)
+    deliver(picker, picker.next(now=0)[0], 0)
     assert not picker.is_complete
     assert picker.providers() == ["ann"]
 
 
 @pytest.mark.parametrize("count", [0, 1])
 def test_an_empty_object_is_complete_at_once(count: int) -> None:
-    assert download(count, complete=True).is_complete is (count == 0)
+    assert make_picker(count, complete=True).is_complete is (count == 0)

@@ -15,21 +15,21 @@ from p2pmods.protocol.wire.events import (
 )
 from p2pmods.protocol.wire.frames import CREDIT, LENGTH, MAX_CHUNK, UNKNOWN_LENGTH, FrameKind
 from p2pmods.protocol.wire.outgoing import DEFAULT_BUDGET, Budget
-from tests.protocol.wire.pair import Pair, Stranger
+from tests.protocol.wire.pair import Pair, ScriptedPeer
 
 
 def opened(budget: Budget | None = None) -> Pair:
     pair = Pair(budget=budget)
-    pair.move()
+    pair.flush()
     return pair
 
 
 def body(pair: Pair, size: int, *, length: int | None = None) -> int:
     request = pair.ask()
-    pair.move()
+    pair.flush()
     pair.bob.answer_stream(request, b"here", length, now=pair.now)
     pair.bob.send(request, bytes(size))
-    pair.move()
+    pair.flush()
     return request
 
 
@@ -40,7 +40,7 @@ def received(pair: Pair, request: int) -> int:
 def test_a_body_that_is_not_consumed_stops_at_its_window() -> None:
     pair = opened()
     request = body(pair, 4 << 20)
-    assert received(pair, request) == pair.taken() == 512 << 10
+    assert received(pair, request) == pair.reserved() == 512 << 10
 
 
 def test_consumed_bytes_let_the_body_continue() -> None:
@@ -49,20 +49,20 @@ def test_consumed_bytes_let_the_body_continue() -> None:
     while received(pair, request) < 2 << 20:
         before = received(pair, request)
         pair.ann.consumed(request, 256 << 10)
-        pair.move()
+        pair.flush()
         assert received(pair, request) > before
     pair.bob.end(request)
-    pair.move()
+    pair.flush()
     assert pair.at_ann[-1] == BodyEnded(request)
-    assert pair.taken() == 512 << 10
+    assert pair.reserved() == 512 << 10
     pair.ann.consumed(request, 512 << 10)
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
 
 
 def test_only_the_announced_length_is_taken_from_the_budget() -> None:
     pair = opened()
     body(pair, 0, length=100_000)
-    assert pair.taken() == 100_000
+    assert pair.reserved() == 100_000
 
 
 def test_no_credit_is_given_beyond_the_announced_length() -> None:
@@ -75,7 +75,7 @@ def test_no_credit_is_given_beyond_the_announced_length() -> None:
 def test_many_bodies_never_hold_more_than_the_budget() -> None:
     pair = opened()
     requests = [body(pair, 1 << 20) for _ in range(100)]
-    assert pair.taken() <= DEFAULT_BUDGET
+    assert pair.reserved() <= DEFAULT_BUDGET
     assert sum(received(pair, request) for request in requests) <= DEFAULT_BUDGET
     assert min(received(pair, request) for request in requests[:50]) >= MAX_CHUNK
 
@@ -91,7 +91,7 @@ def test_body_waits_while_the_budget_is_exhausted() -> None:
     assert received(pair, waiting) == 0
     pair.ann.cancel(first, now=pair.now)
     assert notified
-    pair.move()
+    pair.flush()
     assert received(pair, waiting) >= MAX_CHUNK
 
 
@@ -101,7 +101,7 @@ def test_canceled_request_stops_waiting_for_the_budget() -> None:
     holder, first, second = (body(pair, 1 << 20) for _ in range(3))
     pair.ann.cancel(first, now=pair.now)
     pair.ann.cancel(holder, now=pair.now)
-    pair.move()
+    pair.flush()
     assert received(pair, first) == 0
     assert received(pair, second) == MAX_CHUNK
 
@@ -118,10 +118,10 @@ def test_reservations_shrink_as_the_budget_runs_low() -> None:
 def test_at_its_deadline_a_request_fails_on_both_sides() -> None:
     pair = opened()
     request = pair.ask(deadline=pair.now + 5)
-    pair.move()
-    pair.pass_time(4.9)
+    pair.flush()
+    pair.advance(4.9)
     assert not any(isinstance(e, RequestFailed) for e in pair.at_ann)
-    pair.pass_time(0.2)
+    pair.advance(0.2)
     assert RequestFailed(request, Code.TOO_SLOW, "timed out") in pair.at_ann
     assert RequestCanceled(request) in pair.at_bob
     assert pair.ann.is_idle
@@ -130,41 +130,41 @@ def test_at_its_deadline_a_request_fails_on_both_sides() -> None:
 def test_the_deadline_is_for_the_whole_body() -> None:
     pair = opened()
     request = pair.ask(deadline=pair.now + 5)
-    pair.move()
+    pair.flush()
     pair.bob.answer_stream(request, b"here", None, now=pair.now)
     for _ in range(6):
         pair.bob.send(request, b"x")
-        pair.move()
-        pair.pass_time(1)
+        pair.flush()
+        pair.advance(1)
     assert RequestFailed(request, Code.TOO_SLOW, "timed out") in pair.at_ann
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
 
 
 def test_the_deadline_is_also_for_consuming_the_body() -> None:
     pair = opened()
     request = pair.ask(deadline=pair.now + 5)
-    pair.move()
+    pair.flush()
     pair.bob.answer_stream(request, b"here", 3, now=pair.now)
     pair.bob.send(request, b"abc")
     pair.bob.end(request)
-    pair.move()
-    assert pair.taken() == 3
-    pair.pass_time(5)
+    pair.flush()
+    assert pair.reserved() == 3
+    pair.advance(5)
     assert pair.at_ann[-1] == RequestFailed(request, Code.TOO_SLOW, "timed out waiting for the body to be read")
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
     pair.ann.consumed(request, 3)
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
 
 
 def test_unconsumed_body_is_released_when_the_link_ends() -> None:
     pair = opened()
     request = body(pair, 100_000, length=100_000)
     pair.bob.end(request)
-    pair.move()
+    pair.flush()
     pair.ann.lost("reset")
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
     pair.ann.consumed(request, 100_000)
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
 
 
 def drip(pair: Pair, request: int, seconds: int, size: int) -> None:
@@ -172,10 +172,10 @@ def drip(pair: Pair, request: int, seconds: int, size: int) -> None:
     for _ in range(seconds):
         pair.bob.send(request, bytes(size))
         before = received(pair, request)
-        pair.move()
+        pair.flush()
         pair.ann.consumed(request, received(pair, request) - before)
-        pair.move()
-        pair.pass_time(1)
+        pair.flush()
+        pair.advance(1)
 
 
 def test_link_does_not_enforce_a_minimum_rate() -> None:
@@ -186,42 +186,42 @@ def test_link_does_not_enforce_a_minimum_rate() -> None:
 
 
 def test_a_body_that_waits_for_credit_is_reset_after_a_minute() -> None:
-    peer = Stranger()
-    peer.says(FrameKind.REQUEST, 1, CREDIT.pack(10) + b"?")
+    peer = ScriptedPeer()
+    peer.send(FrameKind.REQUEST, 1, CREDIT.pack(10) + b"?")
     peer.node.answer_stream(1, b"here", None, now=peer.now)
     peer.node.send(1, bytes(100))
-    peer.hears()
+    peer.receive()
     assert peer.node.handle_timer(peer.now) == []
-    peer.says(FrameKind.CREDIT, 1, CREDIT.pack(10))
-    peer.hears()
+    peer.send(FrameKind.CREDIT, 1, CREDIT.pack(10))
+    peer.receive()
     assert peer.node.handle_timer(peer.now + 5) == []
-    peer.says(FrameKind.PONG, 0, (1).to_bytes(8, "big"))
+    peer.send(FrameKind.PONG, 0, (1).to_bytes(8, "big"))
     assert peer.node.handle_timer(peer.now + 64) == []
     assert peer.node.handle_timer(peer.now + 65) == [RequestCanceled(1)]
     assert FrameKind.RESET in peer.kinds()
 
 
 def test_send_capacity_tracks_the_queued_body() -> None:
-    peer = Stranger()
-    peer.says(FrameKind.REQUEST, 1, CREDIT.pack(0) + b"?")
+    peer = ScriptedPeer()
+    peer.send(FrameKind.REQUEST, 1, CREDIT.pack(0) + b"?")
     peer.node.answer_stream(1, b"here", None, now=peer.now)
     assert peer.node.send_capacity(1) == 128 << 10
     peer.node.send(1, bytes(100 << 10))
     assert peer.node.send_capacity(1) == 28 << 10
-    peer.says(FrameKind.CREDIT, 1, CREDIT.pack(50 << 10))
-    peer.hears()
+    peer.send(FrameKind.CREDIT, 1, CREDIT.pack(50 << 10))
+    peer.receive()
     assert peer.node.send_capacity(1) == 78 << 10
 
 
 @pytest.mark.parametrize("length", [UNKNOWN_LENGTH, 1 << 20])
 def test_stream_frame_triggers_credit_for_a_full_window(length: int) -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     request = peer.node.request(b"?", now=peer.now, deadline=1000)
-    (request_frame,) = (f for f in peer.hears() if f.kind is FrameKind.REQUEST)
+    (request_frame,) = (f for f in peer.receive() if f.kind is FrameKind.REQUEST)
     assert CREDIT.unpack_from(request_frame.payload) == (64 << 10,)
-    (head,) = peer.says(FrameKind.STREAM, request, LENGTH.pack(length) + b"here")
+    (head,) = peer.send(FrameKind.STREAM, request, LENGTH.pack(length) + b"here")
     assert head == AnswerArrived(request, b"here", has_body=True, length=None if length == UNKNOWN_LENGTH else length)
-    (more,) = peer.hears()
+    (more,) = peer.receive()
     assert CREDIT.unpack(more.payload) == (448 << 10,)
 
 
@@ -229,9 +229,9 @@ def test_body_that_fails_while_waiting_reserves_nothing_later() -> None:
     pair = opened(Budget(MAX_CHUNK))
     holder, waiting = body(pair, 1 << 20), body(pair, 1 << 20)
     pair.bob.refuse(waiting, Code.FAILED, "disk")
-    pair.move()
+    pair.flush()
     pair.ann.cancel(holder, now=pair.now)
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
 
 
 def test_notices_are_dropped_while_the_other_side_does_not_read() -> None:
@@ -240,5 +240,5 @@ def test_notices_are_dropped_while_the_other_side_does_not_read() -> None:
         pair.ann.notify(bytes(60_000))
     assert 256 << 10 <= len(pair.ann.data_to_send(1 << 30)) < (256 << 10) + 61_000
     pair.ann.notify(b"again")
-    pair.move()
+    pair.flush()
     assert pair.at_bob[-1] == NoticeArrived(b"again")

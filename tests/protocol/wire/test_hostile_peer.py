@@ -20,24 +20,24 @@ from p2pmods.protocol.wire.events import (
 from p2pmods.protocol.wire.frames import CREDIT, LENGTH, MAX_CHUNK, PREFACE, UNKNOWN_LENGTH, FrameKind
 from p2pmods.protocol.wire.mux import Mux
 from p2pmods.protocol.wire.outgoing import Budget
-from tests.protocol.wire.pair import Stranger
+from tests.protocol.wire.pair import ScriptedPeer
 
 NO_CREDIT = CREDIT.pack(0)
 CREDIT_1K = CREDIT.pack(1024)
 
 
-def asked(*, deadline: float = 1000.0) -> tuple[Stranger, int]:
+def peer_with_request(*, deadline: float = 1000.0) -> tuple[ScriptedPeer, int]:
     """Return a peer to which the node has sent a request, and the request's ID."""
-    peer = Stranger()
+    peer = ScriptedPeer()
     request = peer.node.request(b"?", now=peer.now, deadline=deadline)
-    peer.hears()
+    peer.receive()
     return peer, request
 
 
-def streaming(length: int = UNKNOWN_LENGTH) -> tuple[Stranger, int]:
-    peer, request = asked()
-    peer.says(FrameKind.STREAM, request, LENGTH.pack(length) + b"here")
-    peer.hears()
+def streaming(length: int = UNKNOWN_LENGTH) -> tuple[ScriptedPeer, int]:
+    peer, request = peer_with_request()
+    peer.send(FrameKind.STREAM, request, LENGTH.pack(length) + b"here")
+    peer.receive()
     return peer, request
 
 
@@ -83,10 +83,10 @@ def test_another_protocol_is_recognized_by_its_first_bytes(data: bytes, reason: 
     ],
 )
 def test_invalid_frame_is_refused_by_its_header_alone(kind: int, request_id: int, length: int, reason: str) -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     head = struct.pack(">II", length << 8 | kind, request_id)
     peer.events += peer.node.receive_data(head, now=peer.now)
-    assert reason in peer.verdict
+    assert reason in peer.close_reason
 
 
 @pytest.mark.parametrize(
@@ -108,27 +108,27 @@ def test_invalid_frame_is_refused_by_its_header_alone(kind: int, request_id: int
     ],
 )
 def test_unexpected_frame_ends_the_link(kind: FrameKind, request_id: int, payload: bytes, reason: str) -> None:
-    peer = Stranger()
-    peer.says(kind, request_id, payload)
-    assert reason in peer.verdict
-    (goodbye,) = (frame for frame in peer.hears() if frame.kind is FrameKind.GOAWAY)
+    peer = ScriptedPeer()
+    peer.send(kind, request_id, payload)
+    assert reason in peer.close_reason
+    (goodbye,) = (frame for frame in peer.receive() if frame.kind is FrameKind.GOAWAY)
     assert reason in goodbye.payload.decode()
 
 
 def test_an_id_is_never_used_again() -> None:
-    peer = Stranger()
-    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    peer = ScriptedPeer()
+    peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
     peer.node.answer(1, b"!", now=peer.now)
-    peer.hears()
-    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    assert "ID 1, expected 3" in peer.verdict
+    peer.receive()
+    peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    assert "ID 1, expected 3" in peer.close_reason
 
 
 def test_a_second_answer_ends_the_link() -> None:
-    peer, request = asked()
-    peer.says(FrameKind.ANSWER, request, b"!")
-    peer.says(FrameKind.ANSWER, request, b"!")
-    assert "not in progress" in peer.verdict
+    peer, request = peer_with_request()
+    peer.send(FrameKind.ANSWER, request, b"!")
+    peer.send(FrameKind.ANSWER, request, b"!")
+    assert "not in progress" in peer.close_reason
 
 
 @pytest.mark.parametrize(
@@ -136,9 +136,9 @@ def test_a_second_answer_ends_the_link() -> None:
     [(FrameKind.DATA, b"x", "unexpected DATA frame"), (FrameKind.END, b"", "unexpected END frame")],
 )
 def test_a_body_without_a_head_ends_the_link(kind: FrameKind, payload: bytes, reason: str) -> None:
-    peer, request = asked()
-    peer.says(kind, request, payload)
-    assert peer.verdict == reason
+    peer, request = peer_with_request()
+    peer.send(kind, request, payload)
+    assert peer.close_reason == reason
 
 
 @pytest.mark.parametrize(
@@ -150,174 +150,174 @@ def test_a_body_without_a_head_ends_the_link(kind: FrameKind, payload: bytes, re
 )
 def test_a_second_head_ends_the_link(kind: FrameKind, payload: bytes, reason: str) -> None:
     peer, request = streaming()
-    peer.says(kind, request, payload)
-    assert peer.verdict == reason
+    peer.send(kind, request, payload)
+    assert peer.close_reason == reason
 
 
 def test_data_beyond_the_credit_ends_the_link() -> None:
     peer, request = streaming()
     for _ in range(512 // 16):
-        peer.says(FrameKind.DATA, request, bytes(MAX_CHUNK))
-    assert peer.verdict == ""
-    peer.says(FrameKind.DATA, request, b"x")
-    assert peer.verdict == "1 bytes of body data exceed the credit of 0"
+        peer.send(FrameKind.DATA, request, bytes(MAX_CHUNK))
+    assert peer.close_reason == ""
+    peer.send(FrameKind.DATA, request, b"x")
+    assert peer.close_reason == "1 bytes of body data exceed the credit of 0"
     peer.node.consumed(request, 32 * MAX_CHUNK)
     assert peer.budget.free == peer.budget.total
 
 
 def test_a_body_longer_than_announced_ends_the_link() -> None:
     peer, request = streaming(10)
-    peer.says(FrameKind.DATA, request, bytes(11))
-    assert peer.verdict == "body is longer than the declared 10 bytes"
+    peer.send(FrameKind.DATA, request, bytes(11))
+    assert peer.close_reason == "body is longer than the declared 10 bytes"
 
 
 def test_a_body_shorter_than_announced_ends_the_link() -> None:
     peer, request = streaming(10)
-    peer.says(FrameKind.DATA, request, bytes(9))
-    peer.says(FrameKind.END, request)
-    assert peer.verdict == "body has 9 of the declared 10 bytes"
+    peer.send(FrameKind.DATA, request, bytes(9))
+    peer.send(FrameKind.END, request)
+    assert peer.close_reason == "body has 9 of the declared 10 bytes"
     assert [e.code for e in peer.events if isinstance(e, RequestFailed)] == [Code.LOST]
 
 
 @pytest.mark.parametrize("is_streaming", [False, True])
 @pytest.mark.parametrize("amount", [0, 16 << 20, (1 << 32) - 1])
 def test_credit_is_bounded_and_never_zero(amount: int, is_streaming: bool) -> None:
-    peer = Stranger()
-    peer.says(FrameKind.REQUEST, 1, CREDIT_1K + b"?")
+    peer = ScriptedPeer()
+    peer.send(FrameKind.REQUEST, 1, CREDIT_1K + b"?")
     if is_streaming:
         peer.node.answer_stream(1, b"here", None, now=peer.now)
-    peer.says(FrameKind.CREDIT, 1, CREDIT.pack(amount))
-    assert peer.verdict == f"invalid credit increment of {amount} bytes (current credit is 1024)"
+    peer.send(FrameKind.CREDIT, 1, CREDIT.pack(amount))
+    assert peer.close_reason == f"invalid credit increment of {amount} bytes (current credit is 1024)"
 
 
 def test_credit_that_comes_before_the_body_counts() -> None:
-    peer = Stranger()
-    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    peer.says(FrameKind.CREDIT, 1, CREDIT_1K)
+    peer = ScriptedPeer()
+    peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    peer.send(FrameKind.CREDIT, 1, CREDIT_1K)
     peer.node.answer_stream(1, b"here", None, now=peer.now)
     peer.node.send(1, bytes(5000))
-    assert [len(f.payload) for f in peer.hears() if f.kind is FrameKind.DATA] == [1024]
-    peer.says(FrameKind.CREDIT, 1, CREDIT_1K)
-    assert [len(f.payload) for f in peer.hears()] == [1024]
+    assert [len(f.payload) for f in peer.receive() if f.kind is FrameKind.DATA] == [1024]
+    peer.send(FrameKind.CREDIT, 1, CREDIT_1K)
+    assert [len(f.payload) for f in peer.receive()] == [1024]
 
 
 def test_more_than_128_requests_at_once_end_the_link() -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     for number in range(128):
-        peer.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
-    assert peer.verdict == ""
-    peer.says(FrameKind.REQUEST, 257, NO_CREDIT + b"?")
-    assert peer.verdict == "more than 128 concurrent requests"
+        peer.send(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
+    assert peer.close_reason == ""
+    peer.send(FrameKind.REQUEST, 257, NO_CREDIT + b"?")
+    assert peer.close_reason == "more than 128 concurrent requests"
 
 
 def test_unread_responses_count_as_requests_in_flight() -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     for number in range(129):
-        peer.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
+        peer.send(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
         peer.node.refuse(2 * number + 1, Code.UNKNOWN, "")
-    assert peer.verdict == "more than 128 concurrent requests"
+    assert peer.close_reason == "more than 128 concurrent requests"
 
 
 def test_cancellations_are_rate_limited() -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     for number in range(513):
-        peer.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
-        peer.says(FrameKind.RESET, 2 * number + 1, b"\0\1")
-        peer.hears()
-    assert peer.verdict == "too many canceled requests"
+        peer.send(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
+        peer.send(FrameKind.RESET, 2 * number + 1, b"\0\1")
+        peer.receive()
+    assert peer.close_reason == "too many canceled requests"
 
 
 def test_occasional_cancellations_are_allowed() -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     for number in range(2000):
         peer.now += 1 / 50
-        peer.says(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
-        peer.says(FrameKind.RESET, 2 * number + 1, b"\0\1")
-        peer.hears()
-    assert peer.verdict == ""
+        peer.send(FrameKind.REQUEST, 2 * number + 1, NO_CREDIT + b"?")
+        peer.send(FrameKind.RESET, 2 * number + 1, b"\0\1")
+        peer.receive()
+    assert peer.close_reason == ""
 
 
 def test_a_second_ping_before_the_pong_ends_the_link() -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     for token in (b"11111111", b"22222222"):
-        peer.says(FrameKind.PING, 0, token)
-        assert [f.payload for f in peer.hears() if f.kind is FrameKind.PONG] == [token]
-    peer.says(FrameKind.PING, 0, bytes(8))
-    peer.says(FrameKind.PING, 0, bytes(8))
-    assert peer.verdict == "PING before the previous PING was answered"
+        peer.send(FrameKind.PING, 0, token)
+        assert [f.payload for f in peer.receive() if f.kind is FrameKind.PONG] == [token]
+    peer.send(FrameKind.PING, 0, bytes(8))
+    peer.send(FrameKind.PING, 0, bytes(8))
+    assert peer.close_reason == "PING before the previous PING was answered"
 
 
 def test_a_request_after_goaway_ends_the_link() -> None:
-    peer = Stranger()
-    peer.says(FrameKind.GOAWAY, 0, bytes(4) + b"bye")
-    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    assert peer.verdict == "request after GOAWAY"
+    peer = ScriptedPeer()
+    peer.send(FrameKind.GOAWAY, 0, bytes(4) + b"bye")
+    peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    assert peer.close_reason == "request after GOAWAY"
 
 
 def test_a_request_that_crossed_our_goaway_is_ignored() -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     peer.node.go_away("bye")
-    assert peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?") == []
-    assert peer.says(FrameKind.RESET, 1, b"\0\1") == []
-    assert peer.says(FrameKind.CREDIT, 1, CREDIT_1K) == []
+    assert peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?") == []
+    assert peer.send(FrameKind.RESET, 1, b"\0\1") == []
+    assert peer.send(FrameKind.CREDIT, 1, CREDIT_1K) == []
 
 
 @pytest.mark.parametrize(("kind", "payload"), [(FrameKind.CREDIT, CREDIT_1K), (FrameKind.RESET, b"\0\1")])
 def test_frames_that_crossed_our_last_one_are_ignored(kind: FrameKind, payload: bytes) -> None:
-    peer = Stranger()
-    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    peer = ScriptedPeer()
+    peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
     peer.node.answer(1, b"!", now=peer.now)
-    assert peer.says(kind, 1, payload) == []
+    assert peer.send(kind, 1, payload) == []
     assert peer.kinds() == [FrameKind.ANSWER]
-    assert peer.says(kind, 1, payload) == []
-    assert peer.verdict == ""
+    assert peer.send(kind, 1, payload) == []
+    assert peer.close_reason == ""
 
 
 def test_body_that_waits_for_credit_can_be_canceled() -> None:
-    peer = Stranger()
-    peer.says(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
+    peer = ScriptedPeer()
+    peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
     peer.node.answer_stream(1, b"here", 5, now=peer.now)
     peer.node.send(1, b"12345")
     peer.node.end(1)
-    peer.hears()
-    assert peer.says(FrameKind.RESET, 1, b"\0\1") == []
+    peer.receive()
+    assert peer.send(FrameKind.RESET, 1, b"\0\1") == []
     assert peer.kinds() == [FrameKind.RESET]
     assert peer.node.is_idle
 
 
 def test_data_for_a_canceled_request_is_dropped() -> None:
-    peer, request = asked()
+    peer, request = peer_with_request()
     peer.node.cancel(request, now=peer.now)
-    assert peer.says(FrameKind.STREAM, request, LENGTH.pack(UNKNOWN_LENGTH) + b"!") == []
+    assert peer.send(FrameKind.STREAM, request, LENGTH.pack(UNKNOWN_LENGTH) + b"!") == []
     for _ in range(4):
-        assert peer.says(FrameKind.DATA, request, bytes(MAX_CHUNK)) == []
-    assert peer.says(FrameKind.DATA, request, b"x") != []
-    assert "exceed the credit of 0" in peer.verdict
+        assert peer.send(FrameKind.DATA, request, bytes(MAX_CHUNK)) == []
+    assert peer.send(FrameKind.DATA, request, b"x") != []
+    assert "exceed the credit of 0" in peer.close_reason
     assert peer.budget.free == peer.budget.total
 
 
 @pytest.mark.parametrize("code", [Code.MOVED, Code.LOST])
 def test_local_only_codes_from_a_peer_are_replaced(code: Code) -> None:
-    peer, request = asked()
-    (failed,) = peer.says(FrameKind.RESET, request, code.to_bytes(2, "big") + b"again!")
+    peer, request = peer_with_request()
+    (failed,) = peer.send(FrameKind.RESET, request, code.to_bytes(2, "big") + b"again!")
     assert failed == RequestFailed(request, Code.FAILED, "again!")
 
 
 def test_a_cancellation_must_be_acknowledged() -> None:
-    peer, request = asked()
+    peer, request = peer_with_request()
     peer.node.cancel(request, now=peer.now)
-    peer.says(FrameKind.PING, 0, bytes(8))  # the peer is alive, but does not acknowledge
+    peer.send(FrameKind.PING, 0, bytes(8))  # the peer is alive, but does not acknowledge
     peer.events += peer.node.handle_timer(peer.now + 29.9)
-    assert peer.verdict == ""
+    assert peer.close_reason == ""
     peer.events += peer.node.handle_timer(peer.now + 30)
-    assert peer.verdict == "timed out waiting for a cancellation to be acknowledged"
+    assert peer.close_reason == "timed out waiting for a cancellation to be acknowledged"
 
 
 def test_unresponsive_peer_is_dropped_ten_seconds_after_a_ping() -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     peer.node.handle_timer(peer.now)
-    (ping,) = (f for f in peer.hears() if f.kind is FrameKind.PING)
-    peer.says(FrameKind.PONG, 0, ping.payload)
+    (ping,) = (f for f in peer.receive() if f.kind is FrameKind.PING)
+    peer.send(FrameKind.PONG, 0, ping.payload)
     assert peer.node.next_timer() == peer.now + 15
     assert peer.node.handle_timer(peer.now + 14.9) == []
     assert peer.kinds() == []
@@ -325,18 +325,18 @@ def test_unresponsive_peer_is_dropped_ten_seconds_after_a_ping() -> None:
     assert peer.kinds() == [FrameKind.PING]
     assert peer.node.next_timer() == peer.now + 25
     peer.events += peer.node.handle_timer(peer.now + 24.9)
-    assert peer.verdict == ""
+    assert peer.close_reason == ""
     peer.events += peer.node.handle_timer(peer.now + 25)
-    assert peer.verdict == "timed out: no data for 10 s"
+    assert peer.close_reason == "timed out: no data for 10 s"
 
 
 def test_unresponsive_peer_is_dropped_sooner_while_a_request_is_in_flight() -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     peer.node.handle_timer(peer.now)
-    (ping,) = (f for f in peer.hears() if f.kind is FrameKind.PING)
-    peer.says(FrameKind.PONG, 0, ping.payload)
+    (ping,) = (f for f in peer.receive() if f.kind is FrameKind.PING)
+    peer.send(FrameKind.PONG, 0, ping.payload)
     peer.node.request(b"?", now=peer.now, deadline=1e9)
-    peer.hears()
+    peer.receive()
     assert peer.node.next_timer() == peer.now + 2
     assert peer.node.handle_timer(peer.now + 1.9) == []
     assert peer.kinds() == []
@@ -344,13 +344,13 @@ def test_unresponsive_peer_is_dropped_sooner_while_a_request_is_in_flight() -> N
     assert peer.kinds() == [FrameKind.PING]
     assert peer.node.next_timer() == peer.now + 7
     peer.events += peer.node.handle_timer(peer.now + 6.9)
-    assert peer.verdict == ""
+    assert peer.close_reason == ""
     peer.events += peer.node.handle_timer(peer.now + 7)
-    assert peer.verdict == "timed out: no data for 5 s"
+    assert peer.close_reason == "timed out: no data for 5 s"
 
 
 def test_an_endless_frame_is_buffered_only_up_to_its_bound() -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     head = struct.pack(">II", 65_536 << 8 | FrameKind.NOTICE, 0)
     events: list[Event] = peer.node.receive_data(head + bytes(65_535), now=peer.now)
     assert events == []
@@ -360,7 +360,7 @@ def test_an_endless_frame_is_buffered_only_up_to_its_bound() -> None:
 
 @given(st.binary(max_size=300))
 def test_arbitrary_bytes_raise_no_exception(data: bytes) -> None:
-    peer = Stranger()
+    peer = ScriptedPeer()
     peer.node.receive_data(data, now=peer.now)
     peer.node.data_to_send(1 << 20)
     peer.node.handle_timer(peer.now + 100)
@@ -370,16 +370,18 @@ frames = st.tuples(st.sampled_from(FrameKind), st.integers(0, 6), st.binary(max_
 
 
 @given(st.lists(frames, max_size=30))
-def test_arbitrary_frame_sequences_raise_nothing_and_leak_no_budget(said: list[tuple[FrameKind, int, bytes]]) -> None:
-    peer = Stranger()
+def test_arbitrary_frame_sequences_raise_nothing_and_leak_no_budget(
+    sequence: list[tuple[FrameKind, int, bytes]],
+) -> None:
+    peer = ScriptedPeer()
     for _ in range(3):
         peer.node.request(b"?", now=peer.now, deadline=1000)
-    for kind, request, payload in said:
-        for event in peer.says(kind, request, payload):
+    for kind, request, payload in sequence:
+        for event in peer.send(kind, request, payload):
             if isinstance(event, RequestArrived):
                 peer.node.answer_stream(event.id, b"here", None, now=peer.now)
                 peer.node.send(event.id, bytes(100))
-        peer.hears()
+        peer.receive()
     peer.node.lost("the end")
     for request in (2, 4, 6):
         peer.node.cancel(request, now=peer.now)
@@ -387,8 +389,8 @@ def test_arbitrary_frame_sequences_raise_nothing_and_leak_no_budget(said: list[t
 
 
 def test_broken_is_the_last_event() -> None:
-    peer, request = asked()
+    peer, request = peer_with_request()
     events = peer.node.receive_data(PREFACE, now=peer.now)
     assert [type(e) for e in events] == [RequestFailed, Broken]
-    assert peer.says(FrameKind.ANSWER, request, b"!") == []
+    assert peer.send(FrameKind.ANSWER, request, b"!") == []
     assert not any(isinstance(e, AnswerArrived | RequestCanceled) for e in peer.events)

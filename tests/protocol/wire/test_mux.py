@@ -24,13 +24,13 @@ from p2pmods.protocol.wire.frames import HEADER, MAX_CHUNK
 from tests.protocol.wire.pair import Pair
 
 
-def body_of(events: list[Event], request: int) -> bytes:
+def received_body(events: list[Event], request: int) -> bytes:
     return b"".join(e.data for e in events if isinstance(e, DataArrived) and e.id == request)
 
 
 def opened() -> Pair:
     pair = Pair()
-    pair.move()
+    pair.flush()
     return pair
 
 
@@ -42,32 +42,32 @@ def test_both_sides_report_the_others_preface() -> None:
 def test_a_request_is_answered() -> None:
     pair = opened()
     request = pair.ask(b"have you?")
-    pair.move()
+    pair.flush()
     assert pair.at_bob[-1] == RequestArrived(request, b"have you?")
     pair.bob.answer(request, b"yes", now=pair.now)
-    pair.move()
+    pair.flush()
     assert pair.at_ann[-1] == AnswerArrived(request, b"yes")
     assert pair.ann.is_idle
     assert pair.bob.is_idle
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
 
 
 def test_both_sides_ask_at_once_and_answers_come_in_any_order() -> None:
     pair = opened()
     first, second = pair.ask(b"1"), pair.ask(b"2")
     theirs = pair.bob.request(b"3", now=pair.now, deadline=200)
-    pair.move()
+    pair.flush()
     pair.bob.answer(second, b"two", now=pair.now)
     pair.bob.answer(first, b"one", now=pair.now)
     pair.ann.answer(theirs, b"three", now=pair.now)
-    pair.move()
+    pair.flush()
     assert pair.at_ann[-2:] == [AnswerArrived(second, b"two"), AnswerArrived(first, b"one")]
     assert pair.at_bob[-1] == AnswerArrived(theirs, b"three")
 
 
 def stream(pair: Pair, body: bytes, *, length: int | None) -> int:
     request = pair.ask()
-    pair.move()
+    pair.flush()
     pair.bob.answer_stream(request, b"here", length, now=pair.now)
     pair.bob.send(request, body)
     pair.bob.end(request)
@@ -79,9 +79,9 @@ def test_body_arrives_complete_in_chunks(length: int | None) -> None:
     pair = opened()
     body = bytes(range(250)) * 200
     request = stream(pair, body, length=length)
-    pair.move()
+    pair.flush()
     assert AnswerArrived(request, b"here", has_body=True, length=length) in pair.at_ann
-    assert body_of(pair.at_ann, request) == body
+    assert received_body(pair.at_ann, request) == body
     assert pair.at_ann[-1] == BodyEnded(request)
     assert max(len(e.data) for e in pair.at_ann if isinstance(e, DataArrived)) <= MAX_CHUNK
 
@@ -89,9 +89,9 @@ def test_body_arrives_complete_in_chunks(length: int | None) -> None:
 def test_an_empty_body_is_a_body() -> None:
     pair = opened()
     request = stream(pair, b"", length=0)
-    pair.move()
+    pair.flush()
     assert pair.at_ann[-2:] == [AnswerArrived(request, b"here", has_body=True, length=0), BodyEnded(request)]
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
 
 
 def test_a_control_frame_goes_ahead_of_bodies() -> None:
@@ -106,7 +106,7 @@ def test_a_control_frame_goes_ahead_of_bodies() -> None:
 def test_bodies_are_interleaved_round_robin() -> None:
     pair = opened()
     first, second = pair.ask(), pair.ask()
-    pair.move()
+    pair.flush()
     for request in (first, second):
         pair.bob.answer_stream(request, b"here", None, now=pair.now)
         pair.bob.send(request, bytes(60_000))
@@ -124,11 +124,11 @@ def test_data_to_send_exceeds_its_limit_by_less_than_a_frame() -> None:
 def test_a_cancellation_frees_the_budget_at_once() -> None:
     pair = opened()
     request = stream(pair, bytes(2_000_000), length=2_000_000)
-    pair.move()
+    pair.flush()
     pair.ann.cancel(request, now=pair.now)
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
     seen = len(pair.at_ann)
-    pair.move()
+    pair.flush()
     assert pair.at_ann[seen:] == []
     assert pair.ann.is_idle
     assert pair.bob.is_idle
@@ -138,9 +138,9 @@ def test_a_cancellation_frees_the_budget_at_once() -> None:
 def test_responder_is_notified_of_a_cancellation() -> None:
     pair = opened()
     request = pair.ask()
-    pair.move()
+    pair.flush()
     pair.ann.cancel(request, now=pair.now)
-    pair.move()
+    pair.flush()
     assert pair.at_bob[-1] == RequestCanceled(request)
     pair.bob.answer(request, b"too late", now=pair.now)
     assert not pair.bob.has_output
@@ -153,8 +153,8 @@ def test_an_answer_that_crosses_a_cancellation_is_dropped(body: int) -> None:
     crossing = pair.bob.data_to_send(1 << 20)
     pair.ann.cancel(request, now=pair.now)
     pair.to_ann(crossing)
-    pair.move()
-    pair.pass_time(60)
+    pair.flush()
+    pair.advance(60)
     assert all(isinstance(e, Opened) for e in pair.at_ann)
     assert not any(isinstance(e, RequestFailed) for e in pair.at_bob)
     assert pair.ann.is_idle
@@ -164,11 +164,11 @@ def test_an_answer_that_crosses_a_cancellation_is_dropped(body: int) -> None:
 def test_a_refusal_has_a_code_and_a_reason() -> None:
     pair = opened()
     request = pair.ask()
-    pair.move()
+    pair.flush()
     pair.bob.refuse(request, 70, "not\nhere")
-    pair.move()
+    pair.flush()
     assert pair.at_ann[-1] == RequestFailed(request, 70, "not\\nhere")
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
 
 
 def test_a_refusal_during_a_body_drops_what_is_queued() -> None:
@@ -176,15 +176,15 @@ def test_a_refusal_during_a_body_drops_what_is_queued() -> None:
     request = stream_without_end(pair)
     pair.to_ann(pair.bob.data_to_send(MAX_CHUNK))
     pair.bob.refuse(request, Code.FAILED, "disk")
-    pair.move()
+    pair.flush()
     assert pair.at_ann[-1] == RequestFailed(request, Code.FAILED, "disk")
-    assert len(body_of(pair.at_ann, request)) <= 2 * MAX_CHUNK
-    assert pair.taken() == 0
+    assert len(received_body(pair.at_ann, request)) <= 2 * MAX_CHUNK
+    assert pair.reserved() == 0
 
 
 def stream_without_end(pair: Pair) -> int:
     request = pair.ask()
-    pair.move()
+    pair.flush()
     pair.bob.answer_stream(request, b"here", None, now=pair.now)
     pair.bob.send(request, bytes(100_000))
     return request
@@ -193,7 +193,7 @@ def stream_without_end(pair: Pair) -> int:
 def test_a_body_of_a_wrong_length_is_not_sent() -> None:
     pair = opened()
     request = pair.ask()
-    pair.move()
+    pair.flush()
     pair.bob.answer_stream(request, b"here", 10, now=pair.now)
     with pytest.raises(ValueError, match="longer than the declared 10"):
         pair.bob.send(request, bytes(11))
@@ -205,7 +205,7 @@ def test_a_body_of_a_wrong_length_is_not_sent() -> None:
 def test_a_notice_arrives_without_an_answer() -> None:
     pair = opened()
     pair.ann.notify(b"by the way")
-    pair.move()
+    pair.flush()
     assert pair.at_bob[-1] == NoticeArrived(b"by the way")
     assert pair.ann.is_idle
 
@@ -214,23 +214,23 @@ def test_at_most_128_requests_are_in_flight() -> None:
     pair = opened()
     requests = [pair.ask() for _ in range(128)]
     assert not pair.ann.can_request
-    pair.move()
+    pair.flush()
     pair.bob.answer(requests[5], b"!", now=pair.now)
-    pair.move()
+    pair.flush()
     assert pair.ann.can_request
 
 
 def test_go_away_finishes_requests_and_the_rest_can_go_elsewhere() -> None:
     pair = opened()
     early = pair.ask(b"early")
-    pair.move()
+    pair.flush()
     late = pair.ask(b"late")
     pair.bob.go_away("another link")
     pair.to_ann(pair.bob.data_to_send(1000))
     assert pair.at_ann[-2:] == [GoingAway("another link"), RequestFailed(late, Code.MOVED, "")]
     assert not pair.ann.can_request
     pair.bob.answer(early, b"still here", now=pair.now)
-    pair.move()
+    pair.flush()
     assert pair.at_ann[-1] == AnswerArrived(early, b"still here")
     assert pair.ann.is_idle
     assert pair.bob.is_idle
@@ -240,9 +240,9 @@ def test_go_away_finishes_requests_and_the_rest_can_go_elsewhere() -> None:
 def test_requests_in_flight_fail_when_the_link_is_lost() -> None:
     pair = opened()
     request, theirs = pair.ask(), pair.bob.request(b"?", now=pair.now, deadline=200)
-    pair.move()
+    pair.flush()
     assert pair.ann.lost("reset") == [RequestFailed(request, Code.LOST, "reset"), RequestCanceled(theirs)]
-    assert pair.taken() == 0
+    assert pair.reserved() == 0
     assert pair.ann.lost("again") == []
     assert pair.ann.receive_data(b"anything", now=pair.now) == []
     assert pair.ann.handle_timer(pair.now + 1000) == []
@@ -267,13 +267,13 @@ def test_the_round_trip_is_measured_at_once() -> None:
 def test_a_link_that_waits_long_for_an_answer_stays_open() -> None:
     pair = opened()
     pair.ask()
-    pair.pass_time(600)
+    pair.advance(600)
     assert not [event for event in pair.at_ann + pair.at_bob if isinstance(event, Broken)]
 
 
 def test_an_idle_link_stays_open() -> None:
     pair = opened()
-    pair.pass_time(3600)
+    pair.advance(3600)
     assert pair.at_ann == pair.at_bob == [Opened()]
 
 
@@ -285,7 +285,7 @@ actions = st.lists(
 
 @given(actions, st.lists(st.integers(1, 3000), min_size=1, max_size=20), st.integers(1, 70_000))
 def test_the_events_do_not_depend_on_how_bytes_are_split(
-    todo: list[tuple[str, int]], cuts: list[int], limit: int
+    todo: list[tuple[str, int]], chunk_sizes: list[int], limit: int
 ) -> None:
     pair = opened()
     pair.ann.handle_timer(pair.now)
@@ -293,27 +293,27 @@ def test_the_events_do_not_depend_on_how_bytes_are_split(
     for step, (what, number) in enumerate(todo):
         _act(pair, what, number, asked)
         if step % 3 == 2:
-            pair.move()
-    pair.move()
+            pair.flush()
+    pair.flush()
     outgoing = b"".join(iter(lambda: pair.bob.data_to_send(limit), b""))
     assert outgoing == b""
-    _replay(todo, cuts, limit, pair)
+    _replay(todo, chunk_sizes, limit, pair)
 
 
-def _replay(todo: list[tuple[str, int]], cuts: list[int], limit: int, first: Pair) -> None:
+def _replay(todo: list[tuple[str, int]], chunk_sizes: list[int], limit: int, first: Pair) -> None:
     """Repeat the same actions with the bytes split into chunks, and compare the events."""
     again = Pair()
-    _cut_move(again, cuts, limit)
+    _flush_in_chunks(again, chunk_sizes, limit)
     again.ann.handle_timer(again.now)
     asked: list[int] = []
     for step, (what, number) in enumerate(todo):
         _act(again, what, number, asked)
         if step % 3 == 2:
-            _cut_move(again, cuts, limit)
-    _cut_move(again, cuts, limit)
-    assert _told(again.at_ann) == _told(first.at_ann)
-    assert _told(again.at_bob) == _told(first.at_bob)
-    assert again.taken() == first.taken()
+            _flush_in_chunks(again, chunk_sizes, limit)
+    _flush_in_chunks(again, chunk_sizes, limit)
+    assert _normalize(again.at_ann) == _normalize(first.at_ann)
+    assert _normalize(again.at_bob) == _normalize(first.at_bob)
+    assert again.reserved() == first.reserved()
 
 
 def _act(pair: Pair, what: str, number: int, asked: list[int]) -> None:
@@ -334,28 +334,28 @@ def _act(pair: Pair, what: str, number: int, asked: list[int]) -> None:
         pair.bob.end(request)
 
 
-def _cut_move(pair: Pair, cuts: list[int], limit: int) -> None:
+def _flush_in_chunks(pair: Pair, chunk_sizes: list[int], limit: int) -> None:
     while pair.ann.has_output or pair.bob.has_output:
         for source, deliver in ((pair.ann, pair.to_bob), (pair.bob, pair.to_ann)):
-            _deliver_cut(source.data_to_send(limit), cuts, deliver)
+            _deliver_in_chunks(source.data_to_send(limit), chunk_sizes, deliver)
 
 
-def _deliver_cut(data: bytes, cuts: list[int], deliver: object) -> None:
+def _deliver_in_chunks(data: bytes, chunk_sizes: list[int], deliver: object) -> None:
     at = turn = 0
     while at < len(data):
-        size = cuts[turn % len(cuts)]
+        size = chunk_sizes[turn % len(chunk_sizes)]
         deliver(data[at : at + size])  # type: ignore[operator]
         at += size
         turn += 1
 
 
-def _told(events: list[Event]) -> list[object]:
+def _normalize(events: list[Event]) -> list[object]:
     """Group the events by request and join each body, since chunking and the order of bodies may differ."""
     ids = sorted({e.id for e in events if hasattr(e, "id")})
     normalized: list[object] = [e for e in events if not hasattr(e, "id")]
     for request in ids:
         normalized += [e for e in events if getattr(e, "id", 0) == request and not isinstance(e, DataArrived)]
-        normalized.append(body_of(events, request))
+        normalized.append(received_body(events, request))
     return normalized
 
 
@@ -370,4 +370,4 @@ def test_oversized_frame_is_refused_by_the_sender() -> None:
     with pytest.raises(ValueError, match="65540"):
         pair.ask(bytes(65_537))
     assert pair.ann.is_idle
-    assert pair.taken() == 0
+    assert pair.reserved() == 0

@@ -16,9 +16,9 @@ from p2pmods.upstream.net import tls as upstream_tls
 if TYPE_CHECKING:
     from pathlib import Path
 
-CUT_IS_END = getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
+IGNORE_UNEXPECTED_EOF = getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0)
 
-pytestmark = pytest.mark.skipif(not CUT_IS_END, reason="this OpenSSL never ignores an unexpected EOF")
+pytestmark = pytest.mark.skipif(not IGNORE_UNEXPECTED_EOF, reason="this OpenSSL never ignores an unexpected EOF")
 
 
 class LenientSsl:
@@ -29,7 +29,7 @@ class LenientSsl:
 
     def SSLContext(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
-        context.options |= CUT_IS_END
+        context.options |= IGNORE_UNEXPECTED_EOF
         return context
 
 
@@ -41,33 +41,33 @@ def lenient_python(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_links_detect_truncation(tmp_path: Path) -> None:
     contexts = mesh_tls.tls_contexts(PUBLIC, Ed25519PrivateKey.generate(), tmp_path)
-    assert not contexts.server.options & CUT_IS_END
-    assert not contexts.client.options & CUT_IS_END
+    assert not contexts.server.options & IGNORE_UNEXPECTED_EOF
+    assert not contexts.client.options & IGNORE_UNEXPECTED_EOF
 
 
 def test_upstream_connections_detect_truncation(tmp_path: Path) -> None:
     context = upstream_tls.client_context({"SSL_CERT_DIR": str(tmp_path)}, ["http/1.1"])
-    assert not context.options & CUT_IS_END
+    assert not context.options & IGNORE_UNEXPECTED_EOF
 
 
 def test_connections_with_the_system_trust_store_detect_truncation() -> None:
-    assert not upstream_tls.client_context({}, ["http/1.1"]).options & CUT_IS_END
+    assert not upstream_tls.client_context({}, ["http/1.1"]).options & IGNORE_UNEXPECTED_EOF
 
 
-class CutObject:
+class TruncatedConnection:
     """A truncated connection, in a Python that does not raise SSLEOFError for it."""
 
-    def _cut(self, *_: object) -> None:
+    def _raise_eof(self, *_: object) -> None:
         error = ssl.SSLError(1, "unexpected eof while reading")
         error.reason = "UNEXPECTED_EOF_WHILE_READING"
         raise error
 
-    do_handshake = read = _cut
+    do_handshake = read = _raise_eof
 
 
 def test_truncation_raises_the_same_error_in_every_python() -> None:
     machine = TlsMachine(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), server_hostname="example.org")
-    machine.object = CutObject()  # type: ignore[assignment]
+    machine.object = TruncatedConnection()  # type: ignore[assignment]
     with pytest.raises(ssl.SSLEOFError):
         machine.handshake()
     with pytest.raises(ssl.SSLEOFError):

@@ -22,7 +22,7 @@ from p2pmods.store.datadir import fs, prepare
 from p2pmods.store.datadir.node_leases import NodeLease
 from p2pmods.store.index.database import application_id
 from p2pmods.store.store import Store
-from tests.disks import as_ordinary_user, seal, unseal
+from tests.disks import as_ordinary_user, make_read_only, make_writable
 from tests.store.samples import WIDGET, content_of, key, put, put_all, verified
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 __all__ = ["as_ordinary_user"]
 posix = pytest.mark.posix("POSIX permissions and links")
-HOLDER = """
+LOCK_HOLDER_SCRIPT = """
 import sys
 from pathlib import Path
 from p2pmods.store.store import Store
@@ -41,10 +41,13 @@ sys.stdin.read()
 """
 
 
-def holder(data: Path) -> subprocess.Popen[str]:
+def start_lock_holder(data: Path) -> subprocess.Popen[str]:
     """Start a process that keeps the store open until its stdin is closed."""
     process = subprocess.Popen(
-        [sys.executable, "-c", HOLDER, str(data)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", LOCK_HOLDER_SCRIPT, str(data)],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
     )
     assert process.stdout is not None
     assert process.stdout.readline() == "open\n"
@@ -52,7 +55,7 @@ def holder(data: Path) -> subprocess.Popen[str]:
 
 
 def test_second_node_cannot_open_a_locked_store_and_learns_the_owner(data: Path) -> None:
-    with holder(data) as process:
+    with start_lock_holder(data) as process:
         with pytest.raises(StoreError, match=f"in use by p2pmods process {process.pid}\nhint: stop"):
             Store.open(data)
         process.communicate()
@@ -60,7 +63,7 @@ def test_second_node_cannot_open_a_locked_store_and_learns_the_owner(data: Path)
 
 
 def test_killed_node_releases_its_lock(data: Path) -> None:
-    with holder(data) as process:
+    with start_lock_holder(data) as process:
         process.kill()
         process.wait()
     assert (data / "lock").exists()
@@ -243,7 +246,7 @@ def test_read_only_store_serves_files_and_recovers_when_writable(as_ordinary_use
     store.close()
     if missing:
         (data / missing).unlink()
-    seal(data)
+    make_read_only(data)
     store = Store.open(data)
     stored = trio.run(store.get, key("mod"))
     assert stored is not None
@@ -255,7 +258,7 @@ def test_read_only_store_serves_files_and_recovers_when_writable(as_ordinary_use
     assert "permission denied" in (store.statistics().disk_error or "")
     with pytest.raises(StoreError, match="is in use by"):
         Store.open(data)
-    unseal(data)
+    make_writable(data)
     assert store.check_disk() is None
     put(store, key("info"))
     with pytest.raises(StoreError, match="is in use by"):

@@ -35,7 +35,7 @@ class Killed(BaseException):
     """Simulates SIGKILL: unlike an OSError, no error handler catches it."""
 
 
-def die_at(monkeypatch: pytest.MonkeyPatch, number: int, error: BaseException) -> list[str]:
+def fail_after(monkeypatch: pytest.MonkeyPatch, number: int, error: BaseException) -> list[str]:
     """Raise `error` from every file operation after the first `number`. Return the list of completed operations."""
     done: list[str] = []
 
@@ -72,7 +72,7 @@ async def test_a_kill_between_any_two_writes_leaves_the_old_state_or_the_new(
         data = tmp_path / str(number)
         shutil.copytree(tmp_path / "before", data)
         with monkeypatch.context() as patch:
-            done = die_at(patch, number, Killed())
+            done = fail_after(patch, number, Killed())
             try:
                 await advance(data, log)
             except BaseExceptionGroup as group:
@@ -101,7 +101,7 @@ async def test_files_that_fail_to_save_are_served_from_memory_and_written_later(
     log = LOG.fork(700)
     async with open_node(tmp_path, LogSource(log)) as node:
         with monkeypatch.context() as patch:
-            die_at(patch, number, OSError(code, os.strerror(code), "tile"))
+            fail_after(patch, number, OSError(code, os.strerror(code), "tile"))
             assert await node.prove(NEW) is not None
             assert await go_client(node, log.verifier_key).lookup(lookup_path(NEW))
             assert os.strerror(code) in str(node.statistics().problem)
@@ -113,7 +113,7 @@ async def test_files_that_fail_to_save_are_served_from_memory_and_written_later(
 
 def test_unsaved_files_in_memory_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files = SumdbFiles(tmp_path, LOG.name)
-    die_at(monkeypatch, 0, OSError(errno.ENOSPC, "no space left on device"))
+    fail_after(monkeypatch, 0, OSError(errno.ENOSPC, "no space left on device"))
     for number in range(2):
         files.save_tiles({Tile(0, number, 256): LOG.tile(Tile(0, number, 256))})
     with pytest.raises(StoreError, match="no space left on device"):

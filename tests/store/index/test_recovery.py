@@ -48,20 +48,20 @@ def fill(store: Store) -> None:
     store.acknowledge([alarm for alarm in store.alarms() if alarm.id == "b"])
 
 
-def lose(data: Path) -> None:
+def delete_index(data: Path) -> None:
     for path in data.glob("index.sqlite*"):
         path.unlink()
 
 
-def zero(data: Path) -> None:
+def zero_index(data: Path) -> None:
     (data / "index.sqlite").write_bytes(bytes((data / "index.sqlite").stat().st_size))
 
 
-def cut(data: Path) -> None:
+def truncate_index(data: Path) -> None:
     os.truncate(data / "index.sqlite", 5000)
 
 
-@pytest.mark.parametrize("corrupt", [lose, zero, cut])
+@pytest.mark.parametrize("corrupt", [delete_index, zero_index, truncate_index])
 async def test_files_evidence_marks_and_alarms_survive_the_loss_of_the_index(
     data: Path, corrupt: Callable[[Path], None]
 ) -> None:
@@ -99,7 +99,7 @@ async def test_logged_evidence_does_not_apply_to_a_modified_file(data: Path) -> 
     store = Store.open(data)
     stored = put(store, key("zip"), proven=True)
     store.close()
-    lose(data)
+    delete_index(data)
     stored.path.write_bytes(content_of(key("zip"), "evil"))
     reopened = Store.open(data)
     assert await reopened.get(key("zip")) is None
@@ -111,7 +111,7 @@ async def test_files_are_rechecked_and_unproven_without_index_and_log(data: Path
     put_all(store)
     store.add_evidence(key("zip"), PROOF)
     store.close()
-    lose(data)
+    delete_index(data)
     (data / "audit.jsonl").unlink()
     reopened = Store.open(data)
     for kind in FileKind:
@@ -133,7 +133,7 @@ async def test_rebuild_skips_truncated_and_malformed_log_lines(data: Path) -> No
     store = Store.open(data)
     put(store, key("mod"), proven=True)
     store.close()
-    lose(data)
+    delete_index(data)
     reopened = Store.open(data)
     for kind in ("zip", "mod"):
         stored = await reopened.get(key(kind))
@@ -186,7 +186,7 @@ def flip(path: Path, flips: list[tuple[float, int]]) -> None:
     path.write_bytes(data)
 
 
-async def check_nothing_is_wrong(store: Store) -> None:
+async def assert_store_is_consistent(store: Store) -> None:
     """Assert that stored files are intact, that none gains a proof it did not have, and that marks persist."""
     for module in (WIDGET, UNPROVEN):
         for kind in FileKind:
@@ -233,7 +233,7 @@ def test_flipped_bytes_in_the_index_do_no_harm(filled: Path, flips: list[tuple[f
         flip(data / "index.sqlite", flips)
         store = Store.open(data)
         try:
-            trio.run(check_nothing_is_wrong, store)
+            trio.run(assert_store_is_consistent, store)
         finally:
             store.close()
 
@@ -286,7 +286,7 @@ async def test_a_value_that_cannot_be_decoded_rebuilds_the_index(store: Store, d
     assert store._core.database.write(lambda connection: connection.execute(f"UPDATE {damage}").rowcount)
     assert WIDGET in [stored_file.key.module for stored_file in store._core.rows.zips(None, 10)]
     assert [refusal.key for refusal in store._core.side_tables.all_refusals()] == [key("zip")]
-    await check_nothing_is_wrong(store)
+    await assert_store_is_consistent(store)
     assert (data / "index.sqlite.damaged").exists()
 
 
@@ -294,7 +294,7 @@ async def test_index_corrupted_while_open_is_rebuilt(data: Path) -> None:
     store = Store.open(data)
     fill(store)
     store._core.database.write(lambda connection: connection.execute("UPDATE files SET sha256 = 'x' || sha256"))
-    await check_nothing_is_wrong(store)
+    await assert_store_is_consistent(store)
     assert (data / "index.sqlite.damaged").exists()
     store.close()
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 HOST, OTHER = "proxy.example.com:443", "git.example.com:443"
 
 
-def lost(state: HostReachability, host: str = HOST, *, now: float) -> None:
+def fail_request(state: HostReachability, host: str = HOST, *, now: float) -> None:
     """Start one request and make it fail at once."""
     assert state.begin_attempt(host, now=now) == 0
     state.failed(host, started=now, now=now)
@@ -35,7 +35,7 @@ def lost(state: HostReachability, host: str = HOST, *, now: float) -> None:
 
 def test_failed_host_is_blocked_and_a_failed_probe_extends_the_block() -> None:
     state = HostReachability()
-    lost(state, now=0)
+    fail_request(state, now=0)
     assert state.begin_attempt(HOST, now=1) == RETRY_HOLDOFF - 1
     state.failed(HOST, started=2, now=4)
     assert state.begin_attempt(HOST, now=RETRY_HOLDOFF) == 4
@@ -43,7 +43,7 @@ def test_failed_host_is_blocked_and_a_failed_probe_extends_the_block() -> None:
 
 def test_during_a_trial_fail_fast_requests_fail_and_others_wait() -> None:
     state = HostReachability()
-    lost(state, now=0)
+    fail_request(state, now=0)
     assert state.begin_attempt(HOST, now=RETRY_HOLDOFF) == 0
     with fail_fast():
         assert state.begin_attempt(HOST, now=RETRY_HOLDOFF) > 0
@@ -64,7 +64,7 @@ def test_trial_that_never_reports_does_not_block_forever() -> None:
 
 def test_concurrent_failures_count_once() -> None:
     state = HostReachability()
-    lost(state, now=0)
+    fail_request(state, now=0)
     for _ in range(100):
         state.failed(HOST, started=-1, now=3)
     assert state.begin_attempt(HOST, now=3) == RETRY_HOLDOFF - 3
@@ -90,8 +90,8 @@ def test_later_success_overrides_failure_of_an_earlier_request() -> None:
 
 def test_node_is_offline_when_all_hosts_fail_and_one_response_resets_them_all() -> None:
     state = HostReachability()
-    lost(state, HOST, now=0)
-    lost(state, OTHER, now=1)
+    fail_request(state, HOST, now=0)
+    fail_request(state, OTHER, now=1)
     assert state.is_offline
     state.succeeded(HOST, now=2)
     assert state.begin_attempt(OTHER, now=2) == 0
@@ -101,7 +101,7 @@ def test_node_is_offline_when_all_hosts_fail_and_one_response_resets_them_all() 
 def test_outage_of_one_host_persists_without_making_the_node_offline() -> None:
     state = HostReachability()
     state.succeeded(OTHER, now=0)
-    lost(state, HOST, now=0)
+    fail_request(state, HOST, now=0)
     state.succeeded(OTHER, now=1)
     assert not state.is_offline
     assert state.begin_attempt(HOST, now=1) > 0
@@ -121,7 +121,7 @@ def test_previously_healthy_host_is_probed_to_tell_a_network_outage_from_a_host_
     state.succeeded(OTHER, now=0)
     later = 10 * PROBE_DURATION
     assert state.begin_attempt(HOST, now=later) == 0
-    lost(state, HOST, now=later)
+    fail_request(state, HOST, now=later)
     assert state.is_offline
     assert [state.next_to_probe([HOST, OTHER], now=later + 1 + at) for at in range(3)] == [HOST, OTHER, HOST]
     state.succeeded(OTHER, now=later + 4)
@@ -135,8 +135,8 @@ def test_offline_and_online_callbacks_are_each_called_once() -> None:
     state.on_online = lambda: events.append("back")
     state.succeeded(HOST, now=0)
     state.mark_unresponsive(HOST, started=1)
-    lost(state, HOST, now=1)
-    lost(state, OTHER, now=1)
+    fail_request(state, HOST, now=1)
+    fail_request(state, OTHER, now=1)
     state.succeeded(HOST, now=2)
     state.succeeded(OTHER, now=3)
     assert events == ["lost", "back"]
@@ -146,7 +146,7 @@ def test_recovery_of_one_host_does_not_call_the_online_callback() -> None:
     state, events = HostReachability(), []
     state.on_online = lambda: events.append("back")
     state.succeeded(OTHER, now=0)
-    lost(state, HOST, now=1)
+    fail_request(state, HOST, now=1)
     state.succeeded(OTHER, now=2)
     state.succeeded(HOST, now=3)
     assert events == []
@@ -155,8 +155,8 @@ def test_recovery_of_one_host_does_not_call_the_online_callback() -> None:
 def test_unreachable_hosts_are_probed_in_turn_while_recently_requested() -> None:
     state = HostReachability()
     known = [HOST, OTHER, "never.example.com:443"]
-    lost(state, HOST, now=0)
-    lost(state, OTHER, now=0)
+    fail_request(state, HOST, now=0)
+    fail_request(state, OTHER, now=0)
     assert [state.next_to_probe(known, now=at) for at in (1, 2, 3)] == [HOST, OTHER, HOST]
     assert state.next_to_probe([OTHER], now=4) == OTHER
     assert state.begin_attempt(HOST, now=100) == 0  # a new request extends the probing
@@ -167,7 +167,7 @@ def test_unreachable_hosts_are_probed_in_turn_while_recently_requested() -> None
 
 def test_no_probes_behind_a_captive_portal_or_in_offline_mode() -> None:
     for state in (HostReachability(forced=True), HostReachability()):
-        lost(state, now=0)
+        fail_request(state, now=0)
         state.saw_captive_portal(now=0)
         assert state.next_to_probe([HOST], now=1) is None
     assert HostReachability(forced=True).next_to_probe([HOST], now=CAPTIVE_PORTAL_TTL + 1) is None
@@ -175,7 +175,7 @@ def test_no_probes_behind_a_captive_portal_or_in_offline_mode() -> None:
 
 def test_network_change_ends_all_outages() -> None:
     state = HostReachability()
-    lost(state, now=0)
+    fail_request(state, now=0)
     state.network_changed()
     assert state.begin_attempt(HOST, now=0) == 0
     assert not state.is_offline
@@ -202,7 +202,7 @@ async def test_sumdb_request_does_not_wait_for_the_trial_request(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     state = HostReachability()
-    lost(state, now=trio.current_time())
+    fail_request(state, now=trio.current_time())
 
     async def get(step: ProxyStep, endpoint: str, want: ResourceKind) -> bytes:
         if state.begin_attempt(HOST, now=trio.current_time()):

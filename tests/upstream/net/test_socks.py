@@ -32,23 +32,23 @@ CONNECTED = b"\x05\0\0\x01\0\0\0\0\0\0"
 class SocksProxy:
     """A SOCKS5 proxy that connects every request to `upstream`, after checking `expected_login` if that is set."""
 
-    def __init__(self, upstream: FakeUpstream, wants: bytes = b"") -> None:
-        self.asked: list[bytes] = []
+    def __init__(self, upstream: FakeUpstream, expected_login: bytes = b"") -> None:
+        self.requests: list[bytes] = []
         self._upstream = upstream
-        self._wants = wants
+        self._expected_login = expected_login
 
     async def serve(self, stream: trio.SocketStream) -> None:
         methods = await stream.receive_some()
-        if self._wants:
+        if self._expected_login:
             assert 2 in methods[2:]
             await stream.send_all(b"\x05\x02")
-            is_right = await stream.receive_some() == self._wants
+            is_right = await stream.receive_some() == self._expected_login
             await stream.send_all(b"\x01\0" if is_right else b"\x01\x01")
         else:
             await stream.send_all(b"\x05\0")
         if not (request := await stream.receive_some()):
             return
-        self.asked.append(bytes(request))
+        self.requests.append(bytes(request))
         async with (
             await trio.open_tcp_stream("127.0.0.1", self._upstream.port) as upstream,
             trio.open_nursery() as nursery,
@@ -89,12 +89,12 @@ async def test_proxy_resolves_the_host_name(tmp_path: Path, scheme: str) -> None
     authority.issue_cert("proxy.example").configure_cert(tls)
     upstream = FakeUpstream(tls=tls if scheme == "https" else None)
     upstream.files[f"/{MOD}"] = b"module x\n"
-    proxy = SocksProxy(upstream, wants=b"\x01\x02me\x06s3cret")
+    proxy = SocksProxy(upstream, expected_login=b"\x01\x02me\x06s3cret")
     async with upstream.running(), listening(proxy.serve) as address:
         client = client_through(f"socks5h://me:s3%63ret@{address}", SSL_CERT_FILE=str(tmp_path / "ca.pem"))
         assert await client.get(f"{scheme}://proxy.example:8080", MOD, ResourceKind.MOD) == b"module x\n"
         client.close()
-    assert proxy.asked == [b"\x05\x01\0\x03\x0dproxy.example\x1f\x90"]
+    assert proxy.requests == [b"\x05\x01\0\x03\x0dproxy.example\x1f\x90"]
     assert upstream.requests == [f"/{MOD}"]
     assert "proxy-authorization" not in upstream.log[0].headers
 
@@ -108,7 +108,7 @@ async def test_proxy_password_is_not_used_for_peers() -> None:
         with pytest.raises(Refused, match="on behalf of peers"):
             await client.fetch("http://proxy.example", MOD, ResourceKind.MOD, BytesSink(), anonymous=True)
         assert client_through(f"socks5://{address}").is_anonymous("http://proxy.example")
-    assert proxy.asked == []
+    assert proxy.requests == []
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from p2pmods.upstream.net.dial import NameResolver
 from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
-from tests.unresponsive_host import on_linux, swallowing, url_of
+from tests.unresponsive_host import on_linux, unresponsive_listener, url_of
 from tests.upstream.world import QUICK
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ LIMITS = replace(QUICK, unresponsive_timeout=0.1, connect_timeout=6.0, response_
 
 
 @contextmanager
-def asking(limits: Any = LIMITS, **settings: Any) -> Iterator[ProxyClient]:
+def open_client(limits: Any = LIMITS, **settings: Any) -> Iterator[ProxyClient]:
     client = ProxyClient(HostReachability(), limits=limits, environ={}, netrc={}, **settings)
     with trio.fail_after(20):
         yield client
@@ -40,7 +40,7 @@ def asking(limits: Any = LIMITS, **settings: Any) -> Iterator[ProxyClient]:
 
 @on_linux
 async def test_fail_fast_request_to_an_unresponsive_host_fails_at_once() -> None:
-    with swallowing() as host, asking() as client, fail_fast():
+    with unresponsive_listener() as host, open_client() as client, fail_fast():
         with trio.fail_after(1), pytest.raises(Unresponsive):
             await client.get(url_of(host), MODULE, ResourceKind.MOD)
         assert client.reachability.is_offline
@@ -53,7 +53,7 @@ async def test_fail_fast_request_to_an_unresponsive_host_fails_at_once() -> None
 
 @on_linux
 async def test_requests_without_a_fallback_share_one_timeout() -> None:
-    with swallowing() as host, asking(replace(LIMITS, connect_timeout=0.5)) as client:
+    with unresponsive_listener() as host, open_client(replace(LIMITS, connect_timeout=0.5)) as client:
         started = trio.current_time()
         async with trio.open_nursery() as nursery:
             for _ in range(20):
@@ -73,7 +73,7 @@ async def _fail(client: ProxyClient, url: str) -> None:
 async def test_host_that_recovers_serves_the_waiting_requests() -> None:
     server = FakeUpstream()
     server.files = {f"/{MODULE}": b"module x\n"}
-    with swallowing() as host, asking() as client:
+    with unresponsive_listener() as host, open_client() as client:
         with fail_fast(), pytest.raises(Unresponsive):
             await client.get(url_of(host), MODULE, ResourceKind.MOD)
         async with trio.open_nursery() as nursery:
@@ -97,7 +97,7 @@ async def test_hanging_resolver_makes_the_host_unresponsive(monkeypatch: pytest.
         await trio.sleep_forever()
 
     monkeypatch.setattr(trio.socket, "getaddrinfo", getaddrinfo)
-    with asking() as client, fail_fast(), trio.fail_after(1):
+    with open_client() as client, fail_fast(), trio.fail_after(1):
         for _ in range(20):
             with pytest.raises(Unresponsive):
                 await client.get("http://proxy.example.com", MODULE, ResourceKind.MOD)
@@ -106,7 +106,7 @@ async def test_hanging_resolver_makes_the_host_unresponsive(monkeypatch: pytest.
 @on_linux
 async def test_goauth_command_is_abandoned_when_the_host_is_unresponsive() -> None:
     environ = {"PATH": "/usr/bin:/bin"}
-    with swallowing() as host:
+    with unresponsive_listener() as host:
         client = ProxyClient(
             HostReachability(), limits=LIMITS, environ=environ, netrc={}, goauth=lambda: "sleep 1000"
         )
@@ -117,7 +117,7 @@ async def test_goauth_command_is_abandoned_when_the_host_is_unresponsive() -> No
 
 async def test_dead_idle_connection_is_hedged_without_a_retry(fake: FakeUpstream) -> None:
     fake.files = {f"/{MODULE}": b"module x\n"}
-    with asking() as client:
+    with open_client() as client:
         await client.get(fake.url, MODULE, ResourceKind.MOD)
         fake.fault("", faults.hang(), times=1)  # affects the connection that is now idle
         started = trio.current_time()
@@ -129,7 +129,7 @@ async def test_dead_idle_connection_is_hedged_without_a_retry(fake: FakeUpstream
 
 async def test_slow_host_gets_few_hedged_requests(fake: FakeUpstream) -> None:
     fake.files = {f"/{MODULE}": b"module x\n"}
-    with asking(replace(LIMITS, hedge_delay=0.05)) as client:
+    with open_client(replace(LIMITS, hedge_delay=0.05)) as client:
         await client.get(fake.url, MODULE, ResourceKind.MOD)
         fake.fault("", faults.late(0.2))
         for _ in range(10):

@@ -101,12 +101,12 @@ class WebProxy:
     """A web proxy that tunnels every CONNECT request, or responds with `refusal` if that is set."""
 
     def __init__(self, refusal: bytes = b"") -> None:
-        self.asked: list[bytes] = []
+        self.requests: list[bytes] = []
         self._refusal = refusal
 
     async def serve(self, stream: trio.abc.Stream) -> None:
         request = bytes(await stream.receive_some())
-        self.asked.append(request)
+        self.requests.append(request)
         if self._refusal:
             await stream.send_all(self._refusal)
             return
@@ -163,7 +163,7 @@ async def test_https_is_tunneled_end_to_end(
         assert await client.get(upstream.url, "x/@v/v1.0.0.zip", ResourceKind.ZIP) == ZIP
         assert await client.get(upstream.url, "x/@v/v1.0.0.mod", ResourceKind.MOD) == b"module x\n"
         client.close()
-    (request,) = proxy.asked  # the second request reused the tunnel
+    (request,) = proxy.requests  # the second request reused the tunnel
     assert request.startswith(b"CONNECT 127.0.0.1:%d HTTP/1.1\r\n" % upstream.port)
     assert b"Proxy-Authorization: Basic bWU6czNjcmV0\r\n" in request
     assert all("proxy-authorization" not in entry.headers for entry in upstream.log)

@@ -22,7 +22,7 @@ from p2pmods.upstream.proxy.goauth import parse_netrc
 from p2pmods.upstream.proxy.pool import ConnectionPool
 from p2pmods.upstream.proxy.url import parse_request_url
 from p2pmods.upstream.sink import BytesSink
-from tests.upstream.world import MOD, QUICK, delivered, upstream
+from tests.upstream.world import MOD, QUICK, accept_any, upstream
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -61,24 +61,24 @@ def client_with(environ: dict[str, str], netrc: str = "", **settings: Any) -> Pr
     return ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc=parse_netrc(netrc), **settings)
 
 
-async def ask_all(walk: Upstream, *, anonymous: bool) -> None:
+async def fetch_file_and_head(upstreams: Upstream, *, anonymous: bool) -> None:
     """Fetch a module file and the checksum database's tree head."""
-    await walk.fetch_file(MOD, BytesSink(), delivered, anonymous=anonymous)
-    await walk.fetch_sumdb(LOG.name, "latest", anonymous=anonymous)
+    await upstreams.fetch_file(MOD, BytesSink(), accept_any, anonymous=anonymous)
+    await upstreams.fetch_sumdb(LOG.name, "latest", anonymous=anonymous)
 
 
-async def is_refused_for_others(walk: Upstream) -> bool:
+async def is_refused_for_peers(upstreams: Upstream) -> bool:
     with pytest.raises(Refused):
-        await walk.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+        await upstreams.fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
     for endpoint in ("latest", "lookup/example.com/!widget@v1.2.3", "tile/8/0/000.p/3"):
         with pytest.raises(Refused):
-            await walk.fetch_sumdb(LOG.name, endpoint, anonymous=True)
+            await upstreams.fetch_sumdb(LOG.name, endpoint, anonymous=True)
     return True
 
 
 async def test_proxy_without_credentials_is_used_for_peers(secure: FakeUpstream, environ: dict[str, str]) -> None:
     client = client_with(environ, "machine elsewhere.example login me password pw\ndefault login me password pw\n")
-    await ask_all(upstream(secure.url, client), anonymous=True)
+    await fetch_file_and_head(upstream(secure.url, client), anonymous=True)
     assert len(secure.log) == 3
     assert not any("authorization" in request.headers for request in secure.log)
     client.close()
@@ -92,9 +92,9 @@ async def test_proxy_with_a_netrc_entry_is_not_used_for_peers(
     machine = place.format(host=f"127.0.0.1:{secure.port}")
     client = client_with(environ, f"machine {machine} login me password pw\n")
     upstreams = upstream(secure.url, client)
-    assert await is_refused_for_others(upstreams)
+    assert await is_refused_for_peers(upstreams)
     assert secure.log == []
-    await ask_all(upstreams, anonymous=False)
+    await fetch_file_and_head(upstreams, anonymous=False)
     assert "authorization" in secure.log[0].headers
     client.close()
 
@@ -104,9 +104,9 @@ async def test_proxy_with_a_password_in_its_url_is_not_used_for_peers(
 ) -> None:
     client = client_with(environ)
     upstreams = upstream(secure.url.replace("://", "://me:pw@"), client)
-    assert await is_refused_for_others(upstreams)
+    assert await is_refused_for_peers(upstreams)
     assert secure.log == []
-    await ask_all(upstreams, anonymous=False)
+    await fetch_file_and_head(upstreams, anonymous=False)
     assert all("authorization" in request.headers for request in secure.log)
     client.close()
 
@@ -129,7 +129,7 @@ async def test_web_proxy_with_a_password_is_not_used_for_peers(fake: FakeUpstrea
     """No name is resolved in this test, because every request goes to the web proxy, which is `fake`."""
     via = fake.url.replace("://", "://me:pw@")
     client = client_with({f"{scheme.upper()}_PROXY": via})
-    assert await is_refused_for_others(upstream(f"{scheme}://mirror.invalid", client))
+    assert await is_refused_for_peers(upstream(f"{scheme}://mirror.invalid", client))
     assert fake.log == []
     with pytest.raises(SourceError):
         await client.get(f"{scheme}://mirror.invalid", MOD.url_path, ResourceKind.MOD)
@@ -143,7 +143,7 @@ async def test_redirect_through_a_web_proxy_with_a_password_is_not_followed_for_
         client = client_with({"HTTPS_PROXY": web_proxy.url.replace("://", "://me:pw@")})
         fake.fault("/", faults.redirect(f"https://mirror.invalid/{MOD.url_path}"))
         with pytest.raises(Refused, match="on behalf of peers"):
-            await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+            await upstream(fake.url, client).fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
         assert web_proxy.connections == 0
         client.close()
 
@@ -153,7 +153,7 @@ async def test_redirect_target_gets_no_credentials(
 ) -> None:
     fake.fault("/", faults.redirect(f"{secure.url}/{MOD.url_path}"))
     client = client_with(environ, f"machine 127.0.0.1:{secure.port} login me password pw\n")
-    await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+    await upstream(fake.url, client).fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
     assert [request.headers.get("authorization") for request in secure.log] == [None]
     client.close()
 
@@ -166,8 +166,8 @@ async def test_file_url_is_not_used_for_peers(client: ProxyClient, tmp_path: Pat
     for name in ("supported", "latest"):
         (tmp_path / "sumdb" / LOG.name / name).write_bytes(b"")
     upstreams = upstream(tmp_path.as_uri(), client)
-    assert await is_refused_for_others(upstreams)
-    await ask_all(upstreams, anonymous=False)
+    assert await is_refused_for_peers(upstreams)
+    await fetch_file_and_head(upstreams, anonymous=False)
 
 
 async def test_version_control_is_not_used_for_peers(client: ProxyClient) -> None:
@@ -178,7 +178,7 @@ async def test_version_control_is_not_used_for_peers(client: ProxyClient) -> Non
     vcs: Any = Vcs()
     for upstreams in (upstream("direct", client, vcs=vcs), upstream("off", client, no_proxy="example.com", vcs=vcs)):
         with pytest.raises(Refused, match="on behalf of peers"):
-            await upstreams.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+            await upstreams.fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
 
 
 async def test_refused_entry_is_skipped_for_peers_only_before_a_pipe(
@@ -187,9 +187,9 @@ async def test_refused_entry_is_skipped_for_peers_only_before_a_pipe(
     private = secure.url.replace("://", "://me:pw@")
     client = client_with(environ)
     with pytest.raises(Refused):
-        await upstream(f"{private},{fake.url}", client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+        await upstream(f"{private},{fake.url}", client).fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
     assert fake.log == []
-    source = await upstream(f"{private}|{fake.url}", client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+    source = await upstream(f"{private}|{fake.url}", client).fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
     assert source.id == fake.url
     assert secure.log == []
     client.close()
@@ -201,9 +201,9 @@ async def test_refused_entry_is_skipped_for_peers_only_before_a_pipe(
 async def test_internal_hosts_are_not_contacted_for_public_peers(fake: FakeUpstream) -> None:
     client = client_with({}, public_peers=True)
     upstreams = upstream(fake.url, client)
-    assert await is_refused_for_others(upstreams)
+    assert await is_refused_for_peers(upstreams)
     assert fake.connections == 0
-    await upstreams.fetch_file(MOD, BytesSink(), delivered)  # the user's own request succeeds
+    await upstreams.fetch_file(MOD, BytesSink(), accept_any)  # the user's own request succeeds
     client.close()
 
 
@@ -221,7 +221,7 @@ async def test_redirect_to_an_internal_host_is_not_followed_for_public_peers(
         fake.fault("/", faults.redirect(f"{internal.url}/{MOD.url_path}"))
         client = client_with({}, public_peers=True)
         with pytest.raises(Refused, match=r"internal (host|address)"):
-            await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+            await upstream(fake.url, client).fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
         assert internal.connections == 0
         client.close()
 
@@ -267,7 +267,7 @@ async def test_internal_host_detection(host: str, addresses: list[str], inside: 
 async def test_name_that_only_a_web_proxy_resolves_is_treated_as_internal(fake: FakeUpstream) -> None:
     trio.socket.set_custom_hostname_resolver(Resolver())
     client = client_with({"HTTP_PROXY": fake.url}, public_peers=True)
-    assert await is_refused_for_others(upstream("http://mirror.invalid", client))
+    assert await is_refused_for_peers(upstream("http://mirror.invalid", client))
     assert fake.log == []
     client.close()
 
@@ -281,9 +281,9 @@ async def test_timeout_of_a_peer_request_does_not_mark_the_upstream_unreachable(
     fake.fault("/", faults.hang(), times=1)
     upstreams = upstream(fake.url, client)
     with pytest.raises(Unavailable, match="timed out"):
-        await upstreams.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+        await upstreams.fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
     assert upstreams.statistics().state == "online"
-    await upstreams.fetch_file(MOD, BytesSink(), delivered)
+    await upstreams.fetch_file(MOD, BytesSink(), accept_any)
 
 
 async def test_peer_request_is_never_the_trial_after_an_outage(
@@ -293,7 +293,7 @@ async def test_peer_request_is_never_the_trial_after_an_outage(
     offline.failed(f"127.0.0.1:{fake.port}", started=now, now=now)
     await trio.sleep(5)  # the user's next request may now try the host
     with pytest.raises(Unavailable, match="unreachable"):
-        await upstream(fake.url, client).fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+        await upstream(fake.url, client).fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
     assert offline.begin_attempt(f"127.0.0.1:{fake.port}", now=trio.current_time()) == 0.0
     assert fake.log == []
 
@@ -316,4 +316,4 @@ async def test_peer_requests_leave_slots_for_the_user(fake: FakeUpstream, client
             < QUICK.max_concurrent_requests
         )
         with trio.fail_after(0.2):
-            await upstreams.fetch_file(MOD, BytesSink(), delivered)
+            await upstreams.fetch_file(MOD, BytesSink(), accept_any)

@@ -166,7 +166,7 @@ async def test_download_restarts_if_the_server_ignores_range(fake: FakeUpstream,
 async def test_download_restarts_if_the_server_sends_the_wrong_range(fake: FakeUpstream, client: ProxyClient) -> None:
     async def wrong_part(exchange: faults.Exchange) -> None:
         headers = {"Content-Range": f"bytes 5-{len(ZIP) - 1}/{len(ZIP)}"}
-        await faults.send(replace_answer(exchange, faults.FakeResponse(206, ZIP[5:], headers)))
+        await faults.send(with_response(exchange, faults.FakeResponse(206, ZIP[5:], headers)))
 
     fake.fault(".zip", faults.truncated(200_000), times=1)
     fake.fault(".zip", wrong_part, times=1)
@@ -180,7 +180,7 @@ async def test_resumed_body_of_the_wrong_length_is_not_accepted(
 ) -> None:
     async def wrong_length(exchange: faults.Exchange) -> None:
         headers = {"Content-Range": f"bytes 200000-{len(ZIP) - 1}/{len(ZIP)}"}
-        await faults.send(replace_answer(exchange, faults.FakeResponse(206, rest, headers)))
+        await faults.send(with_response(exchange, faults.FakeResponse(206, rest, headers)))
 
     fake.fault(".zip", faults.truncated(200_000), times=1)
     fake.fault(".zip", wrong_length, times=1)
@@ -317,7 +317,7 @@ async def test_missing_response_times_out(fake: FakeUpstream, client: ProxyClien
 
 def encoded(body: bytes, encoding: str = "gzip") -> faults.Fault:
     async def fault(exchange: faults.Exchange) -> None:
-        await faults.send(replace_answer(exchange, faults.FakeResponse(200, body, {"Content-Encoding": encoding})))
+        await faults.send(with_response(exchange, faults.FakeResponse(200, body, {"Content-Encoding": encoding})))
 
     return fault
 
@@ -359,8 +359,8 @@ async def test_non_http_response_is_reported_as_unavailable(
     assert isinstance(await failure(fake, client, MOD), Unavailable)
 
 
-def replace_answer(exchange: faults.Exchange, answer: faults.FakeResponse) -> faults.Exchange:
-    return replace(exchange, response=answer)
+def with_response(exchange: faults.Exchange, response: faults.FakeResponse) -> faults.Exchange:
+    return replace(exchange, response=response)
 
 
 @pytest.mark.parametrize("start", [b"<\x00hashes", b" \n<\x17", b"\xef\xbb\xbf<p"])

@@ -23,7 +23,7 @@ from p2pmods.upstream.vcs.env import client_go_environment
 from p2pmods.upstream.vcs.errors import InternalHostGuard
 from simulations.virtual.git_repos import GitHost
 from tests.polling import wait_until
-from tests.scripts import need_git
+from tests.scripts import require_git
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -33,12 +33,12 @@ SECRET = "github.com/corp/secret"
 posix = pytest.mark.posix("a script with a #! line")
 
 
-def shell(**environ: str) -> ClientEnvironment:
+def make_client_env(**environ: str) -> ClientEnvironment:
     """Return a client environment in which `github.com/corp` is private."""
     return ClientEnvironment({"PATH": os.environ["PATH"], **environ}, Patterns("github.com/corp").matches)
 
 
-async def nowhere(host: str) -> list[str]:
+async def resolve_nothing(host: str) -> list[str]:
     return []
 
 
@@ -57,7 +57,7 @@ async def vcs(tmp_path: Path) -> AsyncIterator[VersionControl]:
         tmp_path / "vcs",
         reachability=HostReachability(),
         limits=VcsLimits(),
-        hosts=InternalHostGuard(environ={}, resolve=nowhere),
+        hosts=InternalHostGuard(environ={}, resolve=resolve_nothing),
         environ={},
         settings=lambda _: {},
     )
@@ -71,7 +71,7 @@ async def environ_for(vcs: VersionControl, path: str) -> str:
 
 @posix
 async def test_only_private_modules_use_the_client_environment(vcs: VersionControl) -> None:
-    with client_waits(client_env=shell(TOKEN="t0ken", GOAUTH="netrc")):
+    with client_waits(client_env=make_client_env(TOKEN="t0ken", GOAUTH="netrc")):
         assert "TOKEN=t0ken" in await environ_for(vcs, SECRET)
         assert "t0ken" not in await environ_for(vcs, "github.com/stranger/secret")
         with pytest.raises(Refused, match=r"internal (host|address)"):
@@ -82,7 +82,7 @@ async def test_only_private_modules_use_the_client_environment(vcs: VersionContr
 @posix
 async def test_hanging_client_does_not_block_other_downloads(vcs: VersionControl) -> None:
     async with trio.open_nursery() as nursery:
-        with client_waits(client_env=shell(SLEEP="600")):
+        with client_waits(client_env=make_client_env(SLEEP="600")):
             for i in range(module.MAX_DOWNLOADS):
                 nursery.start_soon(environ_for, vcs, f"{SECRET}{i}")
         with trio.fail_after(60):
@@ -125,7 +125,7 @@ def test_client_git_config_variables_are_preserved(tmp_path: Path, count: str, t
 
 
 def test_environment_is_released_with_its_session() -> None:
-    client_env = shell(TOKEN="t0ken")
+    client_env = make_client_env(TOKEN="t0ken")
     assert "t0ken" not in repr(client_env)
     with client_waits(client_env=client_env):
         assert client_env_for(SECRET) is client_env
@@ -165,17 +165,17 @@ def test_unusual_variable_names_and_bytes_are_preserved() -> None:
 
 @pytest.mark.go
 async def test_one_clients_unreachable_repository_does_not_affect_another(tmp_path: Path) -> None:
-    need_git()
+    require_git()
     host = GitHost(tmp_path / "host")
     host.commit(SECRET, {"go.mod": f"module {SECRET}\n"}, "v1.0.0")
     vcs = VersionControl(None, tmp_path / "vcs", reachability=HostReachability(), limits=VcsLimits(), environ={})
-    refused = shell(
-        HOME=str(tmp_path), **{**host.extra_env, "GIT_CONFIG_KEY_0": "url.https://127.0.0.1:1/.insteadOf"}
+    refused = make_client_env(
+        ENDPOINT=str(tmp_path), **{**host.extra_env, "GIT_CONFIG_KEY_0": "url.https://127.0.0.1:1/.insteadOf"}
     )
-    empty = shell(
-        HOME=str(tmp_path), **{**host.extra_env, "GIT_CONFIG_KEY_0": f"url.file://{tmp_path}/none/.insteadOf"}
+    empty = make_client_env(
+        ENDPOINT=str(tmp_path), **{**host.extra_env, "GIT_CONFIG_KEY_0": f"url.file://{tmp_path}/none/.insteadOf"}
     )
-    client_env = shell(HOME=str(tmp_path), **host.extra_env)
+    client_env = make_client_env(ENDPOINT=str(tmp_path), **host.extra_env)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(expect, vcs, refused, Unreachable)
         nursery.start_soon(expect, vcs, empty, NotFound)
@@ -184,8 +184,8 @@ async def test_one_clients_unreachable_repository_does_not_affect_another(tmp_pa
     await vcs.aclose()
 
 
-async def expect(vcs: VersionControl, its: ClientEnvironment, error: type[Exception] | None) -> None:
-    with client_waits(client_env=its):
+async def expect(vcs: VersionControl, client_env: ClientEnvironment, error: type[Exception] | None) -> None:
+    with client_waits(client_env=client_env):
         if error is None:
             assert await vcs.versions(SECRET) == b"v1.0.0\n"
         else:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from p2pmods.testing.upstream import FakeUpstream
 
 SHORT = 0.2  # seconds
-PATIENT = replace(
+LONG_TIMEOUTS = replace(
     QUICK,
     connect_timeout=60.0,
     response_timeout=60.0,
@@ -50,7 +50,7 @@ async def test_tls_handshake_times_out() -> None:
         (listener,) = await nursery.start(partial(trio.serve_tcp, hang, 0, host="127.0.0.1"))
         url = f"https://127.0.0.1:{listener.socket.getsockname()[1]}"
         with (
-            client_with(replace(PATIENT, connect_timeout=SHORT)) as client,
+            client_with(replace(LONG_TIMEOUTS, connect_timeout=SHORT)) as client,
             pytest.raises(Unavailable, match="connection timed out"),
         ):
             await client.get(url, "x/@v/v1.0.0.mod", ResourceKind.MOD)
@@ -60,7 +60,7 @@ async def test_tls_handshake_times_out() -> None:
 @pytest.mark.parametrize("fault", [faults.hang(), faults.stall(1000), faults.trickle(1000, every=0.01)])
 async def test_total_timeout_applies_at_every_stage(fake: FakeUpstream, fault: faults.Fault) -> None:
     fake.fault(".zip", fault)
-    limits = replace(PATIENT, zip_total_timeout=SHORT)
+    limits = replace(LONG_TIMEOUTS, zip_total_timeout=SHORT)
     with client_with(limits) as client, pytest.raises(Unavailable, match="download timed out after"):
         await client.get(fake.url, ZIP_KEY.url_path, ResourceKind.ZIP)
 

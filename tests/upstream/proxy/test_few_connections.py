@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.testing.upstream import FakeUpstream
 
 FILES = 200
-WAYS = {
+REJECTIONS = {
     "429": faults.status(429),
     "503": faults.status(503),
     "503 with Retry-After": faults.status(503, retry_after="1"),
@@ -33,11 +33,11 @@ WAYS = {
 }
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", REJECTIONS)
 async def test_all_files_arrive_from_a_host_limited_to_four_connections(fake: FakeUpstream, way: str) -> None:
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(FILES)}
     fake.fault("", faults.late(0.005))
-    fake.limit_connections(4, WAYS[way])
+    fake.limit_connections(4, REJECTIONS[way])
     client = ProxyClient(
         HostReachability(), limits=replace(UpstreamLimits(), max_retry_after=1.0), environ={}, netrc={}
     )

@@ -31,7 +31,7 @@ from p2pmods.upstream.proxy.goauth import (
     parse_goauth,
 )
 from p2pmods.upstream.sink import BytesSink
-from tests.upstream.world import MOD, QUICK, WIDGET, ZIP, delivered, upstream
+from tests.upstream.world import MOD, QUICK, WIDGET, ZIP, accept_any, upstream
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -139,9 +139,9 @@ async def test_private_modules_use_the_credentials_of_the_client_environment(
     for private in (WIDGET.path, "corp.example"):
         client_env = ClientEnvironment({**user.environ, "GOAUTH": goauth}, Patterns(private).matches)
         with client_waits(client_env=client_env):
-            await upstreams.fetch_file(MOD, BytesSink(), delivered)
+            await upstreams.fetch_file(MOD, BytesSink(), accept_any)
             await upstreams.fetch_list(WIDGET.path)
-            await upstreams.fetch_file(MOD, BytesSink(), delivered, anonymous=True)
+            await upstreams.fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
     assert sent(secure) == [AUTH, AUTH, None, None, None, None]
     node.close()
 

@@ -21,19 +21,19 @@ if TYPE_CHECKING:
 
 HOST = "proxy.example.com:443"
 LIMITS = UpstreamLimits()
-EVERY = LIMITS.probe_interval
+INTERVAL = LIMITS.probe_interval
 MODULE = "x/@v/v1.0.0.mod"
 
 
-class Line:
+class UnreachableClient:
     """A stub client whose request to HOST has failed. It records the probes, none of which gets a response."""
 
     def __init__(self) -> None:
         self.limits = LIMITS
         self.reachability = HostReachability()
         self.authorities = frozenset({HOST})
-        self.looks: list[float] = []
-        self.given_up: list[float] = []
+        self.probe_times: list[float] = []
+        self.cancel_times: list[float] = []
         now = trio.current_time()
         self.reachability.begin_attempt(HOST, now=now)
         self.reachability.failed(HOST, started=now, now=now)
@@ -43,38 +43,40 @@ class Line:
 
     async def probe(self, authority: str) -> None:
         assert authority == HOST
-        self.looks.append(trio.current_time())
+        self.probe_times.append(trio.current_time())
         try:
             await trio.sleep_forever()
         finally:
-            self.given_up.append(trio.current_time())
+            self.cancel_times.append(trio.current_time())
 
 
-async def look_out(line: Any, seconds: float, *, fraction: float = 0.0) -> None:
+async def run_probes(stub: Any, seconds: float, *, fraction: float = 0.0) -> None:
     with trio.move_on_after(seconds):
-        await HostProbe(line, lambda: fraction).run()
+        await HostProbe(stub, lambda: fraction).run()
 
 
 async def test_host_is_probed_every_two_seconds_while_recently_requested(autojump_clock: MockClock) -> None:
-    stub = Line()
+    stub = UnreachableClient()
     start = trio.current_time()
-    await look_out(stub, 1000)
-    assert [round(at - start, 3) for at in stub.looks] == [EVERY * n for n in range(1, int(PROBE_DURATION / EVERY))]
+    await run_probes(stub, 1000)
+    assert [round(at - start, 3) for at in stub.probe_times] == [
+        INTERVAL * n for n in range(1, int(PROBE_DURATION / INTERVAL))
+    ]
 
 
 async def test_probes_have_jitter_and_a_timeout(autojump_clock: MockClock) -> None:
-    stub = Line()
-    await look_out(stub, 100, fraction=0.8)
-    pauses = [round(after - before, 3) for before, after in zip(stub.looks, stub.looks[1:], strict=False)]
-    assert set(pauses) == {EVERY * 1.2}
-    assert stub.given_up[0] - stub.looks[0] == pytest.approx(LIMITS.probe_timeout)
+    stub = UnreachableClient()
+    await run_probes(stub, 100, fraction=0.8)
+    pauses = [round(after - before, 3) for before, after in zip(stub.probe_times, stub.probe_times[1:], strict=False)]
+    assert set(pauses) == {INTERVAL * 1.2}
+    assert stub.cancel_times[0] - stub.probe_times[0] == pytest.approx(LIMITS.probe_timeout)
 
 
 async def test_reachable_host_is_not_probed(autojump_clock: MockClock) -> None:
-    stub = Line()
+    stub = UnreachableClient()
     stub.reachability.succeeded(HOST, now=trio.current_time())
-    await look_out(stub, 100)
-    assert stub.looks == []
+    await run_probes(stub, 100)
+    assert stub.probe_times == []
 
 
 async def fail_to_reach(client: ProxyClient) -> tuple[FakeUpstream, str]:

@@ -37,8 +37,8 @@ async def test_request_with_a_waiting_client_goes_before_prefetches() -> None:
         await slots.__aenter__()
 
 
-async def _wait_for(demand: Waiters) -> None:
-    with client_waits(), demand.waiting():
+async def _wait_for(waiters: Waiters) -> None:
+    with client_waits(), waiters.waiting():
         await trio.sleep_forever()
 
 

@@ -25,7 +25,7 @@ OK = b"HTTP/1.1 200 OK\r\n"
 PLAIN = OK + b"Content-Length: 9\r\n\r\nmodule x\n"
 
 
-async def ask(server: RawServer, *, times: int = 1) -> tuple[list[bytes], ProxyClient]:
+async def fetch(server: RawServer, *, times: int = 1) -> tuple[list[bytes], ProxyClient]:
     client = ProxyClient(HostReachability(), limits=QUICK, environ={}, netrc={})
     try:
         return [await client.get(server.url, "x/@v/v1.0.0.mod", ResourceKind.MOD) for _ in range(times)], client
@@ -45,8 +45,8 @@ async def ask(server: RawServer, *, times: int = 1) -> tuple[list[bytes], ProxyC
     ],
 )
 async def test_every_body_framing_is_supported(answer: bytes, end: bool) -> None:
-    async with RawServer(answer, answer, end=end).running() as server:
-        bodies, client = await ask(server, times=2)
+    async with RawServer(answer, answer, close=end).running() as server:
+        bodies, client = await fetch(server, times=2)
     assert bodies == [b"module x\n"] * 2
     assert server.connections == (2 if end else 1)
     assert client.statistics()[0].retries == 0
@@ -70,14 +70,14 @@ CHUNK = b"9\r\nmodule x\n\r\n0\r\n\r\n"
     ids=["twice", "beside chunks", "chunk", "line ends", "colon", "folded", "long", "encoding"],
 )
 async def test_malformed_responses_that_net_http_accepts_are_accepted(answer: bytes) -> None:
-    async with RawServer(answer, end=True).running() as server:
-        assert (await ask(server))[0] == [b"module x\n"]
+    async with RawServer(answer, close=True).running() as server:
+        assert (await fetch(server))[0] == [b"module x\n"]
 
 
 async def test_connection_is_not_reused_after_content_length_with_chunked() -> None:
     answer = OK + b"Content-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n" + CHUNK
     async with RawServer(answer, answer).running() as server:
-        assert (await ask(server, times=2))[0] == [b"module x\n"] * 2
+        assert (await fetch(server, times=2))[0] == [b"module x\n"] * 2
     assert server.connections == 2
 
 
@@ -98,23 +98,23 @@ async def test_connection_is_not_reused_after_content_length_with_chunked() -> N
     ],
 )
 async def test_truncated_or_invalid_response_fails_on_every_attempt(answer: bytes) -> None:
-    server = RawServer(*[answer] * QUICK.max_attempts, end=True)
+    server = RawServer(*[answer] * QUICK.max_attempts, close=True)
     async with server.running():
         with pytest.raises(Unavailable, match="connection lost"):
-            await ask(server)
+            await fetch(server)
     assert server.connections == QUICK.max_attempts
 
 
 async def test_connection_with_extra_bytes_is_not_reused() -> None:
     async with RawServer(PLAIN + PLAIN, PLAIN).running() as server:
-        assert (await ask(server, times=2))[0] == [b"module x\n"] * 2
+        assert (await fetch(server, times=2))[0] == [b"module x\n"] * 2
     assert server.connections == 2
 
 
 async def test_connection_is_not_reused_after_connection_close() -> None:
     answer = PLAIN.replace(b"OK\r\n", b"OK\r\nConnection: close\r\n")
     async with RawServer(answer, answer).running() as server:  # the server leaves it to the client to close
-        assert (await ask(server, times=2))[0] == [b"module x\n"] * 2
+        assert (await fetch(server, times=2))[0] == [b"module x\n"] * 2
     assert server.connections == 2
 
 
@@ -135,7 +135,7 @@ async def test_endless_headers_are_rejected(answer: bytes) -> None:
     server = RawServer(*[answer] * QUICK.max_attempts)  # the connection stays open
     async with server.running():
         with pytest.raises(Unavailable, match="headers exceed"):
-            await ask(server)
+            await fetch(server)
 
 
 @pytest.mark.parametrize("farewell", [False, True])

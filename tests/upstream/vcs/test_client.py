@@ -40,8 +40,8 @@ from p2pmods.upstream.vcs.env import go_environment, read_git_http_config
 from p2pmods.upstream.vcs.errors import InternalHostGuard, NeedsNewerGo, classify_error
 from simulations.virtual.git_repos import GitHost, git
 from tests.polling import wait_until
-from tests.scripts import need_git
-from tests.upstream.world import QUICK, delivered, upstream
+from tests.scripts import require_git
+from tests.upstream.world import QUICK, accept_any, upstream
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
@@ -56,13 +56,13 @@ V1 = ModuleVersion(WIDGET, "v1.0.0")
 posix = pytest.mark.posix("a script with a #! line")
 
 
-async def nowhere(host: str) -> list[str]:
+async def resolve_nothing(host: str) -> list[str]:
     return []
 
 
 @pytest.fixture
 def host(tmp_path: Path) -> GitHost:
-    need_git()
+    require_git()
     host = GitHost(tmp_path / "host")
     files = {"go.mod": f"module {WIDGET}\n", "widget.go": "package widget\n"}
     files |= {"sub/go.mod": f"module {WIDGET}/sub\n", "sub/sub.go": "package sub\n"}
@@ -77,13 +77,13 @@ def temp(tmp_path: Path) -> Path:
 
 @pytest.fixture
 async def vcs(host: GitHost, temp: Path) -> AsyncIterator[VersionControl]:
-    control = control_with(temp, host.extra_env)
+    control = make_vcs(temp, host.extra_env)
     yield control
     await control.aclose()
     assert list(temp.glob("*")) == []
 
 
-def control_with(
+def make_vcs(
     temp: Path,
     extra_env: Mapping[str, str],
     *,
@@ -96,7 +96,7 @@ def control_with(
     found = go or shutil.which("go")
     if found is None:
         pytest.skip("no go command")
-    guard = hosts or InternalHostGuard(environ={}, resolve=nowhere)
+    guard = hosts or InternalHostGuard(environ={}, resolve=resolve_nothing)
     return VersionControl(
         temp.__class__(found),
         temp,
@@ -199,8 +199,8 @@ async def test_authentication_failure_explains_how_to_pass_credentials(temp: Pat
             "GIT_CONFIG_VALUE_0": "https://",
             "GIT_ALLOW_PROTOCOL": "http",
         }
-        hosts = InternalHostGuard(Patterns(private), environ={}, resolve=nowhere)
-        vcs = control_with(temp, env, settings={"GOPRIVATE": private}, hosts=hosts)
+        hosts = InternalHostGuard(Patterns(private), environ={}, resolve=resolve_nothing)
+        vcs = make_vcs(temp, env, settings={"GOPRIVATE": private}, hosts=hosts)
         with pytest.raises(
             UpstreamNotFound, match=r"cannot access the repository: .*could not read Username"
         ) as caught:
@@ -215,7 +215,7 @@ async def test_authentication_failure_explains_how_to_pass_credentials(temp: Pat
 @pytest.mark.go
 async def test_unreachable_host_opens_the_circuit_breaker(temp: Path, host: GitHost) -> None:
     env = {**host.extra_env, "GIT_CONFIG_KEY_0": "url.https://127.0.0.1:1/.insteadOf"}
-    vcs = control_with(temp, env)
+    vcs = make_vcs(temp, env)
     with pytest.raises(Unreachable, match=r"Failed to connect|Couldn't connect|onnection refused"):
         await fetch(vcs, FileKind.MOD)
     with pytest.raises(Unreachable, match=r"github\.com is unreachable \(next attempt in"):
@@ -261,7 +261,7 @@ async def test_already_downloaded_toolchain_is_used_for_a_newer_module(
         programs.mkdir(parents=True)
         (programs / "go").write_text(text)
         (programs / "go").chmod(0o700)
-    vcs = control_with(temp, host.extra_env, settings={"GOMODCACHE": str(tmp_path), "GOTOOLCHAIN": "local"})
+    vcs = make_vcs(temp, host.extra_env, settings={"GOMODCACHE": str(tmp_path), "GOTOOLCHAIN": "local"})
     assert await fetch(vcs, FileKind.ZIP, commit_newer(host)) == b"PK of 1.99"
     await vcs.aclose()
 
@@ -280,7 +280,7 @@ async def test_toolchain_is_downloaded_from_the_node_if_gotoolchain_allows(
     node.add(TOOLCHAIN, archive)
     newer, settings = commit_newer(host), {"GOTOOLCHAIN": setting, "GOSUMDB": log.verifier_key}
     async with node.running():
-        vcs = control_with(temp, host.extra_env, settings=settings, node=node.url)
+        vcs = make_vcs(temp, host.extra_env, settings=settings, node=node.url)
         if setting == "local":
             with pytest.raises(NeedsNewerGo):
                 await fetch(vcs, FileKind.ZIP, newer)
@@ -295,7 +295,7 @@ async def test_toolchain_is_downloaded_from_the_node_if_gotoolchain_allows(
 async def test_git_protocols_that_run_programs_are_refused(temp: Path, host: GitHost, tmp_path: Path) -> None:
     mark = tmp_path / "mark"
     env = {**host.extra_env, "GIT_CONFIG_KEY_0": f"url.ext::touch {mark} #.insteadOf"}
-    vcs = control_with(temp, env)
+    vcs = make_vcs(temp, env)
     with pytest.raises(Refused, match="not allowed"):
         await fetch(vcs, FileKind.MOD)
     assert not mark.exists()
@@ -309,19 +309,19 @@ async def test_flag_is_rejected_as_a_module_path(vcs: VersionControl) -> None:
 
 @pytest.mark.parametrize("path", ["127.0.0.1/x", "10.1.2.3/x", "169.254.169.254/latest", "db.internal/x"])
 async def test_internal_hosts_are_refused(temp: Path, path: str) -> None:
-    vcs = control_with(temp, {}, go="go-is-not-needed")
+    vcs = make_vcs(temp, {}, go="go-is-not-needed")
     with pytest.raises(Refused, match=r"internal (host|address)"):
         await vcs.versions(path)
     assert vcs.runs == 0
 
 
-async def inside(host: str) -> list[str]:
+async def resolve_internal(host: str) -> list[str]:
     """Resolve one public-looking name and a legacy spelling of the loopback address to internal addresses."""
     return {"intranet.example": ["93.184.216.34", "192.168.1.7"], "2130706433": ["127.0.0.1"]}.get(host, [])
 
 
 async def test_name_with_an_internal_address_is_refused_unless_it_is_private() -> None:
-    guard = InternalHostGuard(Patterns("intranet.example/ours"), environ={}, resolve=inside)
+    guard = InternalHostGuard(Patterns("intranet.example/ours"), environ={}, resolve=resolve_internal)
     with pytest.raises(Refused, match=r"192\.168\.1\.7"):
         await guard.check("intranet.example/x")
     await guard.check("intranet.example/ours")
@@ -361,7 +361,7 @@ async def test_shared_address_space_is_internal_and_the_error_names_the_exemptio
     ],
 )
 async def test_internal_repository_url_is_refused_in_any_spelling(url: str) -> None:
-    guard = InternalHostGuard(environ={}, resolve=inside)
+    guard = InternalHostGuard(environ={}, resolve=resolve_internal)
     with pytest.raises(Refused, match=r"internal (host|address)"):
         await guard.check_url(url, "git.example.com/x")
     await guard.check_url("https://github.com/x/y", "git.example.com/x")
@@ -386,7 +386,7 @@ async def test_unresponsive_vcs_host_fails_the_request(
     client = ProxyClient(
         HostReachability(), limits=replace(QUICK, unresponsive_timeout=0.1, connect_timeout=1.0), environ={}, netrc={}
     )
-    go, guard = Path(program(tmp_path, "time.sleep(600)")), InternalHostGuard(environ={}, resolve=nowhere)
+    go, guard = Path(program(tmp_path, "time.sleep(600)")), InternalHostGuard(environ={}, resolve=resolve_nothing)
     vcs = VersionControl(
         go,
         temp,
@@ -420,15 +420,15 @@ async def test_timeout_kills_the_process_tree_and_removes_the_checkout(tmp_path:
         f"open({str(pids)!r}, 'w').write(f'{{os.getpid()}} {{child.pid}}')\n"
         f"time.sleep(600)",
     )
-    vcs = control_with(temp, {}, go=go, limits=VcsLimits(run_timeout=2.0))
+    vcs = make_vcs(temp, {}, go=go, limits=VcsLimits(run_timeout=2.0))
     with pytest.raises(Unavailable, match="killed: timed out after 2 s"):
         await fetch(vcs, FileKind.MOD)
     for pid in map(int, pids.read_text().split()):
-        await wait_ended(pid)
+        await wait_exited(pid)
     assert list(temp.iterdir()) == []
 
 
-async def wait_ended(pid: int) -> None:
+async def wait_exited(pid: int) -> None:
     """Wait until the process has exited. A killed orphan may remain a zombie until init reaps it."""
 
     async def has_exited() -> bool:
@@ -445,7 +445,7 @@ async def wait_ended(pid: int) -> None:
 async def test_slow_run_is_logged_once(tmp_path: Path, temp: Path, mock_clock: MockClock) -> None:
     os.mkfifo(tmp_path / "started")
     go = program(tmp_path, f"open({str(tmp_path / 'started')!r}, 'w').close()\ntime.sleep(600)")
-    vcs = control_with(temp, {}, go=go)
+    vcs = make_vcs(temp, {}, go=go)
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
             await nursery.start(vcs.run)
@@ -462,7 +462,7 @@ async def test_slow_run_is_logged_once(tmp_path: Path, temp: Path, mock_clock: M
 async def test_canceled_request_removes_the_checkout(tmp_path: Path, temp: Path) -> None:
     started = tmp_path / "started"
     os.mkfifo(started)
-    vcs = control_with(temp, {}, go=program(tmp_path, f"open({str(started)!r}, 'w').close()\ntime.sleep(600)"))
+    vcs = make_vcs(temp, {}, go=program(tmp_path, f"open({str(started)!r}, 'w').close()\ntime.sleep(600)"))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fetch, vcs, FileKind.MOD)
         await trio.to_thread.run_sync(started.read_bytes)
@@ -473,7 +473,7 @@ async def test_canceled_request_removes_the_checkout(tmp_path: Path, temp: Path)
 @posix
 async def test_endless_output_kills_the_command(tmp_path: Path, temp: Path) -> None:
     go = program(tmp_path, "while True: sys.stdout.write('x' * 65536)")
-    vcs = control_with(temp, {}, go=go)
+    vcs = make_vcs(temp, {}, go=go)
     with pytest.raises(Unavailable, match="output exceeds"):
         await vcs.versions(WIDGET)
     assert list(temp.iterdir()) == []
@@ -482,7 +482,7 @@ async def test_endless_output_kills_the_command(tmp_path: Path, temp: Path) -> N
 @posix
 @pytest.mark.parametrize("output", ["", "[]", "{", '{"Versions": 5}', '{"Versions": [5]}'])
 async def test_invalid_output_from_go_is_reported_as_unavailable(tmp_path: Path, temp: Path, output: str) -> None:
-    vcs = control_with(temp, {}, go=program(tmp_path, f"print({output!r})"))
+    vcs = make_vcs(temp, {}, go=program(tmp_path, f"print({output!r})"))
     with pytest.raises(Unavailable):
         await vcs.versions(WIDGET)
     await vcs.aclose()
@@ -497,7 +497,7 @@ async def test_oversized_file_is_refused(tmp_path: Path, temp: Path) -> None:
         f"open(file, 'wb').truncate({ResourceKind.MOD.max_size + 1})\n"
         "print('{}')",
     )
-    vcs = control_with(temp, {}, go=go)
+    vcs = make_vcs(temp, {}, go=go)
     with pytest.raises(Refused, match="too large"):
         await fetch(vcs, FileKind.MOD)
     await vcs.aclose()
@@ -513,7 +513,7 @@ async def test_content_from_an_internal_repository_is_never_served(tmp_path: Pat
         "open(file, 'w').write('secret')\n"
         "print(json.dumps({'Origin': {'VCS': 'git', 'URL': 'https://intranet.example/repo'}}))",
     )
-    vcs = control_with(temp, {}, go=go, hosts=InternalHostGuard(environ={}, resolve=inside))
+    vcs = make_vcs(temp, {}, go=go, hosts=InternalHostGuard(environ={}, resolve=resolve_internal))
     for _ in range(2):
         with pytest.raises(Refused, match=r"internal (host|address)"):
             await fetch(vcs, FileKind.MOD)
@@ -521,7 +521,7 @@ async def test_content_from_an_internal_repository_is_never_served(tmp_path: Pat
 
 
 async def test_missing_go_command_is_reported(temp: Path) -> None:
-    vcs = control_with(temp, {}, go="/nowhere/go")
+    vcs = make_vcs(temp, {}, go="/nowhere/go")
     with pytest.raises(Unavailable, match=r"cannot start .nowhere.go"):
         await vcs.versions(WIDGET)
     await vcs.aclose()
@@ -536,7 +536,7 @@ async def test_go_command_does_not_inherit_the_users_environment(
     go = program(
         tmp_path, "print(json.dumps({'Version': 'v1.0.0', 'Origin': {'Ref': json.dumps(dict(os.environ))}}))"
     )
-    vcs = control_with(temp, {}, go=go)
+    vcs = make_vcs(temp, {}, go=go)
     env = json.loads(json.loads(await vcs.query(WIDGET, "main"))["Origin"]["Ref"])
     assert "secret" not in env.values()
     assert env["GOPROXY"] == "direct"
@@ -556,7 +556,7 @@ async def test_govcs_and_goinsecure_are_passed_to_go(
         tmp_path, "print(json.dumps({'Version': 'v1.0.0', 'Origin': {'Ref': json.dumps(dict(os.environ))}}))"
     )
     settings = {"GOVCS": "private:all,public:off", "GOINSECURE": insecure, "GOPRIVATE": "corp.example"}
-    vcs = control_with(temp, {}, go=go, settings=settings)
+    vcs = make_vcs(temp, {}, go=go, settings=settings)
     env = json.loads(json.loads(await vcs.query(WIDGET, "main"))["Origin"]["Ref"])
     assert settings.items() <= env.items()
     assert (env["GONOPROXY"], env["GOSUMDB"], env["GIT_ALLOW_PROTOCOL"]) == ("none", "off", protocols)
@@ -602,7 +602,7 @@ def test_only_connection_settings_are_taken_from_the_users_git_config(tmp_path: 
 
 @pytest.mark.go
 async def test_go_refuses_what_govcs_forbids(host: GitHost, temp: Path) -> None:
-    vcs = control_with(temp, host.extra_env, settings={"GOVCS": "*:off"})
+    vcs = make_vcs(temp, host.extra_env, settings={"GOVCS": "*:off"})
     with pytest.raises(Refused, match="GOVCS disallows"):
         await fetch(vcs, FileKind.MOD)
     await vcs.aclose()
@@ -613,7 +613,7 @@ async def test_checkouts_left_by_a_killed_node_are_removed(temp: Path) -> None:
     old.mkdir(parents=True)
     (old / "file").write_text("x")
     old.chmod(stat.S_IRUSR | stat.S_IXUSR)
-    vcs = control_with(temp, {}, go="/nowhere/go")
+    vcs = make_vcs(temp, {}, go="/nowhere/go")
     with pytest.raises(Unavailable):
         await vcs.versions(WIDGET)
     assert not old.exists()
@@ -622,7 +622,7 @@ async def test_checkouts_left_by_a_killed_node_are_removed(temp: Path) -> None:
 
 @pytest.mark.go
 async def test_expired_checkouts_are_removed(host: GitHost, temp: Path) -> None:
-    vcs = control_with(temp, host.extra_env, limits=VcsLimits(checkout_idle_timeout=0.0))
+    vcs = make_vcs(temp, host.extra_env, limits=VcsLimits(checkout_idle_timeout=0.0))
     await fetch(vcs, FileKind.MOD)
     assert list(temp.iterdir()) == []
 
@@ -631,7 +631,7 @@ async def test_expired_checkouts_are_removed(host: GitHost, temp: Path) -> None:
 async def test_direct_entry_uses_version_control(vcs: VersionControl, client: ProxyClient) -> None:
     upstreams = upstream("direct", client, vcs=vcs)
     sink = BytesSink()
-    source = await upstreams.fetch_file(FileKey(V1, FileKind.MOD), sink, delivered)
+    source = await upstreams.fetch_file(FileKey(V1, FileKind.MOD), sink, accept_any)
     assert source.kind is SourceKind.VCS
     assert (await upstreams.fetch_list(WIDGET))[0] == b"v1.0.0\n"
     assert json.loads((await upstreams.fetch_latest(WIDGET))[0])["Version"] == "v1.0.0"
@@ -647,7 +647,7 @@ async def test_module_on_no_proxy_is_marked_as_such_if_its_repository_is_unreach
     fake: FakeUpstream, temp: Path, client: ProxyClient, goproxy: str, status: int, *, is_lacking: bool
 ) -> None:
     fake.fault("/", faults.status(status))
-    vcs = control_with(temp, {"HTTPS_PROXY": "http://127.0.0.1:9"})
+    vcs = make_vcs(temp, {"HTTPS_PROXY": "http://127.0.0.1:9"})
     upstreams = upstream(goproxy.format(fake.url), client, vcs=vcs)
     for _ in range(2):  # the second request finds the host in an outage
         with pytest.raises(Unreachable) as caught:
@@ -662,6 +662,6 @@ async def test_version_manager_shim_is_bypassed(tmp_path: Path, temp: Path) -> N
     (tmp_path / "bin").mkdir()
     program(tmp_path / "bin", "print(json.dumps({'Version': 'v1.0.0'}))")
     shim = program(tmp_path, "sys.exit('No version is set for command go')")
-    vcs = control_with(temp, {}, go=shim, settings={"GOROOT": str(tmp_path)})
+    vcs = make_vcs(temp, {}, go=shim, settings={"GOROOT": str(tmp_path)})
     assert json.loads(await vcs.query(WIDGET, "main"))["Version"] == "v1.0.0"
     await vcs.aclose()
