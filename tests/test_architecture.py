@@ -27,7 +27,7 @@ LAYERS = (
     ("ingest",),
     ("alarms",),
     ("sumdb_client",),
-    ("mesh.mesh", "mesh.report", "mesh.coordinator", "mesh.sumdb_peers", "mesh.secret_rotation"),
+    ("mesh.mesh", "mesh.builders", "mesh.report", "mesh.coordinator", "mesh.sumdb_peers", "mesh.secret_rotation"),
     ("mesh.directory",),
     ("mesh.transfer",),
     ("mesh.membership", "mesh.upload_policy"),

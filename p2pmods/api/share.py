@@ -23,9 +23,9 @@ from p2pmods.api.sumdb import parse_lookup_name
 from p2pmods.concurrency.supervision import log_internal_error
 from p2pmods.errors import MalformedData, SourceError, SumdbError, UserError
 from p2pmods.gomod.info import format_info, synthesize_info
-from p2pmods.gomod.listing import format_list, latest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import TOOLCHAIN_PATH, is_toolchain
+from p2pmods.gomod.version_list import format_list, latest
 from p2pmods.hints import hint
 from p2pmods.httpd.guard import decode_path, is_read
 from p2pmods.httpd.listening import CannotListen, address, listen
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.httpd.message import Request
-    from p2pmods.ingest.peer_prover import PeerSumdbClient
+    from p2pmods.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.sharing.files import PeerFiles
     from p2pmods.sumdb_client.interface import SumdbClient
 

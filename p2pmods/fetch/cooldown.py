@@ -24,10 +24,10 @@ from p2pmods.concurrency.singleflight import gather
 from p2pmods.errors import MalformedData, SourceError, StoreError, SumdbError
 from p2pmods.gomod import semver
 from p2pmods.gomod.info import parse_info, parse_time
-from p2pmods.gomod.latest_version import INCOMPATIBLE, prefer_compatible, without_retracted
-from p2pmods.gomod.listing import latest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
+from p2pmods.gomod.version_list import latest
+from p2pmods.gomod.version_query import INCOMPATIBLE, prefer_compatible, without_retracted
 from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
 from p2pmods.util.bounded_dict import BoundedDict
 

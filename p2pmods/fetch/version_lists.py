@@ -29,11 +29,11 @@ from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, SourceErr
 from p2pmods.fetch.cooldown import AllTooYoung, Cooldown
 from p2pmods.fetch.local_files import deliverable
 from p2pmods.gomod.info import parse_info
-from p2pmods.gomod.latest_version import resolve_latest
-from p2pmods.gomod.listing import format_list, parse_list, sort_versions
-from p2pmods.gomod.listing import latest as latest_of
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import module_path_prefixes
+from p2pmods.gomod.version_list import format_list, parse_list, sort_versions
+from p2pmods.gomod.version_list import latest as latest_of
+from p2pmods.gomod.version_query import resolve_latest
 from p2pmods.gomod.zipdirectory import read_directory
 from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.store.datadir import fs

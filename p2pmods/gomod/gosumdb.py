@@ -9,8 +9,8 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from p2pmods.errors import MalformedData
-from p2pmods.gomod.fields import fields, has_space
 from p2pmods.gomod.urls import parse_url
+from p2pmods.gomod.whitespace import fields, has_space
 
 PUBLIC_NAME: Final = "sum.golang.org"
 # This key is built into the `go` command (modfetch/key.go). A module is public only if this database lists it.

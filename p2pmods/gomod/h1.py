@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, printable
-from p2pmods.gomod.fields import fields
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.gomod.whitespace import fields
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping

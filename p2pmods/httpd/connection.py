@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.concurrency.supervision import error_boundary, internal_error_message
-from p2pmods.httpd.answering import send_all, send_response
 from p2pmods.httpd.fast_path import FastPath, is_plain
 from p2pmods.httpd.message import CONTINUE, Request, closing_response
 from p2pmods.httpd.parser import RECEIVE_SIZE, RequestParser
+from p2pmods.httpd.response_writer import send_all, send_response
 from p2pmods.httpd.socket_table import SocketAddress, SocketEndpoints
 
 if TYPE_CHECKING:

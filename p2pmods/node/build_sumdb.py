@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pmods.ingest.peer_prover import AnonymousUpstream, MemorySumdbCache, PeerSumdbClient
+from p2pmods.ingest.peer_sumdb import AnonymousUpstream, MemorySumdbCache, PeerSumdbClient
 from p2pmods.store.files.sumdb import SumdbFiles
 from p2pmods.sumdb_client.client import CachingSumdbClient
 from p2pmods.sumdb_client.interface import NoSumdb

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.gomod.module import FileKey
-    from p2pmods.ingest.peer_prover import PeerSumdbClient
+    from p2pmods.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.membership.names import MachineNames
     from p2pmods.mesh.sharing_policy import SharingPolicy

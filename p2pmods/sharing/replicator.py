@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.ingester import Ingester
-    from p2pmods.ingest.peer_prover import PeerSumdbClient
+    from p2pmods.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.ingest.stream_prover import StreamProver
     from p2pmods.maintenance.disk_limit import DiskLimiter
     from p2pmods.mesh.links.request import PeerRequest

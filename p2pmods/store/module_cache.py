@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING
 from p2pmods.concurrency.supervision import log_internal_error
 from p2pmods.errors import InvalidPath, MalformedData, ZipRefused
 from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.gomod.listing import sort_versions
 from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import FileKey, FileKind, escape_path
+from p2pmods.gomod.version_list import sort_versions
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import VERSIONS_DIR, parse_names
 from p2pmods.store.index.recovery import walk

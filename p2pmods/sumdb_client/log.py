@@ -44,7 +44,7 @@ from p2pmods.errors import (
     SumdbSecurityError,
     Unavailable,
 )
-from p2pmods.sumdb.database import Advance, ProvenHead, check_contains, check_full_tile, is_on_edge
+from p2pmods.sumdb.consistency import Advance, ProvenHead, check_contains, check_full_tile, is_on_edge
 from p2pmods.sumdb.note import has_all_signatures
 from p2pmods.sumdb.tiles import FULL, Position, Tile, chain, parent, right_edge, width_in
 from p2pmods.util.bounded_dict import BoundedDict

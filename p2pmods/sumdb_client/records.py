@@ -11,7 +11,7 @@ import trio
 
 from p2pmods.concurrency.singleflight import Singleflight
 from p2pmods.errors import MalformedData, PeerError, SourceError, StoreError, SumdbError, SumdbSecurityError
-from p2pmods.sumdb.database import check_record
+from p2pmods.sumdb.consistency import check_record
 from p2pmods.sumdb.records import Record, RecordHashes, format_lookup, parse_lookup, record_hashes
 from p2pmods.sumdb.tlog import open_head
 from p2pmods.util.bounded_dict import BoundedDict

@@ -7,8 +7,8 @@ from enum import Enum
 from typing import Final
 
 from p2pmods.gomod.info import MAX_INFO
-from p2pmods.gomod.listing import MAX_LIST
 from p2pmods.gomod.module import FileKind
+from p2pmods.gomod.version_list import MAX_LIST
 
 MAX_ZIP: Final = 500 << 20  # x/mod/zip.MaxZipFile
 MAX_MOD: Final = 16 << 20  # x/mod/zip.MaxGoMod

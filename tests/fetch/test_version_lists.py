@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from p2pmods.fetch import version_lists
-from p2pmods.gomod.listing import ListedVersion, parse_list
 from p2pmods.gomod.module import FileKind, ModuleVersion
+from p2pmods.gomod.version_list import ListedVersion, parse_list
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
 from tests.world import WIDGET, Client, World

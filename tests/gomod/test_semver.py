@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.gomod import semver
-from p2pmods.gomod.listing import sort_versions
+from p2pmods.gomod.version_list import sort_versions
 from tests.gomod.vectors import rows
 
 near_versions = st.from_regex(

@@ -84,7 +84,7 @@ async def test_a_client_that_does_not_read_is_dropped(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A 12 MB body is larger than the socket buffers of both ends."""
-    monkeypatch.setattr("p2pmods.httpd.answering.CAN_SENDFILE", kind == "sendfile" and hasattr(os, "sendfile"))
+    monkeypatch.setattr("p2pmods.httpd.response_writer.CAN_SENDFILE", kind == "sendfile" and hasattr(os, "sendfile"))
     (tmp_path / "file").write_bytes(bytes(12_000_000))
     bodies: list[FileBody] = []
 

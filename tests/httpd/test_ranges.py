@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.httpd.answering import choose_part, is_unmodified
 from p2pmods.httpd.message import FileBody, Request, Response
+from p2pmods.httpd.response_writer import choose_part, is_unmodified
 from tests.httpd.world import serving
 
 ETAG = '"abc"'

@@ -97,7 +97,7 @@ async def test_iterator_body_is_streamed() -> None:
 
 
 def no_sendfile(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr("p2pmods.httpd.answering.CAN_SENDFILE", False)
+    patch.setattr("p2pmods.httpd.response_writer.CAN_SENDFILE", False)
 
 
 def no_sendfile_for_this_file(patch: pytest.MonkeyPatch) -> None:

@@ -13,7 +13,7 @@ from p2pmods.errors import NotFound, SumdbError, SumdbSecurityError, Unavailable
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.protocol.wire.codec import evolve
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
-from p2pmods.sumdb.database import Advance
+from p2pmods.sumdb.consistency import Advance
 from p2pmods.sumdb.note import parse_verifier
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb.tiles import parse_tile_path

@@ -26,10 +26,10 @@ from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, UserError
 from p2pmods.gocmd.env import find_go
 from p2pmods.gocmd.project import find_go_files, load_go_sum
 from p2pmods.gomod.info import parse_info
-from p2pmods.gomod.latest_version import is_list_query, resolve_latest, resolve_query
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.semver import is_pseudo_version, is_valid
+from p2pmods.gomod.version_query import is_list_query, resolve_latest, resolve_query
 from p2pmods.hints import hint
 from p2pmods.trust.evidence import SourceKind
 

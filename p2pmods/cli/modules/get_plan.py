@@ -12,10 +12,10 @@ from p2pmods.cli.modules.targets import LATEST, split_target
 from p2pmods.errors import InvalidPath, InvalidVersion, UsageError, printable
 from p2pmods.gocmd.project import find_go_files, load_go_mod, read_sums
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.gomod.latest_version import is_list_query
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, escape_path, escape_version
 from p2pmods.gomod.paths import check_path, module_path_prefixes, split_path_version
 from p2pmods.gomod.semver import canonical
+from p2pmods.gomod.version_query import is_list_query
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping

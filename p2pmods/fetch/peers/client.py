@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.ingest.limits import ProofLimits
     from p2pmods.ingest.outcome import FetchResult
-    from p2pmods.ingest.peer_prover import PeerSumdbClient
+    from p2pmods.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.maintenance.disk_limit import DiskLimiter

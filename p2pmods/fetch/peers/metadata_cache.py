@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.peers.client import PeerFetcher
-    from p2pmods.ingest.peer_prover import PeerSumdbClient
+    from p2pmods.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.upstream.goproxy_list import Upstream
 

@@ -9,8 +9,8 @@ import trio
 
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, PeerRefused
-from p2pmods.gomod.listing import sort_versions
 from p2pmods.gomod.paths import check_path
+from p2pmods.gomod.version_list import sort_versions
 from p2pmods.mesh.membership.neighbors import neighbors
 from p2pmods.protocol.transfer.messages import (
     MAX_VERSIONS,

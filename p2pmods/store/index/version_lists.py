@@ -10,7 +10,7 @@ import zlib
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import StoreError
-from p2pmods.gomod.listing import latest
+from p2pmods.gomod.version_list import latest
 from p2pmods.store.index.database import CorruptIndex, Database, Row, row_checksum
 from p2pmods.store.types import SavedResponse
 from p2pmods.trust.evidence import Source, SourceKind

@@ -19,10 +19,10 @@ from p2pmods.concurrency.subprocesses import Completed, LimitExceeded, run_bound
 from p2pmods.errors import MalformedData, UserError
 from p2pmods.gocmd.env import go_in_goroot
 from p2pmods.gomod.info import Info, format_info
-from p2pmods.gomod.listing import format_list
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import check_path
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.gomod.version_list import format_list
 from p2pmods.system.files import open_for_reading
 from p2pmods.upstream.errors import Unreachable, Unresponsive, UpstreamFailed, UpstreamRefused, UpstreamUnavailable
 from p2pmods.upstream.limits import ResourceKind

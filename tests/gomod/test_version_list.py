@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from p2pmods.errors import InvalidPath, MalformedData
 from p2pmods.gomod.info import MAX_VERSION
-from p2pmods.gomod.listing import MAX_LINES, MAX_LIST, ListedVersion, format_list, latest, parse_list
+from p2pmods.gomod.version_list import MAX_LINES, MAX_LIST, ListedVersion, format_list, latest, parse_list
 
 OLDER = "v0.0.0-20180101000000-daa7c04131f5"
 NEWER = "v0.0.0-20190101000000-0aa7c04131f5"

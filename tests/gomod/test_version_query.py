@@ -11,7 +11,7 @@ from p2pmods.cli.client.sessions import ProxySession
 from p2pmods.cli.commands.get import GetRun
 from p2pmods.cli.modules.get_plan import Query
 from p2pmods.errors import MalformedData
-from p2pmods.gomod.latest_version import is_list_query, resolve_latest, resolve_query
+from p2pmods.gomod.version_query import is_list_query, resolve_latest, resolve_query
 
 if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode

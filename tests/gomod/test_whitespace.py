@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from p2pmods.gomod.fields import fields, has_space, trim_space
+from p2pmods.gomod.whitespace import fields, has_space, trim_space
 from tests.gomod.vectors import rows
 
 

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData
 from p2pmods.gomod import semver
-from p2pmods.gomod.fields import fields
 from p2pmods.gomod.info import MAX_VERSION, parse_time
 from p2pmods.gomod.paths import check_module_version, check_path
 from p2pmods.gomod.semver import is_pseudo_version, pseudo_version_time
+from p2pmods.gomod.whitespace import fields
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -9,11 +9,11 @@ import contextlib
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData
-from p2pmods.gomod.listing import latest, parse_list
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.paths import check_path_major
 from p2pmods.gomod.semver import compare, is_valid, prerelease
+from p2pmods.gomod.version_list import latest, parse_list
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection

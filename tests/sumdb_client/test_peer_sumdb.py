@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from p2pmods.errors import SumdbError, SumdbSecurityError
-from p2pmods.ingest import peer_prover
+from p2pmods.ingest import peer_sumdb
 from p2pmods.ingest.limits import PeerFetchLimits
-from p2pmods.ingest.peer_prover import MemorySumdbCache, PeerSumdbClient
+from p2pmods.ingest.peer_sumdb import MemorySumdbCache, PeerSumdbClient
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, AskTile, NotHeld, RecordBundle, TileBytes
 from p2pmods.store.files.sumdb import SumdbFiles
 from p2pmods.sumdb_client.client import CachingSumdbClient
@@ -66,7 +66,7 @@ async def open_clients(data: Path, source: LogSource, **overrides: int) -> Async
             nursery=nursery,
             on_alarm=alarms.append,
             memory_cache=memory_cache,
-            source_for_heads=peer_prover.AnonymousUpstream(upstream),
+            source_for_heads=peer_sumdb.AnonymousUpstream(upstream),
             limits=LIMITS,
         )
         for_peers = PeerSumdbClient(

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData, SumdbSecurityError
 from p2pmods.gomod.module import ModuleVersion
-from p2pmods.sumdb.database import Advance, ProvenHead, check_contains, check_full_tile, check_record
+from p2pmods.sumdb.consistency import Advance, ProvenHead, check_contains, check_full_tile, check_record
 from p2pmods.sumdb.records import Record
 from p2pmods.sumdb.tiles import Tile, chain
 from p2pmods.sumdb.tlog import TreeHead, open_head
