@@ -274,8 +274,7 @@ def build_coordinator(
     """Build the directory's state machines, and return the `Coordinator` that holds them."""
     limits, entropy = inputs.context.limits.directory, inputs.entropy
     rendezvous, provider_records, bans = membership.rendezvous, membership.provider_records, membership.bans
-    advertiser = Advertiser(secrets.token_bytes(SESSION_SIZE), b"", rendezvous, limits)
-    advertiser.on_home_recovered = bans.unban
+    advertiser = Advertiser(secrets.token_bytes(SESSION_SIZE), b"", rendezvous, limits, on_home_recovered=bans.unban)
     home = LeaseHome(
         links.node_id,
         inputs.key,
