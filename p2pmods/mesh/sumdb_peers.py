@@ -50,8 +50,8 @@ class SumdbPeers:
         self._bans = bans
         self._reply = reply
         self._policy = policy
-        for question in (AskRecord, AskTile, AskHead):
-            links.on(question, self._handle_request)
+        for request_class in (AskRecord, AskTile, AskHead):
+            links.on(request_class, self._handle_request)
 
     async def candidates(self, module: ModuleVersion | None) -> Sequence[str]:
         """Return the nodes to ask, best first: the module's providers, then its homes, then other linked nodes."""
@@ -91,10 +91,10 @@ class SumdbPeers:
         If the node is not uploading over this link, it sends only tree heads. Records and tiles would reveal which
         modules it has.
         """
-        question: SumdbRequest = call.message
+        request: SumdbRequest = call.message
         if not self._policy.is_uploading_over(call.local_host):
-            if not isinstance(question, AskHead):
+            if not isinstance(request, AskHead):
                 await call.reply(NotHeld())
                 return
-            question = AskHead(question.database, None)
-        await call.reply(self._reply(question))
+            request = AskHead(request.database, None)
+        await call.reply(self._reply(request))

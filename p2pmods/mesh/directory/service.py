@@ -130,7 +130,7 @@ class DirectoryServer:
         self._carry_out(self._home.wake())
 
     def holders(self, key: bytes) -> tuple[Holder, ...]:
-        """Return at most MAX_FOUND providers of this key, in random order."""
+        """Return at most MAX_LOOKUP_HOLDERS providers of this key, in random order."""
         return self._provider_records.table.holders(key, MAX_LOOKUP_HOLDERS, now=trio.current_time())
 
     async def answer_self(self, message: Any) -> Any:

@@ -191,7 +191,7 @@ async def test_notice_is_handled_without_a_response(tmp_path: Path) -> None:
 
         async def record_sender(call: PeerRequest) -> None:
             senders.append(call.peer)
-            await call.refuse(Code.FAILED, "in vain")
+            await call.refuse(Code.FAILED, "ignored")
             done.set()
 
         bob.on(Unhandled, record_sender)
