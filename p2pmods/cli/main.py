@@ -17,9 +17,8 @@ from p2pmods.cli.terminal.streams import discard_stdout, flush_or_discard_stdout
 from p2pmods.errors import P2pmodsError, UsageError, UserError, describe_error, leaf_exceptions, printable
 from p2pmods.system.onefile import lock_unpacked_directory, reset_child_environment
 
-COMPLETION_VARIABLE: Final = (
-    "_P2PMODS_COMPLETE"  # The variable that a shell sets to request completions, as click names it.
-)
+# The variable that a shell sets to request completions, as click names it.
+COMPLETION_VARIABLE: Final = "_P2PMODS_COMPLETE"
 EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 

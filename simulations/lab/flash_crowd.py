@@ -35,9 +35,8 @@ if TYPE_CHECKING:
     from simulations.lab.netns import Lab
 
 LOCAL_URL: Final = f"http://127.0.0.1:{API_PORT}"
-MAX_CPU_UTILIZATION: Final = (
-    0.70  # Above this CPU utilization a run was CPU-bound, and says nothing about the network.
-)
+# Above this CPU utilization a run was CPU-bound, and says nothing about the network.
+MAX_CPU_UTILIZATION: Final = 0.70
 SETTLE_DELAY: Final = 3.0  # Seconds of idle time before a storm.
 
 

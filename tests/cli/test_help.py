@@ -65,7 +65,9 @@ def parse(arguments: list[str]) -> str:
     return context.command_path
 
 
-NODE_COMMANDS = [path for path in COMMANDS if any(isinstance(one, SettingOption) for one in command_options(path))]
+NODE_COMMANDS = [
+    path for path in COMMANDS if any(isinstance(param, SettingOption) for param in command_options(path))
+]
 
 
 def test_the_top_level_help_says_what_p2pmods_is() -> None:

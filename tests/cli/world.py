@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -120,12 +119,3 @@ def read_until(process: subprocess.Popen[str], start: str) -> list[str]:
         if line.startswith(start):
             return lines
     raise AssertionError(f"it ended without {start!r}: {lines} {process.stderr.read() if process.stderr else ''}")
-
-
-def wait_for(condition: object, seconds: float = 20) -> None:
-    """Poll until `condition()` is true, for changes made by another process."""
-    assert callable(condition)
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.02)

@@ -17,9 +17,8 @@ _REPOSITORY_PAGE: Final = re.compile(
     r"/(?:-/)?(?:tree|releases/tag|releases|tags|commit)/(?P<ref>[^/]+)(?P<below>/.*)?\Z"
 )
 _INNER_VERSION: Final = re.compile(r"@(?P<version>[^/@]+)(?P<below>/.*)\Z")  # `module@version/package`
-_DOCS_HOST_PREFIX: Final = (
-    "pkg."  # Host prefix of documentation sites, whose URLs have the import path after the host.
-)
+# Host prefix of documentation sites, whose URLs have the import path after the host.
+_DOCS_HOST_PREFIX: Final = "pkg."
 
 
 def parse_module_version(text: str) -> ModuleVersion:

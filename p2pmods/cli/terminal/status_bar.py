@@ -16,9 +16,8 @@ from p2pmods.logs import BestEffortStream
 
 DEFAULT_SIZE: Final = os.terminal_size((80, 24))  # Assumed for a terminal that does not report its size.
 MIN_ROWS: Final = 5
-_FREE_LAST_ROW: Final = (
-    "\x1bD\x1bM"  # Move one row down and up again, which scrolls if the cursor is in the last row.
-)
+# Move one row down and up again, which scrolls if the cursor is in the last row.
+_FREE_LAST_ROW: Final = "\x1bD\x1bM"
 _SAVE, _RESTORE, _ERASE = "\x1b7", "\x1b8", "\x1b[2K"
 
 

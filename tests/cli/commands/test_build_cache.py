@@ -115,9 +115,9 @@ def test_uninstall_disables_the_shared_build_cache(tmp_path, env):
 
 
 async def test_get_build_downloads_compiled_packages_and_commands_report_them(tmp_path):
-    async with open_world(tmp_path) as world, open_cluster(world) as room:
-        office = Team(room)
-        ann, bob = await office.machine("ann", name="annes"), await office.machine("bob")
+    async with open_world(tmp_path) as world, open_cluster(world) as cluster:
+        team = Team(cluster)
+        ann, bob = await team.machine("ann", name="annes"), await team.machine("bob")
         await ann.compile_and_offer()
 
         async def run_command(*arguments):

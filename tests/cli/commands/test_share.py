@@ -31,7 +31,7 @@ async def world(home: Path) -> AsyncIterator[World]:
 @pytest.mark.posix("runs the printed command in sh")
 async def test_guest_builds_with_the_printed_goproxy_setting(world: World, tmp_path: Path, go_command: Path) -> None:
     assert (await world.p2pmods("get", GREET.path)).status == 0
-    guest = tmp_path / "pupil"
+    guest = tmp_path / "guest"
     guest.mkdir()
     (guest / "go.mod").write_text("module example.com/app\n\ngo 1.21\n")
     (guest / "app.go").write_text(APP)
