@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import os
 from contextlib import contextmanager
-from contextvars import ContextVar
+from dataclasses import replace
 from shutil import disk_usage
 from typing import TYPE_CHECKING, Final
+
+from p2pmods.concurrency.request_context import current_context, using_context
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -21,17 +23,12 @@ if TYPE_CHECKING:
 RESERVE: Final = 1 << 30  # bytes; enough for a toolchain and a large build
 DEDICATED_RESERVE_SHARE: Final = 0.1  # reserve on a dedicated file system, as a fraction of its size; at most RESERVE
 
-_USES_RESERVE: Final = ContextVar("uses_reserve", default=False)
-
 
 @contextmanager
 def using_reserve(is_allowed: bool = True) -> Iterator[None]:
     """Allow this block, and tasks started in it, to use the reserve, because the user wants the files stored."""
-    token = _USES_RESERVE.set(is_allowed)
-    try:
+    with using_context(replace(current_context(), uses_reserve=is_allowed)):
         yield
-    finally:
-        _USES_RESERVE.reset(token)
 
 
 def is_low_on_space(directory: Path) -> bool:
@@ -47,7 +44,7 @@ def is_low_on_space(directory: Path) -> bool:
 
 def low_space_message(data: Path) -> str | None:
     """Return a message for the user if the disk of the data directory is low on space, else None."""
-    if _USES_RESERVE.get() or not is_low_on_space(data):
+    if current_context().uses_reserve or not is_low_on_space(data):
         return None
     return f"the disk that holds {data} is low on space, so new files are not cached"
 
