@@ -13,7 +13,7 @@ import re
 import time
 from contextlib import closing
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import structlog
 import trio
@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config.privacy import Privacy
     from p2pmods.config.self_address import SelfAddresses
+    from p2pmods.reports.sessions import CompiledCounts
 
 log = structlog.get_logger()
 
@@ -127,7 +128,7 @@ class BuildWatcher:
             self._tracked.remove(finished)
             finished.set()
 
-    async def download_packages(self, go: Path, directory: Path, environ: Mapping[str, str]) -> dict[str, Any]:
+    async def download_packages(self, go: Path, directory: Path, environ: Mapping[str, str]) -> CompiledCounts:
         """Download the compiled packages that building and testing the project in `directory` needs.
 
         Raises UserError or StoreError.

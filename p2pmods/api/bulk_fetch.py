@@ -42,8 +42,7 @@ class BulkFetch:
         nursery: Tasks,
         access: Access,
         files: Collection[FileKey],
-        *,
-        cached: Iterable[FileKey] = (),
+        cached: Iterable[FileKey],
     ) -> None:
         self._module_proxy = module_proxy
         self._access = access

@@ -17,7 +17,7 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import trio
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from p2pmods.gocmd.project import GoFiles
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.socket_table import SocketEndpoints
+    from p2pmods.reports.sessions import CommandReport, ProviderCounts
 
 # The largest go.mod to read, in bytes (about 15,000 requirements). Parsing more would take longer than prefetching
 # saves.
@@ -73,6 +74,17 @@ class Client:
     identified: trio.Event = field(default_factory=trio.Event)
 
 
+@dataclass(frozen=True, slots=True)
+class _RecentCommand:
+    """An entry in the list of recent commands. `count` is the number of commands that were merged into it."""
+
+    command: str
+    directory: str
+    stats: SessionStats
+    count: int = 0
+    started_at: float = 0.0  # Unix time of the latest one
+
+
 class GoSessions:
     """The sessions of the local `go` commands that use this node.
 
@@ -87,7 +99,7 @@ class GoSessions:
         config: Config,
         environ: Mapping[str, str],
         nursery: Tasks,
-        classify_peers: Callable[[Collection[str]], Mapping[str, int]],
+        classify_peers: Callable[[Collection[str]], ProviderCounts],
         limits: ApiLimits,
     ) -> None:
         self._limits = limits
@@ -106,9 +118,7 @@ class GoSessions:
         self._clients: WeakKeyDictionary[SocketEndpoints, Client] = WeakKeyDictionary()
         self._sessions: WeakValueDictionary[tuple[Process, Session | None], Session] = WeakValueDictionary()
         self._opening: Singleflight[Session | None] = Singleflight(nursery, ())
-        self._recent_commands: BoundedDict[object, tuple[dict[str, Any], SessionStats]] = BoundedDict(
-            limits.max_recent_commands
-        )
+        self._recent_commands: BoundedDict[object, _RecentCommand] = BoundedDict(limits.max_recent_commands)
 
     def identified_access(self, endpoints: SocketEndpoints | None, token_access: Access) -> Access | None:
         """Return the client's access, or None if the client still has to be identified.
@@ -263,16 +273,25 @@ class GoSessions:
         """Add the command to the recent commands. An editor's commands in one directory share one entry."""
         directory = printable(str(command.directory), 1000)
         key = (editor, directory, session.stats.parent) if editor else session.stats
-        new = {"command": editor or printable(str(command)), "directory": directory, "count": 0}
-        entry, session.stats = self._recent_commands.get(key, (new, session.stats))
-        self._recent_commands[key] = {**entry, "at": time.time(), "count": entry["count"] + 1}, session.stats
+        new = _RecentCommand(editor or printable(str(command)), directory, session.stats)
+        entry = self._recent_commands.get(key, new)
+        session.stats = entry.stats
+        self._recent_commands[key] = replace(entry, count=entry.count + 1, started_at=time.time())
 
-    def report(self) -> list[dict[str, Any]]:
+    def report(self) -> list[CommandReport]:
         """Return `commands` of `status --json`, newest first."""
         running = {session.stats for session in self._sessions.values() if not session.has_ended}
         return [
-            {**entry, **stats.summary(), "givers": self._classify_peers(stats.providers), "running": stats in running}
-            for entry, stats in reversed(self._recent_commands.values())
+            {
+                "command": entry.command,
+                "directory": entry.directory,
+                "count": entry.count,
+                "at": entry.started_at,
+                **entry.stats.summary(),
+                "givers": self._classify_peers(entry.stats.providers),
+                "running": entry.stats in running,
+            }
+            for entry in reversed(self._recent_commands.values())
         ]
 
     async def extend_to_descendants(self, run_session: Session) -> bool:

@@ -9,6 +9,7 @@ if TYPE_CHECKING:
 
     from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.httpd.server import ServerStatistics
+    from p2pmods.reports.mesh import PeersReport
     from p2pmods.store.store import StoreStatistics
     from p2pmods.sumdb_client.interface import SumdbStatistics
     from p2pmods.upstream.goproxy_list import UpstreamStatistics
@@ -26,7 +27,7 @@ class Metrics:
         upstream: Callable[[], UpstreamStatistics],
         sumdb: Callable[[], SumdbStatistics],
         unproven: Callable[[], int | None],
-        peers: Callable[[], dict[str, Any]],
+        peers: Callable[[], PeersReport],
         failures: RecentFailures,
         unstored: Callable[[], int],
     ) -> None:
@@ -119,11 +120,12 @@ class Metrics:
 
         report = self._peers()
         mesh, peers = report["mesh"], report["peers"]
+        role: str | None = mesh.get("role")
         gauges = {
             "mesh_on": ("1 when peer sharing is on and not paused", int(mesh["state"] == "on")),
             "mesh_director": (
                 "1 when this node accepts incoming peer connections (director role)",
-                int(mesh.get("role") == "director"),
+                int(role == "director"),
             ),
             "mesh_links": ("Open peer connections", sum(peer["linked"] for peer in peers)),
             "mesh_peers": ("Known peers that are online", sum(peer["state"] in ONLINE_STATES for peer in peers)),

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from p2pmods.control.publishing import Publisher
     from p2pmods.httpd.message import Headers, Request
+    from p2pmods.reports.modules import PublishReport
     from p2pmods.store.files.temp import TempFile
     from p2pmods.store.store import Store
 
@@ -134,7 +135,7 @@ class PublishApi:
             return text(503, str(error))
         except StoreError as error:
             return text(507, str(error))
-        report = {
+        report: PublishReport = {
             "module": published.module.path,
             "version": published.module.version,
             "h1": published.h1,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -17,6 +17,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator
 
     from p2pmods.ingest.outcome import FetchFailed, FetchResult
+    from p2pmods.reports.sessions import (
+        DownloadSummary,
+        FailedDownload,
+        FileCounts,
+        ProgressReport,
+        SessionCounts,
+        SourceCounts,
+    )
 
 MAX_MISSING: Final = 200  # failures, and versions withheld by the cooldown, that are kept for one command
 MAX_NAMES_IN_SUMMARY: Final = 3  # pending or failed requests that a one-line summary lists
@@ -40,13 +48,13 @@ class SessionStats:
     _provider_by_file: dict[FileKey, str] = field(default_factory=dict)
     _targets: set[str] = field(default_factory=set)
     _prefetched: dict[FileKey, int] = field(default_factory=dict)
-    _missing: dict[str, dict[str, Any]] = field(default_factory=dict)
+    _missing: dict[str, FailedDownload] = field(default_factory=dict)
     _listings: set[str] = field(default_factory=set)
     _withheld: set[str] = field(default_factory=set)
     _pending: list[str] = field(default_factory=list)
     _pending_since: float = 0.0
     _total_wait: float = 0.0  # seconds during which at least one request was pending
-    _cached_report: dict[str, Any] | None = None
+    _cached_report: SessionCounts | None = None
 
     def _invalidate(self) -> list[SessionStats]:
         """Drop the cached reports of these statistics and their ancestors, and return all of them for updating."""
@@ -126,7 +134,7 @@ class SessionStats:
             if not self._pending:
                 self._total_wait += trio.current_time() - self._pending_since
 
-    def progress(self) -> dict[str, Any]:
+    def progress(self) -> ProgressReport:
         """Return the pending requests, oldest first, and the totals so far. This is cheap even for many files."""
         files = self._files.copy()
         return {
@@ -136,24 +144,25 @@ class SessionStats:
             "bytes": sum(size for _, size, _ in files.values()),
         }
 
-    def served_files(self) -> list[list[str | int]]:
+    def served_files(self) -> list[tuple[str, str, str, int]]:
         """Return the path, version, kind and size of each file served."""
         files = self._files.copy().items()
-        return [[key.module.path, key.module.version, key.kind.value, size] for key, (_, size, _) in files]
+        return [(key.module.path, key.module.version, key.kind.value, size) for key, (_, size, _) in files]
 
-    def summary(self) -> dict[str, Any]:
+    def summary(self) -> DownloadSummary:
         """Return the part of `report` that `status` shows. It is recomputed only after a change."""
-        self._cached_report = self._cached_report or self.report()
-        counts = {name: self._cached_report[name] for name in ("modules", "bytes", "sources")}
-        for name in ("zips", "go_mods"):
-            counts[name] = {part: self._cached_report[name][part] for part in ("count", "sources", "peers")}
+        report = self._cached_report = self._cached_report or self.report()
         return {
-            **counts,
-            "missing": self._cached_report["missing"][:MAX_NAMES_IN_SUMMARY],
+            "modules": report["modules"],
+            "bytes": report["bytes"],
+            "sources": report["sources"],
+            "zips": _without_verification(report["zips"]),
+            "go_mods": _without_verification(report["go_mods"]),
+            "missing": report["missing"][:MAX_NAMES_IN_SUMMARY],
             "waited_s": round(self._total_wait, 3),
         }
 
-    def report(self, is_public: Callable[[str], bool] = lambda _: True) -> dict[str, Any]:
+    def report(self, is_public: Callable[[str], bool] = lambda _: True) -> SessionCounts:
         """Return the data for the summary line of `p2pmods run`. Safe to call in a worker thread during requests.
 
         A module is attributed to the source of its zip, or else of its go.mod. Modules whose paths are not
@@ -161,7 +170,7 @@ class SessionStats:
         """
         files, prefetched = self._files.copy(), self._prefetched.copy()
         unused_sizes = [size for key, size in prefetched.items() if key not in files]
-        sources: dict[str, dict[str, int]] = {}
+        sources: dict[str, SourceCounts] = {}
         source_by_module: dict[tuple[str, str], SourceKind] = {}
         # In the order info, mod, zip, so that a module's last file decides its source.
         for key in sorted(files, key=lambda key: key.kind):
@@ -181,7 +190,7 @@ class SessionStats:
         downloaded = {str(key.module) for key in (*zips, *go_mods)}
         withheld = [text for text in sorted(self._withheld) if text.partition(" ")[0] not in downloaded]
 
-        def count(keys: list[FileKey]) -> dict[str, Any]:
+        def count(keys: list[FileKey]) -> FileCounts:
             return {
                 "count": len(keys),
                 "sources": dict(Counter(files[key][0].value for key in keys)),
@@ -210,9 +219,13 @@ class SessionStats:
             },
         }
 
-    def _without_probes(self, files: Collection[FileKey], missing: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
+    def _without_probes(self, files: Collection[FileKey], missing: dict[str, FailedDownload]) -> list[FailedDownload]:
         """Return the failures without the path prefixes that `go` probed while looking for a package's module."""
         found = [*(str(key) for key in files if key.kind is FileKind.INFO), *self._listings.copy()]
         causes, targets = {name: failure["reason"] for name, failure in missing.items()}, self._targets.copy()
         probes = find_probes(causes, found, lambda _name: targets)
         return [failure for name, failure in missing.items() if name not in probes]
+
+
+def _without_verification(counts: FileCounts) -> FileCounts:
+    return {"count": counts["count"], "sources": counts["sources"], "peers": counts["peers"]}

@@ -12,7 +12,7 @@ import hmac
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.httpd.message import Request
     from p2pmods.ingest.peer_sumdb import PeerSumdbClient
+    from p2pmods.reports.status import GuestReport, ShareReport
     from p2pmods.sharing.files import PeerFiles
     from p2pmods.sumdb_client.interface import SumdbClient
 
@@ -143,11 +144,11 @@ class Share:
         if scope is not None:
             scope.cancel()
 
-    def report(self) -> dict[str, Any] | None:
+    def report(self) -> ShareReport | None:
         """Return `share` of `status --json`, or None if no share is open."""
         if self._scope is None or not self._urls:
             return None
-        clients = [
+        clients: list[GuestReport] = [
             {"address": host, "modules": list(downloads.modules), "files": downloads.files, "bytes": downloads.bytes}
             for host, downloads in self._guests.items()
         ]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from p2pmods.buildcache.index import BuildCacheIndex
 from p2pmods.config.build_cache import is_on
@@ -13,25 +13,26 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.buildcache.index import IndexRow
+    from p2pmods.reports.modules import CompiledPackage
+    from p2pmods.reports.status import BuildCacheReport
 
 
-def build_cache_status(data: Path) -> dict[str, Any]:
-    """Return the `build_cache` section of the status, or an empty dict if the shared build cache is off."""
+def build_cache_status(data: Path) -> BuildCacheReport | None:
+    """Return the `build_cache` section of the status, or None if the shared build cache is off."""
     with suppress(StoreError):
         if is_on(data):
-            return {"build_cache": BuildCacheIndex(data).count()}
-    return {}
+            return BuildCacheIndex(data).count()
+    return None
 
 
-def who_compiled(data: Path, name: str) -> dict[str, Any]:
-    """Return who compiled a package, or the packages of a PATH@VERSION. The dict is empty if none is indexed."""
+def who_compiled(data: Path, name: str) -> list[CompiledPackage]:
+    """Return who compiled a package, or the packages of a PATH@VERSION. The list is empty if none is indexed."""
     with suppress(StoreError):
-        if rows := BuildCacheIndex(data).find_by_name(name):
-            return {"compiled": list(map(_report, rows))}
-    return {}
+        return list(map(_report, BuildCacheIndex(data).find_by_name(name)))
+    return []
 
 
-def _report(row: IndexRow) -> dict[str, Any]:
+def _report(row: IndexRow) -> CompiledPackage:
     compiled, signers = row.compiled, [attestation.node for attestation in row.attestations]
     return {
         "package": compiled.package,

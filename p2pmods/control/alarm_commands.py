@@ -5,7 +5,7 @@ In each function, `frozen` is the name of the checksum database if the running n
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.alarms.kinds import AlarmContext, alarm_advice, alarm_kind, alarm_summary
 from p2pmods.control.store_reports import alarm_json
@@ -15,6 +15,7 @@ from p2pmods.hints import hint
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from p2pmods.reports.alarms import AlarmReport, AlarmsReport, ClearReport
     from p2pmods.store.store import Store
     from p2pmods.store.types import Alarm
 
@@ -26,19 +27,19 @@ class NoSuchAlarm(UserError):
     """The given ID matches no alarm, or more than one."""
 
 
-def list_alarms(store: Store, *, frozen: str | None = None) -> dict[str, Any]:
+def list_alarms(store: Store, *, frozen: str | None = None) -> AlarmsReport:
     """Return `alarms --json`: the alarms that have not been cleared, oldest first. Blocks to read their evidence."""
     context = AlarmContext(store, store.alarms(), frozen)
     return {"alarms": [_report(alarm, context) for alarm in context.alarms if not alarm.acknowledged]}
 
 
-def show_alarm(store: Store, name: str, *, frozen: str | None = None) -> dict[str, Any]:
+def show_alarm(store: Store, name: str, *, frozen: str | None = None) -> AlarmReport:
     """Return `alarms show --json` for an alarm, even a cleared one. Raises NoSuchAlarm."""
     context = AlarmContext(store, store.alarms(), frozen)
     return _report(_find(_with_short_ids(context.alarms), name), context)
 
 
-def clear_alarms(store: Store, names: Iterable[str], *, frozen: str | None = None) -> dict[str, Any]:
+def clear_alarms(store: Store, names: Iterable[str], *, frozen: str | None = None) -> ClearReport:
     """Mark the named alarms as reviewed, and return `alarms clear --json`. Blocks.
 
     Alarms that cannot be cleared are listed under `frozen`. Raises NoSuchAlarm, in which case none is cleared.
@@ -77,13 +78,17 @@ def _find(alarms: Sequence[tuple[str, Alarm]], name: str) -> Alarm:
     raise NoSuchAlarm(f"ambiguous alarm ID {name}: it matches {len(found)} alarms ({several})\nhint: use the full ID")
 
 
-def _report(alarm: Alarm, context: AlarmContext) -> dict[str, Any]:
+def _report(alarm: Alarm, context: AlarmContext) -> AlarmReport:
     """Return the alarm as in `status --json`, plus its `facts`, a description (`what`) and `advice`."""
     kind = alarm_kind(alarm.id)
-    report = {
+    report: AlarmReport = {
         **alarm_json(alarm),
         "evidence": kind.evidence(alarm, context),
         "cleared": alarm.acknowledged,
         "facts": kind.facts(alarm, context),
+        "what": "",
+        "advice": "",
     }
-    return {**report, "what": alarm_summary(report), "advice": alarm_advice(report)}
+    # These two are derived from the report itself, so that a command can derive them in the same way.
+    report["what"], report["advice"] = alarm_summary(report), alarm_advice(report)
+    return report

@@ -26,6 +26,12 @@ from p2pmods.protocol.identity.key import NODE_ID_SIZE
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from p2pmods.reports.alarms import AlarmReport, AlarmsReport, ClearReport
+    from p2pmods.reports.dashboard import RefusedReport
+    from p2pmods.reports.mesh import InviteReport, JoinReport, RotateReport, SwarmReport, SwarmsReport
+    from p2pmods.reports.modules import RemovalReport, SearchReport, VerifyReport, WhyReport
+    from p2pmods.reports.status import StatusReport
+
 MAX_MODULES: Final = 100_000  # in one request
 
 
@@ -34,7 +40,7 @@ class SwarmControl(Protocol):
 
     problem: str | None  # why the node is in none of its saved swarms, if that is so
 
-    def report(self) -> list[dict[str, Any]]:
+    def report(self) -> list[SwarmReport]:
         """Return `swarms` of `status --json`."""
 
     def patterns(self) -> str:
@@ -101,37 +107,45 @@ def command(method: str, name: str) -> Callable[[Command], Command]:
 
 
 @command("GET", "status")
-async def _status(node: CommandTarget, _request: CommandRequest) -> object:
+async def _status(node: CommandTarget, _request: CommandRequest) -> StatusReport:
     await node.commands.count_held()
-    builds = await trio.to_thread.run_sync(build_cache_status, node.commands.store.data)
-    return {**node.commands.status(), **builds}
+    build_cache = await trio.to_thread.run_sync(build_cache_status, node.commands.store.data)
+    report = node.commands.status()
+    if build_cache is not None:
+        report["build_cache"] = build_cache
+    return report
 
 
 @command("GET", "why")
-async def _why(node: CommandTarget, request: CommandRequest) -> object:
+async def _why(node: CommandTarget, request: CommandRequest) -> WhyReport:
     module = _parse_module(f"{request.query.get('module', '')}@{request.query.get('version', '')}")
     report = await trio.to_thread.run_sync(
         why_report, node.commands.store, module, await node.commands.cooldown_report(module)
     )
     if report is None:
         raise UnknownModule(f"{module} is not in the cache")
-    compiled = await trio.to_thread.run_sync(who_compiled, node.commands.store.data, str(module))
-    return {**report, "private": not node.commands.is_public(module.path), **compiled}
+    report["private"] = not node.commands.is_public(module.path)
+    if compiled := await trio.to_thread.run_sync(who_compiled, node.commands.store.data, str(module)):
+        report["compiled"] = compiled
+    return report
 
 
 @command("GET", "held")
-async def _search(node: CommandTarget, request: CommandRequest) -> object:
+async def _search(node: CommandTarget, request: CommandRequest) -> SearchReport:
     store, text = node.commands.store, request.query.get("text", "")
-    return await trio.to_thread.run_sync(lambda: {**held_report(store, text), **who_compiled(store.data, text)})
+    report = await trio.to_thread.run_sync(held_report, store, text)
+    if compiled := await trio.to_thread.run_sync(who_compiled, store.data, text):
+        report["compiled"] = compiled
+    return report
 
 
 @command("GET", "refused")
-async def _refused(node: CommandTarget, _request: CommandRequest) -> object:
+async def _refused(node: CommandTarget, _request: CommandRequest) -> RefusedReport:
     return await trio.to_thread.run_sync(refused_report, node.commands.store)
 
 
 @command("GET", "alarms")
-async def _alarms(node: CommandTarget, request: CommandRequest) -> object:
+async def _alarms(node: CommandTarget, request: CommandRequest) -> AlarmReport | AlarmsReport:
     store, frozen = node.commands.store, node.commands.frozen()
     if "id" in request.query:
         return await trio.to_thread.run_sync(partial(show_alarm, store, request.query["id"], frozen=frozen))
@@ -139,7 +153,7 @@ async def _alarms(node: CommandTarget, request: CommandRequest) -> object:
 
 
 @command("POST", "clear")
-async def _clear(node: CommandTarget, request: CommandRequest) -> object:
+async def _clear(node: CommandTarget, request: CommandRequest) -> ClearReport:
     names = request.body.get("alarms")
     if not isinstance(names, list) or len(names) > MAX_MODULES:
         raise BadRequest('invalid request: "alarms" must be a list of alarm IDs')
@@ -148,7 +162,7 @@ async def _clear(node: CommandTarget, request: CommandRequest) -> object:
 
 
 @command("POST", "verify")
-async def _verify(node: CommandTarget, request: CommandRequest) -> object:
+async def _verify(node: CommandTarget, request: CommandRequest) -> VerifyReport:
     parts = verify_files(
         node.commands.store, None if request.body.get("all") is True else await parse_modules(request.body)
     )
@@ -160,13 +174,15 @@ async def _verify(node: CommandTarget, request: CommandRequest) -> object:
 
 
 @command("POST", "rm")
-async def _remove(node: CommandTarget, request: CommandRequest) -> object:
+async def _remove(node: CommandTarget, request: CommandRequest) -> RemovalReport:
     """Remove and block module versions. Those that are not cached are reported as `missing` and not blocked."""
-    report: dict[str, list[str]] = {"removed": [], "missing": []}
+    report: RemovalReport = {"removed": [], "missing": []}
     for module in await parse_modules(request.body):
-        if kinds := await trio.to_thread.run_sync(node.commands.local_files.version_kinds, module):
+        if await trio.to_thread.run_sync(node.commands.local_files.version_kinds, module):
             await trio.to_thread.run_sync(node.commands.store.remove, module)
-        report["removed" if kinds else "missing"].append(str(module))
+            report["removed"].append(str(module))
+        else:
+            report["missing"].append(str(module))
     return report
 
 
@@ -180,15 +196,15 @@ async def _allow(node: CommandTarget, request: CommandRequest) -> object:
 
 
 @command("GET", "swarms")
-async def _swarms(node: CommandTarget, request: CommandRequest) -> object:
+async def _swarms(node: CommandTarget, request: CommandRequest) -> InviteReport | SwarmsReport:
     if request.rest:
         found = node.swarms.find(request.rest)
-        return {"swarm": found and found.to_json(), "problem": node.swarms.problem}
+        return {"swarm": None if found is None else found.to_json(), "problem": node.swarms.problem}
     return {"swarms": node.swarms.report(), "patterns": node.swarms.patterns()}
 
 
 @command("POST", "swarms")
-async def _join(node: CommandTarget, request: CommandRequest) -> object:
+async def _join(node: CommandTarget, request: CommandRequest) -> JoinReport:
     try:
         swarm = PrivateSwarm.from_json(request.body)
     except ValueError as error:
@@ -203,7 +219,7 @@ async def _leave(node: CommandTarget, request: CommandRequest) -> object:
 
 
 @command("POST", "rotate")
-async def _rotate(node: CommandTarget, request: CommandRequest) -> object:
+async def _rotate(node: CommandTarget, request: CommandRequest) -> RotateReport:
     without = request.body.get("without")
     if not isinstance(without, str | None) or (without is not None and not 0 < len(without) <= NODE_ID_SIZE):
         raise BadRequest('invalid request: "without" must be a node ID, a prefix of one, or null')

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -17,9 +16,19 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.directory.messages import Holding
+    from p2pmods.reports.common import TrafficReport
+    from p2pmods.reports.dashboard import UploadTotals
+    from p2pmods.reports.mesh import (
+        MeshReport,
+        OfferedFile,
+        OfferedReport,
+        PauseReport,
+        PeerReport,
+        PeersReport,
+        SeedReport,
+    )
+    from p2pmods.reports.sessions import ProviderCounts
     from p2pmods.sharing.replicator import Replicator
-
-_IN_STATUS: Final = ("node_id", "name", "version", "address", "state", "swarm", "rtt_ms")
 
 
 class MeshCommands:
@@ -36,38 +45,36 @@ class MeshCommands:
     def _first(self) -> Mesh | None:
         return next(iter(self._meshes()), None)
 
-    def status(self) -> dict[str, Any]:
-        """Return `peers` and `mesh` of `status --json`."""
-        report = self.peers()
-        return {**report, "peers": [{name: peer[name] for name in _IN_STATUS} for peer in report["peers"]]}
-
-    def peers(self) -> dict[str, Any]:
-        """Return `mesh` and `peers` of `peers --json`, which describe the node's first swarm."""
+    def mesh(self) -> MeshReport:
+        """Return the state of the node's first swarm."""
         mesh = self._first()
         if mesh is None:
-            return {"mesh": {"state": "off", "problem": self._problem}, "peers": []}
-        return {"mesh": {**mesh_report(mesh), "seed": self._seed()}, "peers": peer_reports(mesh)}
+            return {"state": "off", "problem": self._problem}
+        return {**mesh_report(mesh), "seed": self._seed()}
 
-    def in_all_swarms(self) -> dict[str, Any]:
-        """Return the peers of all swarms, each machine once, for the dashboard.
+    def peers(self) -> PeersReport:
+        """Return `mesh` and `peers` of `peers --json`, which describe the node's first swarm."""
+        mesh = self._first()
+        return {"mesh": self.mesh(), "peers": [] if mesh is None else peer_reports(mesh)}
 
-        `given` has the bytes uploaded since the node started, and the number of machines that received them,
-        including those that have left.
-        """
-        report = self.peers()
-        senders = [mesh.sender.by_peer for mesh in self._meshes()]
-        given = {
-            "bytes": sum(sender.total.bytes for sender in senders),
-            "machines": len(set[str]().union(*(sender.nodes() for sender in senders))),
-        }
-        found = {peer["node_id"]: peer for peer in report["peers"]}
+    def peers_in_all_swarms(self) -> list[PeerReport]:
+        """Return the peers of all swarms, each machine once."""
+        found = {peer["node_id"]: peer for peer in self.peers()["peers"]}
         for mesh in self._meshes()[1:]:
             for peer in peer_reports(mesh):
                 known = found.get(peer["node_id"])
                 found[peer["node_id"]] = peer if known is None else _merge_peer_reports(known, peer)
-        return {**report, "peers": list(found.values()), "given": given}
+        return list(found.values())
 
-    def classify_peers(self, nodes: Collection[str]) -> dict[str, int]:
+    def upload_totals(self) -> UploadTotals:
+        """Return the bytes uploaded in all swarms since the node started, and the number of recipients."""
+        senders = [mesh.sender.by_peer for mesh in self._meshes()]
+        return {
+            "bytes": sum(sender.total.bytes for sender in senders),
+            "machines": len(set[str]().union(*(sender.nodes() for sender in senders))),
+        }
+
+    def classify_peers(self, nodes: Collection[str]) -> ProviderCounts:
         """Count the `colleagues` (team or LAN peers), `teammates` (a subset of those) and `strangers` in `nodes`."""
         nearby = len(self.team_or_lan_peers(nodes))
         teams = [mesh for mesh in self._meshes() if not mesh.policy.is_public]
@@ -82,29 +89,29 @@ class MeshCommands:
     def count_team_or_lan_peers(self) -> int:
         """Return the number of team or LAN peers that are online."""
         meshes = self._meshes()
-        return len(
-            self.team_or_lan_peers(
-                {node for mesh in meshes for node in (*mesh.lookups.other_directors, *mesh.links.linked())}
-            )
-        )
+        nodes = {node for mesh in meshes for node in (*mesh.lookups.other_directors, *mesh.links.linked())}
+        return len(self.team_or_lan_peers(nodes))
 
-    def _seed(self) -> dict[str, Any] | None:
-        return None if self.replicator is None else asdict(self.replicator.statistics())
+    def _seed(self) -> SeedReport | None:
+        if self.replicator is None:
+            return None
+        statistics = self.replicator.statistics()
+        return {"copied": statistics.copied, "waiting": statistics.waiting, "problem": statistics.problem}
 
-    async def offered(self) -> dict[str, Any]:
+    async def offered(self) -> OfferedReport:
         """Return `offered --json`: the files that peers can download from this node."""
         mesh = self._first()
         files = {} if mesh is None else mesh.store_advertiser.offered()
         listed = await trio.to_thread.run_sync(_list_files, files)
-        return {"mesh": self.peers()["mesh"], "files": listed, "bytes": sum(file["bytes"] for file in listed)}
+        return {"mesh": self.mesh(), "files": listed, "bytes": sum(file["bytes"] for file in listed)}
 
-    def pause(self, paused: bool) -> dict[str, Any]:
+    def pause(self, paused: bool) -> PauseReport:
         """Pause or resume all uploads and advertising, until the node stops. Downloads from peers continue."""
         for mesh in self._meshes():
             if mesh.policy.paused != paused:
                 mesh.policy.paused = paused
                 mesh.store_advertiser.reconsider()
-        return {"mesh": self.peers()["mesh"]}
+        return {"mesh": self.mesh()}
 
     async def locate(self, keys: Iterable[FileKey]) -> dict[FileKey, list[str]]:
         """Return the peers that have each of these zips and go.mod files. Private paths are not looked up."""
@@ -134,17 +141,23 @@ class MeshCommands:
         return located
 
 
-def _merge_peer_reports(first: dict[str, Any], second: dict[str, Any]) -> dict[str, Any]:
+def _merge_peer_reports(first: PeerReport, second: PeerReport) -> PeerReport:
     """Merge the two reports on a machine that is in two swarms."""
-    counts = {
-        direction: {unit: first[direction][unit] + second[direction][unit] for unit in first[direction]}
-        for direction in ("given", "received")
+    return {
+        **(first if first["linked"] else second),
+        "name": second["name"] or first["name"],
+        "given": _add_traffic(first["given"], second["given"]),
+        "received": _add_traffic(first["received"], second["received"]),
+        "giving": second["giving"] or first["giving"],
+        "receiving": second["receiving"] or first["receiving"],
     }
-    details = {key: second[key] or first[key] for key in ("name", "giving", "receiving")}
-    return {**(first if first["linked"] else second), **details, **counts}
 
 
-def _list_files(files: dict[FileKey, Holding]) -> list[dict[str, Any]]:
+def _add_traffic(first: TrafficReport, second: TrafficReport) -> TrafficReport:
+    return {"files": first["files"] + second["files"], "bytes": first["bytes"] + second["bytes"]}
+
+
+def _list_files(files: dict[FileKey, Holding]) -> list[OfferedFile]:
     """Return the files in sorted order. This is slow for a large cache, so call it in a worker thread."""
     return [
         {"module": key.module.path, "version": key.module.version, "kind": key.kind.value, "bytes": files[key].size}

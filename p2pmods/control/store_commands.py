@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -14,15 +14,22 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
     from p2pmods.fetch.local_files import LocalFiles
+    from p2pmods.reports.modules import CooldownReport, DamagedFile
+    from p2pmods.reports.status import StatusReport
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile, Usage
+
+
+async def _no_cooldown(_module: ModuleVersion) -> None:
+    return None
 
 
 class StoreCommands:
     """A store as commands see it, with or without a running node.
 
-    `is_public` reports whether a path may be sent to the checksum database. `limit` returns the disk limit in bytes.
-    Counts that depend on Go's module cache are unknown until `is_scanned()` is true.
+    `is_public` reports whether a path may be sent to the checksum database. Counts that depend on Go's module cache
+    are unknown until `is_scanned()` is true. `build_status` assembles the status report around `store_status`.
+    `cooldown_report` describes the cooldown of a version, which only a running node applies.
     """
 
     def __init__(
@@ -34,18 +41,17 @@ class StoreCommands:
         has_sumdb: bool,
         in_module_cache: Callable[[], Usage | None],
         is_scanned: Callable[[], bool],
-        limit: Callable[[], int | None],
-        about: Callable[[], dict[str, Any]],
+        build_status: Callable[[StoreCommands], StatusReport],
+        cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]] = _no_cooldown,
     ) -> None:
         self.store = store
         self.local_files = local_files
         self.is_public = is_public
         self._has_sumdb = has_sumdb
         self._module_cache_usage = in_module_cache
-        self._about = about
+        self._build_status = build_status
         self.is_scanned = is_scanned
-        self._limit = limit
-        self.cooldown_report: Callable[[ModuleVersion], Awaitable[dict[str, Any] | None]] = _no_cooldown
+        self.cooldown_report = cooldown_report
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
 
     async def count_held(self) -> None:
@@ -56,11 +62,14 @@ class StoreCommands:
         self.store.refresh_counts()
         return (self._count_unproven(),)
 
-    def status(self) -> dict[str, Any]:
-        """Return `status --json`."""
-        held, cached = self.store.statistics(), self._in_module_cache()  # These also refresh the zip counts.
-        report = status_report(held, self.unproven(), self._limit(), cached, self.store.zip_counts())
-        return report | self._about()
+    def status(self) -> StatusReport:
+        """Return `status --json`, except for `build_cache`, which has to be read in a thread."""
+        return self._build_status(self)
+
+    def store_status(self, disk_limit: int | None) -> StatusReport:
+        """Return the status as far as the store alone can tell it. `disk_limit` is in bytes."""
+        statistics, usage = self.store.statistics(), self._in_module_cache()  # These also refresh the zip counts.
+        return status_report(statistics, self.unproven(), disk_limit, usage, self.store.zip_counts())
 
     def frozen(self) -> str | None:
         """Return the name of the checksum database if a running node has frozen it."""
@@ -88,11 +97,7 @@ class StoreCommands:
             return None
 
 
-async def _no_cooldown(module: ModuleVersion) -> None:
-    """Stands in for `Cooldown.report` until there is one."""
-
-
-def verify_files(store: Store, modules: Sequence[ModuleVersion] | None) -> Iterator[tuple[int, list[dict[str, str]]]]:
+def verify_files(store: Store, modules: Sequence[ModuleVersion] | None) -> Iterator[tuple[int, list[DamagedFile]]]:
     """Read back the stored files of `modules`, or of all modules if it is None, one batch at a time.
 
     Each step blocks, and yields the number of files read and the damaged ones. Raises StoreError.

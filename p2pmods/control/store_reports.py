@@ -2,16 +2,29 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.alarms.kinds import alarm_kind, alarm_subject
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.report import traffic_report
 from p2pmods.store.eviction import is_above_high_water
 from p2pmods.store.types import FileTraffic
 from p2pmods.trust.evidence import source_to_json
 
 if TYPE_CHECKING:
+    from p2pmods.reports.alarms import AlarmSummary
+    from p2pmods.reports.dashboard import RefusedReport
+    from p2pmods.reports.modules import (
+        CooldownReport,
+        FileReport,
+        MarkReport,
+        PinnedFileReport,
+        RefusalReport,
+        SearchReport,
+        UploadReport,
+        WhyReport,
+    )
+    from p2pmods.reports.status import StatusReport, UsageReport
     from p2pmods.store.store import Store, StoreStatistics
     from p2pmods.store.types import Alarm, StoredFile, Usage
 
@@ -19,19 +32,19 @@ MAX_LISTED: Final = 100  # entries in one list
 
 
 def status_report(
-    held: StoreStatistics,
+    statistics: StoreStatistics,
     unproven: int | None,
     limit: int | None,
-    cached: Usage | None = None,
+    module_cache: Usage | None = None,
     zips: tuple[int, int] | None = None,
-) -> dict[str, Any]:
-    """The part of `status --json` that is known without a running node. `limit` is in bytes.
+) -> StatusReport:
+    """Return `status --json` for a stopped node. A running node overwrites the fields that it knows better.
 
-    `cached` is what only the module cache has; None while that is not known. `zips` is the result of
-    `Store.zip_counts`, if known.
+    `limit` is the disk limit in bytes. `module_cache` counts the files that only Go's module cache has, and `zips` is
+    the result of `Store.zip_counts`. Both are None while they are unknown.
     """
-    stored_zips, cached_zips = zips or (None, None)
-    over = limit is not None and is_above_high_water(held.bytes, limit)
+    stored_zips, module_cache_zips = zips or (None, None)
+    over = limit is not None and is_above_high_water(statistics.bytes, limit)
     return {
         "node_id": None,
         "name": None,
@@ -40,49 +53,53 @@ def status_report(
         "peer": None,
         "uptime_s": None,
         "held": {
-            "modules": held.modules,
+            "modules": statistics.modules,
             "zips": stored_zips,
-            "files": held.files,
-            "bytes": held.bytes,
+            "files": statistics.files,
+            "bytes": statistics.bytes,
             "unproven": unproven,
             "limit": limit,
             "over": over,
-            "module_cache": None if cached is None else {**asdict(cached), "zips": cached_zips},
+            "module_cache": None if module_cache is None else _usage(module_cache, module_cache_zips),
         },
-        "quarantined": held.quarantined,
-        "traffic": {name: _traffic(traffic) for name, traffic in held.traffic.items()},
-        "given": _traffic(held.uploaded),
-        "today": {name: _traffic(held.traffic_today.get(name, FileTraffic())) for name in held.traffic},
+        "quarantined": statistics.quarantined,
+        "traffic": {name: traffic_report(traffic) for name, traffic in statistics.traffic.items()},
+        "given": traffic_report(statistics.uploaded),
+        "today": {
+            name: traffic_report(statistics.traffic_today.get(name, FileTraffic())) for name in statistics.traffic
+        },
         "commands": [],
         "upstream": {"state": "offline"},
         "peers": [],
         "mesh": {"state": "off", "problem": "the node is not running"},
         "swarms": [],
         "failures": [],
-        "alarms": [alarm_json(alarm) for alarm in held.alarms if not alarm.acknowledged],
-        "trouble": held.disk_error,
+        "alarms": [alarm_json(alarm) for alarm in statistics.alarms if not alarm.acknowledged],
+        "trouble": statistics.disk_error,
     }
 
 
-def why_report(store: Store, module: ModuleVersion, cooldown: dict[str, Any] | None = None) -> dict[str, Any] | None:
+def why_report(store: Store, module: ModuleVersion, cooldown: CooldownReport | None = None) -> WhyReport | None:
     """Return `why --json`: each file's source and evidence, or None if the version is unknown. Blocks.
 
     `cooldown` is the result of `Cooldown.report`.
     """
     files = [_file(stored) for kind in FileKind for stored in store.indexed_copies(FileKey(module, kind))[:1]]
-    pinned = [
+    pinned: list[PinnedFileReport] = [
         {"name": file.key.kind.value, "size": file.size, "h1": file.h1, "source": source_to_json(file.source)}
         for file in store.pinned.files_for(module)
     ]
-    refusals = [
+    refusals: list[RefusalReport] = [
         {"name": r.key.kind.value, "source": source_to_json(r.source), "reason": r.reason}
         for r in store.refusals(module)
     ]
-    marks = [{"state": m.state.value, "name": m.kind, "reason": m.reason, "at": m.at} for m in store.marks(module)]
+    marks: list[MarkReport] = [
+        {"state": m.state.value, "name": m.kind, "reason": m.reason, "at": m.at} for m in store.marks(module)
+    ]
     open_alarms = [alarm for alarm in store.alarms() if not alarm.acknowledged]
     related = [a for a in open_alarms if alarm_kind(a.id).concerns_module(alarm_subject(a.id), module)]
     alarms = list(map(alarm_json, related))
-    given = [{"to": node, "at": at} for node, at in store.receivers(module).items()]
+    given: list[UploadReport] = [{"to": node, "at": at} for node, at in store.receivers(module).items()]
     if not (files or pinned or refusals or marks or alarms or cooldown or given):
         return None
     return {
@@ -98,14 +115,19 @@ def why_report(store: Store, module: ModuleVersion, cooldown: dict[str, Any] | N
     }
 
 
-def held_report(store: Store, text: str) -> dict[str, Any]:
+def held_report(store: Store, text: str) -> SearchReport:
     """Return the cached versions whose PATH@VERSION contains `text`, or the newest if it is empty. Blocks."""
     count, rows = store.search(text, MAX_LISTED)
-    names = ("module", "version", "bytes", "proven", "zip")
-    return {"count": count, "modules": [dict(zip(names, row, strict=True)) for row in rows]}
+    return {
+        "count": count,
+        "modules": [
+            {"module": path, "version": version, "bytes": size, "proven": proven, "zip": has_zip}
+            for path, version, size, proven, has_zip in rows
+        ],
+    }
 
 
-def refused_report(store: Store) -> dict[str, Any]:
+def refused_report(store: Store) -> RefusedReport:
     """Return the blocked versions and the rejected downloads of all modules, newest first. Blocks."""
     marks = sorted(store.all_marks(), key=lambda mark: -mark.at)[:MAX_LISTED]
     refusals = store.all_refusals()[: -MAX_LISTED - 1 : -1]
@@ -127,7 +149,7 @@ def refused_report(store: Store) -> dict[str, Any]:
     }
 
 
-def alarm_json(alarm: Alarm) -> dict[str, Any]:
+def alarm_json(alarm: Alarm) -> AlarmSummary:
     """Return the alarm as it appears in `status --json`."""
     return {
         "id": alarm.id,
@@ -138,9 +160,9 @@ def alarm_json(alarm: Alarm) -> dict[str, Any]:
     }
 
 
-def _file(stored: StoredFile) -> dict[str, Any]:
+def _file(stored: StoredFile) -> FileReport:
     return {"name": stored.key.kind.value, "sha256": stored.sha256, **stored.to_json(), "proven": stored.proven}
 
 
-def _traffic(traffic: FileTraffic) -> dict[str, int]:
-    return {"files": traffic.files, "bytes": traffic.bytes}
+def _usage(usage: Usage, zips: int | None) -> UsageReport:
+    return {"modules": usage.modules, "files": usage.files, "bytes": usage.bytes, "zips": zips}

@@ -2,49 +2,53 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.statistics import PeerStatistics
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.identity.records import SignedRecord
+    from p2pmods.reports.common import TrafficReport
+    from p2pmods.reports.mesh import MeshReport, PeerReport, PeerSummary
     from p2pmods.store.types import FileTraffic
 
 
-def peer_reports(mesh: Mesh) -> list[dict[str, Any]]:
-    """Return a report for each linked peer and each other director.
-
-    - `node_id`, `address`, `state`, `swarm` and `linked` describe the peer.
-    - `name` and `version` are None if the peer has not sent them.
-    - `rtt_ms` is None without a link.
-    - `given` and `received` count `files` and `bytes` since this node started.
-    - `giving` and `receiving` are the module versions that were transferred most recently, or None.
-    """
+def peer_reports(mesh: Mesh) -> list[PeerReport]:
+    """Return a report for each linked peer and each other director."""
     links = {peer.node_id: peer for peer in mesh.links.statistics().peers}
     members = mesh.members.machine.members()
     nodes = (links.keys() | members.keys()) - {mesh.node_id}
-    names = mesh.context.names
-    display_names = names.display_names(nodes)
-    return [
-        {
-            "name": display_names.get(node),
-            "version": names.version(node),
-            **_peer_report(mesh, node, links.get(node), members.get(node)),
-        }
-        for node in sorted(nodes)
-    ]
+    names = mesh.context.names.display_names(nodes)
+    return [_peer_report(mesh, node, names.get(node), links.get(node), members.get(node)) for node in sorted(nodes)]
 
 
-def _peer_report(mesh: Mesh, node: str, link: PeerStatistics | None, record: SignedRecord | None) -> dict[str, Any]:
+def peer_summary(peer: PeerReport) -> PeerSummary:
+    """Return the part of a peer's report that `status` lists."""
     return {
+        "node_id": peer["node_id"],
+        "name": peer["name"],
+        "version": peer["version"],
+        "address": peer["address"],
+        "state": peer["state"],
+        "swarm": peer["swarm"],
+        "rtt_ms": peer["rtt_ms"],
+    }
+
+
+def _peer_report(
+    mesh: Mesh, node: str, name: str | None, link: PeerStatistics | None, record: SignedRecord | None
+) -> PeerReport:
+    return {
+        "name": name,
+        "version": mesh.context.names.version(node),
         "node_id": node,
         "address": _address(link, record),
         "state": _state(mesh, node),
         "swarm": mesh.swarm.name,
         "rtt_ms": None if link is None or link.round_trip is None else round(link.round_trip * 1e3, 2),
         "linked": link is not None,
-        "given": _traffic_report(mesh.sender.by_peer.for_peer(node)),
-        "received": _traffic_report(
+        "given": traffic_report(mesh.sender.by_peer.for_peer(node)),
+        "received": traffic_report(
             mesh.receiver.by_peer.for_peer(node) + mesh.lookups.metadata_by_peer.for_peer(node)
         ),
         "giving": mesh.sender.by_peer.latest_module(node),
@@ -66,20 +70,10 @@ def _state(mesh: Mesh, node: str) -> str:
     return "leaf" if mesh.records.is_director else "linked"
 
 
-def mesh_report(mesh: Mesh) -> dict[str, Any]:
-    """Return the report about the mesh itself.
-
-    - `swarm`, `database` and `mdns` describe its configuration, and `problem` is always None.
-    - `state` is `on` or `paused`, and `role` is `director` or `leaf`.
-    - `unreached` lists the configured addresses at which no node responds, as `address` and `reason`.
-    - `reluctance` is why the node is not uploading although it is not paused, or None.
-    - `upload_limit` is in bytes per second, or None.
-    - `offered` counts the advertised files, and `given_now` the uploads in flight.
-    - `given`, `received` and `claims` count since the start. `claims` counts zips by `zip_claim.OUTCOMES`.
-    - `crowded` is present only in a large cluster.
-    """
+def mesh_report(mesh: Mesh) -> MeshReport:
+    """Return the state of the mesh itself."""
     sent = mesh.sender.statistics()
-    return {
+    report: MeshReport = {
         "state": "paused" if mesh.policy.paused else "on",
         "problem": None,
         "swarm": mesh.swarm.name,
@@ -92,11 +86,14 @@ def mesh_report(mesh: Mesh) -> dict[str, Any]:
         "offered": len(mesh.store_advertiser),
         "given": {"files": sent.files, "bytes": sent.bytes},
         "given_now": sent.in_flight,
-        "received": _traffic_report(mesh.receiver.by_peer.total + mesh.lookups.metadata_by_peer.total),
+        "received": traffic_report(mesh.receiver.by_peer.total + mesh.lookups.metadata_by_peer.total),
         "claims": dict(mesh.zip_claims.outcomes),
-        **({"crowded": True} if mesh.roles.machine.view.is_crowded else {}),
     }
+    if mesh.roles.machine.view.is_crowded:
+        report["crowded"] = True
+    return report
 
 
-def _traffic_report(traffic: FileTraffic) -> dict[str, int]:
+def traffic_report(traffic: FileTraffic) -> TrafficReport:
+    """Return the JSON form of a traffic count."""
     return {"files": traffic.files, "bytes": traffic.bytes}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-import time
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
@@ -12,6 +11,10 @@ from p2pmods.api.app import App
 from p2pmods.api.build_watcher import BuildWatcher
 from p2pmods.api.bulk_fetch import BulkFetch
 from p2pmods.api.control import ControlApi
+from p2pmods.api.endpoints.files import FileEndpoints
+from p2pmods.api.endpoints.node import NodeEndpoints
+from p2pmods.api.endpoints.sessions import SessionEndpoints
+from p2pmods.api.endpoints.sharing import SharingEndpoints
 from p2pmods.api.metrics import Metrics
 from p2pmods.api.module_proxy import ModuleProxyApi
 from p2pmods.api.publishing import PublishApi
@@ -23,6 +26,7 @@ from p2pmods.httpd.server import Server
 from p2pmods.node import open_files
 
 if TYPE_CHECKING:
+    from p2pmods.api.endpoints.endpoint import Endpoint
     from p2pmods.httpd.message import Request
     from p2pmods.node.build_control import ControlParts
     from p2pmods.node.build_core import CoreParts, NodeContext
@@ -56,22 +60,11 @@ def build_api(
     go_builds = BuildWatcher(sharing.build_cache, core.privacy, own_addresses, context.environ)
     module_proxy = _build_module_proxy(context, core, ingest, fetch)
     control_api = ControlApi(
+        _build_endpoints(context, core, fetch, sharing, control, module_proxy, go_builds),
         control.commands,
-        core.sessions,
-        control.go_sessions,
-        go_builds,
-        core.privacy,
-        core.swarms,
-        control.importer,
-        sharing.share,
-        fetch.projects,
-        context.config,
-        partial(BulkFetch, module_proxy, fetch.prefetcher, context.background),
         secret=context.control_token,
-        url=lambda: context.url,
-        monotonic=time.monotonic,
+        url=context.url,
         metrics=lambda: metrics.text(),  # a cycle: the metrics include the server's statistics
-        stop=partial(signal.raise_signal, signal.SIGINT),  # the same as Ctrl-C, and it works on Windows too
         limits=context.limits.api,
     )
     app = _build_app(context, core, sumdb, fetch, control, module_proxy, control_api)
@@ -87,6 +80,39 @@ def build_api(
         lambda: ingest.write_behind.unstored,
     )
     return ApiParts(server=server, go_builds=go_builds)
+
+
+def _build_endpoints(
+    context: NodeContext,
+    core: CoreParts,
+    fetch: FetchParts,
+    sharing: SharingParts,
+    control: ControlParts,
+    module_proxy: ModuleProxyApi,
+    build_watcher: BuildWatcher,
+) -> list[Endpoint]:
+    commands, limits = control.commands, context.limits.api
+    stop = partial(signal.raise_signal, signal.SIGINT)  # the same as Ctrl-C, and it works on Windows too
+    bulk_fetch = partial(BulkFetch, module_proxy, fetch.prefetcher, context.background)
+    groups = (
+        NodeEndpoints(commands, core.swarms, control.go_sessions, fetch.projects, context.config, stop=stop),
+        FileEndpoints(
+            control.file_commands, control.importer, build_watcher, core.sessions, core.privacy, bulk_fetch, limits
+        ),
+        SharingEndpoints(core.swarms.commands, core.swarms, sharing.share),
+        SessionEndpoints(
+            core.sessions,
+            control.go_sessions,
+            commands,
+            control.file_commands,
+            core.swarms,
+            core.privacy,
+            fetch.projects,
+            url=context.url,
+            limits=limits,
+        ),
+    )
+    return [endpoint for group in groups for endpoint in group.endpoints()]
 
 
 def _build_module_proxy(

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import structlog
 
-from p2pmods import __version__
 from p2pmods.api.go_sessions import GoSessions
+from p2pmods.control.file_commands import FileCommands
 from p2pmods.control.importing import Importer
 from p2pmods.control.publishing import Publisher
 from p2pmods.control.running_node import NodeCommands
-from p2pmods.maintenance.disk_limit import limit_in_bytes
-from p2pmods.node.health import health_report
+from p2pmods.node.status import StatusReporter
 
 if TYPE_CHECKING:
     from p2pmods.node.build_core import CoreParts, NodeContext
@@ -33,6 +30,7 @@ class ControlParts:
     """The result of `build_control`."""
 
     commands: NodeCommands
+    file_commands: FileCommands
     importer: Importer
     publisher: Publisher
     go_sessions: GoSessions  # built here and not in `build_api`, because the status report lists the sessions
@@ -65,41 +63,29 @@ def build_control(
         prover=ingest.prover,
         sumdb=sumdb.client,
         upstream=upstream.client,
-        failures=fetch.failures,
         write_behind=ingest.write_behind,
         mesh_commands=core.swarms.commands,
-        about=partial(_about, context, core, upstream, sharing, go_sessions),
         is_scanned=lambda: ingest.maintenance.is_scanned,
-        limit=partial(limit_in_bytes, config.disk_limit, config.data),
+        build_status=StatusReporter(context, core, upstream, sumdb, ingest, fetch, sharing, go_sessions).report,
+        cooldown_report=fetch.cooldown.report,
     )
-    commands.cooldown_report = fetch.cooldown.report
-    commands.needs_verdict = fetch.policy_check.needs_probe
+    file_commands = FileCommands(
+        store,
+        fetch.local_files,
+        ingest.prover,
+        sumdb.client,
+        fetch.failures,
+        core.swarms.commands,
+        needs_policy_check=fetch.policy_check.needs_probe,
+    )
     upstream.client.on_offline(lambda: log.info(commands.outage()))
     private_modules = None if fetch.peers is None else fetch.peers.private_modules
     return ControlParts(
         commands=commands,
+        file_commands=file_commands,
         importer=Importer(store, ingest.ingester, ingest.prover, sumdb.client, ingest.manifests, ingest.write_behind),
         publisher=Publisher(
             store, ingest.module_cache, fetch.fetcher, ingest.prover, ingest.manifests, private_modules
         ),
         go_sessions=go_sessions,
     )
-
-
-def _about(
-    context: NodeContext, core: CoreParts, upstream: UpstreamParts, sharing: SharingParts, go_sessions: GoSessions
-) -> dict[str, Any]:
-    """Return the fields of `status --json` that describe the node as a whole."""
-    return {
-        "node_id": core.key.node_id,
-        "name": core.names.own_name or None,
-        "version": __version__,
-        "api": context.url,
-        "peer": core.swarms.address,
-        "private": core.privacy.to_json(),
-        "swarms": core.swarms.report(),
-        "share": sharing.share and sharing.share.report(),
-        "commands": go_sessions.report(),
-        "health": health_report(upstream.client.statistics(), core.swarms.first),
-        "uptime_s": round(time.monotonic() - context.started_at, 3),
-    }

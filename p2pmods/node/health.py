@@ -6,12 +6,13 @@ Everything here is derived from existing statistics. No request is made to find 
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.mesh.mesh import Mesh
+    from p2pmods.reports.status import HealthReport
     from p2pmods.upstream.goproxy_list import UpstreamStatistics
 
 
@@ -38,11 +39,11 @@ class CheckedClock:
         return time.time() - min(clock_error(self._upstream()) or 0, 0)
 
 
-def health_report(upstream: UpstreamStatistics, mesh: Mesh | None) -> dict[str, Any]:
+def health_report(upstream: UpstreamStatistics, mesh: Mesh | None) -> HealthReport:
     """Return `health` of `status --json`."""
     error = clock_error(upstream)
     failing = {host.host: host.last_failure for host in upstream.hosts if host.last_failure is not None}
-    report: dict[str, Any] = {
+    report: HealthReport = {
         "clock_error": None if error is None else round(error, 1),
         "failing": [{"host": host, "reason": reason} for host, reason in failing.items()],
         "captive": upstream.is_captive,

@@ -4,7 +4,8 @@ Start with `status.py`. The node builds these reports and the commands read them
 sides. The keys are a stable interface that `docs/reference/json.md` describes: add keys, but never rename one.
 
 A command may be talking to an older node that has been running since before an upgrade. Keys that such a node lacks
-are `NotRequired`, and so is any new key. Read them with `.get()` or after an `in` check, which mypy does not enforce.
+are `NotRequired`, and so is any new key. Read them with `.get()`. mypy does not reject an unknown key there, but
+types the result as `object`, so assign the result to an annotated variable if it is only tested or compared.
 
 Times are Unix seconds, and sizes are bytes. This package has no logic and imports nothing from the rest of p2pmods.
 Import it under `TYPE_CHECKING`, so that it adds nothing to a command's startup time.

@@ -73,5 +73,5 @@ class SetupReport(TypedDict):
     in_go_env_file: str | None  # the value set with `go env -w`
     set_up: bool
     would_be: str
-    command: str
-    undo: str
+    command: list[str]
+    undo: list[str]

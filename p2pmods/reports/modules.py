@@ -43,7 +43,7 @@ class PinnedFileReport(TypedDict):
 
     name: str
     size: int
-    h1: str
+    h1: str | None
     source: SourceReport
 
 

@@ -65,14 +65,19 @@ class ProviderCounts(TypedDict):
     teammates: NotRequired[int]  # a subset of `colleagues`
 
 
-class DownloadSummary(TypedDict):
-    """What one command has downloaded, and what it failed to."""
+class DownloadTotals(TypedDict):
+    """What one command has downloaded."""
 
     modules: int  # every version of which any file was served
     bytes: int
     sources: dict[str, SourceCounts]
     zips: NotRequired[FileCounts]  # the versions that `go` reports as downloads
     go_mods: NotRequired[FileCounts]  # the versions of which it needed only go.mod
+
+
+class DownloadSummary(DownloadTotals):
+    """What one command has downloaded, from whom, and which of its requests failed."""
+
     private: NotRequired[int]  # versions that the checksum database cannot verify
     missing: list[FailedDownload]
     waited_s: NotRequired[float]  # time during which at least one request was pending
@@ -88,14 +93,19 @@ class PrefetchReport(TypedDict):
     vain_bytes: int
 
 
-class SessionReport(DownloadSummary):
-    """The response to `GET sessions/TOKEN` and `DELETE sessions/TOKEN`."""
+class SessionCounts(DownloadSummary):
+    """The full statistics of one command."""
 
     requests: int
     unproven: int  # unverified public files
     held_back: NotRequired[list[str]]  # versions that the cooldown withheld
     ahead: NotRequired[PrefetchReport]
     trouble: NotRequired[str | None]  # why files could not be cached; only for a session that uses the disk reserve
+
+
+class SessionReport(SessionCounts):
+    """The response to `GET sessions/TOKEN` and `DELETE sessions/TOKEN`."""
+
     elapsed_s: float
 
 
@@ -116,14 +126,14 @@ class CompiledCounts(TypedDict):
     bytes: int
 
 
-class GetReport(TypedDict):
-    """`get --json`. The counts are those of `SessionReport`."""
+class CompiledSection(TypedDict):
+    """The part of `get --json` that only `--build` adds."""
 
-    modules: int
-    bytes: int
-    sources: dict[str, SourceCounts]
-    zips: NotRequired[FileCounts]
-    go_mods: NotRequired[FileCounts]
-    unproven: int
-    failed: list[FailedDownload]
     compiled: NotRequired[CompiledCounts]
+
+
+class GetReport(DownloadTotals, CompiledSection):
+    """`get --json`."""
+
+    unproven: int  # unverified public files
+    failed: list[FailedDownload]

@@ -13,6 +13,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlencode, urlsplit
 
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
+from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.cli.terminal.output import HINT, with_retry_hint
 from p2pmods.config.secret_files import MAX_NODE_FILE_SIZE, NODE_FILE
 from p2pmods.errors import UserError, describe_error, printable
@@ -23,16 +24,16 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
     from pathlib import Path
 
-MAX_RESPONSE_SIZE: Final = (
-    256 << 20
-)  # Maximum size of a response, in bytes. `check` needs far less for 100,000 modules.
+    from p2pmods.reports.modules import PublishReport
+
+MAX_RESPONSE_SIZE: Final = 256 << 20  # Bytes. `check` needs far less for 100,000 modules.
 UPLOAD_BLOCK_SIZE: Final = 256 << 10  # Bytes of an upload that are sent at a time.
 MAX_HINTS: Final = 3  # Maximum number of hints that are kept from one error response.
 MAX_PID: Final = 2**31 - 1  # The largest C int, which is what kill(2) accepts.
 
 
 @dataclass(frozen=True, slots=True)
-class RunningNode:
+class RunningNode(TypedClient):
     """A client for the control API of a running node, built from its node.json.
 
     `api` is the base URL without a trailing slash, `token` is the control token and `peer` is the node's peer
@@ -52,15 +53,10 @@ class RunningNode:
         if not all(text.isascii() and text.isprintable() for text in (self.api, self.token)):
             raise ValueError("invalid characters in the address or token")
 
-    def get(self, path: str, query: Mapping[str, str] | None = None) -> Any:
-        """GET /-/api/v1/`path` and return the decoded JSON response.
-
-        Raises NodeRefused if the node responds with an error, and UserError if it does not respond.
-        """
+    def _get(self, path: str, query: Mapping[str, str]) -> Any:
         return self._call("GET", path + (f"?{urlencode(query, quote_via=quote)}" if query else ""), None)
 
-    def post(self, path: str, body: object, *, timeout: float = LIMITS.response_timeout) -> Any:
-        """POST `body` as JSON. Returns and raises like `get`."""
+    def _post(self, path: str, body: object, timeout: float) -> Any:
         return self._call("POST", path, json.dumps(body).encode(), timeout)
 
     def post_streaming(self, path: str, body: object) -> Iterator[Any]:
@@ -77,15 +73,15 @@ class RunningNode:
             raise UserError(with_retry_hint(f"lost the connection to {node}: {describe_error(error)}")) from error
 
     def delete(self, path: str) -> Any:
-        """Send a DELETE request. Returns and raises like `get`."""
         return self._call("DELETE", path, None)
 
-    def upload(self, session: str, target: str, user: str, file: IO[bytes]) -> Any:
+    def upload(self, session: str, target: str, user: str, file: IO[bytes]) -> PublishReport:
         """PUT all of `file` to `target` under the URL of a session, as `user`. Returns and raises like `get`."""
         credentials = b64encode(f"{user}:{self.token}".encode()).decode()
         size = os.fstat(file.fileno()).st_size
         headers = {"Authorization": f"Basic {credentials}", "Content-Length": str(size)}
-        return self._request_json("PUT", session, target, headers, file, LIMITS.upload_timeout)
+        report: PublishReport = self._request_json("PUT", session, target, headers, file, LIMITS.upload_timeout)
+        return report
 
     def _call(self, method: str, path: str, body: bytes | None, timeout: float = LIMITS.response_timeout) -> Any:
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}

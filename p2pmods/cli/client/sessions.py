@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import NodeRefused, http_request
 from p2pmods.cli.client.limits import LIMITS
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from p2pmods.gocmd.project import Project
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.module import FileKey
+    from p2pmods.reports.sessions import ProgressReport, SessionReport
 
 FILES_PER_REQUEST: Final = 5_000  # Files in one fetch request. The node accepts up to 100,000.
 
@@ -87,17 +88,17 @@ class ProxySession:
             else parse_error_text(body.decode("utf-8", "replace")) or f"HTTP status {status}"
         )
 
-    def progress(self) -> dict[str, Any]:
-        """Return what the command is waiting for and what it has received so far. See `Tally.progress`."""
-        progress: dict[str, Any] = self.node.get(f"progress/{self.token}")
+    def progress(self) -> ProgressReport:
+        """Return what the command is waiting for and what it has received so far."""
+        progress: ProgressReport = self.node.get(f"progress/{self.token}")
         return progress
 
-    def end(self, *, pass_on: bool = False) -> dict[str, Any]:
+    def end(self, *, pass_on: bool = False) -> SessionReport:
         """Close the session and return its report.
 
         With `pass_on`, programs that still have the session's URL can continue to use it.
         """
-        report: dict[str, Any] = self.node.delete(f"sessions/{self.token}{'?pass_on' * pass_on}")
+        report: SessionReport = self.node.delete(f"sessions/{self.token}{'?pass_on' * pass_on}")
         return report
 
 
@@ -146,13 +147,14 @@ def open_session(
             "selected": list(map(str, project.selected)) if project else [],
         },
     )
-    if is_offline and response.get("offline") is not True:
+    is_confirmed: bool = response.get("offline", False)
+    if is_offline and not is_confirmed:
         raise UserError(
             "cannot run offline: the running node is an older version that would still contact the upstream"
             "\nhint: restart the node"
         )
-    patterns = str(response.get("patterns", ""))  # Older nodes omit this key.
-    return ProxySession(node, str(response["token"]), str(response["url"]), patterns)
+    patterns = response.get("patterns", "")  # Older nodes omit this key.
+    return ProxySession(node, response["token"], response["url"], patterns)
 
 
 def parse_error_text(body: str) -> str:

@@ -6,7 +6,7 @@ import json
 import os
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
@@ -15,6 +15,7 @@ import trio
 
 from p2pmods.cli.client.context import load_settings, opened_store
 from p2pmods.cli.client.control_api import NodeRefused
+from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.concurrency.supervision import Tasks, open_tasks
 from p2pmods.config.joined_swarms import read_joined_swarms
 from p2pmods.config.privacy import Privacy
@@ -32,9 +33,12 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
+    from p2pmods.config import Config
+    from p2pmods.reports.status import StatusReport
+
 
 @dataclass(frozen=True)
-class StoppedNode:
+class StoppedNode(TypedClient):
     """A stand-in for RunningNode that runs each request in this process.
 
     The store is open only while a request is being handled.
@@ -42,10 +46,10 @@ class StoppedNode:
 
     data: Path
 
-    def get(self, path: str, query: Mapping[str, str] | None = None) -> Any:
-        return self._call("GET", path, query or {}, None)
+    def _get(self, path: str, query: Mapping[str, str]) -> Any:
+        return self._call("GET", path, query, None)
 
-    def post(self, path: str, body: object, *, timeout: float = 0.0) -> Any:
+    def _post(self, path: str, body: object, timeout: float) -> Any:
         return self._call("POST", path, {}, body)
 
     def delete(self, path: str) -> Any:
@@ -91,8 +95,7 @@ class _DirectoryState:
             has_sumdb=config is not None and config.sumdb is not None,
             in_module_cache=lambda: None if cache is None else store.in_module_cache(),
             is_scanned=lambda: config is not None,
-            limit=lambda: None if config is None else limit_in_bytes(config.disk_limit, self.data),
-            about=self._about,
+            build_status=partial(self._status, config),
         )
 
     @cached_property
@@ -103,8 +106,9 @@ class _DirectoryState:
         config = load_settings({"data": str(self.data)}, show_notices=False)
         return StoppedSwarms(config, Privacy(config, GoSettings(os.environ)), self.tasks)
 
-    def _about(self) -> dict[str, Any]:
+    def _status(self, config: Config | None, commands: StoreCommands) -> StatusReport:
+        report = commands.store_status(None if config is None else limit_in_bytes(config.disk_limit, self.data))
         if (self.data / FILE_NAME).is_file():
             with suppress(P2pmodsError):
-                return {"node_id": node_id(load_or_create(self.data, b""))}
-        return {}
+                report["node_id"] = node_id(load_or_create(self.data, b""))
+        return report

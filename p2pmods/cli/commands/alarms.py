@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.alarms.kinds import alarm_advice, alarm_subject, alarm_summary
 from p2pmods.cli.client.connect import connect_to_node
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
+    from p2pmods.reports.alarms import AlarmFacts, AlarmReport, AlarmsReport, ClearReport, SignedContent
+
 
 EXIT_FAILURE: Final = 1
 
@@ -48,7 +50,7 @@ def list_alarms(data: Path | None, *, as_json: bool) -> None:
         )
 
 
-def _listing(alarms: Sequence[dict[str, Any]]) -> list[str]:
+def _listing(alarms: Sequence[AlarmReport]) -> list[str]:
     """Tabulate the alarms, with a `hint:` line below each."""
     head, *rows = table(
         [("ID", "TIME", "PROBLEM"), *((a["short"], ago(a["since"]), alarm_summary(a)) for a in alarms)]
@@ -79,7 +81,7 @@ def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json:
         names = [alarm["id"] for alarm in _open_alarms(directory)["alarms"]]
         if names and not _confirm_clear(names):
             raise UserError("canceled: no alarms were cleared")
-    report: dict[str, Any] = {"cleared": [], "cleared_before": [], "frozen": []}
+    report: ClearReport = {"cleared": [], "cleared_before": [], "frozen": []}
     if names:
         with connect_to_node(directory) as node:
             report = node.post("clear", {"alarms": names})
@@ -98,7 +100,7 @@ def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json:
     return EXIT_FAILURE if report["frozen"] else 0
 
 
-def _print_cleared(report: dict[str, Any], data: Path) -> None:
+def _print_cleared(report: ClearReport, data: Path) -> None:
     for alarm in report["cleared_before"]:
         echo(f"Alarm {alarm['short']} was already cleared.")
     for alarm in report["cleared"]:
@@ -119,13 +121,13 @@ def _confirm_clear(ids: Sequence[str]) -> bool:
     return confirm(f"Clear {plural(len(ids), 'alarm')}{allow}?")
 
 
-def _open_alarms(data: Path) -> Any:
+def _open_alarms(data: Path) -> AlarmsReport:
     with suppress(NoStore), connect_to_node(data) as node:
         return node.get("alarms")
     return {"alarms": []}
 
 
-def format_alarm(alarm: dict[str, Any], data: Path) -> list[str]:
+def format_alarm(alarm: AlarmReport, data: Path) -> list[str]:
     """Format the details of an alarm, followed by the steps to take unless it has been cleared."""
     facts = alarm["facts"] or {}
     rows = [("Raised", f"{date(alarm['since'])} ({ago(alarm['since'])})")]
@@ -153,7 +155,7 @@ def format_alarm(alarm: dict[str, Any], data: Path) -> list[str]:
     return lines if alarm["cleared"] else [*lines, "", *hint_lines(*_steps(alarm, data))]
 
 
-def _mismatch_rows(facts: dict[str, Any]) -> list[tuple[str, str]]:
+def _mismatch_rows(facts: AlarmFacts) -> list[tuple[str, str]]:
     served = [f"{printable(delivery['client'], 500)}, {date(delivery['at'])}" for delivery in facts["served_to"]]
     record = f"record {facts['record']:,}, tree size {facts['tree']:,}"
     return [
@@ -165,14 +167,14 @@ def _mismatch_rows(facts: dict[str, Any]) -> list[tuple[str, str]]:
     ]
 
 
-def _signature_rows(result: dict[str, Any]) -> list[tuple[str, str]]:
+def _signature_rows(result: SignedContent) -> list[tuple[str, str]]:
     return [
         ("Hash", printable(result["h1"])),
         *(("Hash", f"from {printable(signer, 500)}") for signer in result["by"]),
     ]
 
 
-def _tree_rows(facts: dict[str, Any]) -> list[tuple[str, str]]:
+def _tree_rows(facts: AlarmFacts) -> list[tuple[str, str]]:
     rows = []
     for label, tree in (("Local tree", facts.get("ours")), ("Conflicting tree", facts.get("theirs"))):
         if tree:
@@ -188,14 +190,15 @@ def _evidence(names: str | None, folder: Path) -> list[str]:
     return [str(folder / found[0])] if len(found) == 1 else [str(folder), *found]
 
 
-def _steps(alarm: dict[str, Any], data: Path) -> list[str]:
+def _steps(alarm: AlarmReport, data: Path) -> list[str]:
     """Return the steps that resolve an alarm, in order."""
     facts = alarm["facts"] or {}
     done = f"when it is resolved, run `{hint('alarms clear ' + alarm['short'])}`"
     if "found" in facts:
         module = printable(facts["file"].rpartition(".")[0], 500)
         return [alarm_advice(alarm), f"list all rejected downloads with `{hint(f'why {module}')}`", done]
-    if not facts.get("frozen"):
+    is_frozen: bool = facts.get("frozen", False)
+    if not is_frozen:
         return [alarm_advice(alarm), done]
     name = printable(facts["database"])
     state_dir, served_dir = data / "sumdb" / name, data / "modules" / "sumdb" / name

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
+    from p2pmods.reports.local import DoctorReport
 
 # The labels of the checks. Those that are missing here are shown under their JSON names.
 _LABELS: Final = {
@@ -60,9 +61,13 @@ def doctor(data: Path | None, *, as_json: bool) -> int:
     """Run the checks and print the results. Return 1 if any fails. Never starts a node."""
     findings = list(_findings(data))
     if as_json:
-        echo_json(
-            {"checks": [{"name": f.name, "ok": f.remedy is None, "text": f.text, "cure": f.remedy} for f in findings]}
-        )
+        report: DoctorReport = {
+            "checks": [
+                {"name": finding.name, "ok": finding.remedy is None, "text": finding.text, "cure": finding.remedy}
+                for finding in findings
+            ]
+        }
+        echo_json(report)
     else:
         for line in format_findings(findings, sys.stdout.encoding):
             echo(line)

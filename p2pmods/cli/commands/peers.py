@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.control_api import find_node
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.reports.common import TrafficReport
+    from p2pmods.reports.mesh import OfferedReport, PeerReport, PeersReport
 
 _STATES: Final = {
     "alive": "online",
@@ -47,7 +49,7 @@ _STATES: Final = {
 def peers(data: Path | None, *, as_json: bool) -> None:
     """Print the peers. Never starts a node."""
     node = find_node(data_directory(data))
-    empty_report = {"mesh": {"state": "off", "problem": NOT_RUNNING}, "peers": []}
+    empty_report: PeersReport = {"mesh": {"state": "off", "problem": NOT_RUNNING}, "peers": []}
     report = empty_report if node is None else node.get("peers")
     if as_json:
         echo_json(report)
@@ -56,13 +58,13 @@ def peers(data: Path | None, *, as_json: bool) -> None:
         echo(line)
 
 
-def format_peers(report: dict[str, Any], own_address: str | None, width: int | None = None) -> list[str]:
+def format_peers(report: PeersReport, own_address: str | None, width: int | None = None) -> list[str]:
     """Format the peers report.
 
     `own_address` is this node's peer address. The table is shortened to fit in `width`.
     """
     mesh, peers = report["mesh"], report["peers"]
-    if mesh.get("problem") == NOT_RUNNING:
+    if mesh["state"] == "off" and mesh["problem"] == NOT_RUNNING:
         return ["p2pmods is not running.", *hint_lines(start_hint())]
     lines, advice = table(mesh_rows(report, own_address)), hint_lines(*mesh_advice(report))
     if not peers:
@@ -79,15 +81,15 @@ def format_peers(report: dict[str, Any], own_address: str | None, width: int | N
     return [*lines, "", *rows, *advice]
 
 
-def _counts(counts: dict[str, int]) -> str:
+def _counts(counts: TrafficReport) -> str:
     return f"{size(counts['bytes'])} ({plural(counts['files'], 'file')})" if counts["bytes"] else "-"
 
 
-def _bytes(counts: dict[str, int]) -> str:
+def _bytes(counts: TrafficReport) -> str:
     return size(counts["bytes"]) if counts["bytes"] else "-"
 
 
-def _peer_row(peer: dict[str, Any], format_traffic: Callable[[dict[str, int]], str]) -> tuple[str, ...]:
+def _peer_row(peer: PeerReport, format_traffic: Callable[[TrafficReport], str]) -> tuple[str, ...]:
     return (
         peer_name(peer),
         _STATES.get(peer["state"], printable(peer["state"])),
@@ -109,7 +111,7 @@ def offered(data: Path | None, *, as_json: bool) -> None:
         echo(line)
 
 
-def format_offered(report: dict[str, Any]) -> list[str]:
+def format_offered(report: OfferedReport) -> list[str]:
     """Format a line for each offered module version and a total, or the reason why nothing is offered."""
     mesh, files = report["mesh"], report["files"]
     if mesh["state"] == "off":
@@ -117,8 +119,8 @@ def format_offered(report: dict[str, Any]) -> list[str]:
         return [f"Nothing is offered because peer sharing is off: {problem}.", *hint_lines(advice)]
     if mesh["state"] == "paused":
         return ["Nothing is offered because uploads are paused.", *hint_lines(resume_hint())]
-    if mesh.get("reluctance"):
-        return [f"Nothing is offered because uploads are suspended ({printable(mesh['reluctance'])})."]
+    if reason := mesh.get("reluctance"):
+        return [f"Nothing is offered because uploads are suspended ({printable(reason)})."]
     database = printable(mesh["database"])
     if not files:
         return [f"Nothing is offered yet because no cached module has been verified against {database}."]

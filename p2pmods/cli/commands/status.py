@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.connect import connect_to_node
 from p2pmods.cli.client.context import NoStore, data_directory
@@ -37,6 +37,11 @@ from p2pmods.hints import hint
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.reports.alarms import AlarmSummary
+    from p2pmods.reports.common import TrafficReport
+    from p2pmods.reports.sessions import CommandReport
+    from p2pmods.reports.status import CacheReport, FailureReport, PrivacyReport, StatusReport, SumdbReport
+
 
 MAX_SHOWN = 5  # Maximum number of commands, failures and alarms to print. --json lists all of them.
 _SUMDB_STATES = {"unreached": "not contacted yet", "frozen": "frozen because it signed conflicting trees"}
@@ -53,20 +58,20 @@ def status(data: Path | None, *, as_json: bool) -> None:
         echo(line)
 
 
-def status_report_for(data: Path) -> dict[str, Any]:
+def status_report_for(data: Path) -> StatusReport:
     """Return the report of `status --json`. Its `api` is None if no node is running."""
     with suppress(NoStore), connect_to_node(data) as node:
-        return dict(node.get("status"))
+        return node.get("status")
     from p2pmods.control.store_reports import status_report
     from p2pmods.store.store import StoreStatistics
 
     return status_report(StoreStatistics(), None, None)
 
 
-def format_status(report: dict[str, Any], data: Path) -> list[str]:
+def format_status(report: StatusReport, data: Path) -> list[str]:
     """Format `report` for a person: a headline, sections of labeled rows, recent activity, alarms and advice."""
     if report["api"]:
-        headline = f"p2pmods is running at {report['api']} (uptime {duration(report['uptime_s'])})."
+        headline = f"p2pmods is running at {report['api']} (uptime {duration(report['uptime_s'] or 0)})."
     else:
         headline = "p2pmods is not running. This report was read from its data directory."
     groups = {
@@ -92,15 +97,15 @@ def format_status(report: dict[str, Any], data: Path) -> list[str]:
     ]
 
 
-def _node_rows(report: dict[str, Any], data: Path) -> list[tuple[str, str]]:
+def _node_rows(report: StatusReport, data: Path) -> list[tuple[str, str]]:
     return [
-        *([("Name", printable(report["name"]))] if report.get("name") else []),
+        *([("Name", printable(name))] if (name := report.get("name")) else []),
         ("ID", report["node_id"] or "not assigned yet"),
         ("Data directory", str(data)),
     ]
 
 
-def _cache_rows(report: dict[str, Any]) -> list[tuple[str, str]]:
+def _cache_rows(report: StatusReport) -> list[tuple[str, str]]:
     held = report["held"]
     rows = [
         ("Modules", _modules_text(held)),
@@ -114,18 +119,17 @@ def _cache_rows(report: dict[str, Any]) -> list[tuple[str, str]]:
     return rows
 
 
-def _modules_text(held: dict[str, Any]) -> str:
+def _modules_text(held: CacheReport) -> str:
     """Count all cached modules, and those that only Go's module cache has."""
-    stored, in_module_cache = module_count(held), module_count(held.get("module_cache"))
-    if not in_module_cache:
+    module_cache = held.get("module_cache")
+    stored, in_module_cache = module_count(held), module_count(module_cache)
+    if module_cache is None or not in_module_cache:
         return f"{stored:,}"
     share = f"{in_module_cache:,} of them" if stored else "all"
-    return (
-        f"{stored + in_module_cache:,} ({share} served from Go's module cache, {size(held['module_cache']['bytes'])})"
-    )
+    return f"{stored + in_module_cache:,} ({share} served from Go's module cache, {size(module_cache['bytes'])})"
 
 
-def _disk_usage(held: dict[str, Any]) -> str:
+def _disk_usage(held: CacheReport) -> str:
     if held["limit"] is None:
         return size(held["bytes"])
     over = "; evicting the least recently used modules to free space" if held["over"] else ""
@@ -138,16 +142,16 @@ def _unproven_text(count: int | None) -> str:
     return f"{count:,} (not yet checked against the checksum database)" if count else "none"
 
 
-def _network_rows(report: dict[str, Any]) -> list[tuple[str, str]]:
+def _network_rows(report: StatusReport) -> list[tuple[str, str]]:
     return [
         *mesh_rows(report, report["peer"]),
         ("Upstream", upstream_text(report["upstream"])),
-        ("Checksum database", _sumdb_text(report.get("sumdb", {}))),
+        ("Checksum database", _sumdb_text(report.get("sumdb"))),
         *_private_rows(report.get("private")),
     ]
 
 
-def _sumdb_text(sumdb: dict[str, Any]) -> str:
+def _sumdb_text(sumdb: SumdbReport | None) -> str:
     if not sumdb or sumdb.get("state") == "off":
         return "disabled"
     details = [_SUMDB_STATES[sumdb["state"]]] if sumdb["state"] in _SUMDB_STATES else []
@@ -158,7 +162,7 @@ def _sumdb_text(sumdb: dict[str, Any]) -> str:
     return printable(sumdb["name"]) + (f" ({', '.join(details)})" if details else "")
 
 
-def _private_rows(private: dict[str, Any] | None) -> list[tuple[str, str]]:
+def _private_rows(private: PrivacyReport | None) -> list[tuple[str, str]]:
     """Return the rows for the effective private patterns. Older nodes send None."""
     if private is None:
         return []
@@ -168,7 +172,7 @@ def _private_rows(private: dict[str, Any] | None) -> list[tuple[str, str]]:
     return labeled("Private patterns", [*configured, *remembered] or ["none"])
 
 
-def _traffic_rows(report: dict[str, Any]) -> list[tuple[str, str]]:
+def _traffic_rows(report: StatusReport) -> list[tuple[str, str]]:
     served = [
         f"{_traffic_text(counts)} from {source_name(kind)}"
         for kind, counts in report["traffic"].items()
@@ -180,7 +184,7 @@ def _traffic_rows(report: dict[str, Any]) -> list[tuple[str, str]]:
     ]
 
 
-def _today_rows(today: dict[str, Any] | None) -> list[tuple[str, str]]:
+def _today_rows(today: dict[str, TrafficReport] | None) -> list[tuple[str, str]]:
     """Return a row with the downloads that were saved since midnight. Older nodes send None."""
     if not today:
         return []
@@ -189,21 +193,21 @@ def _today_rows(today: dict[str, Any] | None) -> list[tuple[str, str]]:
     return [("Downloads saved", saved)] if peers + local else []
 
 
-def _traffic_text(traffic: dict[str, int]) -> str:
+def _traffic_text(traffic: TrafficReport) -> str:
     return f"{size(traffic['bytes'])} ({plural(traffic['files'], 'file')})" if traffic["files"] else "none"
 
 
-def _problems(report: dict[str, Any]) -> list[tuple[str, str]]:
+def _problems(report: StatusReport) -> list[tuple[str, str]]:
     """Return the warnings about the disk, the checksum database and the private patterns, each with its advice."""
-    texts = list((report.get("private") or {}).get("problems", []))
+    texts = list(private["problems"]) if (private := report.get("private")) else []
     if trouble := report.get("trouble"):
         texts.insert(0, f"{trouble}{HINT}{DISK_HINT}")
-    if problem := report.get("sumdb", {}).get("problem"):
+    if (sumdb := report.get("sumdb")) and (problem := sumdb.get("problem")):
         texts.append(f"checksum database: {problem}")
     return [split_hint(text) for text in texts if text]
 
 
-def _command_lines(commands: list[dict[str, Any]]) -> list[str]:
+def _command_lines(commands: list[CommandReport]) -> list[str]:
     """Tabulate the latest `go` commands, with what each was missing on a line below it."""
     # Path.expanduser fails if there is no home directory.
     rows, home = [], os.path.expanduser(f"~{os.sep}")  # noqa: PTH111
@@ -225,10 +229,10 @@ def _command_lines(commands: list[dict[str, Any]]) -> list[str]:
     return result
 
 
-def _failure_lines(failures: list[dict[str, Any]]) -> list[str]:
+def _failure_lines(failures: list[FailureReport]) -> list[str]:
     if not failures:
         return []
-    newest: dict[str, dict[str, Any]] = {}  # One row per module version, however many of its files failed.
+    newest: dict[str, FailureReport] = {}  # One row per module version, however many of its files failed.
     for failure in reversed(failures):
         newest.setdefault(display_name(failure["name"]).removesuffix("/go.mod"), failure)
     rows = [(ago(failure["at"]), name, _cause(failure)) for name, failure in list(newest.items())[:MAX_SHOWN]]
@@ -237,7 +241,7 @@ def _failure_lines(failures: list[dict[str, Any]]) -> list[str]:
     return ["", "Recent failures", head, *map(FailureLine, lines), *advice]
 
 
-def _cause(failure: dict[str, Any]) -> str:
+def _cause(failure: FailureReport) -> str:
     """Return the node's explanation, or else the verdict and the response of the last source that was tried."""
     if failure["hint"] or not failure["tried"]:
         return split_hint(failure["hint"] or failure["verdict"], 300)[0]
@@ -245,7 +249,7 @@ def _cause(failure: dict[str, Any]) -> str:
     return f"{printable(failure['verdict'])} ({printable(source)}: {split_hint(reason, 300)[0]})"
 
 
-def _alarm_lines(alarms: list[dict[str, Any]]) -> list[str]:
+def _alarm_lines(alarms: list[AlarmSummary]) -> list[str]:
     if not alarms:
         return []
     rows = [(ago(alarm["since"]), printable(alarm["text"], 500)) for alarm in alarms[-MAX_SHOWN:]]

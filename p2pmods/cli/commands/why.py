@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.connect import connect_to_node
 from p2pmods.cli.client.context import data_directory
@@ -28,6 +28,18 @@ from p2pmods.hints import hint
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
+
+    from p2pmods.reports.modules import (
+        CachedVersion,
+        CompiledPackage,
+        CooldownReport,
+        EvidenceReport,
+        FileReport,
+        PinnedFileReport,
+        RefusalReport,
+        SearchReport,
+        WhyReport,
+    )
 
 
 _PATH_FRAGMENT: Final = re.compile(r"[\w./~!+-]+")  # A module path or part of one, without a version.
@@ -69,7 +81,9 @@ def why(module: str, data: Path | None, *, as_json: bool) -> None:
 def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
     """Print the cached versions of the module `name`, or else of the modules whose path contains `name`."""
     exact = [entry for entry in _search(f"{name}@", directory)["modules"] if entry["module"] == name]
-    found: dict[str, Any] = _search(name, directory) | ({"count": len(exact), "modules": exact} if exact else {})
+    found = _search(name, directory)
+    if exact:
+        found = {**found, "count": len(exact), "modules": exact}
     if as_json:
         echo_json(found)
         return
@@ -84,7 +98,7 @@ def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
     rows = [
         (
             printable(f"{entry['module']}@{entry['version']}"),
-            "module zip" if entry.get("zip", True) else "metadata only",
+            _cached_files_text(entry),
             size(entry["bytes"]),
             "yes" if entry["proven"] else "no",
         )
@@ -97,12 +111,17 @@ def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
     echo(f"hint: run `{hint('why MODULE@VERSION')}` to see where a version came from")
 
 
-def _search(text: str, directory: Path) -> Any:
+def _cached_files_text(entry: CachedVersion) -> str:
+    has_zip: bool = entry.get("zip", True)  # Older nodes omit the key.
+    return "module zip" if has_zip else "metadata only"
+
+
+def _search(text: str, directory: Path) -> SearchReport:
     with connect_to_node(directory) as node:
         return node.get("held", {"text": text})
 
 
-def format_why(report: dict[str, Any]) -> list[str]:
+def format_why(report: WhyReport) -> list[str]:
     """Format each file with its source, hashes and evidence, then pinned and rejected files, blocks and alarms."""
     name = f"{printable(report['module'])}@{printable(report['version'])}"
     lines, advice = [name], []
@@ -114,13 +133,13 @@ def format_why(report: dict[str, Any]) -> list[str]:
         lines += _block(f"Hidden by the {cooldown['days']}-day cooldown until {printable(cooldown['until'])}", rows)
     for file in report["files"]:
         lines += _block(_title(file), _file_rows(file, is_private=report.get("private", False)))
-    for file in report.get("pinned", []):
+    for pinned in report.get("pinned", []):
         rows = [
-            ("Source", source_text(file["source"])),
-            ("go.sum hash", printable(file["h1"])),
+            ("Source", source_text(pinned["source"])),
+            ("go.sum hash", printable(pinned["h1"] or "")),
             ("Used for", PINNED_USE),
         ]
-        lines += _block(_title(file), rows)
+        lines += _block(_title(pinned), rows)
     for refused, times in _group_rejections(report.get("refused", [])):
         rows = [("Reason", split_hint(refused["reason"])[0]), ("Source", source_text(refused["source"]))]
         again = f" ({times:,} times, most recent shown)" if times > 1 else ""
@@ -149,15 +168,15 @@ def _block(title: str, rows: Sequence[tuple[str, str]]) -> list[str]:
     return ["", title, *table(rows, indent="  ")]
 
 
-def _file_name(file: dict[str, Any]) -> str:
+def _file_name(file: FileReport | PinnedFileReport | RefusalReport) -> str:
     return _FILE_NAMES.get(file["name"], printable(file["name"]))
 
 
-def _title(file: dict[str, Any]) -> str:
+def _title(file: FileReport | PinnedFileReport) -> str:
     return f"{_file_name(file).replace('module', 'Module')} ({size(file['size'])})"
 
 
-def _compiled_table(packages: list[dict[str, Any]], indent: str = "") -> list[str]:
+def _compiled_table(packages: list[CompiledPackage], indent: str = "") -> list[str]:
     """Tabulate who compiled each of these packages in Go's build cache."""
     rows = [
         (entry["package"], entry["module"], date(entry["at"]), ", ".join(entry["by"]) or "this machine")
@@ -167,16 +186,16 @@ def _compiled_table(packages: list[dict[str, Any]], indent: str = "") -> list[st
     return table([("PACKAGE", "MODULE", "TIME", "COMPILED BY"), *cells], indent=indent)
 
 
-def _age_text(cooldown: dict[str, Any]) -> str:
+def _age_text(cooldown: CooldownReport) -> str:
     """Describe how the age of a version that the cooldown hides was determined."""
     if cooldown["record"] is None:
         return f"published on {printable(cooldown['since'])}, according to its .info file"
     return f"first seen in the checksum database on {printable(cooldown['since'])} (record {cooldown['record']:,})"
 
 
-def _group_rejections(refused: list[dict[str, Any]]) -> list[tuple[dict[str, Any], int]]:
+def _group_rejections(refused: list[RefusalReport]) -> list[tuple[RefusalReport, int]]:
     """Group rejections that differ only in time. Return the last of each group and the group's size."""
-    groups: dict[tuple[str, ...], list[dict[str, Any]]] = {}
+    groups: dict[tuple[str, ...], list[RefusalReport]] = {}
     for rejection in refused:
         source = rejection["source"]
         groups.setdefault((rejection["name"], source["kind"], source["id"], rejection["reason"]), []).append(
@@ -185,7 +204,7 @@ def _group_rejections(refused: list[dict[str, Any]]) -> list[tuple[dict[str, Any
     return [(group[-1], len(group)) for group in groups.values()]
 
 
-def _file_rows(file: dict[str, Any], *, is_private: bool) -> list[tuple[str, str]]:
+def _file_rows(file: FileReport, *, is_private: bool) -> list[tuple[str, str]]:
     rows = [("Source", source_text(file["source"])), ("SHA-256", printable(file["sha256"]) or "not computed yet")]
     if file["h1"]:
         rows.append(("go.sum hash", printable(file["h1"])))
@@ -199,7 +218,7 @@ def _file_rows(file: dict[str, Any], *, is_private: bool) -> list[tuple[str, str
     return rows + labeled("Evidence", others)
 
 
-def _evidence(item: dict[str, Any]) -> str:
+def _evidence(item: EvidenceReport) -> str:
     match item["kind"]:
         case "sumdb":
             return (

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods import __version__
 from p2pmods.cli.client.version_check import describe_mismatch, restart_hint
 from p2pmods.cli.doctor.finding import Finding, failed, fixable, go_reset_command, passed
 from p2pmods.cli.report.mesh import (
     UNREACHABLE_PEER_HINT,
+    is_large_swarm,
     online_peers,
     peer_name,
     peers_text,
@@ -26,25 +27,27 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from p2pmods.config import Config
+    from p2pmods.reports.mesh import MeshReport, PeerSummary
+    from p2pmods.reports.status import HealthReport, StatusReport, UpstreamReport
 
 MAX_CLOCK_ERROR: Final = 300.0  # Seconds. A larger error breaks certificate checks and file ages.
 FIREWALL_CHECK_DELAY: Final = 30.0  # Seconds of uptime after which a peer should have tried to connect to the node.
 
 
-def node_findings(report: dict[str, Any], config: Config) -> Iterator[Finding]:
+def node_findings(report: StatusReport, config: Config) -> Iterator[Finding]:
     """Yield the result of every check on `report`, which is the output of `status --json`."""
     health = report.get("health")
     if health is None:
         yield failed("versions", "the running node is older than the installed program", restart_hint())
         return
-    if has_other_version(report):
-        yield failed("node", describe_mismatch(report["version"]), restart_hint())
+    if (version := report.get("version")) is not None and version != __version__:
+        yield failed("node", describe_mismatch(version), restart_hint())
     yield check_upstream(report["upstream"], health)
     yield check_sumdb(report, config)
     yield check_clock(health["clock_error"])
     mesh = report["mesh"]
     if mesh["state"] == "off":
-        yield check_no_mesh(mesh["problem"], config)
+        yield check_no_mesh(mesh["problem"] or "", config)
         return
     online = online_peers(report["peers"])
     yield check_peers(mesh, online)
@@ -64,7 +67,7 @@ def _connection_failure(subject: str, text: str, remedy: str) -> Finding:
     return failed(subject, text, remedy)
 
 
-def check_upstream(upstream: dict[str, Any], health: dict[str, Any]) -> Finding:
+def check_upstream(upstream: UpstreamReport, health: HealthReport) -> Finding:
     for failure in health["failing"]:
         reason, host = printable(failure["reason"], 300), printable(failure["host"])
         if "certificate" in reason:
@@ -86,7 +89,7 @@ def check_upstream(upstream: dict[str, Any], health: dict[str, Any]) -> Finding:
     return passed("upstream", upstream_text(upstream))
 
 
-def check_sumdb(report: dict[str, Any], config: Config) -> Finding:
+def check_sumdb(report: StatusReport, config: Config) -> Finding:
     sumdb = report["sumdb"]
     name, state = printable(sumdb["name"]), sumdb["state"]
     if state == "frozen":
@@ -127,26 +130,26 @@ def check_no_mesh(problem: str, config: Config) -> Finding:
     return failed("peers", text, advice or f"run `{hint('config')}` and check `mesh`, `sumdb` and `swarm`")
 
 
-def check_peers(mesh: dict[str, Any], online: list[dict[str, Any]]) -> Finding:
+def check_peers(mesh: MeshReport, online: list[PeerSummary]) -> Finding:
     if lines := unreachable_lines(mesh):
         return _connection_failure("peers", lines[0], UNREACHABLE_PEER_HINT)
     return passed("peers", peers_text(online))
 
 
-def check_firewall(report: dict[str, Any], online: list[dict[str, Any]]) -> Finding:
+def check_firewall(report: StatusReport, online: list[PeerSummary]) -> Finding:
     address = printable(report["peer"] or "")
     if report["mesh"]["role"] == "director":
         return passed("firewall", f"peers can connect to {address}")
-    if report["mesh"].get("crowded"):
+    if is_large_swarm(report["mesh"]):
         return passed("firewall", "not checked (not every node needs incoming connections in a swarm this large)")
-    if not online or report["uptime_s"] < FIREWALL_CHECK_DELAY:
+    if not online or (report["uptime_s"] or 0) < FIREWALL_CHECK_DELAY:
         return passed("firewall", "not checked (no peer has tried to connect yet)")
     port = address.rpartition(":")[2]
     advice = f"allow incoming TCP and UDP on port {port} in this machine's firewall"
     return failed("firewall", f"peers are online, but none can connect to {address}", advice)
 
 
-def check_client_isolation(health: dict[str, Any]) -> Finding:
+def check_client_isolation(health: HealthReport) -> Finding:
     if count := health["silent"]:
         text = f"cannot connect to {plural(count, 'peer')} discovered by mDNS; the network may isolate its clients"
         if health["vpn"]:
@@ -155,7 +158,7 @@ def check_client_isolation(health: dict[str, Any]) -> Finding:
     return passed("network", "no connection problems detected")
 
 
-def check_mdns(mesh: dict[str, Any], problem: str | None) -> Finding:
+def check_mdns(mesh: MeshReport, problem: str | None) -> Finding:
     if not mesh["mdns"]:
         return passed("mDNS", "off (peers must be configured with --peer)")
     if problem is not None:
@@ -172,7 +175,7 @@ def check_vpn(vpn: str | None) -> Finding:
     return passed("VPN", "none detected" if vpn is None else "detected, not used for peers")
 
 
-def check_uploads(mesh: dict[str, Any], config: Config) -> Finding:
+def check_uploads(mesh: MeshReport, config: Config) -> Finding:
     """Check that uploads are not suspended unexpectedly.
 
     Only a connection that was detected as metered is a problem. The `metered` setting and a low battery are not.
@@ -184,7 +187,7 @@ def check_uploads(mesh: dict[str, Any], config: Config) -> Finding:
     return passed("metered", uploads_text(mesh))
 
 
-def check_versions(outdated: list[str], peers: list[dict[str, Any]]) -> Finding:
+def check_versions(outdated: list[str], peers: list[PeerSummary]) -> Finding:
     """Check that all peers are compatible, and list those whose version differs from this program's."""
     if outdated:
         names = {peer["node_id"]: peer_name(peer) for peer in peers}
@@ -192,12 +195,9 @@ def check_versions(outdated: list[str], peers: list[dict[str, Any]]) -> Finding:
         text = f"{plural(len(outdated), 'peer')} too old to support some requests: {listed}"
         return failed("versions", text, "upgrade p2pmods on those machines")
     others = [
-        f"{peer_name(peer)} {printable(peer['version'])}" for peer in online_peers(peers) if has_other_version(peer)
+        f"{peer_name(peer)} {printable(version)}"
+        for peer in online_peers(peers)
+        if (version := peer.get("version")) is not None and version != __version__
     ]
     suffix = f" (other versions: {', '.join(others[:4])}{', …' * (len(others) > 4)})" if others else ""
     return passed("versions", f"{__version__}, no incompatible peers{suffix}")
-
-
-def has_other_version(node: dict[str, Any]) -> bool:
-    """Return whether a node reported a version other than this program's."""
-    return node.get("version") not in (None, __version__)

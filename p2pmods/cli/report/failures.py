@@ -6,16 +6,16 @@ A failure is an entry of `missing` in a session's report. Only `name` and `reaso
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.terminal.output import HINT, FailureLine, plural
 from p2pmods.errors import printable
 from p2pmods.hints import hint, quoted
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
 
-    Failure = Mapping[str, Any]
+    from p2pmods.reports.sessions import FailedDownload
 
 MAX_CAUSES: Final = 6  # Maximum number of distinct causes that a report explains.
 MAX_SOURCES: Final = 5  # Maximum number of sources listed for one cause.
@@ -29,10 +29,10 @@ _DENIED: Final = re.compile(r"\b(?:401|403|451) [A-Z]")  # An upstream's HTTP st
 
 
 def failure_lines(
-    failures: Sequence[Failure], *, action: str = "download", limit: int = MAX_CAUSES, is_offline: bool = False
+    failures: Sequence[FailedDownload], *, action: str = "download", limit: int = MAX_CAUSES, is_offline: bool = False
 ) -> list[str]:
     """Return the lines of the report. Modules that failed for the same cause share one entry."""
-    groups: dict[tuple[str, ...], list[Failure]] = {}
+    groups: dict[tuple[str, ...], list[FailedDownload]] = {}
     for failure in _one_per_module(failures):
         key = tuple(_DURATION.sub("", text) for text in (_cause(failure), *_source_responses(failure)))
         groups.setdefault(key, []).append(failure)
@@ -53,7 +53,7 @@ def failure_lines(
     return lines + [f"hint: {advice}" for advice in _advice(failures, is_offline=is_offline)]
 
 
-def missing_text(failures: Sequence[Failure]) -> str:
+def missing_text(failures: Sequence[FailedDownload]) -> str:
     """Return the short form for a table cell: `missing example.com/m@v1.0.0: not found (and 2 more)`."""
     first, *others = _one_per_module(failures)
     more = f" (and {len(others):,} more)" if others else ""
@@ -70,18 +70,18 @@ def display_name(name: str) -> str:
     return f"{_module_version(name)}/go.mod" if name.endswith(".mod") else _module_version(name)
 
 
-def _one_per_module(failures: Sequence[Failure]) -> list[Failure]:
+def _one_per_module(failures: Sequence[FailedDownload]) -> list[FailedDownload]:
     """Keep one failure for each module version, the most relevant first.
 
     Zips and go.mod files come first, because a build needs them. Among the rest the longest name comes first,
     because an older node also lists the path prefixes that `go` probed.
     """
 
-    def rank(failure: Failure) -> tuple[int, int]:
+    def rank(failure: FailedDownload) -> tuple[int, int]:
         name = failure["name"]
         return (0, 0) if name.endswith(".zip") else (1, 0) if name.endswith(".mod") else (2, -len(name))
 
-    chosen: dict[str, Failure] = {}
+    chosen: dict[str, FailedDownload] = {}
     for failure in sorted(failures, key=rank):
         chosen.setdefault(_module_version(failure["name"]), failure)
     return list(chosen.values())
@@ -93,12 +93,12 @@ def _module_version(name: str) -> str:
     return name.removesuffix(suffix).removeprefix(_RECORD_PREFIX)
 
 
-def _cause(failure: Failure) -> str:
+def _cause(failure: FailedDownload) -> str:
     reason = failure["reason"].partition(HINT)[0].removeprefix(f"{failure['name']}: ")
     return printable(reason, 1000)
 
 
-def _source_responses(failure: Failure) -> list[str]:
+def _source_responses(failure: FailedDownload) -> list[str]:
     """Return each source's response. A miss in Go's module cache is left out, because it is the normal case."""
     tried = failure.get("tried", ())
     return [
@@ -106,7 +106,7 @@ def _source_responses(failure: Failure) -> list[str]:
     ]
 
 
-def _advice(failures: Sequence[Failure], *, is_offline: bool) -> list[str]:
+def _advice(failures: Sequence[FailedDownload], *, is_offline: bool) -> list[str]:
     """Return the advice that came with the failures, or else general advice for the first one."""
     supplied = (failure.get("advice") or failure["reason"].partition(HINT)[2] for failure in failures)
     specific = dict.fromkeys(printable(advice.removeprefix("hint: "), 500) for advice in supplied if advice)

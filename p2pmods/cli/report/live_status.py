@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -15,6 +15,7 @@ from p2pmods.logs import CLEAR_LINE, BestEffortStream
 
 if TYPE_CHECKING:
     from p2pmods.node import Node
+    from p2pmods.reports.status import StatusReport
 
 UPDATE_INTERVAL: Final = 1.0  # Seconds between updates.
 MAX_COUNTING_SHARE: Final = 0.1  # Largest fraction of the time that may be spent counting cached modules.
@@ -41,14 +42,14 @@ async def show_live_status(node: Node) -> None:
         stderr.flush()
 
 
-def status_line(status: dict[str, Any], width: int | None = None) -> str:
+def status_line(status: StatusReport, width: int | None = None) -> str:
     """Return the status as one line, most important part first.
 
     Parts that do not fit in `width` columns are dropped.
     """
     held, traffic, mesh = status["held"], status["traffic"], status["mesh"]
     served = sum(kind["bytes"] for kind in traffic.values())
-    from_upstream = sum(traffic.get(kind, {}).get("bytes", 0) for kind in ("upstream", "vcs"))
+    from_upstream = sum(traffic[kind]["bytes"] for kind in ("upstream", "vcs") if kind in traffic)
     parts = []
     if status["alarms"]:
         parts.append(f"{plural(len(status['alarms']), 'ALARM', 'ALARMS')} (run `{hint('alarms')}`)")

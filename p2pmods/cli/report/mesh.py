@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural, split_hint
 from p2pmods.config.machine_names import read_names, short_id, with_names
@@ -10,8 +10,12 @@ from p2pmods.errors import printable
 from p2pmods.hints import hint
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
     from pathlib import Path
+
+    from p2pmods.reports.common import SourceReport
+    from p2pmods.reports.mesh import MeshReport, PeersReport, PeerSummary, SeedReport
+    from p2pmods.reports.status import StatusReport
 
 MAX_PEERS_NAMED: Final = 4  # Maximum number of peers named in one line.
 ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")
@@ -41,7 +45,7 @@ def source_name(kind: str) -> str:
     return _SOURCE_NAMES.get(kind, printable(kind))
 
 
-def source_text(source: dict[str, Any]) -> str:
+def source_text(source: SourceReport) -> str:
     """Describe where and when one file was obtained: `peer ID, 2026-11-25 16:02:07`."""
     kind = _SINGLE_SOURCE_NAMES.get(source["kind"]) or source_name(source["kind"])
     return f"{kind} {printable(source['id'], 500)}".rstrip() + f", {date(source['at'])}"
@@ -52,7 +56,7 @@ def short_node_id(node_id: str) -> str:
     return printable(short_id(node_id))
 
 
-def peer_name(peer: dict[str, Any]) -> str:
+def peer_name(peer: PeerSummary) -> str:
     """Return the name of a peer in a report, or its short ID if it has no name."""
     return printable(peer.get("name") or short_node_id(peer["node_id"]))
 
@@ -65,19 +69,19 @@ def echo_with_names(lines: Iterable[str], data: Path) -> None:
         echo(FailureLine(text) if isinstance(line, FailureLine) else text)
 
 
-def peer_names_text(peers: list[dict[str, Any]]) -> str:
+def peer_names_text(peers: Sequence[PeerSummary]) -> str:
     """Return the first few peer names, as in `ada-laptop, build-server and 3 more`, or "" if none has one."""
-    named = [peer_name(peer) for peer in peers if peer.get("name")][:MAX_PEERS_NAMED]
+    named = [printable(name) for peer in peers if (name := peer.get("name"))][:MAX_PEERS_NAMED]
     more = len(peers) - len(named)
     return ", ".join(named) + f" and {more:,} more" * bool(more) if named else ""
 
 
-def online_peers(peers: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def online_peers(peers: Sequence[PeerSummary]) -> list[PeerSummary]:
     """Return the peers that are online."""
     return [peer for peer in peers if peer["state"] in ONLINE_STATES]
 
 
-def mesh_rows(report: dict[str, Any], address: str | None) -> list[tuple[str, str]]:
+def mesh_rows(report: StatusReport | PeersReport, address: str | None) -> list[tuple[str, str]]:
     """Return the rows for `status` and `peers`: swarms, peers and this node's `address`, or why sharing is off."""
     mesh = report["mesh"]
     if mesh["state"] == "off":
@@ -88,20 +92,21 @@ def mesh_rows(report: dict[str, Any], address: str | None) -> list[tuple[str, st
         *labeled("Peers", [peers_text(report["peers"]), *unreachable_lines(mesh)]),
         ("Peer address", f"{printable(address)} ({reachability_text(mesh)})" if address else "none"),
         ("Uploads", uploads_text(mesh)),
-        *([("Seed", seed_text(mesh["seed"]))] if mesh.get("seed") else []),
+        *([("Seed", seed_text(seed))] if (seed := mesh.get("seed")) else []),
     ]
 
 
-def mesh_advice(report: dict[str, Any]) -> list[str]:
+def mesh_advice(report: StatusReport | PeersReport) -> list[str]:
     """Return what the user can do about the state that `mesh_rows` shows."""
     mesh, advice = report["mesh"], []
     if mesh["state"] == "off":
         return [split_hint(mesh["problem"] or "")[1]]
     if mesh["state"] == "paused":
         advice.append(resume_hint())
-    if mesh.get("unreached"):
+    has_mdns: bool = mesh.get("mdns", True)
+    if unreachable_lines(mesh):
         advice.append(UNREACHABLE_PEER_HINT)
-    elif not online_peers(report["peers"]) and mesh.get("mdns", True):
+    elif not online_peers(report["peers"]) and has_mdns:
         advice.append("start p2pmods on another machine on this LAN, or connect to one elsewhere with `--peer HOST`")
     elif not online_peers(report["peers"]):
         advice.append("restart the node with `--peer HOST` to connect to a peer, since mDNS discovery is off")
@@ -118,37 +123,37 @@ def swarm_text(name: str) -> str:
     return "public (open to any node that can reach this one)" if name == PUBLIC else f"{printable(name)} (team)"
 
 
-def team_lines(report: dict[str, Any]) -> list[str]:
+def team_lines(report: StatusReport | PeersReport) -> list[str]:
     """Describe the swarms other than the one in the `swarm` setting, each as `office (2 teammates online)`."""
-    first_swarm = report["mesh"].get("swarm")
+    first_swarm: str | None = report["mesh"].get("swarm")
     # Older nodes omit the key.
     others = [swarm for swarm in report.get("swarms", []) if swarm["name"] != first_swarm]
     return [f"{printable(swarm['name'])} ({plural(swarm['members'], 'teammate')} online)" for swarm in others]
 
 
-def uploads_text(mesh: dict[str, Any]) -> str:
+def uploads_text(mesh: MeshReport) -> str:
     """Describe whether the node uploads to peers and, if not, why."""
     if mesh["state"] == "paused":
         return "paused"
-    if mesh.get("reluctance"):
-        return f"suspended ({printable(mesh['reluctance'])})"
+    if reason := mesh.get("reluctance"):
+        return f"suspended ({printable(reason)})"
     return f"on ({plural(mesh['offered'], 'file')} offered to peers)"
 
 
-def seed_text(seed: dict[str, Any]) -> str:
+def seed_text(seed: SeedReport) -> str:
     """Describe how much a seed has copied and has queued, and why it is suspended if it is."""
     problem = f" (suspended: {split_hint(seed['problem'])[0]})" if seed["problem"] else ""
     return f"{plural(seed['copied'], 'module')} copied, {seed['waiting']:,} queued{problem}"
 
 
-def peers_text(peers: list[dict[str, Any]]) -> str:
+def peers_text(peers: Sequence[PeerSummary]) -> str:
     """Describe how many peers are online and offline."""
     online = online_peers(peers)
     offline, names = len(peers) - len(online), peer_names_text(online)
     return f"{len(online) or 'none'} online{f' ({names})' * bool(names)}{f', {offline} offline' * bool(offline)}"
 
 
-def unreachable_lines(mesh: dict[str, Any]) -> list[str]:
+def unreachable_lines(mesh: MeshReport) -> list[str]:
     """Describe each configured peer address that the node cannot connect to, with the reason."""
     return [
         f"cannot connect to peer {printable(entry['address'])}: {split_hint(entry['reason'], 300)[0]}"
@@ -156,12 +161,17 @@ def unreachable_lines(mesh: dict[str, Any]) -> list[str]:
     ]
 
 
-def reachability_text(mesh: dict[str, Any]) -> str:
+def is_large_swarm(mesh: MeshReport) -> bool:
+    """Report whether the swarm is so large that only some of its reachable nodes are directors."""
+    return mesh.get("crowded", False)
+
+
+def reachability_text(mesh: MeshReport) -> str:
     """Describe whether other nodes can connect to this node."""
     if mesh["role"] == "director":
         return "reachable by peers"
     return (
         "reachability not checked, because the swarm is large"
-        if mesh.get("crowded")
+        if is_large_swarm(mesh)
         else "no incoming connection yet"
     )

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.report.failures import failure_lines, missing_text
 from p2pmods.cli.signals import ALL_TERMINATION_SIGNALS
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import FailureLine, duration, plural, size
 from p2pmods.errors import printable
+
+if TYPE_CHECKING:
+    from p2pmods.reports.sessions import DownloadSummary, FailedDownload, FileCounts, ProviderCounts, SessionReport
 
 __all__ = ["missing_text", "sources_text", "summary", "summary_lines"]
 
@@ -25,7 +28,7 @@ MAX_HELD_BACK: Final = 5  # Maximum number of versions that are named as hidden 
 
 
 def summary_lines(
-    report: dict[str, Any], status: int = 0, *, fresh: bool = False, is_offline: bool = False
+    report: SessionReport, status: int = 0, *, fresh: bool = False, is_offline: bool = False
 ) -> list[str]:
     """Return the lines to print after a command exits with `status`.
 
@@ -48,7 +51,7 @@ def summary_lines(
     return [*lines, FailureLine(f"p2pmods: {text}")]
 
 
-def _missing(report: dict[str, Any]) -> list[dict[str, Any]]:
+def _missing(report: SessionReport) -> list[FailedDownload]:
     """Return the report's failures. An older node also lists some of the path prefixes that `go` probed."""
     from p2pmods.fetch.prefix_probes import find_probes
 
@@ -59,7 +62,7 @@ def _missing(report: dict[str, Any]) -> list[dict[str, Any]]:
     return [failure for failure in missing if failure["name"] not in probes] or missing
 
 
-def summary(report: dict[str, Any], seconds: float | None = None) -> str:
+def summary(report: SessionReport, seconds: float | None = None) -> str:
     """Return the one-line summary of a session, or "" if it downloaded nothing.
 
     For example: `228 modules: 201 from 3 peers, 27 from upstream (181 MB, 9 s), all verified`. `seconds` is the time
@@ -71,7 +74,7 @@ def summary(report: dict[str, Any], seconds: float | None = None) -> str:
     return f"{sources_text(report)} ({size(report['bytes'])}, {elapsed}), {_verification_text(report)}"
 
 
-def sources_text(report: dict[str, Any]) -> str:
+def sources_text(report: DownloadSummary) -> str:
     """Describe where the modules came from: `228 modules: 201 from 3 peers, 27 from upstream`."""
     counted, noun = _counted(report)
     if not counted["count"]:
@@ -90,7 +93,7 @@ def sources_text(report: dict[str, Any]) -> str:
     return text
 
 
-def _counted(report: dict[str, Any]) -> tuple[dict[str, Any], str]:
+def _counted(report: DownloadSummary) -> tuple[FileCounts, str]:
     """Return the counts to summarize and their noun: the modules, or the go.mod files if there was no module.
 
     An older node does not distinguish the two, so its total is not called "modules".
@@ -101,12 +104,12 @@ def _counted(report: dict[str, Any]) -> tuple[dict[str, Any], str]:
     return (report["zips"], "module") if report["zips"]["count"] else (report["go_mods"], "go.mod file")
 
 
-def _providers_text(providers: dict[str, int] | None, count: int | None) -> str:
+def _providers_text(providers: ProviderCounts | None, count: int | None) -> str:
     """Describe the peers that sent files: `2 teammates and 1 peer`.
 
     Only `count` of the `providers` sent a file that the summary counts. Older nodes may omit either value.
     """
-    providers = providers or {}
+    providers = providers or {"colleagues": 0, "strangers": 0}
     teammates = providers.get("teammates", 0)
     nearby = max(0, providers.get("colleagues", 0) - teammates)
     kinds = {"teammate": teammates, "peer": nearby, "remote peer": providers.get("strangers", 0)}
@@ -116,7 +119,7 @@ def _providers_text(providers: dict[str, int] | None, count: int | None) -> str:
     return join_with_and([plural(number, noun) for noun, number in kinds.items()]) or "peers"
 
 
-def _verification_text(report: dict[str, Any]) -> str:
+def _verification_text(report: SessionReport) -> str:
     """Describe how many modules are verified. The checksum database cannot verify a private module."""
     counted, _ = _counted(report)
     count, private, files = counted["count"], counted["private"], report["unproven"]
@@ -136,7 +139,7 @@ def _verification_text(report: dict[str, Any]) -> str:
     return ", ".join(parts)
 
 
-def held_back_text(report: dict[str, Any]) -> str:
+def held_back_text(report: SessionReport) -> str:
     """Describe the versions that the cooldown hid from version lists, or return "" if none.
 
     Older nodes report none.

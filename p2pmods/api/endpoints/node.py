@@ -1,0 +1,74 @@
+"""Endpoints for the node as a whole: the table of commands, the dashboard's reports, the settings, and `stop`."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+from urllib.parse import parse_qs
+
+import trio
+
+from p2pmods.api.endpoints.endpoint import Endpoint
+from p2pmods.control.commands import COMMANDS, CommandRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.api.go_sessions import GoSessions
+    from p2pmods.config import Config
+    from p2pmods.control.commands import Command, SwarmControl
+    from p2pmods.control.running_node import NodeCommands
+    from p2pmods.fetch.projects import Projects
+    from p2pmods.httpd.message import Request
+    from p2pmods.reports.dashboard import LiveReport, ProjectsReport
+    from p2pmods.reports.local import SettingReport
+
+
+class NodeEndpoints:
+    """The handlers for the node as a whole. This is also the `CommandTarget` on which COMMANDS operate."""
+
+    def __init__(
+        self,
+        commands: NodeCommands,
+        swarms: SwarmControl,
+        go_sessions: GoSessions,
+        projects: Projects,
+        config: Config,
+        *,
+        stop: Callable[[], None],
+    ) -> None:
+        self.commands = commands
+        self.swarms = swarms
+        self._go_sessions = go_sessions
+        self._projects = projects
+        self._project_thread = trio.CapacityLimiter(1)  # A blocked project directory must not use up all threads.
+        self._config = config
+        self._stop_node = stop
+
+    def endpoints(self) -> list[Endpoint]:
+        return [
+            *(Endpoint(*route, partial(self._run_command, command)) for route, command in COMMANDS.items()),
+            Endpoint("GET", "live", self._live, waits_for_writes=False),
+            Endpoint("GET", "projects", self._list_projects),
+            Endpoint("GET", "config", self._settings, waits_for_writes=False),
+            Endpoint("POST", "stop", self._stop),
+        ]
+
+    async def _run_command(self, command: Command, request: Request, rest: str) -> object:
+        query = {name: values[0] for name, values in parse_qs(request.query, keep_blank_values=True).items()}
+        return await command(self, CommandRequest(rest, query, request.body))
+
+    async def _live(self, _request: Request, _rest: str) -> LiveReport:
+        return self.commands.live(self._go_sessions.report())
+
+    async def _list_projects(self, _request: Request, _rest: str) -> ProjectsReport:
+        return await trio.to_thread.run_sync(
+            self._projects.report, limiter=self._project_thread, abandon_on_cancel=True
+        )
+
+    async def _settings(self, _request: Request, _rest: str) -> dict[str, SettingReport]:
+        return self._config.to_json()
+
+    async def _stop(self, _request: Request, _rest: str) -> object:
+        self._stop_node()  # The server still finishes this response.
+        return {"stopping": True}

@@ -1,0 +1,168 @@
+"""Endpoints with which a command opens a session, follows its progress, and closes it to get its report."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from p2pmods.api.endpoints.endpoint import Endpoint, NoSuchSession
+from p2pmods.concurrency.request_context import offline_command
+from p2pmods.config.private_lists import PrivateLists
+from p2pmods.control.commands import BadRequest, parse_body, parse_modules
+from p2pmods.errors import MalformedData, printable
+from p2pmods.fetch.prefetch import PrefetchPlan, project_files
+from p2pmods.gomod.h1 import parse_go_sum
+from p2pmods.store.datadir.node_leases import is_leased
+from p2pmods.store.space import using_reserve
+from p2pmods.upstream.proxy.client_env import ClientEnvironment, parse_environ
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.api.go_sessions import GoSessions
+    from p2pmods.api.limits import ApiLimits
+    from p2pmods.api.sessions import Session, SessionRegistry
+    from p2pmods.config.privacy import Privacy
+    from p2pmods.control.commands import SwarmControl
+    from p2pmods.control.file_commands import FileCommands
+    from p2pmods.control.running_node import NodeCommands
+    from p2pmods.fetch.projects import Projects
+    from p2pmods.httpd.message import Request
+    from p2pmods.reports.sessions import OpenedSession, ProgressReport, ProviderCounts, ServedReport, SessionReport
+
+MAX_PATTERN_LISTS: Final = 10  # lists of private patterns in one request
+
+
+class SessionEndpoints:
+    """The handlers for sessions that have a token. `url` is the node's own URL."""
+
+    def __init__(
+        self,
+        sessions: SessionRegistry,
+        go_sessions: GoSessions,
+        commands: NodeCommands,
+        file_commands: FileCommands,
+        swarms: SwarmControl,
+        privacy: Privacy,
+        projects: Projects,
+        *,
+        url: str,
+        limits: ApiLimits,
+    ) -> None:
+        self._sessions = sessions
+        self._go_sessions = go_sessions
+        self._commands = commands
+        self._file_commands = file_commands
+        self._swarms = swarms
+        self._privacy = privacy
+        self._projects = projects
+        self._url = url
+        self._limits = limits
+
+    def endpoints(self) -> list[Endpoint]:
+        return [
+            Endpoint("POST", "sessions", self._open, waits_for_writes=False),
+            Endpoint("GET", "sessions", self._show, waits_for_writes=False),
+            Endpoint("DELETE", "sessions", self._close, waits_for_writes=False),
+            Endpoint("GET", "progress", self._progress, waits_for_writes=False),
+            Endpoint("GET", "served", self._served),
+        ]
+
+    async def _open(self, request: Request, _rest: str) -> OpenedSession:
+        body = parse_body(request.body)
+        go_sum, origin = body.get("go_sum"), body.get("origin")
+        try:
+            pins = None if go_sum is None else await trio.to_thread.run_sync(parse_go_sum, str(go_sum).encode())
+        except (MalformedData, UnicodeError) as error:
+            raise BadRequest(f"{printable(str(origin or 'go.sum'))}: {error}") from error
+        private = _parse_private_lists(body)
+        is_private = partial(self._privacy.is_private_to, client_lists=private)
+        is_offline = body.get("offline") is True
+        needs = await trio.to_thread.run_sync(project_files, pins, await parse_modules(body, "build")) if pins else []
+        client_env = _parse_client_env(body, is_private)
+        if pins is not None and isinstance(body.get("project"), str):
+            selected = await parse_modules(body, "selected")
+            await trio.to_thread.run_sync(self._projects.record, body["project"], pins, selected)
+        process = body.get("process")
+        session = self._sessions.open(
+            pins,
+            str(origin or ""),
+            private=private,
+            is_offline=is_offline,
+            uses_reserve=body.get("uses_reserve") is True,
+            client_env=client_env,
+            is_launcher=body.get("launcher") is True,
+            is_running=partial(is_leased, self._commands.store.data, process) if isinstance(process, int) else None,
+            reports_failures=body.get("tells_why") is True,
+        )
+        if not is_offline:
+            session.prefetch_plan = PrefetchPlan(pins, session.stats.record_prefetch)
+            session.prefetch_plan.expect(needs)
+        if private:
+            await trio.to_thread.run_sync(self._privacy.remember, private)
+        url = f"{self._url}/{session.token}"
+        published = await self._commands.published_paths(is_private)
+        patterns = ",".join(filter(None, [self._swarms.patterns(), *published]))
+        return {"token": session.token, "url": url, "offline": is_offline, "patterns": patterns}
+
+    def _find(self, token: str) -> Session:
+        if (session := self._sessions.session(token)) is None:
+            raise NoSuchSession
+        return session
+
+    async def _show(self, _request: Request, token: str) -> SessionReport:
+        return await self._report(self._find(token), time.monotonic())
+
+    async def _progress(self, _request: Request, token: str) -> ProgressReport:
+        return {**self._find(token).stats.progress(), "outage": self._commands.outage()}
+
+    async def _served(self, _request: Request, token: str) -> ServedReport:
+        files = self._find(token).stats.served_files()
+        return {"files": files, "private": sorted({path for path, *_ in files if self._privacy.is_private(path)})}
+
+    async def _close(self, request: Request, token: str) -> SessionReport:
+        """Close the session, unless the query is `pass_on` and programs that the command started still use it."""
+        session = self._find(token)
+        ended_at = time.monotonic()
+        if request.query != "pass_on" or not await self._go_sessions.extend_to_descendants(session):
+            self._sessions.close(token)
+        if unproven := session.stats.unproven():
+            await self._commands.wait_written(self._limits.write_behind_timeout)
+            with offline_command(session.is_offline):
+                proven = await self._file_commands.wait_proven(unproven, self._limits.late_proof_timeout)
+                session.stats.record_proofs(proven)
+        providers = self._commands.mesh_commands.classify_peers(session.stats.providers)
+        return await self._report(session, ended_at, providers)
+
+    async def _report(self, session: Session, now: float, providers: ProviderCounts | None = None) -> SessionReport:
+        counts = await trio.to_thread.run_sync(session.stats.report, self._commands.is_public)
+        if session.uses_reserve:  # The command needs to know if its files could not be stored even in the reserve.
+            with using_reserve():
+                counts["trouble"] = await trio.to_thread.run_sync(self._commands.disk_trouble)
+        return {**counts, "givers": providers, "elapsed_s": round(now - session.started_at, 3)}
+
+
+def _parse_private_lists(body: dict[str, Any]) -> tuple[PrivateLists, ...]:
+    items, explicit = body.get("private", []), body.get("closed")
+    if not isinstance(items, list) or len(items) > MAX_PATTERN_LISTS:
+        raise BadRequest('invalid request: "private" must be a list of pattern lists')
+    try:
+        lists = tuple(map(PrivateLists.from_json, items))
+        if explicit:  # the patterns in the command's own `private` setting
+            lists += (replace(PrivateLists.from_json({"private": explicit}), is_explicit=True),)
+    except ValueError as error:
+        raise BadRequest(str(error)) from error
+    return lists
+
+
+def _parse_client_env(body: dict[str, Any], is_private: Callable[[str], bool]) -> ClientEnvironment | None:
+    if body.get("environ") is None:
+        return None  # Older commands never send one.
+    try:
+        return ClientEnvironment(parse_environ(body["environ"]), is_private)
+    except ValueError as error:
+        raise BadRequest(str(error)) from error

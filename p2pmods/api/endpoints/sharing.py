@@ -1,0 +1,74 @@
+"""Endpoints for what the node shares: `p2pmods peers`, `offered`, `pause`, `resume` and `share`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.api.endpoints.endpoint import Endpoint, json_response
+from p2pmods.control.commands import BadRequest, parse_body
+from p2pmods.errors import UserError
+from p2pmods.hints import hint
+
+if TYPE_CHECKING:
+    from p2pmods.api.share import Share
+    from p2pmods.control.commands import SwarmControl
+    from p2pmods.control.mesh_commands import MeshCommands
+    from p2pmods.httpd.message import Request, Response
+    from p2pmods.reports.mesh import PauseReport, PeersReport
+    from p2pmods.reports.status import ShareReport
+
+
+class SharingEndpoints:
+    """The handlers for sharing with peers and guests. `share` is None if the checksum database is disabled."""
+
+    def __init__(self, mesh_commands: MeshCommands, swarms: SwarmControl, share: Share | None) -> None:
+        self._mesh_commands = mesh_commands
+        self._swarms = swarms
+        self._share = share
+
+    def endpoints(self) -> list[Endpoint]:
+        return [
+            Endpoint("GET", "peers", self._peers),
+            Endpoint("GET", "offered", self._offered),
+            Endpoint("POST", "pause", self._pause),
+            Endpoint("POST", "share", self._keep_sharing),
+            Endpoint("DELETE", "share", self._end_share),
+        ]
+
+    async def _peers(self, _request: Request, _rest: str) -> PeersReport:
+        return {**self._mesh_commands.peers(), "swarms": self._swarms.report()}
+
+    async def _offered(self, _request: Request, _rest: str) -> Response:
+        # Encode in a thread, because the report can list the whole cache.
+        return await trio.to_thread.run_sync(json_response, await self._mesh_commands.offered())
+
+    async def _pause(self, request: Request, _rest: str) -> PauseReport:
+        paused = parse_body(request.body).get("paused")
+        if not isinstance(paused, bool):
+            raise BadRequest('invalid request: "paused" must be true or false')
+        return self._mesh_commands.pause(paused)
+
+    async def _keep_sharing(self, request: Request, _rest: str) -> ShareReport | None:
+        """Open the share if the body says so. Every request also serves as the share's keepalive."""
+        body = parse_body(request.body)
+        host = body.get("address")
+        if not isinstance(host, str | None):
+            raise BadRequest('invalid request: "address" must be an IP address of this machine or null')
+        if self._share is None:
+            raise UserError(
+                "cannot share: only verified modules are shared, and the checksum database is disabled\n"
+                f"hint: check the sumdb setting with `{hint('config')}`"
+            )
+        if body.get("open") is True:
+            await self._share.open(host)
+        self._share.keep_open()
+        return self._share.report()
+
+    async def _end_share(self, _request: Request, _rest: str) -> ShareReport | None:
+        if self._share is None:
+            return None
+        report = self._share.report()
+        self._share.close()
+        return report

@@ -1,0 +1,179 @@
+"""The commands on lists of files that need a running node: verifying, locating and serving them in bulk.
+
+A request names a file as `[path, version, kind]`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from p2pmods.errors import P2pmodsError, StoreError
+from p2pmods.fetch.local_files import final_file
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.outcome import FetchResult
+from p2pmods.trust.evidence import SourceKind
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from p2pmods.control.mesh_commands import MeshCommands
+    from p2pmods.fetch.local_files import LocalFiles
+    from p2pmods.fetch.recent_failures import RecentFailures
+    from p2pmods.ingest.prover import Prover
+    from p2pmods.reports.modules import LocationsReport, ProveReport
+    from p2pmods.store.store import Store
+    from p2pmods.store.types import StoredFile
+    from p2pmods.sumdb_client.interface import SumdbClient
+
+
+class FileCommands:
+    """The node's side of `p2pmods get` and `p2pmods check`.
+
+    `needs_policy_check` reports whether the upstream must be asked before a cached file may be served.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        local_files: LocalFiles,
+        prover: Prover,
+        sumdb: SumdbClient,
+        failures: RecentFailures,
+        mesh_commands: MeshCommands,
+        *,
+        needs_policy_check: Callable[[FileKey], bool],
+    ) -> None:
+        self._store = store
+        self._local_files = local_files
+        self._prover = prover
+        self._sumdb = sumdb
+        self._failures = failures
+        self._mesh_commands = mesh_commands
+        self._needs_policy_check = needs_policy_check
+
+    async def prove(self, modules: Sequence[ModuleVersion], timeout: float) -> ProveReport:
+        """Wait up to `timeout` seconds for the versions to be verified, and report how many files are not.
+
+        The count is None if the checksum database is disabled or the store cannot be read.
+        """
+        if self._sumdb.statistics().state == "off":
+            return {"unproven": None}
+        try:
+            return {"unproven": await self._prover.prove_all(modules, timeout=timeout)}
+        except StoreError:
+            return {"unproven": None}
+
+    async def wait_proven(self, keys: Sequence[FileKey], timeout: float) -> set[FileKey]:
+        """Wait up to `timeout` seconds for the files to be verified, and return those that are."""
+        modules = list(dict.fromkeys(key.module for key in keys))
+        try:
+            await self._prover.prove_all(modules, timeout=timeout)
+            return await trio.to_thread.run_sync(self._which_proven, keys)
+        except StoreError:
+            return set()
+
+    def _which_proven(self, keys: Iterable[FileKey]) -> set[FileKey]:
+        return {key for key in keys if any(file.proven for file in self._store.indexed_copies(key))}
+
+    async def serve_cached(
+        self, files: Sequence[Any], accept: Callable[[FetchResult], bool]
+    ) -> tuple[list[FileKey], list[tuple[Any, FileKey | None]]]:
+        """Count the cached and verified `files` as served, which saves the client a request for each.
+
+        Return their keys, and the remaining files, including those that `accept` rejects. Each remaining file is
+        paired with its key, or with None if its name is invalid.
+        """
+        remaining, cached = await trio.to_thread.run_sync(self._serve_cached, files, accept)
+        for stored in cached:
+            await trio.lowlevel.checkpoint()
+            self._failures.record_success(str(stored.key))
+            if stored.source.kind is SourceKind.PEER:
+                self._prover.store_record(stored.key)
+        return [stored.key for stored in cached], remaining
+
+    def _serve_cached(
+        self, files: Sequence[Any], accept: Callable[[FetchResult], bool]
+    ) -> tuple[list[tuple[Any, FileKey | None]], list[StoredFile]]:
+        remaining: list[tuple[Any, FileKey | None]] = []
+        cached: list[StoredFile] = []
+        for item in files:
+            key = parse_file_key(item)
+            stored = None if key is None else final_file(self._store, key)
+            if stored is not None and not self._needs_policy_check(stored.key) and accept(_fetch_result(stored)):
+                self._store.count(SourceKind.STORE, stored.size)
+                cached.append(stored)
+            else:
+                remaining.append((item, key))
+        return remaining, cached
+
+    async def check(
+        self, keys: Sequence[Any], toolchain: str | None, listed_h1: Callable[[FileKey], str | None]
+    ) -> LocationsReport:
+        """Sort the files in `keys` by who has them: this node (`here`), a `peer`, or nobody (`nowhere`).
+
+        Each element of `peer` has the IDs of the nodes that have the file appended to its name. `listed_h1` returns a
+        file's hash in the client's go.sum.
+        """
+        here, missing = await trio.to_thread.run_sync(split_by_cached, self._local_files, keys)
+        wanted = [key for _, key in missing if key is not None]
+        found = await self._mesh_commands.locate(wanted)
+        hashes = {key: h1 for key in wanted if key not in found and (h1 := listed_h1(key)) is not None}
+        found |= await self._mesh_commands.locate_by_hash(hashes)
+        peer, nowhere = await trio.to_thread.run_sync(_split_by_holders, missing, found)
+        return {"here": here, "peer": peer, "nowhere": nowhere, "toolchain": toolchain}
+
+
+def _fetch_result(stored: StoredFile) -> FetchResult:
+    """Return a fetch result that describes the stored file, without its contents."""
+    source = SourceKind.STORE
+    return FetchResult(stored.key, source, stored.size, stored.sha256, stored.h1, stored.proven, True, None, None)
+
+
+def split_by_cached(
+    local_files: LocalFiles, items: Sequence[Any]
+) -> tuple[list[Any], list[tuple[Any, FileKey | None]]]:
+    """Split `items` into the cached files and the others, each paired with its key or None if it is invalid.
+
+    Blocks for a time proportional to the number of items.
+    """
+    named = [(item, parse_file_key(item)) for item in items]
+    held = local_files.which_held([key for _, key in named if key is not None])
+    return [item for item, key in named if key in held], [pair for pair in named if pair[1] not in held]
+
+
+def _split_by_holders(
+    missing: list[tuple[Any, FileKey | None]], found: dict[FileKey, list[str]]
+) -> tuple[list[Any], list[Any]]:
+    """Split `missing` into the files that peers have, each with those peers' IDs, and the files that nobody has."""
+    peer, nowhere = [], []
+    for item, key in missing:
+        if key is not None and key in found:
+            peer.append([*item, found[key]])
+        else:
+            nowhere.append(item)
+    return peer, nowhere
+
+
+def parse_file_key(item: object) -> FileKey | None:
+    """Parse `[path, version, kind]`. Return None if `item` is not a valid file name."""
+    match item:
+        case [str(path), str(version), str(kind)]:
+            try:
+                return FileKey(ModuleVersion(path, version), FileKind(kind))
+            except (P2pmodsError, ValueError):
+                return None
+    return None
+
+
+def is_now_cached(local_files: LocalFiles, name: str) -> bool:
+    """Report whether a file that failed has since been cached, for example from a peer or by `go` it"""
+    module, _, kind = name.rpartition(".")
+    key = parse_file_key([*module.rsplit("@", 1), kind])
+    try:
+        return key is not None and (
+            local_files.has_any(key.module) if key.kind is FileKind.INFO else local_files.is_held(key)
+        )
+    except StoreError:
+        return False

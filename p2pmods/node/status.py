@@ -1,0 +1,76 @@
+"""Assembles the `status` report of a running node from all of its parts."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
+
+from p2pmods import __version__
+from p2pmods.control.file_commands import is_now_cached
+from p2pmods.maintenance.disk_limit import limit_in_bytes
+from p2pmods.mesh.report import peer_summary
+from p2pmods.node.health import health_report
+
+if TYPE_CHECKING:
+    from p2pmods.api.go_sessions import GoSessions
+    from p2pmods.control.store_commands import StoreCommands
+    from p2pmods.node.build_core import CoreParts, NodeContext
+    from p2pmods.node.build_fetch import FetchParts
+    from p2pmods.node.build_ingest import IngestParts
+    from p2pmods.node.build_sharing import SharingParts
+    from p2pmods.node.build_sumdb import SumdbParts
+    from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.reports.status import StatusReport
+
+
+@dataclass(frozen=True, slots=True)
+class StatusReporter:
+    """Builds `status --json`. It is given the results of all builders, so that a new field needs no new wiring."""
+
+    context: NodeContext
+    core: CoreParts
+    upstream: UpstreamParts
+    sumdb: SumdbParts
+    ingest: IngestParts
+    fetch: FetchParts
+    sharing: SharingParts
+    go_sessions: GoSessions
+
+    def report(self, commands: StoreCommands) -> StatusReport:
+        """Return the status of the store, completed with the fields that only a running node knows."""
+        config, core, share = self.context.config, self.core, self.sharing.share
+        upstream, sumdb = self.upstream.client.statistics(), self.sumdb.client.statistics()
+        peers = core.swarms.commands.peers()
+        failures = self.fetch.failures.recent(partial(is_now_cached, self.fetch.local_files))
+        return {
+            **commands.store_status(limit_in_bytes(config.disk_limit, config.data)),
+            "node_id": core.key.node_id,
+            "name": core.names.own_name or None,
+            "version": __version__,
+            "api": self.context.url,
+            "peer": core.swarms.address,
+            "uptime_s": round(time.monotonic() - self.context.started_at, 3),
+            "commands": self.go_sessions.report(),
+            "upstream": {
+                "state": upstream.state,
+                "asked": upstream.is_tried,
+                "steps": list(upstream.steps),
+                "last_success": upstream.last_success,
+            },
+            "peers": [peer_summary(peer) for peer in peers["peers"]],
+            "mesh": peers["mesh"],
+            "swarms": core.swarms.report(),
+            "failures": [failure.to_json() for failure in failures],
+            "private": core.privacy.to_json(),
+            "share": None if share is None else share.report(),
+            "health": health_report(upstream, core.swarms.first),
+            "sumdb": {
+                "name": sumdb.name,
+                "state": sumdb.state,
+                "tree": sumdb.tree_size,
+                "records": sumdb.records,
+                "problem": sumdb.problem,
+            },
+        }
