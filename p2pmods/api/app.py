@@ -9,13 +9,11 @@ from p2pmods.api.publishing import is_upload
 from p2pmods.api.responses import CACHE_ONE_MINUTE
 from p2pmods.api.routes import BadRoute, FileRoute, NodeRoute, SumdbRoute, describe_route, parse_route
 from p2pmods.api.sessions import Access, SessionRegistry
-from p2pmods.concurrency.request_context import offline_command
 from p2pmods.concurrency.waiters import client_waits
 from p2pmods.errors import MalformedData
 from p2pmods.httpd.guard import decode_path, is_host_allowed, is_read, is_same_origin
 from p2pmods.httpd.message import Response, Upload, text
 from p2pmods.store.space import using_reserve
-from p2pmods.upstream.proxy.client_env import client_environment
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -96,7 +94,7 @@ class App:
             return static_response(request.path)
         access, path = self._split_token(request.path)
         if request.method == "PUT" and is_upload(path):
-            with client_waits(), offline_command(access is not None and access.is_offline):
+            with client_waits(is_offline=access is not None and access.is_offline):
                 return await self._publishing.respond(request)
         if path.startswith("/-/") or path == "/-":
             return await self._control.respond(request, path)
@@ -115,10 +113,10 @@ class App:
             request.endpoints, access, lambda: self._module_proxy.is_final(route)
         )
         with (
-            client_waits(),
-            offline_command(access.is_offline),
+            client_waits(
+                is_offline=access.is_offline, uses_reserve=access.uses_reserve, client_env=access.client_env
+            ),
             using_reserve(access.uses_reserve),
-            client_environment(access.client_env),
             access.pending_request(describe_route(route)),
         ):
             return await self._dispatch(route, request, access, path, only_held=only_held)

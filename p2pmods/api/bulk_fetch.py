@@ -9,12 +9,10 @@ from typing import TYPE_CHECKING, Final, Self
 import trio
 
 from p2pmods.api.routes import FileRoute
-from p2pmods.concurrency.request_context import offline_command
 from p2pmods.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.concurrency.waiters import client_waits
 from p2pmods.httpd.parser import ServerLimits
 from p2pmods.store.space import using_reserve
-from p2pmods.upstream.proxy.client_env import client_environment
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -69,10 +67,10 @@ class BulkFetch:
         with (
             self._scope,
             self._send_channel,
-            client_waits(),
-            offline_command(access.is_offline),
+            client_waits(
+                is_offline=access.is_offline, uses_reserve=access.uses_reserve, client_env=access.client_env
+            ),
             using_reserve(access.uses_reserve),
-            client_environment(access.client_env),
         ):
             await prefetcher.fetch_all(files, self._fetch)
 
