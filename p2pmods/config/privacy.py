@@ -42,9 +42,9 @@ if TYPE_CHECKING:
     from p2pmods.gocmd.settings import GoSettings
 
 FILE_NAME: Final = "private.json"
-MAX_FILE_SIZE: Final = 64 << 20
+MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_REMEMBERED_LISTS: Final = 1000  # distinct saved lists; beyond this, every path is treated as private
-MAX_REQUESTED_PATHS: Final = 100_000  # module paths
+MAX_REQUESTED_PATHS: Final = 100_000  # paths remembered as public again; beyond this, all are forgotten
 
 # Whether a path belongs to a list whose own patterns do not match it. None means that the clients' environments
 # decide. The entry "set" applies to a list that the user set explicitly, which then also decides which private paths

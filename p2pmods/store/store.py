@@ -116,10 +116,11 @@ class Store:
         self._core = core
         self._evidence = quarantine.EvidenceDirectory(core.layout, core.limits)
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
-        self._requested: dict[FileKey, float] = {}
+        self._requested: dict[FileKey, float] = {}  # request times that are not in the index yet
         self._flushed_at = core.clock()
+        # Cached counts. Each tuple starts with the value of `Database.writes` at the time of counting.
         self._totals: tuple[int, tuple[int, int, int]] = (-1, (0, 0, 0))
-        self._is_counted = False
+        self._is_counted = False  # whether the next `statistics` may use the counts of `refresh_counts`
         self._stored_zips = self._module_cache_zips = 0
         self._unproven: tuple[int, dict[str, int]] = (-1, {})
         self._in_module_cache: tuple[int, Usage] = (-1, Usage())
@@ -169,9 +170,7 @@ class Store:
 
     @property
     def generation(self) -> int:
-        """A number that increases whenever a served file may have become invalid. Response caches must then be
-        cleared.
-        """
+        """A number that increases whenever a served file may be invalid, so that response caches must be cleared."""
         return self._core.generation
 
     def check_disk(self) -> str | None:

@@ -130,11 +130,11 @@ async def test_untrusted_signer_cannot_shut_out_a_trusted_one(
     world.publish(LIB, b"package lib // changed\n", recorded=False)
     assert await fetch_statuses(eve) == {200}
     if is_slower:
-        vouch = ann.node.swarms.meshes()[1].context.peer_files.signed_manifest
+        signed_manifest = ann.node.swarms.meshes()[1].context.peer_files.signed_manifest
 
         async def late(module: ModuleVersion) -> ManifestReply | None:
             await trio.sleep(2 * EXTRA_MANIFESTS_TIMEOUT)
-            return await vouch(module)
+            return await signed_manifest(module)
 
         monkeypatch.setattr(ann.node.swarms.meshes()[1].context.peer_files, "signed_manifest", late)
     named = {"offline": True, "signers": [ann.node_id]}
