@@ -38,15 +38,13 @@ class ServerLimits:
     body_timeout: float = 60.0  # for each MiB of the body
     idle_timeout: float = 120.0  # between two requests; `go` keeps two idle connections per host
     stall_timeout: float = 60.0  # while the client accepts no bytes of a response
-    disconnect_check_delay: float = (
-        5.0  # A handler that has run for this long is canceled if its client has disconnected.
-    )
+    # A handler that has run for this long is canceled if its client has disconnected.
+    disconnect_check_delay: float = 5.0
     linger_timeout: float = 2.0  # how long a refused client may keep sending before the connection is closed
     shutdown_timeout: float = 300.0  # the longest that a stopping server waits for responses in progress
     shutdown_stall_timeout: float = 20.0  # the longest that a stopping server waits while no response makes progress
-    reserved_connections: int = (
-        8  # extra connections for urgent requests, which are served even when the server is full
-    )
+    # Extra connections for urgent requests, which are served even when the server is full.
+    reserved_connections: int = 8
     accept_retry_delay: float = 0.1  # after the process has run out of file descriptors
 
     @property

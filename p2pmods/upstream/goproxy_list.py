@@ -92,7 +92,7 @@ class Upstream:
         self._vcs = vcs
         self._reachability = reachability
         self._clock = clock
-        # infinity while the download is in progress
+        # Infinity while the download is in progress.
         self._finished_at: BoundedDict[FileKey, float] = BoundedDict(MAX_RECENT_FILES)
         self._policy = PolicyClient(client, steps)
         self._sumdb = SumdbAccess(steps, self._get, reachability)

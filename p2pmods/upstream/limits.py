@@ -70,9 +70,8 @@ class UpstreamLimits:
     # The share of `max_concurrent_requests` that peers may use, so that the user's own builds always get a slot.
     max_requests_for_peers: int = 16
     max_concurrent_zips: int = 8
-    max_concurrent_zip_probes: int = (
-        32  # Policy probes have their own slots, so that slow ones do not delay downloads.
-    )
+    # Policy probes have their own slots, so that slow ones do not delay downloads.
+    max_concurrent_zip_probes: int = 32
     # How long other probes wait while the first one finds out which HTTP method the proxy supports.
     probe_detection_timeout: float = 0.5
     # The timeout for the control request after a malware notice. If it expires, the notice is trusted.

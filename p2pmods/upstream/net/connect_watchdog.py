@@ -16,12 +16,10 @@ if TYPE_CHECKING:
 
     from p2pmods.upstream.net.reachability import HostReachability
 
-LOCAL_REPLY_THRESHOLD: Final = (
-    0.01  # seconds; a faster reply came from a local cache and says nothing about the network
-)
-MIN_TIMEOUT_FRACTION: Final = (
-    0.4  # the share of its timeout that an attempt gets even if others began waiting for the host earlier
-)
+# seconds; a faster reply came from a local cache and says nothing about the network
+LOCAL_REPLY_THRESHOLD: Final = 0.01
+# The share of its timeout that an attempt gets even if others began waiting for the host earlier.
+MIN_TIMEOUT_FRACTION: Final = 0.4
 
 T = TypeVar("T")
 

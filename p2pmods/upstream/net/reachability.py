@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator
 
 RETRY_HOLDOFF: Final = 5.0  # seconds without requests to a host after a failure; long enough for two probes
-# seconds for which a captive portal is assumed after its page was seen, unless a file arrives
+# Seconds for which a captive portal is assumed after its page was seen, unless a file arrives.
 CAPTIVE_PORTAL_TTL: Final = 300.0
 PROBE_DURATION: Final = 120.0  # seconds after a failed request during which its host is probed
 ONLINE_EVIDENCE_TTL: Final = 5.0  # seconds for which a host's response shows that the network is up

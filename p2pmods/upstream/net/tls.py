@@ -36,7 +36,7 @@ _SYSTEM_DIRECTORIES: Final = ("/etc/ssl/certs", "/etc/pki/tls/certs")
 
 # Python's default ciphers, plus what crypto/tls also accepts from old servers: HMAC-SHA1 and 1024-bit RSA keys.
 _CIPHERS: Final = "@SECLEVEL=1:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:DHE+AES:!aNULL:!eNULL:!aDSS:!AESCCM"
-# accept servers without RFC 5746; the ssl module defines this from Python 3.12
+# Accept servers without RFC 5746; the ssl module defines this from Python 3.12.
 _OP_LEGACY_SERVER_CONNECT: Final = 0x4
 
 _CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----")

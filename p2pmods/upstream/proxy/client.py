@@ -71,9 +71,8 @@ if TYPE_CHECKING:
     from p2pmods.upstream.proxy.http1 import UpstreamConnection
 
 _PROBE_PATH: Final = f"sumdb/{PUBLIC_NAME}/supported"  # `go` sends this to every proxy, so it reveals nothing
-_PERSISTENT_FAILURE_ATTEMPTS: Final = (
-    2  # The number of attempts for failures that a retry rarely fixes, such as a failed connection.
-)
+# The number of attempts for failures that a retry rarely fixes, such as a failed connection.
+_PERSISTENT_FAILURE_ATTEMPTS: Final = 2
 SLOW_REQUEST_LOG_DELAY: Final = 30.0  # seconds without data after which a waiting request is logged
 
 T = TypeVar("T")
@@ -96,7 +95,7 @@ class UpstreamRequest:
     has_fallback: bool = False
     is_public: bool = False  # whether the upstream serves it without credentials
     servers: Sequence[str] | None = None  # see `TransferListener.on_servers`
-    # whether the URL had a query, which may be secret and which the server may quote in an error
+    # Whether the URL had a query, which may be secret and which the server may quote in an error.
     is_signed: bool = False
     redirect_target: str | None = None  # the path and query of the last redirect in this attempt
     head: ResponseHead | None = None  # the response to this attempt, once it has arrived

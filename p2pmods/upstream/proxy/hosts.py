@@ -59,7 +59,7 @@ class RequestSlots:
     def __init__(self, total: int, parent: RequestSlots | None = None) -> None:
         self._total = total
         self._free = total  # negative if `resize` has lowered the total below the number in use
-        # each with a function that reports whether a client is waiting for it
+        # Each with a function that reports whether a client is waiting for it.
         self._waiting: dict[trio.Event, Callable[[], bool]] = {}
         self._parent = parent
 

@@ -59,9 +59,8 @@ class VcsLimits:
     """The limits for downloads from version control. Times are in seconds."""
 
     run_timeout: float = 600.0  # for one run of `go`, including a clone, while no client is waiting
-    max_concurrent_runs: int = (
-        MAX_DOWNLOADS  # In the node's own environment. Each client environment has its own limit.
-    )
+    # In the node's own environment. Each client environment has its own limit.
+    max_concurrent_runs: int = MAX_DOWNLOADS
     checkout_idle_timeout: float = 60.0
     max_idle_checkouts: int = 6
 

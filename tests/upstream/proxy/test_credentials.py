@@ -117,7 +117,7 @@ async def test_certificates_are_loaded_from_the_same_locations_as_go(
     first, second = tmp_path / "first", tmp_path / "second"
     for directory in (first, second):
         directory.mkdir()
-    # a file with a hashed name must not hide the others
+    # A file with a hashed name must not hide the others.
     (first / "0a1b2c3d.0").write_bytes(trustme.CA().cert_pem.bytes())
     (first / "notes.txt").write_bytes(b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
     (second / "company.crt").write_bytes(b"# the company\n" + authority.cert_pem.bytes())

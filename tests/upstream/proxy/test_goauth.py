@@ -167,7 +167,7 @@ async def test_command_headers_are_sent_only_to_their_url_prefix(user: User, sec
     with pytest.raises(NotFound):
         await client.get(secure.url, "other.example/x/@v/list", ResourceKind.LIST)
     assert sent(secure) == ["Bearer one", None]
-    # the second run follows the 404
+    # The second run follows the 404.
     assert [run[0][:2] for run in user.runs("login")] == [["--for", "a b"], ["--for", "a b"]]
     client.close()
 
