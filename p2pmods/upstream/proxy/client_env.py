@@ -10,22 +10,19 @@ Only the session holds a strong reference to the environment, so it is discarded
 from __future__ import annotations
 
 import os
-import weakref
-from contextlib import contextmanager
-from dataclasses import replace
 from functools import cached_property, partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 
-from p2pmods.concurrency.request_context import current_context, using_context
+from p2pmods.concurrency.request_context import current_context
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.goauth import GoAuth
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Mapping
 
 MAX_ENVIRON_SIZE: Final = 6 << 20  # bytes; Linux cannot start a program with more (see bprm_stack_limits)
 
@@ -74,15 +71,6 @@ def parse_environ(table: Any) -> dict[str, str]:
     if size > MAX_ENVIRON_SIZE:
         raise ValueError(f"environ is larger than {MAX_ENVIRON_SIZE >> 20} MiB")
     return table
-
-
-@contextmanager
-def client_environment(client_env: ClientEnvironment | None) -> Iterator[None]:
-    """Mark this block, and the tasks started in it, as serving a client with this environment."""
-    with using_context(
-        replace(current_context(), client_env=None if client_env is None else weakref.ref(client_env))
-    ):
-        yield
 
 
 def client_env_for(path: str) -> ClientEnvironment | None:
