@@ -29,9 +29,9 @@ from p2pmods.mesh.discovery.mdns import Mdns
 from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.membership.address_check import AddressCheck
 from p2pmods.mesh.membership.bans import PeerBans
-from p2pmods.mesh.membership.dial_back import Introductions
+from p2pmods.mesh.membership.introductions import Introductions
 from p2pmods.mesh.membership.names import Identification
-from p2pmods.mesh.membership.own_record import NodeRecords
+from p2pmods.mesh.membership.node_records import NodeRecords
 from p2pmods.mesh.membership.roles import RoleDriver
 from p2pmods.mesh.membership.swim_driver import SwimDriver
 from p2pmods.mesh.transfer.by_hash import HashClient

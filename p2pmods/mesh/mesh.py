@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.config.values import Address
-    from p2pmods.mesh.membership.own_record import NodeRecords
+    from p2pmods.mesh.membership.node_records import NodeRecords
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.store.store import Store

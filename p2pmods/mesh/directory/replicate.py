@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.membership.own_record import NodeRecords
+    from p2pmods.mesh.membership.node_records import NodeRecords
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.identity.swarm import Swarm
 

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
-    from p2pmods.mesh.membership.own_record import NodeRecords
+    from p2pmods.mesh.membership.node_records import NodeRecords
     from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
     from p2pmods.protocol.transfer.piece_picker import PieceRequest
     from p2pmods.protocol.wire.entropy import Entropy

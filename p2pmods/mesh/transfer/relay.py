@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
-    from p2pmods.mesh.membership.dial_back import Introductions
+    from p2pmods.mesh.membership.introductions import Introductions
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.sender import FileSender, FilesForPeers
 

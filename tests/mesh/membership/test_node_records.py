@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.mesh.membership.own_record import MAX_SEEDS, NodeRecords
+from p2pmods.mesh.membership.node_records import MAX_SEEDS, NodeRecords
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.providers import AddressBook
 from p2pmods.protocol.identity.key import node_id, public_bytes

@@ -12,7 +12,7 @@ import trio
 from p2pmods.errors import PeerError, PeerNotReached
 from p2pmods.mesh.limits import MemberLimits
 from p2pmods.mesh.membership.bans import UNKNOWN_NODE_BAN_DURATION, PeerBans
-from p2pmods.mesh.membership.dial_back import (
+from p2pmods.mesh.membership.introductions import (
     MAX_ADDRESSES_DIALED,
     MAX_DIRECTORS_TRIED,
     REFUSED,
