@@ -103,7 +103,7 @@ def _fail_on_internal_errors(request: pytest.FixtureRequest, monkeypatch: pytest
     monkeypatch.setattr(supervision, "log", Recorder())
     monkeypatch.setattr(supervision, "_logged_locations", BoundedDict(100))
     yield found
-    if "faults" not in request.fixturenames:
+    if "internal_errors" not in request.fixturenames:
         assert found == []
 
 
