@@ -13,7 +13,6 @@ from p2pmods.concurrency.waiters import client_waits
 from p2pmods.errors import MalformedData
 from p2pmods.httpd.guard import decode_path, is_host_allowed, is_read, is_same_origin
 from p2pmods.httpd.message import Response, Upload, text
-from p2pmods.store.space import using_reserve
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -116,7 +115,6 @@ class App:
             client_waits(
                 is_offline=access.is_offline, uses_reserve=access.uses_reserve, client_env=access.client_env
             ),
-            using_reserve(access.uses_reserve),
             access.pending_request(describe_route(route)),
         ):
             return await self._dispatch(route, request, access, path, only_held=only_held)

@@ -12,7 +12,6 @@ from p2pmods.api.routes import FileRoute
 from p2pmods.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.concurrency.waiters import client_waits
 from p2pmods.httpd.parser import ServerLimits
-from p2pmods.store.space import using_reserve
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
@@ -70,7 +69,6 @@ class BulkFetch:
             client_waits(
                 is_offline=access.is_offline, uses_reserve=access.uses_reserve, client_env=access.client_env
             ),
-            using_reserve(access.uses_reserve),
         ):
             await prefetcher.fetch_all(files, self._fetch)
 

@@ -42,7 +42,7 @@ can be tricked into skipping that check. With those versions, use this page only
 <h2>If <code>go</code> fails with “initializing sumdb.Client” or “checking tree”</h2>
 <p>Without internet access, <code>go</code> cannot reconcile its saved checksum database state with this proxy's.
 Use a fresh GOPATH in this terminal:</p>
-{anew}
+{fresh_gopath}
 {more}
 <h2>Use this proxy in every terminal</h2>
 <pre>go env -w GOPROXY={url}</pre>
@@ -76,7 +76,7 @@ def instructions_page(url: str, toolchains: Iterable[str], *, has_binary: bool) 
     text = _PAGE.format(
         url=escape(url),
         lines=_commands_html(export_commands(url)),
-        anew=_commands_html(_FRESH_GOPATH_COMMANDS),
+        fresh_gopath=_commands_html(_FRESH_GOPATH_COMMANDS),
         more=more,
     )
     return Response(200, _HEADERS, text.encode())
