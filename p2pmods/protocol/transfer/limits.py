@@ -29,7 +29,7 @@ class DownloadLimits:
     inventory_timeout: float = 5.0
     # For metadata, which a home may have to download. A home that promises it and then stalls costs this much.
     metadata_timeout: float = 5.0
-    # Upper bound on that timeout while other homes are slow too, as on a busy uplink.
+    # Upper bound on `metadata_timeout` while other homes are slow too, as on a busy uplink.
     max_metadata_timeout: float = 20.0
     provider_metadata_timeout: float = 3.0  # for a provider to start responding when this node's upstream has failed
     all_homes_metadata_timeout: float = 8.0  # for all homes together, after the providers have been tried
