@@ -224,7 +224,7 @@ class MemberTable:
             return OfferResult.LEFT
         if not record.record.endpoints:
             return OfferResult.IGNORED
-        if not self._has_room(record, member):
+        if not self._has_capacity(record, member):
             return OfferResult.REFUSED
         if member is not None:
             self._toggle(member.record)
@@ -267,7 +267,7 @@ class MemberTable:
         records = [record.raw for record in (*own, *live, *(g.record for g in gone if not g.is_dead))]
         return records, [accusation for g in gone for accusation in g.accusations[:1]]
 
-    def _has_room(self, record: SignedRecord, member: Member | None) -> bool:
+    def _has_capacity(self, record: SignedRecord, member: Member | None) -> bool:
         if member is None and len(self.members) >= MAX_MEMBERS:
             return False
         host = _host(record)

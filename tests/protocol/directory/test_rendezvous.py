@@ -40,7 +40,7 @@ def test_excluded_nodes_count_as_absent() -> None:
     view = Rendezvous(NODES)
     best, second, *_ = view.homes(KEYS[0])
     assert view.homes(KEYS[0], frozenset([best])) == homes(KEYS[0], set(NODES) - {best})
-    assert view.homes(KEYS[0], frozenset(["stranger"]))[:2] == (best, second)
+    assert view.homes(KEYS[0], frozenset(["unknown"]))[:2] == (best, second)
 
 
 @given(st.lists(st.sets(st.sampled_from(NODES[:14])), max_size=6))

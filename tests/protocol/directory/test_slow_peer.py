@@ -128,7 +128,7 @@ def test_fetcher_that_withholds_reported_bytes_is_not_treated_as_limited() -> No
 
 
 def test_limited_teammate_is_waited_for_while_it_makes_progress() -> None:
-    cluster = make_cluster(3, duration=400, patience=SlowPeerLimits(limited_timeout=math.inf))
+    cluster = make_cluster(3, duration=400, limits=SlowPeerLimits(limited_timeout=math.inf))
     cluster.only_whole = True
     cluster.want(range(3))
     assert cluster.run_until_all_have_it(within=401) is not None
@@ -136,14 +136,14 @@ def test_limited_teammate_is_waited_for_while_it_makes_progress() -> None:
 
 
 def test_a_transfer_that_is_fast_enough_outlasts_the_deadline_of_its_claim() -> None:
-    cluster = make_cluster(2, duration=60, size=60 << 17, patience=SlowPeerLimits(claim_budget=10))
+    cluster = make_cluster(2, duration=60, size=60 << 17, limits=SlowPeerLimits(claim_budget=10))
     cluster.want(range(2))
     assert cluster.run_until_all_have_it(within=61) is not None
     assert cluster.copies() == 1
 
 
 def test_other_transfers_mask_a_trickling_peer_only_until_the_claim_deadline() -> None:
-    cluster = make_cluster(3, duration=200, size=100 << 20, patience=SlowPeerLimits(claim_budget=30))
+    cluster = make_cluster(3, duration=200, size=100 << 20, limits=SlowPeerLimits(claim_budget=30))
     cluster.member(cluster.up()[0]).upload.rate = 64 * KBIT  # half the minimum rate of a claim
     cluster.want([0], module_name(0))
     cluster.want([1], module_name(1))
@@ -154,7 +154,7 @@ def test_other_transfers_mask_a_trickling_peer_only_until_the_claim_deadline() -
 
 
 def test_fast_start_earns_a_trickling_peer_at_most_one_full_budget() -> None:
-    cluster = make_cluster(3, duration=200, size=100 << 20, patience=SlowPeerLimits(claim_budget=30))
+    cluster = make_cluster(3, duration=200, size=100 << 20, limits=SlowPeerLimits(claim_budget=30))
     cluster.want([0], module_name(0))
     cluster.want([1], module_name(1))
     cluster.network.run(0.1)
@@ -174,8 +174,8 @@ def test_limited_fetcher_that_trickles_cannot_exceed_the_maximum_extension() -> 
 
 
 def make_cluster(
-    nodes: int, *, duration: float, size: int = 4 << 20, patience: SlowPeerLimits | None = None
+    nodes: int, *, duration: float, size: int = 4 << 20, limits: SlowPeerLimits | None = None
 ) -> DirectoryCluster:
-    cluster = DirectoryCluster(nodes, slow_peer_limits=patience)
+    cluster = DirectoryCluster(nodes, slow_peer_limits=limits)
     cluster.upstream_duration, cluster.size = duration, size
     return cluster

@@ -256,13 +256,13 @@ def test_network_change_restarts_the_warmup() -> None:
 def test_only_bad_data_causes_a_ban_just_after_a_network_change() -> None:
     bans = BanList("me", grace=NETWORK_CHANGE_GRACE)
     bans.ban("ann", now=0)
-    bans.ban("liar", now=0, sent_bad_data=True)
+    bans.ban("mallory", now=0, sent_bad_data=True)
     bans.unban_all(now=2)
     bans.ban("bob", now=11)
-    assert bans.avoided(now=11) == {"liar"}
+    assert bans.avoided(now=11) == {"mallory"}
     bans.ban("kim", now=11, sent_bad_data=True)
     bans.ban("eve", now=12)
-    assert bans.avoided(now=12) == {"liar", "kim", "eve"}
+    assert bans.avoided(now=12) == {"mallory", "kim", "eve"}
 
 
 def test_complete_download_gets_time_for_verification() -> None:

@@ -11,7 +11,9 @@ from simulations.virtual.membership_cluster import MembershipCluster
 
 FIVE = ["ann", "bob", "eve", "kim", "max"]
 TWELVE = [f"n{i}" for i in range(12)]
-BOTH_TRUST_MODES = pytest.mark.parametrize("hearsay_only", [False, True], ids=["trusted peers", "untrusted peers"])
+BOTH_TRUST_MODES = pytest.mark.parametrize(
+    "distrust_accusations", [False, True], ids=["trusted peers", "untrusted peers"]
+)
 
 
 def converged_cluster(
@@ -31,8 +33,8 @@ def test_a_single_node_is_a_member_of_its_swarm_and_sends_nothing() -> None:
 
 @BOTH_TRUST_MODES
 @pytest.mark.parametrize("seed", range(3))
-def test_a_join_is_seen_by_all_within_three_seconds(seed: int, *, hearsay_only: bool) -> None:
-    cluster = converged_cluster(TWELVE, seed=seed, distrust_accusations=hearsay_only)
+def test_a_join_is_seen_by_all_within_three_seconds(seed: int, *, distrust_accusations: bool) -> None:
+    cluster = converged_cluster(TWELVE, seed=seed, distrust_accusations=distrust_accusations)
     cluster.run(120)
     cluster.add("late")
     cluster.run(3)
@@ -41,8 +43,8 @@ def test_a_join_is_seen_by_all_within_three_seconds(seed: int, *, hearsay_only: 
 
 
 @BOTH_TRUST_MODES
-def test_a_killed_node_is_suspected_and_dead_for_all(*, hearsay_only: bool) -> None:
-    cluster = converged_cluster(TWELVE, distrust_accusations=hearsay_only)
+def test_a_killed_node_is_suspected_and_dead_for_all(*, distrust_accusations: bool) -> None:
+    cluster = converged_cluster(TWELVE, distrust_accusations=distrust_accusations)
     cluster.network.crash("n5")
     cluster.run(60)
     assert {h.name for h in cluster.events(Died, of="n5")} == set(TWELVE) - {"n5"}
@@ -72,8 +74,8 @@ def test_a_suspect_refutes_with_a_higher_incarnation() -> None:
 
 
 @BOTH_TRUST_MODES
-def test_two_halves_of_a_swarm_find_each_other_again(*, hearsay_only: bool) -> None:
-    cluster = converged_cluster(TWELVE, distrust_accusations=hearsay_only)
+def test_two_halves_of_a_swarm_find_each_other_again(*, distrust_accusations: bool) -> None:
+    cluster = converged_cluster(TWELVE, distrust_accusations=distrust_accusations)
     cluster.network.partition(set(TWELVE[:5]), set(TWELVE[5:]))
     cluster.run(300)
     assert cluster.state(of="n1", at="n7") is cluster.state(of="n7", at="n1") is MemberState.DEAD
@@ -125,8 +127,8 @@ def test_five_percent_loss_kills_no_node(seed: int, *, links: bool) -> None:
 
 
 @BOTH_TRUST_MODES
-def test_thirty_percent_loss_kills_no_live_node(*, hearsay_only: bool) -> None:
-    cluster = converged_cluster(TWELVE, loss=0.3, distrust_accusations=hearsay_only)
+def test_thirty_percent_loss_kills_no_live_node(*, distrust_accusations: bool) -> None:
+    cluster = converged_cluster(TWELVE, loss=0.3, distrust_accusations=distrust_accusations)
     cluster.run(60)
     cluster.network.crash("n5")
     cluster.run(60)
@@ -175,8 +177,8 @@ def test_sleep_clears_all_suspicions() -> None:
 
 
 @BOTH_TRUST_MODES
-def test_record_of_a_restarted_node_is_accepted(*, hearsay_only: bool) -> None:
-    cluster = converged_cluster(FIVE, distrust_accusations=hearsay_only)
+def test_record_of_a_restarted_node_is_accepted(*, distrust_accusations: bool) -> None:
+    cluster = converged_cluster(FIVE, distrust_accusations=distrust_accusations)
     cluster["bob"].set_own_record((cluster.endpoint("bob"),), 5, now=cluster.network.clock("bob"))
     cluster.run(5)
     old = cluster["ann"].members()[cluster.id_of("bob")].record
