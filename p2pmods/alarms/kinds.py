@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import json
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import MalformedData, Withdrawn, printable
 from p2pmods.store.index.side_tables import UPSTREAM_STATES, WithdrawnState
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.reports.alarms import AlarmFacts, AlarmReport, BuildResult, TreeHead
     from p2pmods.store.index.side_tables import Mark
     from p2pmods.store.store import Store
     from p2pmods.store.types import Alarm
 
-Facts = dict[str, Any]
 WITHDRAWAL_FILE: Final = "withdrawal.json"
 MAX_PROJECTS_NAMED: Final = 5  # Projects named in a one-line summary. `p2pmods alarms show` lists all.
 
@@ -47,15 +47,15 @@ class AlarmKind:
         """Return the names of the alarm's evidence under DATA/evidence."""
         return alarm.evidence
 
-    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
+    def facts(self, alarm: Alarm, context: AlarmContext) -> AlarmFacts | None:
         """Return the content of the evidence, or None if it cannot be read. Blocks."""
         return None
 
-    def summary(self, name: str, facts: Facts) -> str | None:
+    def summary(self, name: str, facts: AlarmFacts) -> str | None:
         """Return a short description of what happened, or None to use the alarm's own text."""
         return None
 
-    def advice(self, facts: Facts) -> str:
+    def advice(self, facts: AlarmFacts) -> str:
         """Return a short description of what the user should do."""
         return "inspect the evidence"
 
@@ -71,15 +71,15 @@ class AlarmKind:
 class ChecksumMismatchAlarm(AlarmKind):
     """`hash:FILE:H1`: a file does not match the checksum database. See `Alarms.checksum_mismatch`."""
 
-    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
+    def facts(self, alarm: Alarm, context: AlarmContext) -> AlarmFacts | None:
         return _read_mismatch(context.store, alarm.evidence)
 
-    def summary(self, name: str, facts: Facts) -> str:
+    def summary(self, name: str, facts: AlarmFacts) -> str:
         source = facts.get("source")
         origin = f" from {printable(source['id'])}" if source else ""
         return f"checksum mismatch for {printable(name, 500)}{origin}"
 
-    def advice(self, facts: Facts) -> str:
+    def advice(self, facts: AlarmFacts) -> str:
         if facts.get("served_to"):
             clients = ", ".join(dict.fromkeys(printable(delivery["client"]) for delivery in facts["served_to"]))
             return f"check that no go.sum lists the bad hash, because the file was already served to {clients}"
@@ -105,22 +105,22 @@ class PoisonedVersionAlarm(AlarmKind):
         prefix = f"hash:{alarm.poisoned}."
         return next((other.evidence for other in reversed(context.alarms) if other.id.startswith(prefix)), None)
 
-    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
+    def facts(self, alarm: Alarm, context: AlarmContext) -> AlarmFacts | None:
         return _read_mismatch(context.store, self.evidence(alarm, context))
 
-    def summary(self, name: str, facts: Facts) -> str:
+    def summary(self, name: str, facts: AlarmFacts) -> str:
         return f"{printable(name, 500)} is quarantined: the checksum database returned two different hashes for it"
 
-    def advice(self, facts: Facts) -> str:
+    def advice(self, facts: AlarmFacts) -> str:
         return "compare the hashes with other people's go.sum files before you clear this alarm"
 
 
 class ForkedDatabaseAlarm(AlarmKind):
     """`sumdb:NAME`: the checksum database NAME has signed two inconsistent trees."""
 
-    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts:
+    def facts(self, alarm: Alarm, context: AlarmContext) -> AlarmFacts:
         """Return the two conflicting trees. A tree is None if its note cannot be read."""
-        trees: dict[str, Facts | None] = {"ours": None, "theirs": None}
+        trees: dict[str, TreeHead | None] = {"ours": None, "theirs": None}
         for name in (alarm.evidence or "").split(", "):
             side = name.removesuffix(".note").rpartition("-")[2]
             if name.endswith(".note") and side in trees:
@@ -129,13 +129,19 @@ class ForkedDatabaseAlarm(AlarmKind):
                 except MalformedData:
                     continue
                 trees[side] = {"tree": tree.size, "root": base64.b64encode(tree.root).decode()}
-        return {"database": alarm_subject(alarm.id), "frozen": self.must_stay_active(alarm, context), **trees}
+        return {
+            "database": alarm_subject(alarm.id),
+            "frozen": self.must_stay_active(alarm, context),
+            "ours": trees["ours"],
+            "theirs": trees["theirs"],
+        }
 
-    def summary(self, name: str, facts: Facts) -> str:
+    def summary(self, name: str, facts: AlarmFacts) -> str:
         return f"the checksum database {printable(name)} signed two conflicting trees"
 
-    def advice(self, facts: Facts) -> str:
-        if facts.get("frozen"):
+    def advice(self, facts: AlarmFacts) -> str:
+        is_frozen: bool = facts.get("frozen", False)
+        if is_frozen:
             return "find out which tree is correct; the node rejects new records until you do"
         return "clear this alarm; the database is no longer frozen"
 
@@ -148,14 +154,14 @@ class ForkedDatabaseAlarm(AlarmKind):
 class ManifestConflictAlarm(AlarmKind):
     """`signed:MODULE@VERSION`: a private version was signed with one hash, and signed or received with another."""
 
-    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
+    def facts(self, alarm: Alarm, context: AlarmContext) -> AlarmFacts | None:
         contents = read_conflicting_hashes(context.store, alarm.evidence)
         return {"signed": [{"h1": h1, "by": nodes} for h1, nodes in contents.items()]} if contents else None
 
-    def summary(self, name: str, facts: Facts) -> str:
+    def summary(self, name: str, facts: AlarmFacts) -> str:
         return f"conflicting contents for {printable(name, 500)}"
 
-    def advice(self, facts: Facts) -> str:
+    def advice(self, facts: AlarmFacts) -> str:
         return (
             "ask the signers which content is correct; "
             "until then, each project gets the content that matches its go.sum"
@@ -168,18 +174,20 @@ class ManifestConflictAlarm(AlarmKind):
 class BuildConflictAlarm(AlarmKind):
     """`compiled:NODE+NODE`: two nodes compiled a package differently. See `Alarms.attestation_conflict`."""
 
-    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
+    def facts(self, alarm: Alarm, context: AlarmContext) -> AlarmFacts | None:
         try:
             saved = json.loads(context.store.read_evidence(f"{alarm.evidence}/evidence.json") or b"")
-            results = [{"sha256": str(result["sha256"]), "by": str(result["by"])} for result in saved["results"]]
+            results: list[BuildResult] = [
+                {"sha256": str(result["sha256"]), "by": str(result["by"])} for result in saved["results"]
+            ]
             return {"package": str(saved["package"]), "module": str(saved["module"]), "results": results}
         except (ValueError, KeyError, TypeError, RecursionError):
             return None
 
-    def summary(self, name: str, facts: Facts) -> str | None:
+    def summary(self, name: str, facts: AlarmFacts) -> str | None:
         return f"two teammates compiled {printable(facts['package'], 500)} differently" if facts else None
 
-    def advice(self, facts: Facts) -> str:
+    def advice(self, facts: AlarmFacts) -> str:
         return (
             "rebuild your programs and find out which result is wrong; both teammates' builds are ignored meanwhile"
         )
@@ -194,13 +202,13 @@ class WithdrawnVersionAlarm(AlarmKind):
     def __init__(self, state: WithdrawnState) -> None:
         self._state = state
 
-    def facts(self, alarm: Alarm, context: AlarmContext) -> Facts | None:
+    def facts(self, alarm: Alarm, context: AlarmContext) -> AlarmFacts | None:
         return read_withdrawal(context.store, alarm.evidence)
 
-    def summary(self, name: str, facts: Facts) -> str | None:
+    def summary(self, name: str, facts: AlarmFacts) -> str | None:
         return describe_withdrawal(self._state, name, facts["projects"]) if facts else None
 
-    def advice(self, facts: Facts) -> str:
+    def advice(self, facts: AlarmFacts) -> str:
         if self._state is WithdrawnState.BLOCKED:
             return "use another version, or ask the operator of the proxy"
         return "remove it from go.mod and run `go clean -modcache`; if its code has run, report a security incident"
@@ -247,7 +255,7 @@ def describe_withdrawal(state: WithdrawnState, module: str, projects: Sequence[s
     return f"{summary}; it is used by {listed}{more}"
 
 
-def read_withdrawal(store: Store, evidence: str | None) -> Facts | None:
+def read_withdrawal(store: Store, evidence: str | None) -> AlarmFacts | None:
     """Return the facts of an alarm about a withdrawn version, or None if its evidence cannot be read."""
     try:
         saved = json.loads(store.read_evidence(f"{evidence}/{WITHDRAWAL_FILE}") or b"")
@@ -267,14 +275,14 @@ def conflicting_builders(alarm_id: str) -> list[str]:
     return alarm_subject(alarm_id).split("+") if isinstance(alarm_kind(alarm_id), BuildConflictAlarm) else []
 
 
-def alarm_summary(alarm: dict[str, Any]) -> str:
+def alarm_summary(alarm: AlarmReport) -> str:
     """Return a short description of an alarm, given its entry in the JSON of `p2pmods alarms`."""
     return alarm_kind(alarm["id"]).summary(alarm_subject(alarm["id"]), alarm["facts"] or {}) or printable(
         alarm["text"], 500
     )
 
 
-def alarm_advice(alarm: dict[str, Any]) -> str:
+def alarm_advice(alarm: AlarmReport) -> str:
     """Return short advice for an alarm, given its entry in the JSON of `p2pmods alarms`."""
     return alarm_kind(alarm["id"]).advice(alarm["facts"] or {})
 
@@ -291,7 +299,7 @@ def read_conflicting_hashes(store: Store, evidence: str | None) -> dict[str, lis
         return {}
 
 
-def _read_mismatch(store: Store, evidence: str | None) -> Facts | None:
+def _read_mismatch(store: Store, evidence: str | None) -> AlarmFacts | None:
     try:
         saved = json.loads(store.read_evidence(f"{evidence}/evidence.json") or b"")
         proof, source = saved["by"], saved["source"]

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
 
     from p2pmods.buildcache.builds import Package
+    from p2pmods.reports.status import BuildCacheReport, PackageCounts
 
 FILE_NAME: Final = "compiled.sqlite"
 # The column `words` has the attestations that justified a download, and is empty for a package compiled here. `place`
@@ -139,14 +140,15 @@ class BuildCacheIndex:
         # An entry may be indexed under two variants.
         return list({(row.compiled.action, row.cache): row for row in rows}.values())
 
-    def count(self) -> dict[str, dict[str, int]]:
+    def count(self) -> BuildCacheReport:
         """Return the number and total size of the packages compiled here ("own") and downloaded ("taken")."""
         sums = "SELECT count(*), total(size) FROM (SELECT DISTINCT action, cache, size FROM packages WHERE "
-        found = {
-            name: self._execute(f"{sums}{condition})", [()]) or [(0, 0)]
-            for name, condition in (("own", _OFFERED), ("taken", _DOWNLOADED))
-        }
-        return {name: {"packages": count, "bytes": int(size)} for name, ((count, size),) in found.items()}
+
+        def totals(condition: str) -> PackageCounts:
+            ((count, size),) = self._execute(f"{sums}{condition})", [()]) or [(0, 0)]
+            return {"packages": count, "bytes": int(size)}
+
+        return {"own": totals(_OFFERED), "taken": totals(_DOWNLOADED)}
 
     def evict(
         self,

@@ -10,7 +10,7 @@ import math
 import random
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.buildcache import CompiledPackage
+    from p2pmods.reports.sessions import CompiledCounts
     from p2pmods.trust.manifest import Signers
 
 log = structlog.get_logger()
@@ -143,7 +144,7 @@ class BuildCache:
             if download.attestations:
                 self.request_cleanup()
 
-    async def fetch_for_build(self, build: Build) -> dict[str, Any]:
+    async def fetch_for_build(self, build: Build) -> CompiledCounts:
         """Download the packages that `build` needs, and offer those that its cache has, without running the build.
 
         This implements `p2pmods get --build`.

@@ -22,7 +22,7 @@ import json
 import threading
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import structlog
 
@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.config.settings import Config
     from p2pmods.config.values import SwarmSetting
     from p2pmods.gocmd.settings import GoSettings
+    from p2pmods.reports.status import PrivacyReport
 
 FILE_NAME: Final = "private.json"
 MAX_FILE_SIZE: Final = 64 << 20  # bytes
@@ -155,7 +156,7 @@ class Privacy:
         """A value that changes whenever the set of private paths may have changed."""
         return self._current_node_lists(), self._remembered, len(self._requested), self.shared
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> PrivacyReport:
         """Return the status report: effective patterns, patterns only from clients, and invalid Go patterns."""
         node_lists = self._current_node_lists()
         remembered = dict.fromkeys(str(lists.private) for lists in self._remembered)

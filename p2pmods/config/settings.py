@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.goproxy import ProxyStep
     from p2pmods.gomod.gosumdb import SumdbSetting
     from p2pmods.gomod.patterns import Patterns
+    from p2pmods.reports.local import SettingReport
 
 DERIVED: Final = object()  # marks a default that comes from Go's settings or from other settings
 PREFIX: Final = "P2PMODS_"
@@ -390,7 +391,7 @@ class Config:
         "package, before the node trusts it. A value above 1 requires at least that many `signers`.",
     )
 
-    def to_json(self) -> dict[str, dict[str, str]]:
+    def to_json(self) -> dict[str, SettingReport]:
         """Return each setting's value, without secrets, and its origin, for `p2pmods config --json`."""
         hidden = {"api_token": "(secret)"} if self.api_token else {}
         shown = {**self.texts, **hidden}

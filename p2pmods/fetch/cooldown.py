@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.limits import SearchLimits
+    from p2pmods.reports.modules import CooldownReport
     from p2pmods.sumdb_client.interface import SumdbClient
     from p2pmods.upstream.goproxy_list import Upstream
 
@@ -132,7 +133,7 @@ class Cooldown:
             return Age(self._sumdb.growth.first_day(record, today=today), record)
         return Age(None)
 
-    async def report(self, module: ModuleVersion) -> dict[str, Any] | None:
+    async def report(self, module: ModuleVersion) -> CooldownReport | None:
         """Return `cooldown` of `why --json`, or None if the version is not hidden or its age is unknown."""
         age = await self.age(module) if self.covers(module.path) else Age(None)
         if age.day is None or self._today() > age.day + self._days:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from p2pmods.fetch.local_files import LocalFiles
     from p2pmods.gomod.h1 import GoSum
+    from p2pmods.reports.dashboard import ProjectReport, ProjectsReport
     from p2pmods.store.limits import StoreLimits
 
 FILE_NAME: Final = "projects.json"
@@ -99,13 +100,13 @@ class Projects:
         """Return the sorted directories of the projects whose last build used `module`. Thread-safe."""
         return sorted(project.directory for project in self._projects.copy().values() if project.uses(module))
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> ProjectsReport:
         """Return the `projects` report, newest first, without deleted directories. Blocks. Raises StoreError."""
         recent = [known for known in self._projects.copy().values() if known.zips is None]
         existing = [known for known in reversed(recent) if _is_directory(known.directory)]
         return {"projects": list(map(self._report, existing))}
 
-    def _report(self, project: KnownProject) -> dict[str, Any]:
+    def _report(self, project: KnownProject) -> ProjectReport:
         held = self._local_files.which_held(project.needs)
         missing = [key for key in project.needs if key not in held]
         return {

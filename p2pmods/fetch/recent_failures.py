@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.fetch.prefix_probes import enclosing_infos, find_probes, may_be_probe
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from p2pmods.ingest.outcome import FetchFailed
+    from p2pmods.reports.status import FailureReport
 
 # The maximum number of failures to remember.
 MAX_FAILURES: Final = 50
@@ -39,7 +40,7 @@ class Failure:
     targets: Collection[str] = ()  # the import paths on the command line of the `go` command, if known
     is_package: bool = False  # whether the path is a directory in a cached module
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> FailureReport:
         return {
             "at": self.at,
             "name": self.name,

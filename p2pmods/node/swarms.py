@@ -18,7 +18,7 @@ from __future__ import annotations
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.swarm_runner import MeshParts
     from p2pmods.protocol.identity.records import Endpoint
+    from p2pmods.reports.mesh import SwarmReport
     from p2pmods.sharing.replicator import Replicator
 
 SWARMS_DIRECTORY: Final = (
@@ -201,7 +202,7 @@ class Swarms:
         owner = self._privacy.owner(path)
         return owner is not None and owner in (swarm, self._successors.get(swarm))
 
-    def report(self) -> list[dict[str, Any]]:
+    def report(self) -> list[SwarmReport]:
         """Return `swarms` of `status --json`, starting with the first swarm.
 
         Each item has the swarm's `name`, the number of connected `members`, those members as `nodes`, this node's
@@ -514,7 +515,7 @@ class StoppedSwarms(Swarms):
             return read_local_addresses(swarm_config.peer_listen, sockets.port)[0].endpoints
 
 
-def _report(name: str, swarm: PrivateSwarm | None, mesh: Mesh | None) -> dict[str, Any]:
+def _report(name: str, swarm: PrivateSwarm | None, mesh: Mesh | None) -> SwarmReport:
     nodes = [] if mesh is None else sorted(mesh.connected())
     names = {} if mesh is None else mesh.context.names.display_names(nodes)
     return {

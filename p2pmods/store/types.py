@@ -28,6 +28,7 @@ from p2pmods.trust.manifest import ANY_SIGNER, Signers
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
+    from p2pmods.reports.modules import FileFacts
     from p2pmods.store.datadir.layout import Layout
 
 
@@ -56,7 +57,7 @@ class StoredFile:
         """Whether the file has a checksum database proof, and so may be shared with any peer."""
         return is_proven(self.evidence)
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> FileFacts:
         """Return the fields that the audit log records and `p2pmods why --json` prints."""
         return {
             "size": self.size,

@@ -11,9 +11,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
 from p2pmods.errors import MalformedData
+
+if TYPE_CHECKING:
+    from p2pmods.reports.common import SourceReport
+    from p2pmods.reports.modules import EvidenceReport
 
 
 class SourceKind(StrEnum):
@@ -138,7 +142,7 @@ def is_proven(evidence: tuple[Evidence, ...]) -> bool:
     return any(item.proven for item in evidence)
 
 
-def source_to_json(source: Source) -> dict[str, Any]:
+def source_to_json(source: Source) -> SourceReport:
     """Return `source` in the form used by `p2pmods why --json`, the audit log and evidence files."""
     return {"kind": source.kind.value, "id": source.id, "at": source.at}
 
@@ -148,9 +152,10 @@ def source_from_json(data: dict[str, Any]) -> Source:
     return Source(SourceKind(data["kind"]), str(data["id"]), float(data["at"]))
 
 
-def evidence_to_json(item: Evidence) -> dict[str, Any]:
+def evidence_to_json(item: Evidence) -> EvidenceReport:
     """Return the item's kind and fields in the form used by `p2pmods why --json` and the index."""
-    return {"kind": item.kind, **{name: getattr(item, name) for name in type(item).__slots__}}
+    fields = {name: getattr(item, name) for name in type(item).__slots__}
+    return cast("EvidenceReport", {"kind": item.kind, **fields})
 
 
 def evidence_from_json(data: dict[str, Any]) -> Evidence:

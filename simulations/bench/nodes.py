@@ -6,7 +6,7 @@ import json
 import time
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.config.secret_files import NODE_FILE
@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.reports.mesh import PeerReport
+    from p2pmods.reports.status import StatusReport
     from simulations.bench.process_usage import ProcessUsage
 
 NODE_TIMEOUT: Final = 3600.0  # Seconds.
@@ -43,14 +45,12 @@ class BenchNode:
     def usage(self) -> ProcessUsage | None:
         return self.child.usage()
 
-    def status(self) -> dict[str, Any]:
-        status: dict[str, Any] = self._running().get("status")
-        return status
+    def status(self) -> StatusReport:
+        return self._running().get("status")
 
-    def peers(self) -> list[dict[str, Any]]:
+    def peers(self) -> list[PeerReport]:
         """Return the peers as `p2pmods peers --json` lists them."""
-        peers: list[dict[str, Any]] = self._running().get("peers")["peers"]
-        return peers
+        return self._running().get("peers")["peers"]
 
     def peer_address(self) -> str:
         """Wait until the node has joined its swarm, and return its peer address."""

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.gocmd.project import GoFiles
+    from p2pmods.reports.local import CheckReport
 
 EXIT_READY: Final = 0
 EXIT_NOT_READY: Final = 1
@@ -86,18 +87,19 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
     verdict = _check_with_go(files, directory, data_dir) or _check_with_go_sum(files, data_dir)
     if as_json:
         name, file = verdict.required.toolchain, verdict.required.toolchain_file
-        echo_json(
-            {
-                "root": str(files.root),
-                "needed": len(verdict.required.all),
-                **verdict.states,
-                "holders": verdict.holders,
-                "toolchain": None if name is None else {"name": name, "file": str(file)},
-                "builds": verdict.builds,
-                "complaints": list(verdict.go_errors),
-                "decided_by": "go.sum" if verdict.fallback_reason else "go",
-            }
-        )
+        report: CheckReport = {
+            "root": str(files.root),
+            "needed": len(verdict.required.all),
+            "here": verdict.states["here"],
+            "peer": verdict.states["peer"],
+            "nowhere": verdict.states["nowhere"],
+            "holders": verdict.holders,
+            "toolchain": None if name is None else {"name": name, "file": str(file)},
+            "builds": verdict.builds,
+            "complaints": list(verdict.go_errors),
+            "decided_by": "go.sum" if verdict.fallback_reason else "go",
+        }
+        echo_json(report)
     else:
         holders = {node for nodes in (verdict.holders or {}).values() for node in nodes}
         for line in format_verdict(verdict, directory, unambiguous_names(read_names(data_dir), holders)):
@@ -177,8 +179,9 @@ def _locate_files(
         for start in range(0, len(keys) or 1, FILES_PER_REQUEST):
             batch = keys[start : start + FILES_PER_REQUEST]
             response = node.post("check", {"keys": batch, "toolchain": required.toolchain, "session": session.token})
-            for state, names in states.items():
-                names += [_name(item) for item in response[state]]
+            states["here"] += map(_name, response["here"])
+            states["peer"] += map(_name, response["peer"])
+            states["nowhere"] += map(_name, response["nowhere"])
             holders |= {_name(item): item[3] for item in response["peer"]}
     finally:
         session.end()

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from p2pmods.reports.sessions import ServedReport
     from p2pmods.sumdb.note import Verifier
     from p2pmods.sumdb.records import Record
 
@@ -102,7 +103,7 @@ def export(flags: Mapping[str, object], directory: Path, targets: list[str]) -> 
     sumdb = load_settings(flags, show_notices=False).sumdb
     with fetch_targets(flags, targets, must_prove=True) as result, _open_session_files(result.session.url) as files:
         node = result.session.node
-        served = node.get(f"served/{result.session.token}")
+        served: ServedReport = node.get(f"served/{result.session.token}")
         sizes = {FileKey(ModuleVersion(path, version), FileKind(kind)): length
                  for path, version, kind, length in served["files"]}  # fmt: skip
         modules = list(dict.fromkeys(key.module for key in sizes))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -40,12 +39,19 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.gomod.h1 import GoSum
+    from p2pmods.reports.sessions import (
+        CompiledCounts,
+        CompiledSection,
+        DownloadTotals,
+        FailedDownload,
+        GetReport,
+        SessionReport,
+    )
 
 EXIT_FAILURE: Final = 1
 MAX_REQUESTS: Final = 24  # Maximum number of concurrent requests. The node has its own limit per upstream.
 MAX_METADATA_SIZE: Final = 16 << 20  # Maximum size of a metadata file or version list, in bytes.
 MAX_SHOWN: Final = 20  # Maximum number of failures to print. --json lists all of them.
-_JSON_COUNTS: Final = ("modules", "bytes", "sources", "zips", "go_mods", "unproven")
 CONNECT_TIMEOUT: Final = 10.0  # Seconds to connect over loopback. The node applies its own response timeouts.
 
 
@@ -171,7 +177,7 @@ class GetOutcome:
 def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False, as_json: bool) -> int:
     """Download `targets` and their dependencies through the node. Return 1 if anything failed."""
     with fetch_targets(flags, targets) as outcome:
-        compiled = {"compiled": _download_compiled(outcome)} if build and not outcome.failed else {}
+        compiled = _download_compiled(outcome) if build and not outcome.failed else None
         with waiting("verifying checksums"):
             report = outcome.session.end()
         failed, unproven = outcome.failed, outcome.unproven
@@ -182,35 +188,47 @@ def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False,
         if unproven is not None:
             report["unproven"] = min(report["unproven"], unproven)  # Some were verified after they were served.
         if as_json:
-            failures = [{"name": name, "reason": reason} for name, reason in failed.items()]
-            counts = {name: report[name] for name in _JSON_COUNTS if name in report}  # An older node lacks some.
-            echo_json({**counts, "failed": failures, **compiled})
+            echo_json(_json_report(report, failed, compiled))
         elif (text := summary(report)) or not failed:
             echo(text or "no modules to download")
-        for downloaded in () if as_json else compiled.values():
-            echo(f"{plural(downloaded['taken'], 'compiled package')} from teammates ({size(downloaded['bytes'])})")
+        if compiled is not None and not as_json:
+            echo(f"{plural(compiled['taken'], 'compiled package')} from teammates ({size(compiled['bytes'])})")
         print_failures({} if as_json else failed, report["missing"], is_offline=outcome.is_offline)
         sys.stdout.flush()  # Show the result before the node stops, which takes a while.
     return EXIT_FAILURE if failed else 0
 
 
-def _has_downloaded(report: Mapping[str, Any]) -> bool:
+def _json_report(session: SessionReport, failed: Mapping[str, str], compiled: CompiledCounts | None) -> GetReport:
+    """Return `get --json`."""
+    totals: DownloadTotals = {"modules": session["modules"], "bytes": session["bytes"], "sources": session["sources"]}
+    if "zips" in session:  # An older node reports neither of these.
+        totals["zips"], totals["go_mods"] = session["zips"], session["go_mods"]
+    failures: list[FailedDownload] = [{"name": name, "reason": reason} for name, reason in failed.items()]
+    section: CompiledSection = {} if compiled is None else {"compiled": compiled}
+    return {**totals, "unproven": session["unproven"], "failed": failures, **section}
+
+
+def _has_downloaded(report: SessionReport) -> bool:
     """Return whether the session got any module that was not already on this machine."""
     return bool(report["sources"].keys() - {SourceKind.STORE, SourceKind.MODULE_CACHE})
 
 
-def _download_compiled(outcome: GetOutcome) -> Counter[str]:
+def _download_compiled(outcome: GetOutcome) -> CompiledCounts:
     """Make the node download the projects' packages that teammates have compiled, and return its counts."""
-    go, counts = find_go(os.environ), Counter[str]()
+    go = find_go(os.environ)
     if go is None:
         raise UserError("--build needs the `go` command\nhint: install Go, or add it to PATH")
     if not outcome.projects:
         raise UserError(f"--build needs a project directory\nhint: run `{hint('get --build .')}` in your project")
+    total: CompiledCounts = {"taken": 0, "bytes": 0}
     with waiting("downloading compiled packages"):
         for directory in outcome.projects:
             body = {"go": str(go.absolute()), "directory": str(directory.absolute()), "environ": dict(os.environ)}
-            counts.update(*outcome.node.post_streaming("compiled", body))
-    return counts
+            counts: CompiledCounts
+            for counts in outcome.node.post_streaming("compiled", body):
+                total["taken"] += counts["taken"]
+                total["bytes"] += counts["bytes"]
+    return total
 
 
 @contextlib.contextmanager
@@ -264,7 +282,7 @@ def _pins(plan: GetPlan) -> tuple[GoSum | None, str | None]:
 
 def print_failures(
     failed: Mapping[str, str],
-    missing: Iterable[Mapping[str, Any]] = (),
+    missing: Iterable[FailedDownload] = (),
     *,
     action: str = "download",
     is_offline: bool = False,

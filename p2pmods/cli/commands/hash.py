@@ -15,6 +15,8 @@ from p2pmods.system.files import pread
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.reports.local import HashReport
+
 
 def hash_zip(file: Path, module: str | None, *, as_json: bool) -> None:
     """Print the `h1:` hash of a module zip. Raises UserError for a zip that Go rejects or might read differently."""
@@ -28,14 +30,13 @@ def hash_zip(file: Path, module: str | None, *, as_json: bool) -> None:
     except ZipRefused as error:
         raise UserError(f"{file}: {error}") from error
     if as_json:
-        echo_json(
-            {
-                "file": str(file),
-                "h1": summary.h1,
-                "sha256": summary.sha256,
-                "files": summary.files,
-                "unpacked": summary.unpacked,
-            }
-        )
+        report: HashReport = {
+            "file": str(file),
+            "h1": summary.h1,
+            "sha256": summary.sha256,
+            "files": summary.files,
+            "unpacked": summary.unpacked,
+        }
+        echo_json(report)
     else:
         echo(summary.h1)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import getpass
 import os
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
 
 from p2pmods.cli.client.context import data_directory_from_flags
@@ -22,6 +22,8 @@ from p2pmods.hints import hint
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
+
+    from p2pmods.reports.modules import PublishReport
 
 _UPLOAD_ROUTE: Final = "/api/packages/-/go/upload"
 
@@ -55,7 +57,7 @@ def _user() -> str:
         return "somebody"
 
 
-def _print_result(report: dict[str, Any]) -> None:
+def _print_result(report: PublishReport) -> None:
     name = printable(f"{report['module']}@{report['version']}", 500)
     echo(f"Published {name}." if report["new"] else f"{name} is already published with the same content.")
     if report["public"]:

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.service.managers import ServiceManager
+    from p2pmods.reports.local import ServiceReport
 
 START_TIMEOUT: Final = 20.0  # Seconds to wait for the service's node to respond.
 STOP_TIMEOUT: Final = 360.0  # Seconds. Longer than a stopping node waits for downloads (see `ServerLimits`).
@@ -180,9 +181,15 @@ def status(*, as_json: bool) -> int:
     data = data_directory(None) if settings is None else settings.data
     warn_if_node_differs(data)
     node = find_node(data)
-    since = None if node is None else time.time() - node.get("status")["uptime_s"]
+    since = None if node is None else time.time() - (node.get("status")["uptime_s"] or 0)
     if as_json:
-        echo_json({"installed": location, "running": node is not None, "since": since, "data": str(data)})
+        report: ServiceReport = {
+            "installed": location,
+            "running": node is not None,
+            "since": since,
+            "data": str(data),
+        }
+        echo_json(report)
     else:
         running = "not running"
         if node is not None and since is not None:

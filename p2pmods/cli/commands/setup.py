@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.go.goproxy import GoProxySetting
     from p2pmods.config import Config
     from p2pmods.config.setup_record import SetupRecord
+    from p2pmods.reports.local import SetupReport
 
 
 MAX_LINE: Final = 4096  # Characters in a printed line. A team's patterns can take 2,000.
@@ -234,16 +235,15 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
     private = private_settings_to_restore(setting, setting, strict=strict)
     if as_json:
         node_args = ["--data", str(config.data), "--listen", str(config.listen)]
-        echo_json(
-            {
-                "goproxy": redacted_value(setting.effective, config),
-                "in_go_env_file": setting.in_file and redacted_value(setting.in_file, config),
-                "set_up": record is not None,
-                "would_be": redacted_value(wanted.written, config),
-                "command": _command(wanted.written, {}, config, ["setup", *["--strict"] * strict, *node_args]),
-                "undo": _command(wanted.before, private, config, ["setup", "--undo", *node_args]),
-            }
-        )
+        report: SetupReport = {
+            "goproxy": redacted_value(setting.effective, config),
+            "in_go_env_file": setting.in_file and redacted_value(setting.in_file, config),
+            "set_up": record is not None,
+            "would_be": redacted_value(wanted.written, config),
+            "command": _command(wanted.written, {}, config, ["setup", *["--strict"] * strict, *node_args]),
+            "undo": _command(wanted.before, private, config, ["setup", "--undo", *node_args]),
+        }
+        echo_json(report)
         return
     is_done = _is_done(setting, record, wanted)
     echo("This is a preview. Nothing was changed.")

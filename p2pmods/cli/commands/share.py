@@ -8,7 +8,7 @@ import sys
 import time
 from contextlib import suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import http_request
 from p2pmods.cli.client.node_lease import leased_node
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.reports.status import ShareReport
 
 POLL_INTERVAL: Final = 1.0  # Seconds between polls for new clients. Each poll also keeps the share open.
 LIST_TIMEOUT: Final = 60.0  # Seconds that the node has to return the list of toolchains.
@@ -41,6 +42,7 @@ def share(flags: Mapping[str, object], wanted: list[str], systems: str, address:
         if wanted and (status := _fetch(node, {"data": flags["data"]}, wanted, systems)) != 0:
             return status
         report = node.post("share", {"open": True, "address": address})
+        assert report is not None  # The node has just opened the share.
         try:
             _print_instructions(report, node.get("status")["held"]["unproven"])
             report = _watch_clients(node, report)
@@ -96,7 +98,7 @@ def _releases(node: RunningNode, release: str) -> list[str]:
     return [f"go{patch}" for patch in dict.fromkeys(wanted) if patch in patches]
 
 
-def _print_instructions(report: Mapping[str, Any], unproven: int | None) -> None:
+def _print_instructions(report: ShareReport, unproven: int | None) -> None:
     url, *others = report["urls"]
     echo(f"Sharing this machine's verified modules. On the other machines, run:\n\n    {report['line']}\n")
     echo(f"For Windows instructions and how to undo this, open {url}")
@@ -107,7 +109,7 @@ def _print_instructions(report: Mapping[str, Any], unproven: int | None) -> None
     echo("Press Ctrl-C to stop sharing.")
 
 
-def _watch_clients(node: RunningNode, report: dict[str, Any]) -> dict[str, Any]:
+def _watch_clients(node: RunningNode, report: ShareReport) -> ShareReport:
     """Announce each client when it starts to download. Return the last report once the node has closed the share."""
     known: set[str] = set()
     while True:
@@ -125,7 +127,7 @@ def _watch_clients(node: RunningNode, report: dict[str, Any]) -> dict[str, Any]:
         report = latest
 
 
-def _print_client_summary(report: Mapping[str, Any]) -> None:
+def _print_client_summary(report: ShareReport) -> None:
     rows = []
     for client in report["clients"]:
         modules = client["modules"]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import time
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from p2pmods.cli.client.connect import NodeTooOld, connect_to_node
@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.gomod.patterns import Patterns
+    from p2pmods.reports.mesh import InviteReport, RotateReport, SwarmReport, SwarmsReport
 
 JOIN_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
 
@@ -117,7 +118,7 @@ def invite(name: str, data: Path | None) -> None:
 def _find(directory: Path, name: str) -> tuple[PrivateSwarm | None, str | None]:
     """Return the team with this node's addresses, and a message if the node is not currently connected to it."""
     with connect_to_node(directory) as node:
-        response = node.get(f"swarms/{quote(name, safe='')}")
+        response: InviteReport = node.get(f"swarms/{quote(name, safe='')}")
         if "swarm" not in response:
             raise NodeTooOld
     swarm = None if response["swarm"] is None else PrivateSwarm.from_json(response["swarm"])
@@ -148,7 +149,9 @@ def rotate(name: str, data: Path | None, without: str | None) -> None:
     with connect_to_node(directory) as node:
         if without and not isinstance(node, RunningNode):
             raise UserError(f"cannot send a new secret to your teammates: {NOT_RUNNING}{HINT}{start_hint()}")
-        response = node.post(f"rotate/{quote(name, safe='')}", {"without": without and without.strip().lower()})
+        response: RotateReport = node.post(
+            f"rotate/{quote(name, safe='')}", {"without": without and without.strip().lower()}
+        )
     names, outcomes = read_names(directory), response["told"]
     if response["out"] is not None:
         echo(f"Revoked {node_label(response['out'], names)}.")
@@ -238,7 +241,7 @@ def _wait_for_members(directory: Path, name: str) -> int:
         time.sleep(0.1)
 
 
-def _report(directory: Path) -> list[dict[str, Any]]:
+def _report(directory: Path) -> list[SwarmReport]:
     """Return the `swarms` part of `status --json`."""
     with connect_to_node(directory) as node:
         return list(node.get("swarms")["swarms"])
@@ -249,7 +252,8 @@ def show(data: Path | None, *, as_json: bool) -> None:
     directory = data_directory(data)
     found = _report(directory)
     if as_json:
-        echo_json({"swarms": found})
+        report: SwarmsReport = {"swarms": found}
+        echo_json(report)
         return
     if not found:
         echo("This node is not in any swarm.")
@@ -259,7 +263,7 @@ def show(data: Path | None, *, as_json: bool) -> None:
         echo(line)
 
 
-def _listing(swarms: list[dict[str, Any]], names: Mapping[str, str]) -> list[str]:
+def _listing(swarms: list[SwarmReport], names: Mapping[str, str]) -> list[str]:
     """Tabulate the swarms, and then the nodes that are online in each. Older nodes report no patterns or nodes."""
     rows = [
         (

@@ -7,7 +7,7 @@ import errno
 import os
 import sys
 import threading
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.node import Node
+    from p2pmods.reports.mesh import MeshReport
+    from p2pmods.reports.status import CacheReport, StatusReport
 
 MAX_NAMED: Final = 4  # Maximum number of configured peers to print.
 SCAN_TIMEOUT: Final = 0.5  # Seconds to wait for the module cache scan before printing the introduction.
@@ -168,7 +170,7 @@ def introduction(node: Node) -> list[str]:
     return ["p2pmods is running. Press Ctrl-C to stop it.", *sections(groups), "", *advice]
 
 
-def _module_cache(config: Config, held: dict[str, Any]) -> str:
+def _module_cache(config: Config, held: CacheReport) -> str:
     """Return the path of Go's module cache and how much is served from it."""
     if config.module_cache is None:
         return "not used"
@@ -183,10 +185,10 @@ def _module_cache(config: Config, held: dict[str, Any]) -> str:
     return f"{config.module_cache} ({plural(module_count(cached), noun)}, {size(cached['bytes'])})"
 
 
-def _mesh_rows(node: Node, status: dict[str, Any]) -> list[tuple[str, str]]:
+def _mesh_rows(node: Node, status: StatusReport) -> list[tuple[str, str]]:
     config, mesh = node.config, status["mesh"]
     if mesh["state"] == "off":
-        return [("Peer sharing", f"off: {split_hint(mesh['problem'])[0]}")]
+        return [("Peer sharing", f"off: {split_hint(mesh['problem'] or '')[0]}")]
     teams = [swarm["name"] for swarm in status["swarms"][1:]]
     uploads = ["public modules that the checksum database has verified"]
     if teams or config.swarm.secret is not None:
@@ -214,14 +216,14 @@ def _discovery(config: Config, *, has_mdns: bool) -> str:
     return f"{mdns}; configured peers: {', '.join(map(str, config.peers[:MAX_NAMED]))}{more}"
 
 
-def _seed(node: Node, mesh: dict[str, Any]) -> list[tuple[str, str]]:
+def _seed(node: Node, mesh: MeshReport) -> list[tuple[str, str]]:
     if mesh["seed"] is None or node.mesh is None:
         return []
     advice = "" if InterfaceKind.WIRED in node.mesh.local_addresses.kinds else " (a wired connection is recommended)"
     return [("Seed", f"copies the modules that peers download{advice}")]
 
 
-def _limit(held: dict[str, Any]) -> str:
+def _limit(held: CacheReport) -> str:
     return "" if held["limit"] is None else f" (limit {size(held['limit'])})"
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.connect import connect_to_node
 from p2pmods.cli.client.context import data_directory
@@ -14,6 +14,8 @@ from p2pmods.hints import hint
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from p2pmods.reports.modules import VerifyReport
 
 EXIT_FAILURE: Final = 1
 
@@ -36,7 +38,7 @@ def verify(names: list[str], data: Path | None, *, everything: bool, as_json: bo
     return EXIT_FAILURE if report["bad"] or (names and not report["checked"]) else 0
 
 
-def _print_verified(report: dict[str, Any]) -> None:
+def _print_verified(report: VerifyReport) -> None:
     checked, bad = plural(report["checked"], "file"), report["bad"]
     if not report["checked"]:
         echo_err("p2pmods: nothing to verify: no matching files are in the cache")

@@ -120,7 +120,7 @@ class Story:
         for line in table([await self._row(machine, module) for module in GOOD_MODULES]):
             echo(f"     {line}")
         echo(f"   {summary(report)}")
-        if report["sources"].get(expected, {}).get("modules") != len(GOOD_MODULES):
+        if expected not in report["sources"] or report["sources"][expected]["modules"] != len(GOOD_MODULES):
             raise UserError(f"demo failed: modules came from unexpected sources: {report['sources']}")
         if report["unproven"]:
             raise UserError(f"demo failed: {plural(report['unproven'], 'file')} could not be verified")
@@ -131,8 +131,8 @@ class Story:
 
     async def _row(self, machine: DemoNode, module: ModuleVersion) -> tuple[str, str, str]:
         """Return a table row with the source of the module's zip. Raises UserError unless the zip is verified."""
-        report = await trio.to_thread.run_sync(why_report, machine.node.store, module) or {"files": []}
-        for file in report["files"]:
+        report = await trio.to_thread.run_sync(why_report, machine.node.store, module)
+        for file in report["files"] if report else []:
             proofs = [item for item in file["evidence"] if item["kind"] == "sumdb"]
             if file["name"] == "zip" and proofs:
                 source = file["source"]

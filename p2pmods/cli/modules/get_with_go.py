@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.go.loader import GoLoader, LoadResult
 from p2pmods.cli.report.failures import MAX_SOURCES
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.client.sessions import ProxySession
     from p2pmods.cli.modules.get_plan import GetPlan
+    from p2pmods.reports.sessions import FailedDownload, SessionReport
 
 _REQUIRED_SUFFIXES: Final = (".mod", ".zip")
 _NO_PACKAGE: Final = "does not contain package"
@@ -78,11 +79,11 @@ def _load(
 
 def _missing(session: ProxySession, endings: tuple[str, ...]) -> dict[str, str]:
     """Return the names with one of `endings` that the node could not serve in this session, with the reasons."""
-    missing = session.node.get(f"sessions/{session.token}")["missing"]
-    return {item["name"]: _reason(item) for item in missing if item["name"].endswith(endings)}
+    report: SessionReport = session.node.get(f"sessions/{session.token}")
+    return {item["name"]: _reason(item) for item in report["missing"] if item["name"].endswith(endings)}
 
 
-def _reason(item: dict[str, Any]) -> str:
+def _reason(item: FailedDownload) -> str:
     tried = [f"{source}: {reason}" for source, reason in item["tried"][:MAX_SOURCES]]
     return printable("; ".join([item["reason"].removeprefix(f"{item['name']}: "), *tried]))
 

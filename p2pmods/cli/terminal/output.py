@@ -19,6 +19,8 @@ from p2pmods.util.redact import redact_urls
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
+    from p2pmods.reports.status import CacheReport, UpstreamReport, UsageReport
+
 HINT: Final = "\nhint: "  # Separates a message from its advice.
 _RED: Final = "\x1b[31m"
 _RESET: Final = "\x1b[0m"
@@ -129,12 +131,13 @@ def wrapped(line: str, width: int) -> list[str]:
     return [*pieces, line]
 
 
-def upstream_text(upstream: dict[str, Any]) -> str:
+def upstream_text(upstream: UpstreamReport) -> str:
     """Describe the `upstream` part of a status.
 
     An older node does not report whether it has contacted the upstream.
     """
-    is_untried = upstream["state"] == "online" and not upstream.get("asked", True)
+    was_contacted: bool = upstream.get("asked", True)
+    is_untried = upstream["state"] == "online" and not was_contacted
     return "not contacted yet" if is_untried else _UPSTREAM_STATES.get(upstream["state"], str(upstream["state"]))
 
 
@@ -182,17 +185,18 @@ def plural(count: int, noun: str, plural_form: str = "") -> str:
     return f"{count:,} {noun if count == 1 else plural_form or noun + 's'}"
 
 
-def module_count(usage: dict[str, Any] | None) -> int:
+def module_count(usage: UsageReport | None) -> int:
     """Return the number of modules with a zip in the `held` or `held.module_cache` part of a status.
 
     Older nodes do not report that number, so their count includes versions that have only a go.mod file.
     """
     if not usage:
         return 0
-    return int(usage["modules"] if usage.get("zips") is None else usage["zips"])
+    zips = usage.get("zips")
+    return usage["modules"] if zips is None else zips
 
 
-def cached_text(held: dict[str, Any]) -> str:
+def cached_text(held: CacheReport) -> str:
     """Describe the `held` part of a status, including Go's module cache: `81 modules cached (300 MB)`."""
     cached = held.get("module_cache")
     count, total = module_count(held) + module_count(cached), held["bytes"] + (cached["bytes"] if cached else 0)

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.gomod.module import FileKey, ModuleVersion
+    from p2pmods.reports.modules import EvidenceReport
     from p2pmods.store.types import StoredFile
 
 OLD_LOG_NAME: Final = "audit.old.jsonl"
@@ -192,5 +193,5 @@ def _truncate(text: str) -> str:
     return text[:2000]  # A reason may quote untrusted input.
 
 
-def _evidence(stored: StoredFile) -> list[dict[str, Any]]:
+def _evidence(stored: StoredFile) -> list[EvidenceReport]:
     return [evidence_to_json(item) for item in stored.evidence]
