@@ -35,7 +35,10 @@ def shield(scope: trio.CancelScope) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerStatistics:
-    """A snapshot of a server's counters. `open` is the current number of connections; the rest are totals."""
+    """A snapshot of a server's counters. `open` is the current number of connections; the rest are totals.
+
+    Only tests read `accepted` and `rejected`, to observe the connection limit.
+    """
 
     open: int
     accepted: int

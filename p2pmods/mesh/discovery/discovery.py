@@ -64,7 +64,7 @@ class DiscoveryStatistics:
 
     `candidates` counts the known addresses, `met` the members seen since the start (at most 128), and `failures` the
     failed dials. `unreachable` lists the configured addresses whose last dial failed, with the reason.
-    `unresponsive_count` is described in `Candidates`.
+    `unresponsive_count` is described in `Candidates`. Only tests read the first three fields.
     """
 
     candidates: int

@@ -305,7 +305,7 @@ class MdnsStatistics:
     """A snapshot of mDNS discovery.
 
     `dropped` is a lower bound on the hints lost to a full queue. `problem` is why mDNS is not working, or "" if it
-    is.
+    is. Only tests read `hints` and `dropped`.
     """
 
     hints: int

@@ -14,6 +14,7 @@ class PeerStatistics:
     """A snapshot of one link.
 
     Counts start when it opens. `round_trip` is in seconds, or None until it is measured.
+    Only tests read `is_dialer`, `received` and `requests_handled`.
     """
 
     node_id: str
@@ -40,6 +41,7 @@ class LinksStatistics:
     """A snapshot of the link pool.
 
     `links`, `half_open`, `reserved_bytes` and `peers` are current values. The other fields count since the start.
+    The node reads only `peers`. Tests use the other fields to observe the pool's limits.
     """
 
     links: int

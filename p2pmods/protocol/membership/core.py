@@ -177,7 +177,7 @@ class Timer(Enum):
 
 @dataclass(slots=True)
 class MembershipCounters:
-    """Event counts since the machine was created."""
+    """Event counts since the machine was created. Only tests and simulations read them, to observe the protocol."""
 
     datagrams_out: int = 0
     over_rate: int = 0  # datagrams dropped by the rate limits

@@ -54,7 +54,10 @@ _CATCH_UP_DELAY: Final = 0.3  # extra seconds to read the datagrams that arrived
 
 @dataclass(frozen=True, slots=True)
 class MembershipStatistics:
-    """A snapshot of the machine's state. `members` counts the live directors, including this node."""
+    """A snapshot of the machine's state, for tests and simulations.
+
+    `members` counts the live directors, including this node.
+    """
 
     members: int
     suspects: int

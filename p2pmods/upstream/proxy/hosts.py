@@ -32,7 +32,7 @@ class HostStatistics:
     """A snapshot of the counters of one host (`host:port`).
 
     - `requests` counts files, `received` counts bytes, and `retries` counts attempts after the first.
-    - `failures` counts all failed requests, and `errors` those that failed with anything but "not found".
+    - `errors` counts the requests that failed with anything but "not found".
     - `last_failure` is the reason why the most recent request failed, or None if it succeeded.
     - `last_success` is a Unix time.
     - `clock_error` is the number of seconds by which this machine's clock is ahead of the host's, or None if the host
@@ -42,8 +42,7 @@ class HostStatistics:
     host: str
     requests: int
     received: int
-    failures: int
-    retries: int
+    retries: int  # read only by tests
     last_failure: str | None
     last_success: float | None
     clock_error: float | None = None
@@ -229,7 +228,6 @@ class UpstreamHost:
             self._authority,
             self._successes + self._failures,
             self.received,
-            self._failures,
             self.retries,
             self._last_failure,
             self._last_success,

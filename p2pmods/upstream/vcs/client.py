@@ -117,7 +117,7 @@ class VersionControl:
         self._checkouts = Checkouts(
             temp_dir, idle_timeout=self._limits.checkout_idle_timeout, max_idle=self._limits.max_idle_checkouts
         )
-        self.runs = 0  # how many times the `go` command has been run
+        self.runs = 0  # how many times the `go` command has been run; read only by tests and simulations
         self._run_started_at: dict[Checkout, float] = {}  # for the runs in progress
 
     async def fetch_file(self, key: FileKey, sink: Sink) -> None:
