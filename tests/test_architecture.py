@@ -51,7 +51,7 @@ LAYERS = (
     ("gomod", "version"),
     ("errors", "hints", "reports", "system", "util"),
 )
-SANS_IO = ("trust", "protocol", "sumdb", "gomod", "util")
+SANS_IO = ("trust", "protocol", "sumdb", "gomod", "reports", "util")
 IO_MODULES = frozenset(
     {"trio", "httpx", "socket", "os", "time", "random", "pathlib", "secrets", "subprocess", "threading"}
 )
@@ -124,6 +124,16 @@ def test_sans_io_packages_import_no_io_modules(path: Path) -> None:
 @pytest.mark.parametrize("path", MODULES, ids=ids)
 def test_modules_stay_small(path: Path) -> None:
     assert len(path.read_text(encoding="utf-8").splitlines()) <= MAX_LINES
+
+
+def test_every_module_and_top_level_class_has_a_docstring() -> None:
+    missing = []
+    for path in MODULES:
+        tree = ast.parse(path.read_text(encoding="utf-8"))
+        for node in (tree, *(node for node in tree.body if isinstance(node, ast.ClassDef))):
+            if not ast.get_docstring(node):
+                missing.append(f"{ids(path)} {getattr(node, 'name', '')}")
+    assert missing == []
 
 
 def test_there_are_no_import_cycles() -> None:

@@ -74,8 +74,8 @@ def read_user_config() -> dict[str, RawValue] | None:
 
 def did_you_mean(name: str, known: list[str]) -> str:
     """Return " (did you mean X?)" for the known name closest to `name`, or "" if none is similar."""
-    near = difflib.get_close_matches(name, known, n=1, cutoff=0.6)
-    return f" (did you mean {near[0]}?)" if near else ""
+    matches = difflib.get_close_matches(name, known, n=1, cutoff=0.6)
+    return f" (did you mean {matches[0]}?)" if matches else ""
 
 
 def from_flags(flags: Mapping[str, object]) -> dict[str, RawValue]:

@@ -216,9 +216,9 @@ class DirectoryServer:
         if is_from_leaf and (self._client is None or not self._client.is_director):
             await call.refuse(REFUSED, "not a director")
             return
-        intake = self._leaves if is_from_leaf else self._provider_records.receiver
+        receiver = self._leaves if is_from_leaf else self._provider_records.receiver
         try:
-            response = intake.receive(call.peer, call.message, now=trio.current_time())
+            response = receiver.receive(call.peer, call.message, now=trio.current_time())
         except MalformedData as error:
             await call.refuse(REFUSED, str(error))
             return

@@ -157,9 +157,9 @@ class Advertiser:
         for key in list(itertools.islice(self._unplaced, KEYS_PER_CALL)):
             del self._unplaced[key]
             if key in self._holdings:
-                self._place(key, joined)
+                self._assign_to_homes(key, joined)
 
-    def _place(self, key: bytes, joined: frozenset[str]) -> None:
+    def _assign_to_homes(self, key: bytes, joined: frozenset[str]) -> None:
         before = self._homes[key]
         after = self._homes[key] = self._recipients(key, before, joined)
         if before == after and self._left.isdisjoint(after):
