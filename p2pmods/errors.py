@@ -9,7 +9,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 from p2pmods.util.redact import redact_urls
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ import hypothesis
 import pytest
 import structlog
 
-from p2pmods import hints
+from p2pmods import suggested_commands
 from p2pmods.concurrency import supervision
 from p2pmods.fetch.prefetch import Prefetcher
 from p2pmods.gocmd.env import find_go
@@ -83,7 +83,7 @@ def _reset_hints() -> None:
     """Reset the node that hints refer to. A command that an earlier test ran in this process may have selected
     one.
     """
-    hints.set_node_selector("", "")
+    suggested_commands.set_node_selector("", "")
 
 
 @pytest.fixture(autouse=True)

@@ -49,7 +49,7 @@ LAYERS = (
     ("config", "logs"),
     ("gocmd", "concurrency"),
     ("gomod", "version"),
-    ("errors", "hints", "reports", "system", "util"),
+    ("errors", "suggested_commands", "reports", "system", "util"),
 )
 SANS_IO = ("trust", "protocol", "sumdb", "gomod", "reports", "util")
 IO_MODULES = frozenset(

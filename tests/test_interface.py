@@ -19,7 +19,7 @@ from p2pmods.cli.app import app
 from p2pmods.config.settings import SETTINGS
 from p2pmods.control.importing import ImportOutcome
 from p2pmods.gomod.module import FileKind, ModuleVersion
-from p2pmods.ingest.outcome import FailureVerdict
+from p2pmods.ingest.fetch_result import FailureVerdict
 from p2pmods.protocol.membership.table import MemberState
 from p2pmods.store.index.side_tables import WithdrawnState
 from p2pmods.testing import upstream_faults

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.api.limits import ApiLimits
-    from p2pmods.control.running_node import NodeCommands
+    from p2pmods.control.node_state import NodeCommands
     from p2pmods.httpd.message import Headers, Request
 
 API: Final = "/-/api/v1/"

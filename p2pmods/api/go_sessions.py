@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
-    from p2pmods.fetch.projects import Projects
+    from p2pmods.fetch.recent_projects import Projects
     from p2pmods.gocmd.arguments import GoCommand
     from p2pmods.gocmd.project import GoFiles
     from p2pmods.gomod.module import FileKey

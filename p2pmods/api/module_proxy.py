@@ -9,11 +9,11 @@ from p2pmods.api.responses import failure_response, file_response, listing_respo
 from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
-from p2pmods.fetch.local_files import final_file
+from p2pmods.fetch.cache_contents import final_file
 from p2pmods.fetch.prefix_probes import may_be_probe
 from p2pmods.fetch.version_lists import list_name, query_name
 from p2pmods.httpd.message import prerender
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, FetchResult
+from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.trust.evidence import Pin, SourceKind
 
 if TYPE_CHECKING:

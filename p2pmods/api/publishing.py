@@ -18,11 +18,11 @@ from p2pmods.control.publishing import NotPublishable, VersionConflict
 from p2pmods.errors import MalformedData, StoreError, Unavailable, ZipRefused, ZipTooLarge, printable
 from p2pmods.gomod.info import time_in_utc
 from p2pmods.gomod.zipdirectory import MAX_ZIP
-from p2pmods.hints import hint
 from p2pmods.httpd.guard import is_same_origin
 from p2pmods.httpd.message import Response, text
 from p2pmods.httpd.parser import Refusal
-from p2pmods.store.space import using_reserve
+from p2pmods.store.free_space import using_reserve
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Callable

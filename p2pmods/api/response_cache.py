@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.ingest.outcome import FetchResult
+    from p2pmods.ingest.fetch_result import FetchResult
 
 MAX_BYTES: Final = 16 << 20  # in total; enough for the metadata of about ten large builds
 MAX_RESPONSE_BYTES: Final = 64 << 10

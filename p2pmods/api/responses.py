@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.gomod.module import FileKind
 from p2pmods.httpd.message import FileBody, Response, text
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, FetchResult
+from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 
 if TYPE_CHECKING:
     from p2pmods.fetch.version_lists import VersionResponse

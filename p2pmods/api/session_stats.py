@@ -16,7 +16,7 @@ from p2pmods.trust.evidence import SourceKind
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator
 
-    from p2pmods.ingest.outcome import FetchFailed, FetchResult
+    from p2pmods.ingest.fetch_result import FetchFailed, FetchResult
     from p2pmods.reports.sessions import (
         DownloadSummary,
         FailedDownload,

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.prefetch import PrefetchPlan
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.gomod.module import FileKey
-    from p2pmods.ingest.outcome import FetchFailed, FetchResult
+    from p2pmods.ingest.fetch_result import FetchFailed, FetchResult
     from p2pmods.upstream.proxy.client_env import ClientEnvironment
 
 

@@ -26,7 +26,6 @@ from p2pmods.gomod.info import format_info, synthesize_info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import TOOLCHAIN_PATH, is_toolchain
 from p2pmods.gomod.version_list import format_list, latest
-from p2pmods.hints import hint
 from p2pmods.httpd.guard import decode_path, is_read
 from p2pmods.httpd.listening import CannotListen, address, listen
 from p2pmods.httpd.message import FileBody, Response, text
@@ -34,6 +33,7 @@ from p2pmods.httpd.parser import ServerLimits
 from p2pmods.httpd.server import Server
 from p2pmods.mesh.discovery.interfaces import read_interfaces, select_addresses
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, RecordBundle, TileBytes
+from p2pmods.suggested_commands import hint
 from p2pmods.sumdb.records import Record, format_lookup
 from p2pmods.sumdb.tiles import parse_tile_path
 from p2pmods.system.onefile import standalone_binary
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from p2pmods.httpd.message import Request
     from p2pmods.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.reports.status import GuestReport, ShareReport
-    from p2pmods.sharing.files import PeerFiles
+    from p2pmods.sharing.shared_files import PeerFiles
     from p2pmods.sumdb_client.interface import SumdbClient
 
 PORT: Final = 3080  # preferred; if it is in use, any free port is chosen

@@ -17,7 +17,7 @@ from p2pmods.errors import (
 )
 from p2pmods.gomod.module import ModuleVersion, unescape_path, unescape_version
 from p2pmods.httpd.message import Response, text
-from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FetchFailed, failure_verdict
+from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FetchFailed, failure_verdict
 from p2pmods.protocol.wire.sumdb_messages import AskTile, TileBytes
 from p2pmods.sumdb.tiles import parse_tile_path
 

@@ -6,12 +6,12 @@ statement that it ran a given action (the hash of all inputs to a compilation) a
 archive).
 
 Compilation is deterministic, so honest nodes agree, and two attestations that conflict raise an alarm
-(`disputes.py`). That works only if a node never signs an archive that another honest machine would compile
+(`conflicts.py`). That works only if a node never signs an archive that another honest machine would compile
 differently. The action ID does not guarantee this: it covers neither the compiler that actually ran nor paths that
 leak into the archive. So a node attests to a package only if:
 
 1. The package and all its dependencies have a known origin. The origin is known if the node saw an ordinary command
-   compile the package (`provenance.py`), or if the node recompiled it and got the same bytes. A dependency may also
+   compile the package (`command_history.py`), or if the node recompiled it and got the same bytes. A dependency may also
    have been downloaded from a teammate.
 2. The source of the package and of those dependencies is unmodified (`source_checks.py`).
 3. The archive is portable, meaning that it contains nothing specific to this machine.
@@ -33,10 +33,10 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from p2pmods.buildcache.builds import Build, Package, PackageListing
+    from p2pmods.buildcache.build_info import Build, Package, PackageListing
+    from p2pmods.buildcache.command_history import BuildHistory
     from p2pmods.buildcache.index import BuildCacheIndex
     from p2pmods.buildcache.limits import BuildCacheLimits
-    from p2pmods.buildcache.provenance import BuildHistory
 
 log = structlog.get_logger()
 

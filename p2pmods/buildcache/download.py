@@ -19,7 +19,7 @@ from p2pmods.protocol.buildcache import STDLIB, AttestationConflict
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-    from p2pmods.buildcache.builds import Build
+    from p2pmods.buildcache.build_info import Build
     from p2pmods.buildcache.client import BuildCacheClient
     from p2pmods.protocol.buildcache import Attestation, CompiledPackage
 

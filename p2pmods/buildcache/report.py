@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from p2pmods.buildcache.index import BuildCacheIndex
-from p2pmods.config.build_cache import is_on
+from p2pmods.config.build_cache_switch import is_on
 from p2pmods.errors import StoreError
 
 if TYPE_CHECKING:

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.buildcache.builds import SourceModule
+    from p2pmods.buildcache.build_info import SourceModule
     from p2pmods.buildcache.index import BuildCacheIndex, IndexRow
     from p2pmods.buildcache.limits import BuildCacheLimits
     from p2pmods.mesh.links.request import PeerRequest

@@ -17,19 +17,19 @@ import trio
 
 from p2pmods.buildcache.attesting import Attester
 from p2pmods.buildcache.client import BuildCacheClient
-from p2pmods.buildcache.disputes import Disputes
+from p2pmods.buildcache.command_history import BuildHistory
+from p2pmods.buildcache.conflicts import Disputes
 from p2pmods.buildcache.download import BuildDownload, choose_downloads, request_attestations
 from p2pmods.buildcache.index import BuildCacheIndex
-from p2pmods.buildcache.provenance import BuildHistory
 from p2pmods.buildcache.server import BuildCacheServer
 from p2pmods.buildcache.source_checks import SourceChecker, Verdict
-from p2pmods.config.build_cache import is_on
+from p2pmods.config.build_cache_switch import is_on
 from p2pmods.errors import StoreError, UserError
-from p2pmods.hints import hint
-from p2pmods.mesh.membership.neighbors import neighbors
+from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.buildcache import STDLIB, AttestationConflict
 from p2pmods.protocol.wire.codec import evolve
 from p2pmods.store.datadir.layout import Layout
+from p2pmods.suggested_commands import hint
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.alarms.raising import Alarms
-    from p2pmods.buildcache.builds import Build, Package
+    from p2pmods.buildcache.build_info import Build, Package
     from p2pmods.buildcache.download import AttestedPackage
     from p2pmods.buildcache.gocache import GoCache
     from p2pmods.buildcache.limits import BuildCacheLimits

@@ -12,11 +12,11 @@ from typing import Final
 import click
 
 from p2pmods.cli import subcommands
-from p2pmods.cli.client.context import version_check_pending
+from p2pmods.cli.client.load_settings import version_check_pending
 from p2pmods.cli.help_format import AppGroup, complete_commands, show_help
 from p2pmods.cli.options import Flags, complete_files, data_option, json_option, with_default, with_settings
 from p2pmods.errors import UsageError
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 # The sections of `--help`. A command that is in none of them is listed in the last one.
 SECTIONS: Final = {

@@ -8,7 +8,7 @@ import click
 
 from p2pmods.cli.options import SettingOption, setting_options
 from p2pmods.errors import UsageError, printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

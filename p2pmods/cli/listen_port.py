@@ -14,8 +14,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.cli.client.context import data_directory_from_flags
 from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.load_settings import data_directory_from_flags
 from p2pmods.cli.go.goproxy import read_goproxy, write_goproxy
 from p2pmods.cli.terminal.output import echo_err, warn
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
@@ -24,9 +24,9 @@ from p2pmods.config.setup_record import read_setup_record, write_setup_record
 from p2pmods.config.sources import collect
 from p2pmods.config.values import DEFAULT_HOST, DEFAULT_PORT
 from p2pmods.errors import UserError
-from p2pmods.hints import hint
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.store.datadir.prepare import is_locked
+from p2pmods.suggested_commands import hint
 from p2pmods.system.files import write_atomic
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from p2pmods.errors import printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 
 def describe_usage_error(error: click.UsageError) -> str:

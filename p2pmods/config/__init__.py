@@ -5,7 +5,7 @@ and config.toml, in that order of precedence. `values.py` parses them, and `load
 and defaults to build the `Config`.
 
 `privacy.py` decides which module paths are private. It builds on `private_lists.py` and `private_patterns.py`, and
-for paths shared within a team on `shared_paths.py` and `swarm_patterns.py`. Most other modules each read and write
+for paths shared within a team on `team_paths.py` and `team_patterns.py`. Most other modules each read and write
 one file in the data directory.
 """
 

@@ -23,10 +23,10 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config.secret_files import make_data_directory, write_private_json
-from p2pmods.config.swarm_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
+from p2pmods.config.team_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
 from p2pmods.config.values import Address, SwarmSetting, parse_peers, parse_swarm
 from p2pmods.errors import UserError
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:

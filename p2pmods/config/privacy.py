@@ -28,8 +28,8 @@ import structlog
 
 from p2pmods.config.private_lists import EVERYTHING, KEYS, PrivateLists, go_env_problems, lists_from_go_env
 from p2pmods.config.secret_files import write_private_json
-from p2pmods.config.shared_paths import SharedPaths
-from p2pmods.config.swarm_patterns import subtract_patterns
+from p2pmods.config.team_paths import SharedPaths
+from p2pmods.config.team_patterns import subtract_patterns
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.system.files import open_for_reading
 

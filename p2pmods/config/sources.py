@@ -18,7 +18,7 @@ import platformdirs
 from p2pmods.config.secret_files import permissions_warning
 from p2pmods.config.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Setting
 from p2pmods.errors import UsageError, UserError, printable
-from p2pmods.hints import quoted
+from p2pmods.suggested_commands import quoted
 from p2pmods.system.files import open_for_reading
 from p2pmods.util.redact import redact_invalid_url
 

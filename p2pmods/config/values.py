@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from p2pmods.config.machine_names import is_machine_name
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 MAX_VALUE_LENGTH: Final = 64 << 10  # characters; a GOPROXY or pattern list typically has a few hundred
 MAX_LIST_ITEMS: Final = 1000

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.alarms.kinds import AlarmContext, alarm_advice, alarm_kind, alarm_summary
 from p2pmods.control.store_reports import alarm_json
 from p2pmods.errors import UserError, printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

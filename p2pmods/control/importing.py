@@ -21,10 +21,10 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.ingest.spool import Spool
 from p2pmods.store.files.manifests import read_manifest
-from p2pmods.store.space import using_reserve
+from p2pmods.store.free_space import using_reserve
 from p2pmods.sumdb_client.upstream_source import RemoteLog
 from p2pmods.trust.evidence import Signed, Source, SourceKind
-from p2pmods.trust.files import ExpectedHash
+from p2pmods.trust.verified_files import ExpectedHash
 from p2pmods.upstream.file_url import fetch_from_directory
 from p2pmods.upstream.limits import RESOURCE_KINDS, ResourceKind
 from p2pmods.upstream.sink import BytesSink

@@ -29,11 +29,11 @@ from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.gomod.zipcheck import module_of_zip
+from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.ingest.manifests import open_content, read_go_mod
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
 from p2pmods.trust.evidence import Source, SourceKind
-from p2pmods.trust.files import CheckedFile, NeedsProof, admit, check_info, check_mod, check_zip
 from p2pmods.trust.manifest import Manifest
+from p2pmods.trust.verified_files import CheckedFile, NeedsProof, admit, check_info, check_mod, check_zip
 
 if TYPE_CHECKING:
     from p2pmods.fetch.fetcher import Fetcher
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from p2pmods.store.files.temp import TempFile
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
-    from p2pmods.trust.files import VerifiedFile
+    from p2pmods.trust.verified_files import VerifiedFile
 
 RECORD_TIMEOUT: Final = 60.0  # seconds to wait for the checksum database's record
 

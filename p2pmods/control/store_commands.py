@@ -13,7 +13,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
-    from p2pmods.fetch.local_files import LocalFiles
+    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.reports.modules import CooldownReport, DamagedFile
     from p2pmods.reports.status import StatusReport
     from p2pmods.store.store import Store

@@ -4,8 +4,8 @@ Open `fetcher.py` first: it defines the order in which the sources of a file are
 source, with the help of `peers/` for those that are other nodes. Whatever arrives is verified and stored by
 `p2pmods.ingest`.
 
-- `version_lists.py` answers `@v/list`, `@latest` and queries, and `cooldown.py` hides new versions from them.
+- `version_lists.py` answers `@v/list`, `@latest` and queries, and `version_cooldown.py` hides new versions from them.
 - `prefetch.py` downloads files before the `go` command requests them.
 - `policy_check.py` and `withdrawals.py` stop serving versions that the upstream has withdrawn or blocked.
-- `local_files.py`, `projects.py` and `recent_failures.py` track what is cached, what projects need and what failed.
+- `cache_contents.py`, `recent_projects.py` and `recent_failures.py` track what is cached, what projects need and what failed.
 """

@@ -51,9 +51,9 @@ from p2pmods.errors import (
 from p2pmods.fetch.peers.by_hash import download_by_hash
 from p2pmods.fetch.sources import Search, Sources, synthesized_info
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.hints import hint
-from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
+from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.store.index.side_tables import UPSTREAM_STATES
+from p2pmods.suggested_commands import hint
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import PolicyRefusal
 from p2pmods.util.bounded_dict import BoundedDict
@@ -61,7 +61,7 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.fetch.local_files import LocalFiles
+    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.recent_failures import RecentFailures
 
 # The maximum number of prefetched files whose source is remembered until a client requests them.

@@ -23,8 +23,8 @@ from p2pmods.concurrency.waiters import has_waiting_client
 from p2pmods.errors import Withdrawn
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.trust.evidence import SourceKind
+from p2pmods.upstream.blocked_versions import Availability
 from p2pmods.upstream.errors import PolicyRefusal
-from p2pmods.upstream.policy import Availability
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.limits import PolicyLimits
     from p2pmods.fetch.withdrawals import Withdrawals
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.ingest.outcome import FetchResult
+    from p2pmods.ingest.fetch_result import FetchResult
     from p2pmods.store.store import Store
     from p2pmods.upstream.goproxy_list import Upstream
 

@@ -33,7 +33,7 @@ from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.gomod.semver import sort_key
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
+from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import Unresponsive
 
@@ -41,12 +41,12 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.local_files import LocalFiles
     from p2pmods.fetch.policy_check import PolicyCheck
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.burst_detector import BurstDetector
-    from p2pmods.ingest.outcome import FetchResult
+    from p2pmods.ingest.fetch_result import FetchResult
 
     Fetch = Callable[[FileKey], Awaitable[None]]
 

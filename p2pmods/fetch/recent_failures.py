@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.fetch.prefix_probes import enclosing_infos, find_probes, may_be_probe
-from p2pmods.ingest.outcome import FailureVerdict
+from p2pmods.ingest.fetch_result import FailureVerdict
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from p2pmods.ingest.outcome import FetchFailed
+    from p2pmods.ingest.fetch_result import FetchFailed
     from p2pmods.reports.status import FailureReport
 
 # The maximum number of failures to remember.

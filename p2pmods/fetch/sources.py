@@ -20,7 +20,7 @@ from p2pmods.fetch.peers.by_hash import LocalByHash
 from p2pmods.fetch.peers.client import none_on_internal_error
 from p2pmods.gomod.info import format_info, synthesize_info
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.outcome import FetchResult
+from p2pmods.ingest.fetch_result import FetchResult
 from p2pmods.ingest.spool import Spool
 from p2pmods.protocol.directory.claimant import GoUpstream
 from p2pmods.trust.evidence import Source, SourceKind

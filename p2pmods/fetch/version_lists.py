@@ -26,8 +26,8 @@ import trio
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import ModuleSingleflight
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, SourceError, StoreError, Unavailable
-from p2pmods.fetch.cooldown import AllTooYoung, Cooldown
-from p2pmods.fetch.local_files import deliverable
+from p2pmods.fetch.cache_contents import deliverable
+from p2pmods.fetch.version_cooldown import AllTooYoung, Cooldown
 from p2pmods.gomod.info import parse_info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import module_path_prefixes
@@ -35,7 +35,7 @@ from p2pmods.gomod.version_list import format_list, parse_list, sort_versions
 from p2pmods.gomod.version_list import latest as latest_of
 from p2pmods.gomod.version_query import resolve_latest
 from p2pmods.gomod.zipdirectory import read_directory
-from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
+from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.store.datadir import fs
 from p2pmods.store.types import SavedResponse
 from p2pmods.trust.evidence import SourceKind
@@ -44,8 +44,8 @@ from p2pmods.upstream.errors import Unresponsive
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
+    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.local_files import LocalFiles
     from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.fetch.sources import Sources
     from p2pmods.trust.evidence import Source

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.alarms.raising import Alarms
-    from p2pmods.fetch.projects import Projects
+    from p2pmods.fetch.recent_projects import Projects
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.store.index.side_tables import Mark

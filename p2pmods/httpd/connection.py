@@ -18,7 +18,7 @@ from p2pmods.httpd.response_writer import send_all, send_response
 from p2pmods.httpd.socket_table import SocketAddress, SocketEndpoints
 
 if TYPE_CHECKING:
-    from p2pmods.httpd.service import Service
+    from p2pmods.httpd.server_context import Service
 
 _DISCARD_SIZE = 64 << 10
 _REQUEST_TIMEOUT_RESPONSE = closing_response(408, "timed out reading the request")

@@ -14,7 +14,7 @@ from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.httpd.connection import Connection, peek_head, reject_connection
 from p2pmods.httpd.listening import accept_from
 from p2pmods.httpd.parser import BodyLimit, ServerLimits
-from p2pmods.httpd.service import Admit, Handler, OnError, Service
+from p2pmods.httpd.server_context import Admit, Handler, OnError, Service
 
 if TYPE_CHECKING:
     import socket

@@ -6,7 +6,7 @@ Start with `ingester.py`, which describes the pipeline. The other modules are it
 - `prover.py` looks up the file's hash in the checksum database, during the download or later.
 - `manifests.py` does the same for private modules, from the manifests that teammates have signed.
 - `write_behind.py` commits the file to the store after it has been served.
-- `outcome.py` defines what a fetch returns or raises.
+- `fetch_result.py` defines what a fetch returns or raises.
 
 `burst_detector.py` tells the prover and the write-behind queue when to yield to a running build. `stream_prover.py`
 and `peer_sumdb.py` look up records on behalf of peers.

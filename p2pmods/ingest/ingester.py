@@ -52,14 +52,14 @@ from p2pmods.errors import (
 from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
-from p2pmods.hints import hint
-from p2pmods.ingest.outcome import FetchResult
+from p2pmods.ingest.fetch_result import FetchResult
 from p2pmods.ingest.spool import Spool
 from p2pmods.ingest.write_behind import result_from
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.temp import TempFile
+from p2pmods.suggested_commands import hint
 from p2pmods.trust.evidence import Pin, Source, SourceKind, SumdbProof
-from p2pmods.trust.files import (
+from p2pmods.trust.verified_files import (
     CheckedFile,
     ExpectedHash,
     NeedsProof,

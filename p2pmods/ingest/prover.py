@@ -42,7 +42,7 @@ from p2pmods.gomod.paths import is_toolchain
 from p2pmods.ingest.limits import ProofLimits
 from p2pmods.store.datadir import fs
 from p2pmods.trust.evidence import SumdbProof
-from p2pmods.trust.files import ExpectedHash
+from p2pmods.trust.verified_files import ExpectedHash
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from p2pmods.ingest.burst_detector import BurstDetector
     from p2pmods.store.store import Store, StoredFile
     from p2pmods.sumdb_client.interface import Proof, SumdbClient
-    from p2pmods.trust.files import VerifiedFile
+    from p2pmods.trust.verified_files import VerifiedFile
 
 # Seconds to wait for the proof of a toolchain or a peer's file, which cannot be served without.
 REQUIRED_PROOF_TIMEOUT: Final = 60.0

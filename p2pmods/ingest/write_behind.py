@@ -32,13 +32,13 @@ import trio
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.concurrency.supervision import error_boundary, log_internal_error
 from p2pmods.errors import HashMismatch, Poisoned, StoreError, Tombstoned, describe_error
+from p2pmods.ingest.fetch_result import FetchResult
 from p2pmods.ingest.limits import CommitLimits
-from p2pmods.ingest.outcome import FetchResult
 from p2pmods.store.datadir.fs import SharedDescriptor
 from p2pmods.store.files.temp import TempFile
 from p2pmods.system.files import open_file
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.trust.files import with_pin
+from p2pmods.trust.verified_files import with_pin
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from p2pmods.store.commit import Content
     from p2pmods.store.store import Store
     from p2pmods.trust.evidence import Pin
-    from p2pmods.trust.files import VerifiedFile
+    from p2pmods.trust.verified_files import VerifiedFile
 
 
 log = structlog.get_logger()

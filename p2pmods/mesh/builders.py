@@ -19,7 +19,7 @@ from p2pmods.mesh.directory.forwarding import DirectorForwarding
 from p2pmods.mesh.directory.keys import key_of_name
 from p2pmods.mesh.directory.lookup_client import LookupClient
 from p2pmods.mesh.directory.neighbor_queries import NeighborVersions, TeamManifests
-from p2pmods.mesh.directory.replicate import Replication
+from p2pmods.mesh.directory.seed_requests import Replication
 from p2pmods.mesh.directory.service import DirectoryClient, DirectoryServer
 from p2pmods.mesh.directory.zip_claim import OpenClaims
 from p2pmods.mesh.discovery.discovery import AddressSources, Discovery
@@ -30,9 +30,9 @@ from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.membership.address_check import AddressCheck
 from p2pmods.mesh.membership.bans import PeerBans
 from p2pmods.mesh.membership.introductions import Introductions
-from p2pmods.mesh.membership.names import Identification
+from p2pmods.mesh.membership.machine_names import Identification
 from p2pmods.mesh.membership.node_records import NodeRecords
-from p2pmods.mesh.membership.roles import RoleDriver
+from p2pmods.mesh.membership.roles_driver import RoleDriver
 from p2pmods.mesh.membership.swim_driver import SwimDriver
 from p2pmods.mesh.transfer.by_hash import HashClient
 from p2pmods.mesh.transfer.incoming_files import IncomingFiles
@@ -45,7 +45,7 @@ from p2pmods.mesh.transfer.sender import FileSender
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart
-from p2pmods.protocol.directory.leaves import LeafIndex
+from p2pmods.protocol.directory.leaf_index import LeafIndex
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
 from p2pmods.protocol.directory.slow_peer import ReceiveRate
@@ -64,7 +64,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.mesh.discovery.ports import Sockets
     from p2pmods.mesh.limits import MeshLimits
-    from p2pmods.mesh.membership.names import MachineNames
+    from p2pmods.mesh.membership.machine_names import MachineNames
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.sender import FilesForPeers
     from p2pmods.mesh.upload_policy import UploadRateLimiter

@@ -15,11 +15,11 @@ from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort, DiscoveryPo
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
-    from p2pmods.mesh.links.table import LinkTable
+    from p2pmods.mesh.links.admission import LinkTable
     from p2pmods.protocol.directory.adverts import Advertiser
     from p2pmods.protocol.directory.home import LeaseHome
     from p2pmods.protocol.directory.home_query import ClaimContext
-    from p2pmods.protocol.directory.leaves import LeafIndex
+    from p2pmods.protocol.directory.leaf_index import LeafIndex
     from p2pmods.protocol.directory.providers import ProviderRecords
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.protocol.membership.actions import Event

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.directory.limits import DirectoryLimits, SeedLimits
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
-from p2pmods.protocol.membership.seats import Seats
+from p2pmods.protocol.membership.director_seats import Seats
 from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
 
 

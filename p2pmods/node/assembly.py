@@ -22,7 +22,7 @@ from p2pmods.node.build_ingest import IngestParts, build_ingest
 from p2pmods.node.build_sharing import build_sharing
 from p2pmods.node.build_sumdb import SumdbParts, build_sumdb
 from p2pmods.node.build_upstream import UpstreamParts, build_upstream
-from p2pmods.node.node import Node
+from p2pmods.node.handle import Node
 from p2pmods.node.node_file import NodeFile, remove_node_file, write_node_file
 
 if TYPE_CHECKING:

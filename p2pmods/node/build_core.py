@@ -16,7 +16,7 @@ from p2pmods.config.privacy import Privacy
 from p2pmods.config.setup_record import strict_token
 from p2pmods.errors import UserError
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.mesh.membership.names import MachineNames
+from p2pmods.mesh.membership.machine_names import MachineNames
 from p2pmods.node.swarm_runner import NodeKey
 from p2pmods.node.swarms import Swarms, with_fallback_swarm
 from p2pmods.protocol.identity.key import SEED_SIZE

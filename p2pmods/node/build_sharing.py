@@ -11,11 +11,11 @@ from p2pmods.api.share import Share
 from p2pmods.buildcache.service import BuildCache
 from p2pmods.fetch.peers.client import RelayFetcher
 from p2pmods.node.swarm_runner import MeshParts
-from p2pmods.sharing.files import PeerFiles, public_files
 from p2pmods.sharing.manifest_signer import ManifestSigner
 from p2pmods.sharing.replicator import Replicator
+from p2pmods.sharing.shared_files import PeerFiles, public_files
 from p2pmods.sharing.withdrawal_reports import WithdrawalReports
-from p2pmods.store.datadir.seed_file import SeedFile
+from p2pmods.store.datadir.seed_progress import SeedFile
 
 if TYPE_CHECKING:
     from p2pmods.node.build_core import CoreParts, NodeContext

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods import __version__
-from p2pmods.control.file_commands import is_now_cached
+from p2pmods.control.get_and_check import is_now_cached
 from p2pmods.maintenance.disk_limit import limit_in_bytes
 from p2pmods.mesh.report import peer_summary
 from p2pmods.node.health import health_report

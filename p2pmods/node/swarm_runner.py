@@ -13,7 +13,6 @@ import trio
 from p2pmods.concurrency.backoff import Backoff, Restarts, Retry
 from p2pmods.concurrency.supervision import OnceTaskStatus, error_boundary
 from p2pmods.errors import MESH_OFF, SUMDB_OFF, StoreError
-from p2pmods.hints import hint
 from p2pmods.mesh.discovery.ports import CannotListenForPeers
 from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart
 from p2pmods.mesh.upload_policy import UploadRateLimiter
@@ -32,6 +31,7 @@ from p2pmods.protocol.identity.key import SEED_SIZE, format_key, parse_key
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from p2pmods.store.datadir.identity_file import replace
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -43,9 +43,9 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.mesh.limits import MeshLimits
-    from p2pmods.mesh.membership.names import MachineNames
+    from p2pmods.mesh.membership.machine_names import MachineNames
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.sharing.files import PeerFiles
+    from p2pmods.sharing.shared_files import PeerFiles
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import SumdbClient
     from p2pmods.upstream.goproxy_list import Upstream

@@ -33,11 +33,10 @@ from p2pmods.config.joined_swarms import (
     with_joined_swarm,
     write_joined_swarms,
 )
-from p2pmods.config.shared_paths import SharedPaths
+from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, Address, SwarmSetting
 from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.errors import UserError, printable
-from p2pmods.hints import hint
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.limits import MeshLimits
@@ -49,6 +48,7 @@ from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.membership.messages import NewSecret, NewSecretAck
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 from p2pmods.store.datadir.fs import make_directories, remove_tree
+from p2pmods.suggested_commands import hint
 from p2pmods.sumdb_client.peer_source import NoPeers, PeerSumdbSource
 
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ import trio
 from p2pmods.errors import MalformedData, StoreError
 from p2pmods.gomod.info import MAX_INFO, format_info, parse_info, synthesize_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.fetch_result import FetchFailed
 from p2pmods.ingest.manifests import mod_h1_from_zip
-from p2pmods.ingest.outcome import FetchFailed
 from p2pmods.protocol.transfer.messages import ManifestReply
 from p2pmods.sharing.conflict_reports import ConflictReports
 from p2pmods.store.datadir import fs

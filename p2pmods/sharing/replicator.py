@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.copy_queue import Copy
     from p2pmods.protocol.directory.limits import SeedLimits
     from p2pmods.protocol.directory.messages import Holder
-    from p2pmods.store.datadir.seed_file import SeedFile
+    from p2pmods.store.datadir.seed_progress import SeedFile
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import SumdbClient
 

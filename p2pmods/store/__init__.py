@@ -4,8 +4,8 @@ Open `store.py` first: `Store` is the main interface, and `types.py` has its val
 modules, which share state through `core.py`:
 
 - `commit.py` adds a file atomically.
-- `verification.py` detects files that have changed on disk.
-- `eviction.py` removes files, and `space.py` detects low disk space.
+- `corruption_checks.py` detects files that have changed on disk.
+- `eviction.py` removes files, and `free_space.py` detects low disk space.
 - `pinned.py` stores files that match a go.sum but have no checksum database proof.
 - `module_cache.py` reads and indexes Go's module cache.
 

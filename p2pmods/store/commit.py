@@ -26,16 +26,16 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.errors import HashMismatch, StoreError
 from p2pmods.gomod.module import FileKind
 from p2pmods.gomod.paths import is_toolchain
+from p2pmods.store.corruption_checks import FileVerifier, stored_file
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.quarantine import hash_file, link_or_copy
 from p2pmods.store.files.temp import TempFile
 from p2pmods.store.types import StoredFile, evidence_strength
-from p2pmods.store.verification import FileVerifier, stored_file
 from p2pmods.trust.evidence import Evidence, SourceKind, SumdbProof
 
 if TYPE_CHECKING:
     from p2pmods.store.core import StoreCore
-    from p2pmods.trust.files import VerifiedFile
+    from p2pmods.trust.verified_files import VerifiedFile
 
 MAX_EVIDENCE: Final = 16  # evidence items stored per file
 

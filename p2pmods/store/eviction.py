@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterable
 
     from p2pmods.store.core import StoreCore
-    from p2pmods.trust.files import VerifiedFile
+    from p2pmods.trust.verified_files import VerifiedFile
 
 
 HIGH_WATER: Final = 0.8  # fraction of the disk limit above which eviction starts

@@ -20,11 +20,11 @@ from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import FileKey, FileKind, escape_path
 from p2pmods.gomod.version_list import sort_versions
+from p2pmods.store.corruption_checks import check_file
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import VERSIONS_DIR, parse_names
 from p2pmods.store.index.recovery import walk
 from p2pmods.store.types import CachedVersion, StoredFile
-from p2pmods.store.verification import check_file
 from p2pmods.trust.evidence import Evidence, FromModuleCache, Source, SourceKind
 
 if TYPE_CHECKING:

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.errors import MalformedData, StoreError, ZipRefused
 from p2pmods.gomod.h1 import h1_digest
 from p2pmods.gomod.module import FileKey, ModuleVersion
+from p2pmods.store.corruption_checks import check_file
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.temp import TempFile
-from p2pmods.store.space import low_space_message
+from p2pmods.store.free_space import low_space_message
 from p2pmods.store.types import StoredFile
-from p2pmods.store.verification import check_file
 from p2pmods.trust.evidence import Pin, Source, SourceKind
 from p2pmods.util.bounded_dict import BoundedDict
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from p2pmods.store.datadir.layout import Layout
     from p2pmods.store.index.side_tables import SideTables
-    from p2pmods.trust.files import CheckedFile, VerifiedFile
+    from p2pmods.trust.verified_files import CheckedFile, VerifiedFile
 
 _MAX_CACHED_CHECKS: Final = 20_000  # files whose check results are cached
 _LOCK_STRIPES: Final = 16  # number of locks that file paths are hashed onto

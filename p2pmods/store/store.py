@@ -24,6 +24,7 @@ from p2pmods.errors import HashMismatch, MalformedData, Poisoned, StoreChanged, 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.commit import Committer, Content
 from p2pmods.store.core import QUARANTINED, StoreCore
+from p2pmods.store.corruption_checks import FileVerifier, Scrubber, ScrubReport
 from p2pmods.store.datadir import fs, prepare
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.eviction import Evictor, Withdrawer
@@ -31,13 +32,13 @@ from p2pmods.store.files import quarantine
 from p2pmods.store.files.manifests import ManifestFiles
 from p2pmods.store.files.sumdb import FROZEN_FILE
 from p2pmods.store.files.temp import TempFile
+from p2pmods.store.free_space import low_space_message, using_reserve
 from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.index.side_tables import Mark, WithdrawnState
-from p2pmods.store.index.verdicts import Verdicts
+from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
-from p2pmods.store.space import low_space_message, using_reserve
 from p2pmods.store.types import (
     Alarm,
     CachedVersion,
@@ -50,9 +51,8 @@ from p2pmods.store.types import (
     Usage,
     evidence_strength,
 )
-from p2pmods.store.verification import FileVerifier, Scrubber, ScrubReport
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.trust.files import admit
+from p2pmods.trust.verified_files import admit
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -62,8 +62,8 @@ if TYPE_CHECKING:
     from p2pmods.store.datadir.prepare import Lock
     from p2pmods.store.index.database import Row
     from p2pmods.trust.evidence import Evidence, Source
-    from p2pmods.trust.files import ExpectedHash, VerifiedFile
     from p2pmods.trust.manifest import Signers
+    from p2pmods.trust.verified_files import ExpectedHash, VerifiedFile
 
 __all__ = ["Store", "StoreStatistics", "StoredFile"]
 

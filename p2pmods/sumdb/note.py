@@ -16,7 +16,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from p2pmods.errors import MalformedData
-from p2pmods.sumdb import second_key
+from p2pmods.sumdb import mldsa_signature
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -140,18 +140,18 @@ def trim_note(note: bytes, verifier: Verifier) -> bytes:
 
 def has_all_signatures(note: bytes, verifier: Verifier) -> bool:
     """Return whether a note from `trim_note` has every signature that this database is known to make."""
-    return str(verifier) not in second_key.SECOND_KEYS or note.count(f"\n{_DASH}".encode()) > 1
+    return str(verifier) not in mldsa_signature.SECOND_KEYS or note.count(f"\n{_DASH}".encode()) > 1
 
 
 def _second_signature(note: bytes, text: bytes, verifier: Verifier) -> list[str]:
     """Return the line with a valid signature by the database's second key, as a list of at most one."""
-    key = second_key.SECOND_KEYS.get(str(verifier))
+    key = mldsa_signature.SECOND_KEYS.get(str(verifier))
     if key is None:
         return []
     for line in note.decode().rpartition("\n\n")[2].splitlines():
         name, signature = _parse_signature(line)
-        is_second_key = name == verifier.name and signature[:4] == second_key.key_hash(name, key)
-        if is_second_key and second_key.is_signed(name, key, text, signature[4:]):
+        is_second_key = name == verifier.name and signature[:4] == mldsa_signature.key_hash(name, key)
+        if is_second_key and mldsa_signature.is_signed(name, key, text, signature[4:]):
             return [line]
     return []
 

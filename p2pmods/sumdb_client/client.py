@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle, SumdbReply, SumdbRequest
     from p2pmods.store.files.sumdb import SumdbDirectory
-    from p2pmods.sumdb.growth import LogGrowth
+    from p2pmods.sumdb.record_dating import LogGrowth
     from p2pmods.sumdb.tiles import Tile
     from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 

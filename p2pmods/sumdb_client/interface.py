@@ -14,7 +14,7 @@ import trio
 from p2pmods.errors import Unavailable
 from p2pmods.protocol.wire.sumdb_messages import NotHeld
 from p2pmods.store.files.sumdb import DatabaseAlarm
-from p2pmods.sumdb.growth import LogGrowth
+from p2pmods.sumdb.record_dating import LogGrowth
 from p2pmods.sumdb.records import Proof
 from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 

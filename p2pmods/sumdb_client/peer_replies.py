@@ -19,7 +19,7 @@ from p2pmods.protocol.wire.sumdb_messages import (
     TileBytes,
     TileHashes,
 )
-from p2pmods.sumdb.bundle import tiles_for_head, tiles_for_record
+from p2pmods.sumdb.tile_bundle import tiles_for_head, tiles_for_record
 from p2pmods.sumdb.tiles import width_in
 
 if TYPE_CHECKING:

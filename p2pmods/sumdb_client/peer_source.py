@@ -15,8 +15,8 @@ from p2pmods.protocol.wire.sumdb_messages import (
     SumdbRequest,
     TileBytes,
 )
-from p2pmods.sumdb.bundle import MAX_LEVELS
 from p2pmods.sumdb.records import Record, format_lookup
+from p2pmods.sumdb.tile_bundle import MAX_LEVELS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -6,6 +6,6 @@ command. It uses:
 - `proxy/`, the HTTP client, which gets its connections from `net/`;
 - `vcs/` for `direct` entries, and `file_url.py` for `file://` entries;
 - `sumdb.py` to reach a checksum database;
-- `policy.py` to find out whether a proxy blocks a version;
+- `blocked_versions.py` to find out whether a proxy blocks a version;
 - `prefix_search.py` to avoid contacting upstreams that the `go` command would not.
 """

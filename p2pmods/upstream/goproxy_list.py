@@ -19,6 +19,7 @@ from p2pmods.concurrency.request_context import is_fail_fast
 from p2pmods.errors import NotFound, Refused, SourceError
 from p2pmods.gomod.module import FileKey, escape_path, escape_version, unescape_path
 from p2pmods.trust.evidence import Source, SourceKind
+from p2pmods.upstream.blocked_versions import Availability, PolicyClient
 from p2pmods.upstream.errors import (
     MalwareRefusal,
     StepFailures,
@@ -30,7 +31,6 @@ from p2pmods.upstream.errors import (
 )
 from p2pmods.upstream.file_url import fetch_from_directory
 from p2pmods.upstream.limits import RESOURCE_KINDS, ResourceKind
-from p2pmods.upstream.policy import Availability, PolicyClient
 from p2pmods.upstream.prefix_search import LIST, current_probe
 from p2pmods.upstream.proxy.client_env import ClientEnvironment, client_env_for
 from p2pmods.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListener

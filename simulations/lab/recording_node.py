@@ -17,8 +17,8 @@ from p2pmods.cli.main import main
 from p2pmods.gocmd import env
 from p2pmods.mesh.links import pool, sockets
 from p2pmods.mesh.links.sockets import tls_contexts
-from p2pmods.protocol.membership import core
-from p2pmods.protocol.wire.seal import seal, unseal
+from p2pmods.protocol.membership import shared_state
+from p2pmods.protocol.wire.datagram_encryption import seal, unseal
 from simulations.lab import sumdb
 from simulations.lab.public_sumdb_node import PUBLIC_VARIABLE, make_public
 
@@ -69,8 +69,8 @@ def tap(directory: Path) -> None:
     _patch(pool, "contexts", tapped_contexts)
     _patch(sockets.SecureSocket, "encrypt", tapped_encrypt)
     _patch(sockets.SecureSocket, "receive", tapped_receive)
-    _patch(core, "seal", tapped_seal)
-    _patch(core, "unseal", tapped_unseal)
+    _patch(shared_state, "seal", tapped_seal)
+    _patch(shared_state, "unseal", tapped_unseal)
 
 
 def _patch(target: object, name: str, value: object) -> None:

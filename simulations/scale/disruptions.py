@@ -12,7 +12,7 @@ from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, SERVES_LEAVES, Endpoint, NodeRecord, sign_record
 from p2pmods.protocol.membership.messages import Gossip, News
 from p2pmods.protocol.wire.codec import encode
-from p2pmods.protocol.wire.seal import NONCE_SIZE, seal
+from p2pmods.protocol.wire.datagram_encryption import NONCE_SIZE, seal
 from simulations.virtual.mesh_node import DATAGRAM_KEY, MeshNode
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.mesh.links.table import LinkTable
+from p2pmods.mesh.links.admission import LinkTable
 from p2pmods.protocol.wire.mux import PONG_TIMEOUT
 from simulations.virtual.program import LinkAnswer, LinkRequest, Notice
 

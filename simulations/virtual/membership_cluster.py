@@ -41,12 +41,17 @@ class MembershipCluster:
     """
 
     def __init__(
-        self, seed: int, names: Iterable[str] = (), conditions: Conditions = LAN, *, hearsay_only: bool = False
+        self,
+        seed: int,
+        names: Iterable[str] = (),
+        conditions: Conditions = LAN,
+        *,
+        distrust_accusations: bool = False,
     ) -> None:
         self.network = Network(seed, conditions)
         self.datagram_key = hashlib.sha256(b"a swarm").digest()
         self.history: list[RecordedEvent] = []
-        self._hearsay_only = hearsay_only
+        self._distrust_accusations = hearsay_only
         self._names = NodeNames()
         self._keys: dict[str, Ed25519PrivateKey] = {}
         self._programs: dict[str, MemberProgram] = {}
@@ -65,7 +70,9 @@ class MembershipCluster:
         self._names.add(name, node_id(key), endpoint)
 
         def start(now: float, rng: Random) -> Program:
-            machine = Membership(key, self.datagram_key, rng, now=now, distrust_accusations=self._hearsay_only)
+            machine = Membership(
+                key, self.datagram_key, rng, now=now, distrust_accusations=self._distrust_accusations
+            )
             machine.set_own_record((endpoint,), DIRECTOR, now=now)
             machine.join(contacts or list(self._endpoints.values())[1:3], now=now)
             program = self._programs[name] = MemberProgram(machine, self._names)

@@ -29,7 +29,7 @@ from p2pmods.protocol.transfer.messages import (
     pack_announcement,
     piece_count,
 )
-from p2pmods.protocol.transfer.offer import ANNOUNCE_DELAY, PieceOffer
+from p2pmods.protocol.transfer.piece_announcements import ANNOUNCE_DELAY, PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.transfer.upload_slots import UploadSlots
 from simulations.virtual.directory_node import Misbehavior

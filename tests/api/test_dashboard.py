@@ -13,9 +13,9 @@ import trio
 
 from p2pmods.api.dashboard import STATIC_FILES, DashboardKeys
 from p2pmods.api.limits import ApiLimits
-from p2pmods.control.running_node import NodeCommands
+from p2pmods.control.node_state import NodeCommands
 from p2pmods.control.store_reports import MAX_LISTED
-from p2pmods.fetch import projects
+from p2pmods.fetch import recent_projects
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits
 from p2pmods.trust.evidence import Source, SourceKind
@@ -264,6 +264,6 @@ async def test_only_the_newest_projects_are_remembered(world: World, tmp_path: P
 @pytest.mark.parametrize("kept", [b"", b"{}", b"[{}]", b'[{"directory": 1, "at": 0, "needs": [["x"]]}]'])
 async def test_damaged_project_list_is_reset(world: World, tmp_path: Path, kept: bytes) -> None:
     (tmp_path / "node").mkdir()
-    (tmp_path / "node" / projects.FILE_NAME).write_bytes(kept)
+    (tmp_path / "node" / recent_projects.FILE_NAME).write_bytes(kept)
     async with world.node() as node:
         assert (await node.control("GET", "projects"))["projects"] == []

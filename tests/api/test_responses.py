@@ -7,7 +7,7 @@ import pytest
 from p2pmods.api.responses import failure_response
 from p2pmods.api.session_stats import SessionStats
 from p2pmods.errors import NotFound, Refused, SourceError, Unavailable
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, failure_verdict
+from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, failure_verdict
 from p2pmods.upstream.errors import NotOnAnyProxy, Unreachable
 
 

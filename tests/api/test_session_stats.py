@@ -9,7 +9,7 @@ import pytest
 from p2pmods.api import session_stats
 from p2pmods.api.session_stats import SessionStats
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, FetchResult
+from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.trust.evidence import SourceKind
 
 SUB = ModuleVersion("go.example/x/text/sub", "v1.0.0")

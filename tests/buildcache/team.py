@@ -18,7 +18,7 @@ import trio
 
 from p2pmods.buildcache.gocache import GoCache
 from p2pmods.buildcache.index import FILE_NAME, BuildCacheIndex
-from p2pmods.config.build_cache import enable
+from p2pmods.config.build_cache_switch import enable
 from p2pmods.gocmd.env import find_real_go
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import ModuleVersion

@@ -15,11 +15,11 @@ import trio
 
 from p2pmods.api.build_processes import caches_in_use
 from p2pmods.buildcache import gocache
-from p2pmods.buildcache.builds import Build
+from p2pmods.buildcache.build_info import Build
 from p2pmods.buildcache.client import BuildCacheClient
 from p2pmods.buildcache.limits import BuildCacheLimits
 from p2pmods.buildcache.source_checks import SourceChecker, Verdict
-from p2pmods.config.build_cache import disable
+from p2pmods.config.build_cache_switch import disable
 from p2pmods.errors import MalformedData, PeerRefused
 from p2pmods.mesh.links.sockets import SecureSocket
 from p2pmods.protocol.buildcache import GetCompiled, unpack_attestations

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.buildcache.builds import Build, Package
+from p2pmods.buildcache.build_info import Build, Package
+from p2pmods.buildcache.command_history import MAX_PERIODS, BuildHistory, Period
 from p2pmods.buildcache.eligibility import find_tools, is_stock_toolchain, unshareable_reason, untrusted_reason
 from p2pmods.buildcache.gocache import Entry, GoCache
 from p2pmods.buildcache.limits import BuildCacheLimits
-from p2pmods.buildcache.provenance import MAX_PERIODS, BuildHistory, Period
 from p2pmods.buildcache.source_checks import SourceChecker, Verdict
-from p2pmods.config.build_cache import enable
+from p2pmods.config.build_cache_switch import enable
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.protocol.buildcache import CompiledPackage
 from tests.buildcache.team import GO, HIGH, LOW, SHARED, wait_for_go

@@ -14,12 +14,12 @@ from p2pmods.errors import StoreError
 from p2pmods.fetch.peers import client
 from p2pmods.gomod.info import parse_info
 from p2pmods.ingest.prover import Prover
-from p2pmods.mesh.directory.replicate import Replication
+from p2pmods.mesh.directory.seed_requests import Replication
 from p2pmods.mesh.directory.zip_claim import OpenClaims
 from p2pmods.mesh.discovery.discovery import Discovery
 from p2pmods.mesh.discovery.network_watch import MachineWatch
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
-from p2pmods.mesh.membership.roles import RoleDriver
+from p2pmods.mesh.membership.roles_driver import RoleDriver
 from p2pmods.mesh.membership.swim_driver import SwimDriver
 from p2pmods.mesh.upload_policy import UploadPolicy
 from p2pmods.protocol.directory.adverts import Advertiser

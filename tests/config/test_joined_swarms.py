@@ -25,7 +25,7 @@ from p2pmods.config.joined_swarms import (
     with_joined_swarm,
     write_joined_swarms,
 )
-from p2pmods.config.swarm_patterns import MAX_PATTERNS_LENGTH
+from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH
 from p2pmods.config.values import Address, SwarmSetting
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns

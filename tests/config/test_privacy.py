@@ -13,7 +13,7 @@ from p2pmods.config.joined_swarms import PrivateSwarm
 from p2pmods.config.load import load_private
 from p2pmods.config.privacy import MAX_REMEMBERED_LISTS, Privacy
 from p2pmods.config.private_lists import PrivateLists
-from p2pmods.config.shared_paths import SharedPaths
+from p2pmods.config.team_paths import SharedPaths
 from p2pmods.errors import UsageError
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.patterns import Patterns

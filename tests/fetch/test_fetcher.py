@@ -10,7 +10,7 @@ import trio
 
 from p2pmods.errors import Unavailable
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.outcome import CACHED_ONLY_MISS, FailureVerdict, FetchFailed
+from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed
 from p2pmods.testing import upstream_faults as faults
 from tests.world import WIDGET, World
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import AsyncIterator
 
-    from p2pmods.httpd.service import Handler
+    from p2pmods.httpd.server_context import Handler
 
 HOST = b"Host: localhost\r\n"
 

@@ -16,7 +16,7 @@ import trio
 from structlog.testing import capture_logs
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import space
+from p2pmods.store import free_space
 from p2pmods.store.datadir import fs
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.testing.modzips import make_module_zip
@@ -42,14 +42,14 @@ class Disk:
         self.low: set[Path] = set()
 
     def usage(self, directory: Path) -> SimpleNamespace:
-        free = space.RESERVE // 2 if directory in self.low else 10 * space.RESERVE
-        return SimpleNamespace(total=100 * space.RESERVE, free=free)
+        free = free_space.RESERVE // 2 if directory in self.low else 10 * free_space.RESERVE
+        return SimpleNamespace(total=100 * free_space.RESERVE, free=free)
 
 
 @pytest.fixture
 def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
     disk = Disk()
-    monkeypatch.setattr(space, "disk_usage", disk.usage)
+    monkeypatch.setattr(free_space, "disk_usage", disk.usage)
     return disk
 
 

@@ -21,7 +21,7 @@ from tests.store.test_scrub import rot
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.store.verification import ScrubReport
+    from p2pmods.store.corruption_checks import ScrubReport
 
 LATER = ModuleVersion("example.com/later", "v0.1.0")
 

@@ -13,7 +13,7 @@ from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.directory.messages import ForwardToHome, LeafAdvert, Lookup, Replicate
 from p2pmods.protocol.directory.rendezvous import homes
-from p2pmods.protocol.membership.seats import Seats
+from p2pmods.protocol.membership.director_seats import Seats
 from p2pmods.protocol.roles.machine import CROWD_POLL_INTERVAL
 from p2pmods.protocol.transfer.messages import GetMetadata
 from p2pmods.protocol.wire.codec import encode

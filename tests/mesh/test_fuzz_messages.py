@@ -16,7 +16,7 @@ from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.transfer.messages import pack_announcement
 from p2pmods.protocol.wire.codec import encode
-from p2pmods.protocol.wire.seal import MAX_PLAIN, seal
+from p2pmods.protocol.wire.datagram_encryption import MAX_PLAIN, seal
 from tests.fuzz_messages import MessageFuzzer
 from tests.mesh.hostile_peer import TOKEN, digest, open_eve, versions_at
 from tests.mesh.test_two_nodes import download

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import verification
+from p2pmods.store import corruption_checks
 from p2pmods.store.datadir import fs
 from tests.store.samples import WIDGET, content_of, key, put, put_all
 
@@ -103,7 +103,7 @@ async def test_canceled_scrub_stops_during_its_walk(store: Store, monkeypatch: p
             visited += 1
             yield key("zip"), None
 
-    monkeypatch.setattr(verification, "walk", walk)
+    monkeypatch.setattr(corruption_checks, "walk", walk)
     with trio.CancelScope() as scope:
         await store.scrub()
     assert scope.cancelled_caught

@@ -11,7 +11,7 @@ import trio
 
 from p2pmods.errors import HashMismatch, Poisoned, StoreChanged, StoreError, Tombstoned
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store import verification
+from p2pmods.store import corruption_checks
 from p2pmods.store.commit import MAX_EVIDENCE
 from p2pmods.store.datadir import fs
 from p2pmods.store.files import quarantine
@@ -233,8 +233,8 @@ async def test_a_file_that_changes_while_it_is_read_is_read_again(
         os.utime(path, (2, 2))
         return done
 
-    real_read: Callable[..., Any] = verification.hash_file if is_known else verification.check_file
-    monkeypatch.setattr(verification, real_read.__name__, change)
+    real_read: Callable[..., Any] = corruption_checks.hash_file if is_known else corruption_checks.check_file
+    monkeypatch.setattr(corruption_checks, real_read.__name__, change)
     stored = await store.get(file)
     assert stored is not None
     with pytest.raises(StoreChanged):

@@ -10,9 +10,9 @@ from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PrivateKey
 
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord
+from p2pmods.sumdb.mldsa_signature import SECOND_KEYS, key_hash, signed_message
 from p2pmods.sumdb.note import has_all_signatures, parse_verifier
 from p2pmods.sumdb.records import lookup_path
-from p2pmods.sumdb.second_key import SECOND_KEYS, key_hash, signed_message
 from tests.sumdb_client.cluster import Cluster
 from tests.sumdb_client.world import H1, TOML, LogSource, file_client, go_client, open_node
 

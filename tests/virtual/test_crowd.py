@@ -16,7 +16,7 @@ from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.directory.claimant import Claimant
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD
 from p2pmods.protocol.directory.rendezvous import homes
-from p2pmods.protocol.membership.seats import Seats
+from p2pmods.protocol.membership.director_seats import Seats
 from p2pmods.protocol.roles.discovery_effort import MDNS_RESPONDERS
 from p2pmods.protocol.roles.machine import SEAT_FILL_DURATION
 from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
@@ -208,7 +208,7 @@ def test_invariants_catch_a_claim_that_never_ends(monkeypatch):
 
 
 def test_invariants_catch_a_table_over_its_limit(monkeypatch):
-    monkeypatch.setattr("p2pmods.mesh.links.table.LinkTable.has_capacity", lambda _: True)
+    monkeypatch.setattr("p2pmods.mesh.links.admission.LinkTable.has_capacity", lambda _: True)
     with pytest.raises(InvariantViolation, match="has 3 links, more than 2"):
         Run(replace(SMALL, nodes=4, limits=MeshLimits(links=LinkLimits(max_links=2))), 1).play()
 

@@ -12,7 +12,7 @@ from p2pmods.api.endpoints.endpoint import NO_STORE, Endpoint
 from p2pmods.api.sessions import Access
 from p2pmods.concurrency.request_context import offline_command
 from p2pmods.control.commands import MAX_MODULES, BadRequest, parse_body, parse_modules
-from p2pmods.control.file_commands import parse_file_key
+from p2pmods.control.get_and_check import parse_file_key
 from p2pmods.httpd.message import Response
 from p2pmods.upstream.proxy.client_env import parse_environ
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.api.limits import ApiLimits
     from p2pmods.api.sessions import Session, SessionRegistry
     from p2pmods.config.privacy import Privacy
-    from p2pmods.control.file_commands import FileCommands
+    from p2pmods.control.get_and_check import FileCommands
     from p2pmods.control.importing import Importer
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.message import Request

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from p2pmods.api.go_sessions import GoSessions
     from p2pmods.config import Config
     from p2pmods.control.commands import Command, SwarmControl
-    from p2pmods.control.running_node import NodeCommands
-    from p2pmods.fetch.projects import Projects
+    from p2pmods.control.node_state import NodeCommands
+    from p2pmods.fetch.recent_projects import Projects
     from p2pmods.httpd.message import Request
     from p2pmods.reports.dashboard import LiveReport, ProjectsReport
     from p2pmods.reports.local import SettingReport

@@ -17,7 +17,7 @@ from p2pmods.errors import MalformedData, printable
 from p2pmods.fetch.prefetch import PrefetchPlan, project_files
 from p2pmods.gomod.h1 import parse_go_sum
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.store.space import using_reserve
+from p2pmods.store.free_space import using_reserve
 from p2pmods.upstream.proxy.client_env import ClientEnvironment, parse_environ
 
 if TYPE_CHECKING:
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from p2pmods.api.sessions import Session, SessionRegistry
     from p2pmods.config.privacy import Privacy
     from p2pmods.control.commands import SwarmControl
-    from p2pmods.control.file_commands import FileCommands
-    from p2pmods.control.running_node import NodeCommands
-    from p2pmods.fetch.projects import Projects
+    from p2pmods.control.get_and_check import FileCommands
+    from p2pmods.control.node_state import NodeCommands
+    from p2pmods.fetch.recent_projects import Projects
     from p2pmods.httpd.message import Request
     from p2pmods.reports.sessions import OpenedSession, ProgressReport, ProviderCounts, ServedReport, SessionReport
 

@@ -9,7 +9,7 @@ import trio
 from p2pmods.api.endpoints.endpoint import Endpoint, json_response
 from p2pmods.control.commands import BadRequest, parse_body
 from p2pmods.errors import UserError
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from p2pmods.api.share import Share

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from p2pmods.cli.terminal.output import warn
 from p2pmods.config.secret_files import MAX_NODE_FILE_SIZE, NODE_FILE
 from p2pmods.errors import UserError, printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 from p2pmods.system.files import open_for_reading
 from p2pmods.version import installed_version, is_older
 

@@ -8,18 +8,18 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client.context import data_directory
+from p2pmods.cli.client.load_settings import data_directory
 from p2pmods.cli.go.goflags import add_trimpath, plan_trimpath, remove_trimpath
 from p2pmods.cli.terminal.output import confirm, echo, plural
-from p2pmods.config.build_cache import disable, enable, goflags_edit, is_on, wrote_trimpath
+from p2pmods.config.build_cache_switch import disable, enable, goflags_edit, is_on, wrote_trimpath
 from p2pmods.errors import UserError, describe_error
 from p2pmods.gocmd.arguments import GoCommand
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from p2pmods.config.build_cache import GoflagsEdit
+    from p2pmods.config.build_cache_switch import GoflagsEdit
 
 DOWNLOAD_NOTICE: Final = (
     "With the shared build cache, your builds will contain code that your teammates compiled. No go.sum covers that "

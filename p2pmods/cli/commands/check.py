@@ -11,11 +11,11 @@ import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.cli.client.context import data_directory, load_settings
 from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.load_settings import data_directory, load_settings
 from p2pmods.cli.client.sessions import FILES_PER_REQUEST, open_session
-from p2pmods.cli.go.loader import GoLoader, LoadResult
 from p2pmods.cli.go.local_proxy import local_proxy
+from p2pmods.cli.go.package_loader import GoLoader, LoadResult
 from p2pmods.cli.go.required_files import RequiredFiles, find_required_files, listed_files, no_project_error
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import short_node_id
@@ -29,7 +29,7 @@ from p2pmods.gocmd.env import find_go
 from p2pmods.gocmd.project import find_go_files
 from p2pmods.gocmd.toolchain import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.hints import hint, quoted
+from p2pmods.suggested_commands import hint, quoted
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -195,8 +195,8 @@ def _name(item: Any) -> str:
 
 def _cached_on_disk(data: Path, keys: Iterable[FileKey]) -> set[str]:
     """Return the names of those `keys` that are in the store of `data` or in Go's module cache."""
-    from p2pmods.cli.client.context import opened_store
-    from p2pmods.fetch.local_files import LocalFiles
+    from p2pmods.cli.client.load_settings import opened_store
+    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.store.module_cache import ModuleCache
 
     cache = load_settings({"data": str(data)}, show_notices=False).module_cache

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.client.context import load_settings
+from p2pmods.cli.client.load_settings import load_settings
 from p2pmods.cli.terminal.output import echo, echo_json, table
 from p2pmods.errors import printable
 

@@ -14,16 +14,16 @@ import structlog
 import trio
 
 from p2pmods.cli.client.control_api import read_node_file
-from p2pmods.cli.demo.story import DemoNode, Story
-from p2pmods.cli.demo.world import DemoWorld, downloader, make_world
+from p2pmods.cli.demo.environment import DemoWorld, downloader, make_world
+from p2pmods.cli.demo.steps import DemoNode, Story
 from p2pmods.cli.signals import cancel_on_signal, interrupted_status, was_signaled
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo
 from p2pmods.config import load_config
 from p2pmods.errors import UserError
 from p2pmods.gocmd.env import find_go
-from p2pmods.hints import quoted
 from p2pmods.node import run_node
+from p2pmods.suggested_commands import quoted
 from p2pmods.system.programs import look_path
 
 if TYPE_CHECKING:

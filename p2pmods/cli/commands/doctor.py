@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.load_settings import data_directory
 from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.commands.status import status_report_for
@@ -24,11 +24,11 @@ from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.private_patterns import VIA_NODE, go_pattern_problem, normalize_patterns
 from p2pmods.config.saved_port import LISTEN_PORT_FILE
 from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.swarm_patterns import overbroad_pattern_error
+from p2pmods.config.team_patterns import overbroad_pattern_error
 from p2pmods.errors import P2pmodsError, UserError, printable
 from p2pmods.gocmd.env import go_env_reader
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import httpx
 
-from p2pmods.cli.client.context import data_directory_from_flags, load_settings
+from p2pmods.cli.client.load_settings import data_directory_from_flags, load_settings
 from p2pmods.cli.client.sessions import parse_error_text
 from p2pmods.cli.commands.get import CONNECT_TIMEOUT, EXIT_FAILURE, fetch_targets, print_failures
 from p2pmods.cli.modules.proxy_tree import ProxyTree
@@ -26,9 +26,9 @@ from p2pmods.errors import MalformedData, P2pmodsError, describe_error, printabl
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.files.manifests import manifest_name, read_manifest
-from p2pmods.sumdb.bundle import tiles_for_head
 from p2pmods.sumdb.note import MAX_NOTE, parse_verifier
 from p2pmods.sumdb.records import format_lookup, lookup_path, parse_lookup
+from p2pmods.sumdb.tile_bundle import tiles_for_head
 from p2pmods.sumdb.tiles import chain, right_edge
 from p2pmods.sumdb.tlog import open_head
 

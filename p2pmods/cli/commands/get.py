@@ -29,7 +29,7 @@ from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.semver import is_pseudo_version, is_valid
 from p2pmods.gomod.version_query import is_list_query, resolve_latest, resolve_query
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:

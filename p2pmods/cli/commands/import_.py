@@ -15,7 +15,7 @@ from p2pmods.cli.terminal.output import echo, size
 from p2pmods.cli.terminal.progress import progress
 from p2pmods.config.load import load_offline
 from p2pmods.errors import UserError, printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.load_settings import data_directory
 from p2pmods.cli.report.mesh import (
     NOT_RUNNING,
     mesh_advice,

@@ -7,7 +7,7 @@ import os
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
 
-from p2pmods.cli.client.context import data_directory_from_flags
+from p2pmods.cli.client.load_settings import data_directory_from_flags
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.modules.make_zip import module_zip
@@ -17,7 +17,7 @@ from p2pmods.config.load import load_offline, load_private
 from p2pmods.config.publish_token import ensure_publish_token
 from p2pmods.errors import printable
 from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

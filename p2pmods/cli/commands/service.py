@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client.context import data_directory, load_settings, point_hints_at
 from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.load_settings import data_directory, load_settings, point_hints_at
 from p2pmods.cli.client.version_check import warn_if_node_differs
 from p2pmods.cli.listen_port import ensure_free_port
 from p2pmods.cli.service.managers import service_manager, start_without_window
@@ -27,8 +27,8 @@ from p2pmods.cli.service.systemd_unit import find_systemd_unit
 from p2pmods.cli.terminal.output import date, duration, echo, echo_err, echo_json, table
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.errors import UserError
-from p2pmods.hints import hint
 from p2pmods.store.datadir.node_leases import is_leased
+from p2pmods.suggested_commands import hint
 from p2pmods.system.onefile import install_directory
 
 if TYPE_CHECKING:

@@ -9,8 +9,8 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from p2pmods.cli.client.context import load_settings
 from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.load_settings import load_settings
 from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.doctor.finding import go_set_command
@@ -31,11 +31,11 @@ from p2pmods.cli.listen_port import ensure_free_port, replacement_port
 from p2pmods.cli.terminal.output import echo, echo_json, table
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record, write_setup_record
-from p2pmods.config.swarm_patterns import NO_PATTERNS, subtract_patterns
+from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

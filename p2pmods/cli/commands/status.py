@@ -7,8 +7,8 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.client.connect import connect_to_node
-from p2pmods.cli.client.context import NoStore, data_directory
+from p2pmods.cli.client.load_settings import NoStore, data_directory
+from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.doctor.disk_checks import DISK_HINT
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, start_hint
@@ -32,7 +32,7 @@ from p2pmods.cli.terminal.output import (
     upstream_text,
 )
 from p2pmods.errors import printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from pathlib import Path

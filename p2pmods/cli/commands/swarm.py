@@ -12,12 +12,12 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from p2pmods.cli.client.connect import NodeTooOld, connect_to_node
-from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.control_api import RunningNode
+from p2pmods.cli.client.load_settings import data_directory
+from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.go.goprivate import add_to_go, is_strict, remove_from_go, route_private, team_patterns
-from p2pmods.cli.go.public_modules import reject_public_patterns
+from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
 from p2pmods.cli.terminal.output import HINT, echo, echo_json, hint_lines, plural, split_hint, table
 from p2pmods.config.joined_swarms import (
@@ -30,8 +30,8 @@ from p2pmods.config.joined_swarms import (
     read_joined_swarms,
 )
 from p2pmods.config.machine_names import node_label, read_names
-from p2pmods.config.shared_paths import SharedPaths
-from p2pmods.config.swarm_patterns import (
+from p2pmods.config.team_paths import SharedPaths
+from p2pmods.config.team_patterns import (
     MAX_PATTERNS_LENGTH,
     NO_PATTERNS,
     parse_team_patterns,
@@ -41,7 +41,7 @@ from p2pmods.config.swarm_patterns import (
 from p2pmods.config.values import parse_peers
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

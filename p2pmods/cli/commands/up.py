@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
-from p2pmods.cli.client.context import load_settings
+from p2pmods.cli.client.load_settings import load_settings
 from p2pmods.cli.client.node_lease import EXIT_BUSY, READY_PREFIX
 from p2pmods.cli.client.port_holder import describe_listener
 from p2pmods.cli.report.live_status import show_live_status
@@ -23,12 +23,12 @@ from p2pmods.concurrency.supervision import supervised
 from p2pmods.config.settings import LOG_VARIABLE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.errors import StoreInUse, UserError, leaf_exceptions, printable
-from p2pmods.hints import hint
 from p2pmods.httpd.listening import CannotListen
 from p2pmods.logs import configure_logs, may_rewrite_lines
 from p2pmods.mesh.discovery.interfaces import InterfaceKind
 from p2pmods.node import NODE_FILE, run_node
 from p2pmods.store.datadir.node_leases import is_leased
+from p2pmods.suggested_commands import hint
 from p2pmods.system.files import rename, unlink
 
 if TYPE_CHECKING:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client.connect import connect_to_node
-from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.limits import LIMITS
+from p2pmods.cli.client.load_settings import data_directory
+from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, echo_json, plural, split_hint, table
 from p2pmods.errors import UsageError, printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from pathlib import Path

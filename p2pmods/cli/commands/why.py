@@ -6,9 +6,9 @@ import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client.connect import connect_to_node
-from p2pmods.cli.client.context import data_directory
 from p2pmods.cli.client.control_api import NodeRefused
+from p2pmods.cli.client.load_settings import data_directory
+from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.report.mesh import echo_with_names, source_text
 from p2pmods.cli.terminal.output import (
@@ -23,7 +23,7 @@ from p2pmods.cli.terminal.output import (
     table,
 )
 from p2pmods.errors import UserError, printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.cli.doctor.finding import Finding, failed, passed
 from p2pmods.cli.terminal.output import size
 from p2pmods.errors import printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 from p2pmods.system.files import network_file_system_type, sync
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from p2pmods.cli.terminal.output import HINT
 from p2pmods.errors import UserError
 from p2pmods.gocmd.env import go_env_reader
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.hints import quoted
+from p2pmods.suggested_commands import quoted
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

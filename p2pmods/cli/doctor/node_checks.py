@@ -20,7 +20,7 @@ from p2pmods.cli.report.mesh import (
 )
 from p2pmods.cli.terminal.output import duration, plural, split_hint, upstream_text
 from p2pmods.errors import MESH_OFF, SUMDB_OFF, printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 from p2pmods.system import macos
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.build_cache import GoflagsEdit
+from p2pmods.config.build_cache_switch import GoflagsEdit
 from p2pmods.errors import UserError, describe_error
 from p2pmods.gocmd.arguments import GOFLAGS_WORD
 from p2pmods.gocmd.env import find_go, read_go_env

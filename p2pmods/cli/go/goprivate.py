@@ -17,13 +17,13 @@ from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.private_patterns import VIA_NODE
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.setup_record import read_setup_record
-from p2pmods.config.shared_paths import SharedPaths
-from p2pmods.config.swarm_patterns import subtract_patterns
+from p2pmods.config.team_paths import SharedPaths
+from p2pmods.config.team_patterns import subtract_patterns
 from p2pmods.errors import UserError, describe_error
 from p2pmods.gocmd.env import find_real_go, run_go
 from p2pmods.gocmd.settings import GoSettings, env_file
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.hints import command_line, hint
+from p2pmods.suggested_commands import command_line, hint
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:

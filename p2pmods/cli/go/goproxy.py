@@ -19,7 +19,7 @@ from p2pmods.config.setup_record import FILE_NAME, SetupRecord
 from p2pmods.errors import MalformedData, UserError
 from p2pmods.gocmd.env import find_go, read_go_env, run_go
 from p2pmods.gomod.goproxy import format_goproxy, parse_goproxy, redact_goproxy
-from p2pmods.hints import command_line
+from p2pmods.suggested_commands import command_line
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.go.loader import GoLoader, LoadResult
+from p2pmods.cli.go.package_loader import GoLoader, LoadResult
 from p2pmods.cli.report.failures import MAX_SOURCES
 from p2pmods.cli.report.session_progress import SessionProgressText
 from p2pmods.cli.tempdirs import scratch_directory

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.terminal.output import HINT, FailureLine, plural
 from p2pmods.errors import printable
-from p2pmods.hints import hint, quoted
+from p2pmods.suggested_commands import hint, quoted
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -10,8 +10,8 @@ import trio
 
 from p2pmods.cli.report.mesh import online_peers, peer_names_text, seed_text
 from p2pmods.cli.terminal.output import cached_text, plural, size, upstream_text
-from p2pmods.hints import hint
 from p2pmods.logs import CLEAR_LINE, BestEffortStream
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from p2pmods.node import Node

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural, split_hint
 from p2pmods.config.machine_names import read_names, short_id, with_names
 from p2pmods.errors import printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

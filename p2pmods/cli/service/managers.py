@@ -19,7 +19,7 @@ from xml.sax.saxutils import escape
 
 from p2pmods.cli.service.settings import LOG_FILE, settings_file
 from p2pmods.errors import UserError, printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 from p2pmods.system import macos
 from p2pmods.system.onefile import p2pmods_arguments, standalone_binary
 from p2pmods.system.programs import invocation, look_path, windows_program

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 from p2pmods.config.secret_files import make_data_directory, write_private_json
 from p2pmods.config.sources import user_config_file
 from p2pmods.errors import UserError
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:

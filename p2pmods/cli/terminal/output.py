@@ -13,7 +13,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from p2pmods.errors import printable
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 from p2pmods.util.redact import redact_urls
 
 if TYPE_CHECKING:

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from p2pmods.gomod.module import FileKey
+    from p2pmods.ingest.fetch_result import FetchResult
     from p2pmods.ingest.ingester import Ingester
-    from p2pmods.ingest.outcome import FetchResult
     from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.spool import Spool
     from p2pmods.mesh.mesh import Mesh

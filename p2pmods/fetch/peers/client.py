@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from p2pmods.alarms.raising import Alarms
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.limits import SearchLimits
+    from p2pmods.ingest.fetch_result import FetchResult
     from p2pmods.ingest.limits import ProofLimits
-    from p2pmods.ingest.outcome import FetchResult
     from p2pmods.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.write_behind import WriteBehind

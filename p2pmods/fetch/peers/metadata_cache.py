@@ -29,12 +29,12 @@ from p2pmods.errors import (
 )
 from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed, FetchResult, failure_verdict
+from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.ingest.prover import expected_hash_for
 from p2pmods.protocol.transfer.messages import MAX_METADATA
 from p2pmods.store.datadir import fs
 from p2pmods.trust.evidence import Source, SourceKind
-from p2pmods.trust.files import check_info, check_mod
+from p2pmods.trust.verified_files import check_info, check_mod
 from p2pmods.upstream.errors import UpstreamUnavailable
 from p2pmods.upstream.sink import BytesSink
 from p2pmods.util.bounded_dict import BoundedDict

@@ -11,7 +11,7 @@ from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, PeerRefused
 from p2pmods.gomod.paths import check_path
 from p2pmods.gomod.version_list import sort_versions
-from p2pmods.mesh.membership.neighbors import neighbors
+from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.transfer.messages import (
     MAX_VERSIONS,
     NOT_HELD,

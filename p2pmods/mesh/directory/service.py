@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.directory.adverts import Advertiser
     from p2pmods.protocol.directory.home import LeaseHome
-    from p2pmods.protocol.directory.leaves import LeafIndex
+    from p2pmods.protocol.directory.leaf_index import LeafIndex
     from p2pmods.protocol.directory.providers import ProviderRecords
     from p2pmods.protocol.directory.rendezvous import Rendezvous
 

@@ -2,6 +2,6 @@
 
 Open `pool.py` first. Its `Links` class is the package's interface, together with `request.py` and `response.py`.
 `connection.py` runs one link over a TLS socket from `sockets.py`, and `dispatch.py` routes that link's events.
-`dialer.py` opens new links, `table.py` decides which ones to keep, and `adaptive_timeout.py` scales timeouts with
+`dialer.py` opens new links, `admission.py` decides which ones to keep, and `adaptive_timeout.py` scales timeouts with
 latency.
 """

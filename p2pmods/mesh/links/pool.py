@@ -14,13 +14,13 @@ from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.errors import PeerError, PeerRefused, PeerTimeout
 from p2pmods.httpd.listening import accept_from
 from p2pmods.mesh.links.adaptive_timeout import LATE_RESPONSE_TIMEOUT, AdaptiveTimeout
+from p2pmods.mesh.links.admission import Admission, LinkTable
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.dialer import Dialer
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.sockets import READ_SIZE, SecureSocket, connect, describe_connection_error, tls_contexts
 from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
-from p2pmods.mesh.links.table import Admission, LinkTable
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code

@@ -23,8 +23,8 @@ from p2pmods.protocol.membership.actions import (
     TellByLink,
 )
 from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, Ping, TableDigests
+from p2pmods.protocol.wire.datagram_encryption import MAX_DATAGRAM
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
-from p2pmods.protocol.wire.seal import MAX_DATAGRAM
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

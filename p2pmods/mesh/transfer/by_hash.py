@@ -14,7 +14,7 @@ import trio
 from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, NoOffer, race
 from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
-from p2pmods.mesh.membership.neighbors import neighbors
+from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.mesh.messages import FindFor
 from p2pmods.mesh.transfer.piece_client import retry_while_busy
 from p2pmods.mesh.transfer.receiver import ByteSink, read_file

@@ -26,7 +26,7 @@ from p2pmods.protocol.transfer.messages import (
     Pieces,
     pack_announcement,
 )
-from p2pmods.protocol.transfer.offer import ANNOUNCE_DELAY
+from p2pmods.protocol.transfer.piece_announcements import ANNOUNCE_DELAY
 from p2pmods.protocol.transfer.upload_slots import UploadSlots
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.transfer.distribution import PieceDistribution
 from p2pmods.protocol.transfer.messages import PIECE_SIZE, Announcement, GetPieces, ObjectName
-from p2pmods.protocol.transfer.offer import PieceOffer
+from p2pmods.protocol.transfer.piece_announcements import PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.store.datadir import fs
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.trust.files import ExpectedHash
+    from p2pmods.trust.verified_files import ExpectedHash
 
 
 def is_internet_address(server: str, local_addresses: LocalAddresses) -> bool:

@@ -4,11 +4,11 @@ Start with `machine.py`, which has the public interface and dispatches each mess
 
 - `probing.py`: direct and indirect probes, and local health.
 - `updates.py`, `table.py`: applying news to the table of members, including suspicions and refutations.
-- `contacts.py`: joining, pinging dead members, and checking addresses.
+- `non_member_pings.py`: joining, pinging dead members, and checking addresses.
 - `anti_entropy.py`: repairing the differences that gossip missed.
-- `sender.py`, `source_limits.py`: building outgoing datagrams, and rate-limiting incoming ones.
-- `core.py`: the state that these parts share.
-- `seats.py`: how many directors a swarm has, and how candidates are ranked.
+- `sender.py`, `datagram_limits.py`: building outgoing datagrams, and rate-limiting incoming ones.
+- `shared_state.py`: the state that these parts share.
+- `director_seats.py`: how many directors a swarm has, and how candidates are ranked.
 - `messages.py`, `actions.py`, `timing.py`: the wire messages, the machine's outputs and its timeouts.
 
 `docs/protocol/membership.md` is the specification.

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.membership.actions import AskByLink, TellByLink
-from p2pmods.protocol.membership.core import MembershipCore, encoded_size
 from p2pmods.protocol.membership.messages import (
     BUCKETS,
     DIGEST_SIZE,
@@ -21,6 +20,7 @@ from p2pmods.protocol.membership.messages import (
     Missing,
     TableDigests,
 )
+from p2pmods.protocol.membership.shared_state import MembershipCore, encoded_size
 from p2pmods.protocol.wire.entropy import sample
 from p2pmods.util.bounded_dict import BoundedDict
 from p2pmods.util.token_bucket import TokenBucket

@@ -17,8 +17,8 @@ from p2pmods.protocol.identity.key import id_from_public_key, public_key_from_id
 from p2pmods.protocol.identity.records import SESSION_SIZE, Endpoint, SignedRecord
 from p2pmods.protocol.membership import timing
 from p2pmods.protocol.membership.anti_entropy import AntiEntropy
-from p2pmods.protocol.membership.contacts import AddressChecks, Contacts, is_address_check
-from p2pmods.protocol.membership.core import MembershipCore, MembershipCounters, Timer
+from p2pmods.protocol.membership.datagram_limits import SourceLimits
+from p2pmods.protocol.membership.director_seats import Seats
 from p2pmods.protocol.membership.messages import (
     Ack,
     BucketContents,
@@ -29,15 +29,15 @@ from p2pmods.protocol.membership.messages import (
     ProbeRequest,
     TableDigests,
 )
+from p2pmods.protocol.membership.non_member_pings import AddressChecks, Contacts, is_address_check
 from p2pmods.protocol.membership.probing import Awareness, ProbeOrder, Prober
-from p2pmods.protocol.membership.seats import Seats
 from p2pmods.protocol.membership.sender import MessageSender
-from p2pmods.protocol.membership.source_limits import SourceLimits
+from p2pmods.protocol.membership.shared_state import MembershipCore, MembershipCounters, Timer
 from p2pmods.protocol.membership.table import MemberState, OwnIncarnations
 from p2pmods.protocol.membership.updates import Updates
 from p2pmods.protocol.wire.codec import encode
+from p2pmods.protocol.wire.datagram_encryption import MAX_PLAIN, OVERHEAD
 from p2pmods.protocol.wire.entropy import shuffled
-from p2pmods.protocol.wire.seal import MAX_PLAIN, OVERHEAD
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

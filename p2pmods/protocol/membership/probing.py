@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.membership import timing
 from p2pmods.protocol.membership.actions import Address, ProbeByLink
-from p2pmods.protocol.membership.core import MembershipCore, Timer
 from p2pmods.protocol.membership.messages import NONCE_SIZE, Ack, Ping, ProbeReport, ProbeRequest
+from p2pmods.protocol.membership.shared_state import MembershipCore, Timer
 from p2pmods.protocol.wire.entropy import Entropy, jitter, sample
 
 if TYPE_CHECKING:

@@ -6,11 +6,11 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.membership.actions import Address, Datagram
-from p2pmods.protocol.membership.core import GossipQueue, Item, MembershipCore, build_news
 from p2pmods.protocol.membership.messages import MAX_PADDING, NONCE_SIZE, Ack, Gossip, News, Ping
+from p2pmods.protocol.membership.shared_state import GossipQueue, Item, MembershipCore, build_news
 from p2pmods.protocol.membership.timing import GOSSIP_FANOUT, transmissions
 from p2pmods.protocol.wire.codec import encode
-from p2pmods.protocol.wire.seal import MAX_PLAIN
+from p2pmods.protocol.wire.datagram_encryption import MAX_PLAIN
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.key import public_key_from_id
 from p2pmods.protocol.identity.records import open_record
-from p2pmods.protocol.membership.seats import rank
+from p2pmods.protocol.membership.director_seats import rank
 from p2pmods.protocol.roles.messages import (
     MAX_LISTED,
     MAX_RECORDS,

@@ -9,7 +9,7 @@ thousands, links and gossip between all nodes would not scale. Nodes therefore h
   them for the list of all directors. It downloads and uploads like any node, over links that it opens.
 
 Every node starts as a leaf, and becomes one again when its network changes. While one of the limited *seats* is free
-(see `membership/seats.py`), a leaf is a candidate: it asks a peer to dial it back, and promotes itself if that
+(see `membership/director_seats.py`), a leaf is a candidate: it asks a peer to dial it back, and promotes itself if that
 succeeds. In a small swarm, every reachable node thus becomes a director. With 80 directors the swarm enters *crowd
 mode*, in which leaves also use the directory through their three directors.
 
@@ -32,7 +32,7 @@ from p2pmods.protocol.directory.actions import Ask
 from p2pmods.protocol.directory.rendezvous import View, homes
 from p2pmods.protocol.identity.records import DIRECTOR, LONG_UP, MAX_ENDPOINTS, SEED, SERVES_LEAVES, open_record
 from p2pmods.protocol.membership.actions import Outranked
-from p2pmods.protocol.membership.seats import merit, tie_breaker
+from p2pmods.protocol.membership.director_seats import merit, tie_breaker
 from p2pmods.protocol.roles.director_lists import DirectorList, ListReader, top_ranked
 from p2pmods.protocol.roles.messages import (
     DialBack,

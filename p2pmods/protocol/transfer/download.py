@@ -5,7 +5,7 @@ of 1 MiB or more are split into 64 KiB pieces, and every downloader uploads the 
 even while the fetcher is still downloading the zip from the upstream.
 
 1. A node *follows* the fetcher or the providers that the home named. Each responds with a stream of announcements:
-   the piece list, the pieces that it has, and its other followers (`offer.py`).
+   the piece list, the pieces that it has, and its other followers (`piece_announcements.py`).
 2. The node follows those other nodes too. The peers that it follows are its *neighbors* for this zip.
 3. It requests the rarest pieces first (`piece_picker.py`), and announces each piece that arrives to its own
    followers.
@@ -30,7 +30,7 @@ from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.transfer.bitfield import first_bits, unpack
 from p2pmods.protocol.transfer.messages import MAX_PIECES, PIECE_SIZE, Have, PieceHashes
-from p2pmods.protocol.transfer.offer import PieceOffer
+from p2pmods.protocol.transfer.piece_announcements import PieceOffer
 from p2pmods.protocol.transfer.piece_picker import PiecePicker
 
 if TYPE_CHECKING:

@@ -29,7 +29,7 @@ from p2pmods.protocol.wire.codec import (
     size,
 )
 from p2pmods.protocol.wire.sumdb_messages import MAX_SIZE, RecordBundle
-from p2pmods.sumdb.bundle import MAX_LEVELS
+from p2pmods.sumdb.tile_bundle import MAX_LEVELS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -5,7 +5,7 @@ Start with `mux.py`, which multiplexes many requests over one link. It is built 
 outputs). The other files stand alone:
 
 - `codec.py`: defines and encodes messages.
-- `tls.py`, `seal.py`: encrypt links and datagrams.
+- `tls.py`, `datagram_encryption.py`: encrypt links and datagrams.
 - `sumdb_messages.py`: the messages for sharing the checksum database.
 - `entropy.py`: the interface through which state machines get randomness.
 

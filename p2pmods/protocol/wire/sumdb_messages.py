@@ -13,7 +13,7 @@ import attrs
 from p2pmods.errors import P2pmodsError
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.protocol.wire.codec import at_most, between, message, part
-from p2pmods.sumdb.bundle import MAX_LEVELS
+from p2pmods.sumdb.tile_bundle import MAX_LEVELS
 from p2pmods.sumdb.tiles import FULL, Tile
 from p2pmods.sumdb.tlog import HASH_SIZE
 

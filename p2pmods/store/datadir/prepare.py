@@ -18,9 +18,9 @@ import filelock
 
 from p2pmods.config.secret_files import MAX_NODE_FILE_SIZE, NODE_FILE, ensure_directory, hide_from_git
 from p2pmods.errors import StoreError, StoreInUse, printable
-from p2pmods.hints import command_line
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout
+from p2pmods.suggested_commands import command_line
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:

@@ -37,9 +37,9 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.concurrency.supervision import stop_if_cancelled
 from p2pmods.errors import MalformedData, StoreError, SumdbSecurityError, printable
 from p2pmods.store.datadir import fs
-from p2pmods.store.space import is_low_on_space
-from p2pmods.sumdb.growth import MAX_GROWTH, LogGrowth, format_growth, parse_growth
+from p2pmods.store.free_space import is_low_on_space
 from p2pmods.sumdb.note import MAX_NOTE, Verifier
+from p2pmods.sumdb.record_dating import MAX_GROWTH, LogGrowth, format_growth, parse_growth
 from p2pmods.sumdb.records import MAX_LOOKUP, lookup_path
 from p2pmods.sumdb.tiles import FULL, Tile
 from p2pmods.sumdb.tlog import HASH_SIZE, TreeHead, open_head

@@ -13,7 +13,7 @@ from typing import IO, TYPE_CHECKING, Any, Final, Self, cast
 
 from p2pmods.errors import StoreError
 from p2pmods.store.datadir import fs
-from p2pmods.store.space import is_low_on_space
+from p2pmods.store.free_space import is_low_on_space
 
 if TYPE_CHECKING:
     from types import TracebackType

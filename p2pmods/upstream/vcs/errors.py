@@ -11,7 +11,7 @@ import trio
 
 from p2pmods.errors import printable
 from p2pmods.gomod.patterns import PathMatcher, Patterns
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 from p2pmods.upstream.errors import (
     Unreachable,
     UpstreamFailed,

@@ -253,7 +253,7 @@ def test_node_that_is_too_old_gives_one_error(data: Path, monkeypatch: pytest.Mo
         post = get
 
     change_store(data)
-    monkeypatch.setattr("p2pmods.cli.client.connect.find_node", lambda _: OlderNode())
+    monkeypatch.setattr("p2pmods.cli.client.node_or_disk.find_node", lambda _: OlderNode())
     for arguments in ((), ("show", "x"), ("clear", "x"), ("clear", "--all")):
         result = alarms(*arguments)
         assert (result.status, result.out, is_one_error(result.err)) == (1, "", True)

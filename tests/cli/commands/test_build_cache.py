@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from p2pmods.config.build_cache import is_on
+from p2pmods.config.build_cache_switch import is_on
 from tests.buildcache.team import GO, HIGH, SHARED, Team, wait_for_go
 from tests.cli.runner import p2pmods, p2pmods_in_process
 from tests.world import open_cluster, open_world

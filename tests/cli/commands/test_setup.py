@@ -19,7 +19,7 @@ from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import PrivateSwarm, new_secret, write_joined_swarms
 from p2pmods.errors import UserError
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.hints import command_line, quoted
+from p2pmods.suggested_commands import command_line, quoted
 from tests.cli.runner import is_one_error, p2pmods_in_process
 from tests.scripts import script
 

@@ -14,7 +14,7 @@ import trio
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.cli.main import run
 from p2pmods.config.joined_swarms import parse_invite
-from p2pmods.hints import command_line
+from p2pmods.suggested_commands import command_line
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.reports import is_one_error
 from tests.cli.world import GREET, World, read_until
@@ -335,7 +335,7 @@ def test_older_node_gives_a_restart_hint(
         def post(self, path: str, _body: object) -> None:
             raise NodeRefused(404, f"the control API has no POST {path}")
 
-    monkeypatch.setattr("p2pmods.cli.client.connect.find_node", lambda _: OlderNode())
+    monkeypatch.setattr("p2pmods.cli.client.node_or_disk.find_node", lambda _: OlderNode())
     assert run(["swarm", "create", "office", "--data", str(home / "data")]) == 1
     assert "too old for this command\nhint: restart" in capsys.readouterr().err
     assert not (home / "data").exists()

@@ -19,8 +19,8 @@ from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
 from p2pmods.protocol.directory.home import LeaseHome
+from p2pmods.protocol.directory.leaf_index import LeafIndex
 from p2pmods.protocol.directory.lease import sign_lease
-from p2pmods.protocol.directory.leaves import LeafIndex
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     FAILED,

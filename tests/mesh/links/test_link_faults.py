@@ -10,10 +10,10 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError, PeerRefused
+from p2pmods.mesh.links.admission import address_block
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.sockets import keep_queue_short, tls_contexts
-from p2pmods.mesh.links.table import address_block
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code
 from p2pmods.protocol.wire.frames import CREDIT, PREFACE, FrameKind, encode_frame

@@ -21,7 +21,7 @@ from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.messages import Gossip, News
 from p2pmods.protocol.roles.messages import Directors, WhoDirects
 from p2pmods.protocol.wire.codec import encode
-from p2pmods.protocol.wire.seal import seal
+from p2pmods.protocol.wire.datagram_encryption import seal
 from tests.mesh.hostile_peer import TOKEN, digest, replying
 from tests.mesh.samples import interface
 from tests.mesh.world import KEYS

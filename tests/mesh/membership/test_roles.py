@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.mesh.membership.roles import RoleDriver
+from p2pmods.mesh.membership.roles_driver import RoleDriver
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import (
@@ -24,8 +24,8 @@ from p2pmods.protocol.identity.records import (
     SignedRecord,
     sign_record,
 )
+from p2pmods.protocol.membership.director_seats import Seats
 from p2pmods.protocol.membership.machine import Membership
-from p2pmods.protocol.membership.seats import Seats
 from p2pmods.protocol.roles.machine import (
     FIRST_POLL_INTERVAL,
     LIST_TTL,

@@ -17,7 +17,7 @@ from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.membership.actions import AskByLink, Datagram, Died, MeetByLink, ProbeByLink, TellByLink
 from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, News, Ping, TableDigests
 from p2pmods.protocol.wire.codec import encode
-from p2pmods.protocol.wire.seal import MAX_DATAGRAM
+from p2pmods.protocol.wire.datagram_encryption import MAX_DATAGRAM
 from tests.polling import wait_until
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from p2pmods.protocol.directory.actions import Ask, Refuse
 from p2pmods.protocol.directory.adverts import Advertiser
 from p2pmods.protocol.directory.claim_pacing import CLAIMANTS_PER_PROVIDER
 from p2pmods.protocol.directory.claimant import GoUpstream
+from p2pmods.protocol.directory.leaf_index import LeafIndex
 from p2pmods.protocol.directory.lease import RENEW_INTERVAL
-from p2pmods.protocol.directory.leaves import LeafIndex
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     CROWD_MODE,

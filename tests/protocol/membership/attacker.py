@@ -12,7 +12,7 @@ from p2pmods.protocol.identity.key import public_bytes, public_key_from_id
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, SignedRecord, sign_record
 from p2pmods.protocol.membership.messages import Accusation, Gossip, News, Ping, accuse
 from p2pmods.protocol.wire.codec import encode
-from p2pmods.protocol.wire.seal import seal
+from p2pmods.protocol.wire.datagram_encryption import seal
 
 if TYPE_CHECKING:
     from p2pmods.protocol.membership.actions import Address

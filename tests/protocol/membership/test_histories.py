@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from p2pmods.protocol.membership.core import MAX_QUEUED
+from p2pmods.protocol.membership.shared_state import MAX_QUEUED
 from p2pmods.protocol.membership.table import MAX_GONE, MAX_MEMBERS
 from simulations.virtual.conditions import Conditions
 from simulations.virtual.membership_cluster import MembershipCluster
@@ -84,7 +84,7 @@ def assert_within_limits(cluster: MembershipCluster) -> None:
 def history(
     seed: int, conditions: Conditions, faults: list[Step], *, distrust_accusations: bool
 ) -> MembershipCluster:
-    cluster = MembershipCluster(seed, NAMES, conditions, hearsay_only=distrust_accusations)
+    cluster = MembershipCluster(seed, NAMES, conditions, distrust_accusations=distrust_accusations)
 
     def check_limits(network: Network) -> None:
         if network.trace.events % 16 == 0:

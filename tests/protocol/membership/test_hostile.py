@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 from p2pmods.protocol.identity.key import node_id, public_bytes, public_key_from_id
 from p2pmods.protocol.identity.records import sign_record
 from p2pmods.protocol.membership.actions import ClonedIdentity, Died, Suspected
-from p2pmods.protocol.membership.core import MAX_QUEUED, GossipQueue
+from p2pmods.protocol.membership.datagram_limits import BURST, UNVALIDATED_BURST, UNVALIDATED_RATE
+from p2pmods.protocol.membership.director_seats import Seats
 from p2pmods.protocol.membership.messages import (
     BUCKETS,
     MAX_BUCKET_ITEMS,
@@ -27,8 +28,7 @@ from p2pmods.protocol.membership.messages import (
     ProbeRequest,
     TableDigests,
 )
-from p2pmods.protocol.membership.seats import Seats
-from p2pmods.protocol.membership.source_limits import BURST, UNVALIDATED_BURST, UNVALIDATED_RATE
+from p2pmods.protocol.membership.shared_state import MAX_QUEUED, GossipQueue
 from p2pmods.protocol.membership.table import (
     MAX_GONE,
     MAX_MEMBERS,
@@ -49,7 +49,7 @@ FIVE = ["ann", "bob", "eve", "kim", "max"]
 
 
 def cluster_with_attacker(*, distrust_accusations: bool = True, seed: int = 1) -> tuple[MembershipCluster, Attacker]:
-    cluster = MembershipCluster(seed, FIVE, hearsay_only=distrust_accusations)
+    cluster = MembershipCluster(seed, FIVE, distrust_accusations=distrust_accusations)
     cluster.settle()
     cluster.run(20)
     return cluster, Attacker(cluster)

@@ -12,8 +12,6 @@ from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from p2pmods.protocol.membership.actions import AskByLink, MeetByLink, ProbeByLink
-from p2pmods.protocol.membership.contacts import MAX_CONTACTS
-from p2pmods.protocol.membership.core import GossipQueue, NewsBuilder, Timers
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.messages import (
     MAX_NEWS,
@@ -28,9 +26,11 @@ from p2pmods.protocol.membership.messages import (
     TableDigests,
     accuse,
 )
+from p2pmods.protocol.membership.non_member_pings import MAX_CONTACTS
+from p2pmods.protocol.membership.shared_state import GossipQueue, NewsBuilder, Timers
 from p2pmods.protocol.membership.table import CLONE_WINDOW, OwnIncarnations, Suspicion
 from p2pmods.protocol.wire.codec import decode, encode
-from p2pmods.protocol.wire.seal import seal, unseal
+from p2pmods.protocol.wire.datagram_encryption import seal, unseal
 from tests.protocol.membership.attacker import key_number, make_record
 
 if TYPE_CHECKING:

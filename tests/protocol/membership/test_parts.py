@@ -11,9 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.protocol.membership import timing
-from p2pmods.protocol.membership.core import Timers
-from p2pmods.protocol.membership.probing import Awareness, ProbeOrder, RoundTrips
-from p2pmods.protocol.membership.source_limits import (
+from p2pmods.protocol.membership.datagram_limits import (
     BURST,
     MAX_SOURCES,
     MAX_VALIDATED,
@@ -22,6 +20,8 @@ from p2pmods.protocol.membership.source_limits import (
     VALIDATION_TTL,
     SourceLimits,
 )
+from p2pmods.protocol.membership.probing import Awareness, ProbeOrder, RoundTrips
+from p2pmods.protocol.membership.shared_state import Timers
 from p2pmods.protocol.wire.entropy import jitter, sample
 
 

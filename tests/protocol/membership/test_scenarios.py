@@ -19,7 +19,7 @@ BOTH_TRUST_MODES = pytest.mark.parametrize(
 def converged_cluster(
     names: list[str], *, seed: int = 1, distrust_accusations: bool = False, loss: float = 0
 ) -> MembershipCluster:
-    cluster = MembershipCluster(seed, names, Conditions(loss=loss), hearsay_only=distrust_accusations)
+    cluster = MembershipCluster(seed, names, Conditions(loss=loss), distrust_accusations=distrust_accusations)
     cluster.settle()
     cluster.run(20)
     return cluster

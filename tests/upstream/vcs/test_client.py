@@ -24,7 +24,7 @@ from p2pmods.errors import InvalidPath, NotFound, Refused, Unavailable
 from p2pmods.gomod.h1 import hash1, hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
+from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.testing.sumdb import ForkableLog

@@ -11,7 +11,7 @@ import pytest
 import p2pmods
 from p2pmods.cli.app import app
 from p2pmods.config.sources import default_data, node_selector
-from p2pmods.hints import hint, set_node_selector
+from p2pmods.suggested_commands import hint, set_node_selector
 
 ROOT = Path(p2pmods.__file__).parent
 COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from p2pmods.fetch.local_files import LocalFiles
+from p2pmods.fetch.cache_contents import LocalFiles
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.store import Store

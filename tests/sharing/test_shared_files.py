@@ -12,12 +12,12 @@ import trio
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.fetch_result import FetchResult
 from p2pmods.ingest.limits import PeerFetchLimits
-from p2pmods.ingest.outcome import FetchResult
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.protocol.transfer.messages import INFO, MAX_METADATA, MOD, GetMetadata, MetadataFiles
 from p2pmods.protocol.wire.sumdb_messages import NotHeld
-from p2pmods.sharing.files import PeerFiles
+from p2pmods.sharing.shared_files import PeerFiles
 from p2pmods.store.types import StoredFile
 from p2pmods.trust.evidence import FromUpstream, Source, SourceKind, SumdbProof
 from tests.world import WIDGET

@@ -10,14 +10,14 @@ import trio
 from p2pmods.control.store_commands import StoreCommands
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKind, ModuleVersion
-from p2pmods.hints import current_node_selector
 from p2pmods.mesh.report import traffic_report
+from p2pmods.suggested_commands import current_node_selector
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from p2pmods.control.mesh_commands import MeshCommands
-    from p2pmods.fetch.local_files import LocalFiles
+    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.reports.dashboard import LiveReport

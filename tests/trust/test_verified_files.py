@@ -22,7 +22,15 @@ from p2pmods.trust.evidence import (
     evidence_to_json,
     is_proven,
 )
-from p2pmods.trust.files import CheckedFile, ExpectedHash, NeedsProof, VerifiedFile, admit, check_info, check_mod
+from p2pmods.trust.verified_files import (
+    CheckedFile,
+    ExpectedHash,
+    NeedsProof,
+    VerifiedFile,
+    admit,
+    check_info,
+    check_mod,
+)
 
 WIDGET = ModuleVersion("example.org/widget", "v1.0.0")
 MOD = check_mod(FileKey(WIDGET, FileKind.MOD), b"module example.org/widget\n")

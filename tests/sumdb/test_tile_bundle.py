@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pmods.sumdb.bundle import MAX_LEVELS, tiles_for_head, tiles_for_record
 from p2pmods.sumdb.consistency import Advance
+from p2pmods.sumdb.tile_bundle import MAX_LEVELS, tiles_for_head, tiles_for_record
 from p2pmods.sumdb.tiles import Tile, chain, width_in
 from p2pmods.sumdb.tlog import open_head
 from tests.sumdb.long_log import VERIFIER, long_log

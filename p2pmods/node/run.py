@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
-    from p2pmods.node.node import Node
+    from p2pmods.node.handle import Node
 
 
 async def run_node(

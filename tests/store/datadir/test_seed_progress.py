@@ -9,8 +9,8 @@ import pytest
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.datadir import seed_file
-from p2pmods.store.datadir.seed_file import SeedFile
+from p2pmods.store.datadir import seed_progress
+from p2pmods.store.datadir.seed_progress import SeedFile
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -64,7 +64,7 @@ def test_corrupt_file_is_read_as_empty(file: SeedFile, text: str) -> None:
 
 
 def test_oversized_file_is_read_as_empty(file: SeedFile) -> None:
-    file.path.write_text(" " * seed_file.MAX_FILE_SIZE + json.dumps(GOOD))
+    file.path.write_text(" " * seed_progress.MAX_FILE_SIZE + json.dumps(GOOD))
     assert file.read() == (0, [])
 
 

@@ -6,8 +6,8 @@ import base64
 from pathlib import Path
 
 from p2pmods.gomod.gosumdb import PUBLIC_KEY
+from p2pmods.sumdb.mldsa_signature import SECOND_KEYS, is_signed
 from p2pmods.sumdb.note import has_all_signatures, parse_verifier
-from p2pmods.sumdb.second_key import SECOND_KEYS, is_signed
 from p2pmods.sumdb.tlog import open_head
 
 NOTE = (Path(__file__).parent / "vectors" / "public_head.txt").read_bytes()  # Exactly as the database served it.

@@ -15,7 +15,7 @@ from p2pmods.protocol.transfer.messages import (
     OtherFollowers,
     PieceHashes,
 )
-from p2pmods.protocol.transfer.offer import PieceOffer
+from p2pmods.protocol.transfer.piece_announcements import PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.transfer.upload_slots import UploadSlots
 from simulations.virtual.directory_cluster import member

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData
-from p2pmods.protocol.wire.seal import MAGIC, MAX_DATAGRAM, MAX_PLAIN, seal, unseal
+from p2pmods.protocol.wire.datagram_encryption import MAGIC, MAX_DATAGRAM, MAX_PLAIN, seal, unseal
 
 KEY = bytes(range(32))
 NONCE = bytes(12)

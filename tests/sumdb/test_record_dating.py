@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.errors import MalformedData
-from p2pmods.sumdb.growth import MAX_DAYS, MAX_GROWTH, LogGrowth, format_growth, parse_growth
+from p2pmods.sumdb.record_dating import MAX_DAYS, MAX_GROWTH, LogGrowth, format_growth, parse_growth
 
 TODAY = 740_000
 GROWTH = LogGrowth({TODAY - 9: 100, TODAY - 5: 200, TODAY: 300})

@@ -12,15 +12,15 @@ from p2pmods.protocol.membership.messages import MAX_NEWS, Accusation, News
 from p2pmods.protocol.membership.table import MAX_PER_HOST, MemberTable, OwnIncarnations
 from p2pmods.protocol.membership.timing import IDLE_AFTER, PROBE_INTERVAL
 from p2pmods.protocol.wire.codec import decode, encode_part
-from p2pmods.protocol.wire.seal import NONCE_SIZE, seal, unseal
+from p2pmods.protocol.wire.datagram_encryption import NONCE_SIZE, seal, unseal
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable
 
     from p2pmods.protocol.identity.records import SignedRecord
     from p2pmods.protocol.membership.actions import Action, Address, Datagram, Event
-    from p2pmods.protocol.membership.seats import Seats
-    from p2pmods.protocol.membership.source_limits import SourceLimits
+    from p2pmods.protocol.membership.datagram_limits import SourceLimits
+    from p2pmods.protocol.membership.director_seats import Seats
     from p2pmods.protocol.wire.entropy import Entropy
 
 MAX_QUEUED: Final = 512  # items in the gossip queue

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from p2pmods.config.swarm_patterns import NO_PATTERNS, split_patterns, subtract_patterns
+from p2pmods.config.team_patterns import NO_PATTERNS, split_patterns, subtract_patterns
 from p2pmods.gomod.patterns import Patterns
 
 if TYPE_CHECKING:

@@ -11,9 +11,9 @@ import trio
 
 from p2pmods.errors import PeerError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.mesh.directory import replicate
+from p2pmods.mesh.directory import seed_requests
 from p2pmods.mesh.directory.keys import directory_name, key_of_file
-from p2pmods.mesh.directory.replicate import REQUEST_TIMEOUT, RETRY_DELAY, SEEDS_PER_FILE, Replication
+from p2pmods.mesh.directory.seed_requests import REQUEST_TIMEOUT, RETRY_DELAY, SEEDS_PER_FILE, Replication
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import MAX_REPLICATE_FILES, AdvertAck, Replicate, ReplicateAck
@@ -125,7 +125,7 @@ async def test_late_seed_learns_of_earlier_files(autojump_clock: MockClock, case
     await trio.sleep(60)
     assert case.requests == []
     case.own_record.seeds = frozenset([BOB])
-    await trio.sleep(replicate.POLL_INTERVAL + 1)
+    await trio.sleep(seed_requests.POLL_INTERVAL + 1)
     assert case.announced_to(BOB) == [directory_name(zip_of(1))]
 
 

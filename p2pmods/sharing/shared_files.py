@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.errors import MalformedData, SourceError, StoreError, SumdbError
-from p2pmods.fetch.local_files import required_kinds
+from p2pmods.fetch.cache_contents import required_kinds
 from p2pmods.gomod.info import format_info, parse_info, synthesize_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.version_list import sort_versions
-from p2pmods.ingest.outcome import FetchFailed
+from p2pmods.ingest.fetch_result import FetchFailed
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.sender import OpenFile
 from p2pmods.protocol.transfer.messages import MAX_METADATA, GetMetadata, MetadataBody, MetadataFiles
@@ -27,9 +27,9 @@ from p2pmods.store.datadir import fs
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.local_files import LocalFiles
-    from p2pmods.ingest.outcome import FetchResult
+    from p2pmods.ingest.fetch_result import FetchResult
     from p2pmods.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.sharing.manifest_signer import ManifestSigner
     from p2pmods.store.store import Store

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.terminal.output import warn
 from p2pmods.errors import UserError
-from p2pmods.hints import hint, set_node_selector
+from p2pmods.suggested_commands import hint, set_node_selector
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

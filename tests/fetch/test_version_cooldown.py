@@ -15,11 +15,11 @@ import pytest
 import trio
 
 from p2pmods.errors import NotFound
-from p2pmods.fetch.cooldown import MAX_EARLIER_MINORS, Cooldown
 from p2pmods.fetch.limits import SearchLimits
+from p2pmods.fetch.version_cooldown import MAX_EARLIER_MINORS, Cooldown
 from p2pmods.gomod.info import Info, format_info
 from p2pmods.gomod.module import FileKind, ModuleVersion
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
+from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.sumdb_client.interface import NoSumdb
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.trust.evidence import Source, SourceKind

@@ -19,7 +19,7 @@ from p2pmods.system.files import open_for_reading
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from p2pmods.fetch.local_files import LocalFiles
+    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.gomod.h1 import GoSum
     from p2pmods.reports.dashboard import ProjectReport, ProjectsReport
     from p2pmods.store.limits import StoreLimits

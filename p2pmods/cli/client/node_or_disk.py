@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.control_api import NodeRefused, RunningNode, find_node
 from p2pmods.errors import UserError
-from p2pmods.hints import hint
+from p2pmods.suggested_commands import hint
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

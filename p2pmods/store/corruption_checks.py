@@ -26,7 +26,15 @@ from p2pmods.store.files.quarantine import hash_file
 from p2pmods.store.index.recovery import unknown_file, walk
 from p2pmods.store.types import StoredFile
 from p2pmods.trust.evidence import Source, SourceKind
-from p2pmods.trust.files import CheckedFile, NeedsProof, VerifiedFile, admit, check_info, check_mod, check_zip
+from p2pmods.trust.verified_files import (
+    CheckedFile,
+    NeedsProof,
+    VerifiedFile,
+    admit,
+    check_info,
+    check_mod,
+    check_zip,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -28,7 +28,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.gomod.version_list import latest
 from p2pmods.gomod.version_query import INCOMPATIBLE, prefer_compatible, without_retracted
-from p2pmods.ingest.outcome import FailureVerdict, FetchFailed
+from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import NotFound, P2pmodsError, Refused, SourceError, Unavailable, printable
-from p2pmods.hints import hint as command_hint
+from p2pmods.suggested_commands import hint as command_hint
 from p2pmods.upstream.errors import NotOnAnyProxy
 
 if TYPE_CHECKING:

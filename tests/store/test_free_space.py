@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2pmods.store import space
+from p2pmods.store import free_space
 from p2pmods.store.files import temp
 from p2pmods.store.files.temp import TempFile
 
@@ -29,11 +29,11 @@ MB = 1 << 20
 def test_the_reserve_is_smaller_on_a_disk_that_no_build_uses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, total: int, free: int, is_shared: bool, is_low: bool
 ) -> None:
-    monkeypatch.setattr(space, "disk_usage", lambda _: SimpleNamespace(total=total * MB, free=free * MB))
+    monkeypatch.setattr(free_space, "disk_usage", lambda _: SimpleNamespace(total=total * MB, free=free * MB))
     monkeypatch.setattr(os.path, "ismount", lambda path: path == tmp_path.resolve())
     for name in ("data", "gopath" if is_shared else "lost+found"):
         (tmp_path / name).mkdir()
-    assert space.is_low_on_space(tmp_path / "data") == is_low
+    assert free_space.is_low_on_space(tmp_path / "data") == is_low
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has in-memory files")

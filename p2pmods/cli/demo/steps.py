@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import trio
 
 from p2pmods.cli.client.sessions import open_session
-from p2pmods.cli.demo.world import DATABASE, GOOD_MODULES, TAMPERED_MODULE, proxy_get
+from p2pmods.cli.demo.environment import DATABASE, GOOD_MODULES, TAMPERED_MODULE, proxy_get
 from p2pmods.cli.report.session_summary import summary
 from p2pmods.cli.terminal.output import echo, plural, table
 from p2pmods.control.store_reports import why_report
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.cli.demo.world import DemoWorld
+    from p2pmods.cli.demo.environment import DemoWorld
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.node import Node
 

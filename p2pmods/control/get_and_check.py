@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from p2pmods.errors import P2pmodsError, StoreError
-from p2pmods.fetch.local_files import final_file
+from p2pmods.fetch.cache_contents import final_file
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.ingest.outcome import FetchResult
+from p2pmods.ingest.fetch_result import FetchResult
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from p2pmods.control.mesh_commands import MeshCommands
-    from p2pmods.fetch.local_files import LocalFiles
+    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.ingest.prover import Prover
     from p2pmods.reports.modules import LocationsReport, ProveReport
