@@ -6,7 +6,8 @@ command compiles it as usual. Packages are shared only within teams, never in th
 Start with `service.py`, which follows one build from start to finish. Then read `attesting.py`, which explains why a
 downloaded package can be trusted. The other modules are:
 
-- Inspecting a build: `build_info.py`, `eligibility.py`, `command_history.py`, `source_checks.py` and `scratch_caches.py`.
+- Inspecting a build: `build_info.py`, `eligibility.py`, `command_history.py`, `source_checks.py` and
+  `scratch_caches.py`.
 - Exchanging packages: `download.py`, `client.py`, `server.py` and `conflicts.py`.
 - Storage: `gocache.py` for Go's cache format, and `index.py` and `report.py` for the node's index of that cache.
 """

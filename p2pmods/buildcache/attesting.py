@@ -11,8 +11,8 @@ differently. The action ID does not guarantee this: it covers neither the compil
 leak into the archive. So a node attests to a package only if:
 
 1. The package and all its dependencies have a known origin. The origin is known if the node saw an ordinary command
-   compile the package (`command_history.py`), or if the node recompiled it and got the same bytes. A dependency may also
-   have been downloaded from a teammate.
+   compile the package (`command_history.py`), or if the node recompiled it and got the same bytes. A dependency may
+   also have been downloaded from a teammate.
 2. The source of the package and of those dependencies is unmodified (`source_checks.py`).
 3. The archive is portable, meaning that it contains nothing specific to this machine.
 

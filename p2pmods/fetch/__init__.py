@@ -7,5 +7,6 @@ source, with the help of `peers/` for those that are other nodes. Whatever arriv
 - `version_lists.py` answers `@v/list`, `@latest` and queries, and `version_cooldown.py` hides new versions from them.
 - `prefetch.py` downloads files before the `go` command requests them.
 - `policy_check.py` and `withdrawals.py` stop serving versions that the upstream has withdrawn or blocked.
-- `cache_contents.py`, `recent_projects.py` and `recent_failures.py` track what is cached, what projects need and what failed.
+- `cache_contents.py`, `recent_projects.py` and `recent_failures.py` track what is cached, what projects need and what
+  failed.
 """

@@ -51,7 +51,7 @@ class MembershipCluster:
         self.network = Network(seed, conditions)
         self.datagram_key = hashlib.sha256(b"a swarm").digest()
         self.history: list[RecordedEvent] = []
-        self._distrust_accusations = hearsay_only
+        self._distrust_accusations = distrust_accusations
         self._names = NodeNames()
         self._keys: dict[str, Ed25519PrivateKey] = {}
         self._programs: dict[str, MemberProgram] = {}

@@ -9,9 +9,9 @@ thousands, links and gossip between all nodes would not scale. Nodes therefore h
   them for the list of all directors. It downloads and uploads like any node, over links that it opens.
 
 Every node starts as a leaf, and becomes one again when its network changes. While one of the limited *seats* is free
-(see `membership/director_seats.py`), a leaf is a candidate: it asks a peer to dial it back, and promotes itself if that
-succeeds. In a small swarm, every reachable node thus becomes a director. With 80 directors the swarm enters *crowd
-mode*, in which leaves also use the directory through their three directors.
+(see `membership/director_seats.py`), a leaf is a candidate: it asks a peer to dial it back, and promotes itself if
+that succeeds. In a small swarm, every reachable node thus becomes a director. With 80 directors the swarm enters
+*crowd mode*, in which leaves also use the directory through their three directors.
 
 There is no election, which works because of these rules:
 
