@@ -109,7 +109,7 @@ class FetchFailed(P2pmodsError):
 def failure_verdict(errors: Sequence[SourceError]) -> FailureVerdict:
     """Return the verdict for a failed fetch, which is decided by the last source that was tried.
 
-    ProxiesLackIt counts as "not found" for the `go` command, although peers may still be asked.
+    NotOnAnyProxy counts as "not found" for the `go` command, although peers may still be asked.
     """
     last = errors[-1] if errors else None
     match last:

@@ -96,9 +96,7 @@ def _pair(workspace: Workspace, proxy: Proxy, *, in_mesh: bool, data: Path | Non
         if not in_mesh:
             node = stack.enter_context(running_node(workspace, data or _emptied(fresh), proxy))
         else:
-            other = stack.enter_context(
-                running_node(workspace, _emptied(workspace.disk / "neighbour"), proxy, peers=())
-            )
+            other = stack.enter_context(running_node(workspace, _emptied(workspace.disk / "peer"), proxy, peers=()))
             node = stack.enter_context(
                 running_node(workspace, data or _emptied(fresh), proxy, peers=(other.peer_address(),))
             )
@@ -109,7 +107,7 @@ def _pair(workspace: Workspace, proxy: Proxy, *, in_mesh: bool, data: Path | Non
 @contextmanager
 def _node_with_full_peer(workspace: Workspace, proxy: Proxy) -> Iterator[BenchNode]:
     """Run an empty node whose peer has all the small modules cached and verified."""
-    with running_node(workspace, _emptied(workspace.disk / "neighbour"), proxy, peers=()) as holder:
+    with running_node(workspace, _emptied(workspace.disk / "peer"), proxy, peers=()) as holder:
         _file_times(holder)
         holder.wait_proven(workspace.plan.proof_deadline)
         data = _emptied(workspace.disk / "meshed")

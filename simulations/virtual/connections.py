@@ -36,7 +36,7 @@ class VirtualLink:
     created_at: float
     on_end: Callable[[VirtualLink], None]
     used: float = 0.0
-    heard: float = 0.0
+    last_received: float = 0.0
     busy: int = 0
     is_usable: bool = True
 
@@ -113,7 +113,7 @@ class Connections:
         elif link is None:
             self._out.append(LinkAnswer(call, CLOSE))
         else:
-            link.busy, link.heard = link.busy + 1, now
+            link.busy, link.last_received = link.busy + 1, now
             self._incoming[call] = link
             return True
         return False
@@ -121,7 +121,7 @@ class Connections:
     def handle_notice(self, peer: str, data: bytes, now: float) -> bool:
         """Handle an incoming notice, and return whether it is meant for the program."""
         if (link := self.table.find(peer)) is not None:
-            link.used = link.heard = now
+            link.used = link.last_received = now
             if data == CLOSE:
                 self._close(link)
         return data != CLOSE
@@ -133,7 +133,7 @@ class Connections:
         if call not in self._outgoing:
             return False
         link, request = self._outgoing.pop(call)
-        link.busy, link.used, link.heard = link.busy - 1, now, now
+        link.busy, link.used, link.last_received = link.busy - 1, now, now
         if data == CLOSE or (data is None and not self.reaches(link.peer)):
             self._close(link)
         if data == CLOSE:
@@ -151,13 +151,13 @@ class Connections:
         self.next_tick = now + self._limits.idle_check_interval
         self.table.close_idle(now=now)
         for link in self.table:
-            if link.heard + self.table.ping_interval > now:
+            if link.last_received + self.table.ping_interval > now:
                 continue
             if not self.reaches(link.peer):
-                if link.heard + self.table.ping_interval + PONG_TIMEOUT <= now:
+                if link.last_received + self.table.ping_interval + PONG_TIMEOUT <= now:
                     self._close(link)
                 continue
-            link.heard += self.table.ping_interval
+            link.last_received += self.table.ping_interval
             for node in (self._node_id, link.peer) if link.is_dialer else ():
                 traffic = self._network.nodes[node].traffic
                 traffic.link_messages_out += 1

@@ -72,8 +72,8 @@ class MeshCluster:
         flags = (WIRED | MAINS) * location.is_wired | SEED * is_seed
         store = dict.fromkeys(map(self.key_of, holds), b"")
         machine = Machine(
-            key, node_id(key), b"", CAN_VERIFY, upload=Channel(CABLE), endpoint=endpoint, flags=flags, location=location,
-            peers=tuple(peers), store=store,
+            key, node_id(key), b"", CAN_VERIFY, upload=Channel(CABLE), endpoint=endpoint, flags=flags,
+            location=location, peers=tuple(peers), store=store,
         )  # fmt: skip
         self.machines[machine.id] = machine
         self._ids.append(machine.id)

@@ -163,9 +163,9 @@ class ZipNode(DirectoryNode):
             super()._pull(key, download, now)
             return
         provider, peer_time = self._mesh_cluster.node(peer), self._mesh_cluster.network.clock(peer)
-        link.used = link.heard = now
+        link.used = link.last_received = now
         if (other := provider.links.find(self.member.id)) is not None:
-            other.used = other.heard = peer_time
+            other.used = other.last_received = peer_time
         download.pull_at = math.inf
         self._pulled(key, source, peer, provider._available_to(self.member.id, key, peer_time), now)
 

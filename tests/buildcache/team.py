@@ -99,9 +99,9 @@ class Machine:
         release, fetcher = trio.Event(), self.client.node.fetcher
         get = fetcher.get
 
-        async def delayed_get(*arguments: Any, **more: Any) -> Any:
+        async def delayed_get(*arguments: Any, **options: Any) -> Any:
             await release.wait()
-            return await get(*arguments, **more)
+            return await get(*arguments, **options)
 
         fetcher.get = delayed_get
         return release

@@ -56,7 +56,7 @@ async def test_an_unverified_module_and_its_importers_go_only_to_a_teammate_who_
 async def test_verified_modules_go_to_any_teammate_until_one_is_withdrawn(team, ann):
     bob = await team.machine("bob")
     for module in (LOW, HIGH):
-        await ann.client.http.get(f"/sumdb/{team.room.world.log.name}/lookup/{module}")
+        await ann.client.http.get(f"/sumdb/{team.cluster.world.log.name}/lookup/{module}")
     assert await obtainable(bob, ann) == SHARED
     withdraw(ann, LOW)
     assert await obtainable(bob, ann) == {"unicode/utf8"}
@@ -67,7 +67,7 @@ async def test_packages_of_a_withdrawn_module_are_evicted_and_not_downloaded_aga
     assert (await bob.get_build())["taken"] == 3
     withdraw(bob, LOW)
     await bob.get_build()
-    assert await bob.by(LOW.path) == []
+    assert await bob.signers(LOW.path) == []
     await bob.go("clean", "-cache")
     assert (await bob.get_build())["taken"] == 1
     assert not bob.cache_contains(b"honest low")

@@ -33,8 +33,8 @@ async def test_go_compiles_only_the_projects_package_after_a_teammate_has_built(
     bob = await team.machine("bob")
     assert (await bob.get_build())["taken"] == 3
     assert await bob.build() == set()
-    assert await bob.by(HIGH.path) == [[ann.id]]
-    assert await ann.by(HIGH.path) == [[]]
+    assert await bob.signers(HIGH.path) == [[ann.id]]
+    assert await ann.signers(HIGH.path) == [[]]
     assert [row["package"] for row in (await bob.client.why(HIGH))["compiled"]] == [HIGH.path]
     counts = (await bob.client.status())["build_cache"]
     assert (counts["own"]["packages"], counts["taken"]["packages"]) == (0, 3)
@@ -43,14 +43,14 @@ async def test_go_compiles_only_the_projects_package_after_a_teammate_has_built(
 async def test_packages_are_shared_between_plain_go_commands(team):
     ann, bob = await team.machine("ann"), await team.machine("bob")
     assert await ann.build_while_watched(ann.is_following) == SHARED
-    await wait_for_go(partial(ann.by, HIGH.path))
+    await wait_for_go(partial(ann.signers, HIGH.path))
     assert await bob.build_while_watched(partial(bob.has_all, SHARED)) == set()
     assert (await ann.client.status())["build_cache"]["taken"]["packages"] == 0
 
 
 async def test_killed_build_leaves_a_usable_cache(team, ann):
     bob = await team.machine("bob")
-    await bob.build_while_watched(partial(bob.by, "unicode/utf8"), is_killed=True)
+    await bob.build_while_watched(partial(bob.signers, "unicode/utf8"), is_killed=True)
     assert "unicode/utf8" not in await bob.build()
 
 
@@ -88,7 +88,7 @@ async def test_downloaded_package_counts_as_local_once_recompiled(team, ann):
     await bob.get_build()
     await bob.go("clean", "-cache")
     await bob.compile_and_offer()
-    assert await bob.by(HIGH.path) == [[]]
+    assert await bob.signers(HIGH.path) == [[]]
     assert await bob.alarms() == []
 
 
@@ -110,7 +110,7 @@ async def test_packages_common_to_two_variants_are_offered_for_both(team):
     for cgo in "10":
         await ann.compile_and_offer(CGO_ENABLED=cgo)
     assert (await bob.get_build(CGO_ENABLED="1"))["taken"] == 3
-    assert await ann.by(HIGH.path) == [[]]
+    assert await ann.signers(HIGH.path) == [[]]
     assert (await ann.client.status())["build_cache"]["own"]["packages"] == 3
 
 
@@ -118,14 +118,14 @@ async def test_packages_common_to_two_variants_are_offered_for_both(team):
 async def test_cleaning_or_disabling_during_a_download_leaves_nothing_behind(team, ann, monkeypatch, what):
     bob, package, lock = await team.machine("bob"), BuildCacheClient.download, trio.Lock()
 
-    async def download_after_cleanup(member, compiled):
+    async def download_after_cleanup(teammate, compiled):
         async with lock:
             if what == "off":
                 disable(bob.client.node.config.data)
                 bob.index.evict(0, caches_in_use)
             elif (bob.cache.directory / "00").exists():
                 await bob.go("clean", "-cache")
-        return await package(member, compiled)
+        return await package(teammate, compiled)
 
     monkeypatch.setattr(BuildCacheClient, "download", download_after_cleanup)
     await bob.get_build()
@@ -211,8 +211,8 @@ async def test_private_module_and_its_importers_are_not_shared(team, where):
     ann = await team.machine("ann")
     await ann.compile_and_offer()
     if where == "node":
-        await team.room.stop(team.machines.pop().client)
-        ann.client = await team.room.start("ann", private=LOW.path)
+        await team.cluster.stop(team.machines.pop().client)
+        ann.client = await team.cluster.start("ann", private=LOW.path)
         team.machines.append(ann)
     else:
         await ann.get_build(GOPRIVATE=LOW.path)
@@ -313,6 +313,6 @@ async def test_damaged_index_is_rebuilt(team, ann):
     (ann.client.node.config.data / "compiled.sqlite").write_bytes(b"no database" * 1000)
     assert "build_cache" not in await ann.client.status()
     await ann.get_build()
-    assert await ann.by(HIGH.path) == [[]]
+    assert await ann.signers(HIGH.path) == [[]]
     shutil.rmtree(ann.cache.directory)
-    assert await ann.by(HIGH.path) == []
+    assert await ann.signers(HIGH.path) == []

@@ -25,7 +25,7 @@ from tests.buildcache.team import GO, HIGH, LOW, SHARED, wait_for_go
 
 
 async def offered(machine):
-    return {package for package in SHARED if await machine.by(package)}
+    return {package for package in SHARED if await machine.signers(package)}
 
 
 @pytest.mark.go

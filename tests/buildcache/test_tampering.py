@@ -53,7 +53,7 @@ async def test_teammates_are_trusted_again_once_the_alarm_is_cleared(team, eve):
     bob = await team.machine("bob")
     await ann.get_build()
     await wait_for_go(bob.alarms)
-    await team.room.stop(eve.client)
+    await team.cluster.stop(eve.client)
     assert (await bob.get_build())["taken"] == 0
     await bob.client.control("POST", "clear", {"alarms": [(await bob.alarms())[0]["id"]]})
     assert (await bob.get_build())["taken"] == 3
@@ -74,7 +74,7 @@ async def test_need_2_downloads_only_packages_with_two_matching_attestations(tea
     await ann.forge()
     bob = await team.machine("bob", signers=[ann.id, eve.id], need=2)
     assert (await bob.get_build())["taken"] == 2
-    assert [sorted(by) for by in await bob.by(LOW.path)] == [sorted([ann.id, eve.id])]
+    assert [sorted(by) for by in await bob.signers(LOW.path)] == [sorted([ann.id, eve.id])]
     assert not bob.cache_contains(b"forged high")
     await bob.compile_and_offer()
     assert len(await bob.alarms()) == 1
@@ -90,11 +90,11 @@ async def test_only_configured_signers_are_trusted(team, eve):
 async def test_spot_check_detects_a_forgery_after_its_signer_has_left(team, eve):
     bob = await team.machine("bob")
     await bob.get_build()
-    await team.room.stop(eve.client)
+    await team.cluster.stop(eve.client)
     await wait_for_go(bob.alarms)
     [alarm] = await bob.alarms()
     assert len(list((bob.client.node.config.data / "evidence" / alarm["evidence"]).glob("*.a"))) == 2
-    assert await bob.by(HIGH.path) == []
+    assert await bob.signers(HIGH.path) == []
 
 
 async def test_forged_archive_with_the_genuine_build_id_is_rejected(team, ann):
@@ -127,8 +127,8 @@ def patch_attestations(monkeypatch, machine, change):
 async def download_from_patched(office, name="bob"):
     """Restart Ann's node so that it binds the patched handlers, then let a new machine download from it."""
     ann = office.machines[0]
-    await office.room.stop(ann.client)
-    ann.client = await office.room.start("ann")
+    await office.cluster.stop(ann.client)
+    ann.client = await office.cluster.start("ann")
     bob = await office.machine(name)
     return bob, (await bob.get_build())["taken"]
 

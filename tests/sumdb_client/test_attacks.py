@@ -137,9 +137,9 @@ async def test_attack_fails_verification_and_leaves_no_trace(
 async def test_one_bad_response_is_retried(data: Path, source: LogSource) -> None:
     responses: list[bytes] = []
 
-    def corrupt_once(answer: tuple[int, bytes]) -> tuple[int, bytes]:
-        responses.append(answer[1])
-        return (200, b"") if len(responses) == 1 else answer
+    def corrupt_once(response: tuple[int, bytes]) -> tuple[int, bytes]:
+        responses.append(response[1])
+        return (200, b"") if len(responses) == 1 else response
 
     source.log.change("lookup/", corrupt_once)
     async with open_node(data, source) as node:

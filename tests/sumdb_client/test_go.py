@@ -149,7 +149,7 @@ async def test_module_cache_filled_without_a_go_sum_is_served_back_to_go(tmp_pat
     for module in (HELLO, LATER):
         result = user(tmp_path, log, "fresh").download(data / "modules", module)
         assert result.returncode == 0, result.stderr
-        other_user = Go(tmp_path / "stranger", log.verifier_key, tmp_path / "strangers")
+        other_user = Go(tmp_path / "other-user", log.verifier_key, tmp_path / "other-modcache")
         result = other_user.download(data / "modules", module)
         assert result.returncode == 0, result.stderr
 
@@ -181,7 +181,7 @@ async def test_records_from_peers_satisfy_go_with_any_head_offline(tmp_path: Pat
             assert (await ben.prove(module)).zip_h1
     assert any(cluster.requests)
     for module in (old, new, HELLO):
-        other_user = Go(tmp_path / "stranger", log.verifier_key, tmp_path / "strangers")
+        other_user = Go(tmp_path / "other-user", log.verifier_key, tmp_path / "other-modcache")
         for go in (user(tmp_path, log, "fresh"), other_user):
             result = go.download(data / "modules", module)
             assert result.returncode == 0, result.stderr

@@ -368,17 +368,17 @@ def in_bundles(change: Callable[[RecordBundle], RecordBundle | NotHeld]) -> Tamp
 def in_tiles(where: Callable[[TileHashes], bool], change: Callable[[bytes], bytes]) -> Tamper:
     """Return a Tamper that changes matching tiles, both in bundles and in replies to single requests."""
 
-    def tamper(question: Any, answer: Any) -> object:
-        if isinstance(answer, TileBytes):
-            requested = TileHashes(question.level, question.index, answer.hashes)
-            return TileBytes(change(answer.hashes)) if where(requested) else answer
-        if isinstance(answer, RecordBundle | HeadBundle):
+    def tamper(request: Any, reply: Any) -> object:
+        if isinstance(reply, TileBytes):
+            requested = TileHashes(request.level, request.index, reply.hashes)
+            return TileBytes(change(reply.hashes)) if where(requested) else reply
+        if isinstance(reply, RecordBundle | HeadBundle):
             tiles = [
                 TileHashes(tile.level, tile.index, change(tile.hashes)) if where(tile) else tile
-                for tile in answer.tiles
+                for tile in reply.tiles
             ]
-            return evolve(answer, tiles=tuple(tiles))
-        return answer
+            return evolve(reply, tiles=tuple(tiles))
+        return reply
 
     return tamper
 
@@ -434,10 +434,8 @@ ATTACKS: dict[str, Tamper] = {
     "a forged edge at level 0": in_tiles(at(0, 2), flip),
     "a forged tile at level 1": in_tiles(at(1, 0), flip),
     "tiles that are too short": in_tiles(lambda tile: len(tile.hashes) > 32, lambda hashes: hashes[:-32]),
-    "tiles that are too wide": lambda _, answer: (
-        TileBytes(answer.hashes[:-32] or answer.hashes * 2)
-        if isinstance(answer, TileBytes)
-        else _without_tiles(answer)
+    "tiles that are too wide": lambda _, reply: (
+        TileBytes(reply.hashes[:-32] or reply.hashes * 2) if isinstance(reply, TileBytes) else _without_tiles(reply)
     ),
     "a note by another key": in_bundles(signed_by_another),
     "no note": in_bundles(lambda b: evolve(b, note=b"")),
@@ -524,19 +522,19 @@ async def test_tile_that_is_too_narrow_in_a_bundle_is_requested_again(pair: Pair
 
 def test_only_the_upper_levels_of_a_large_log_are_checked_for_completeness() -> None:
     class CompleteLog:
-        looked = 0
+        tile_reads = 0
 
         @property
         def head(self) -> Tree:
             return Tree(10_000_000, b"")
 
         def cached_tile(self, position: Position) -> bytes:
-            self.looked += 1
+            self.tile_reads += 1
             return b"held"
 
     complete_log = CompleteLog()
     assert incomplete_levels(cast("VerifiedLog", complete_log)) == 2  # Level 2 has one tile, and level 1 has 153.
-    assert complete_log.looked == 1
+    assert complete_log.tile_reads == 1
 
 
 async def test_next_peer_is_tried_after_a_malicious_one(pair: Pair, log: ForkableLog, tmp_path: Path) -> None:
@@ -606,20 +604,20 @@ async def test_unresponsive_peer_times_out_and_is_banned(
     log: ForkableLog, tmp_path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     class UnresponsivePeers:
-        blamed: list[PeerError]
+        banned: list[PeerError]
 
         async def candidates(self, module: ModuleVersion | None) -> list[str]:
             return ["silent"]
 
         async def ask(self, node_id: str, request: object) -> object:
             await trio.sleep(5)
-            raise PeerTimeout(node_id, "no answer in time")
+            raise PeerTimeout(node_id, "no reply in time")
 
         def ban(self, error: PeerError) -> None:
-            self.blamed.append(error)
+            self.banned.append(error)
 
     unresponsive = UnresponsivePeers()
-    unresponsive.blamed = []
+    unresponsive.banned = []
     async with trio.open_nursery() as nursery:
         node = CachingSumdbClient(
             log.verifier_key,
@@ -634,7 +632,7 @@ async def test_unresponsive_peer_times_out_and_is_banned(
         with pytest.raises(Unavailable):
             await node.prove(TOML)
         assert trio.current_time() - started < LIMITS.peer_timeout
-        assert [error.node_id for error in unresponsive.blamed] == ["silent"]
+        assert [error.node_id for error in unresponsive.banned] == ["silent"]
 
 
 async def test_signatures_that_a_peer_adds_to_a_note_are_not_kept(pair: Pair, log: ForkableLog) -> None:

@@ -265,7 +265,7 @@ def test_run_until_returns_the_elapsed_time() -> None:
     assert pair.network.now == 5.5
 
 
-@pytest.mark.parametrize("wrong", [{"loss": 1.1}, {"corrupt": -0.1}, {"least_delay": 0.0}, {"most_delay": 0.0001}])
+@pytest.mark.parametrize("wrong", [{"loss": 1.1}, {"corrupt": -0.1}, {"min_delay": 0.0}, {"max_delay": 0.0001}])
 def test_invalid_conditions_are_rejected(wrong: dict[str, float]) -> None:
     with pytest.raises(ValueError, match=r"probability|delays"):
         Conditions(**wrong)
