@@ -259,7 +259,7 @@ async def test_branch_query_is_resolved_by_the_upstream_and_stores_no_file(world
         "/example.org/acme/widget/@v/%252e%252e.mod",
         "/example.org/acme/widget/@v/!!a.mod",
         "/nodots/@v/list",
-        "/sumdb/127.0.0.1:22/latest",
+        "/sumdb/127.0.0.1:0/latest",
         "/sumdb/sum.example.com/lookup/a.b@v1.0.0",
     ],
 )
