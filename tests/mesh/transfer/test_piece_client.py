@@ -109,7 +109,7 @@ async def test_piece_arrives_while_another_request_starts(
             )
         assert spool.read(0, PIECE_SIZE) == DATA
         assert received == [PIECE_SIZE]
-        assert links.requests
+        assert links.requested
         assert banned == []
     finally:
         piece_client.piece_sources.close()
