@@ -1,14 +1,16 @@
 """The peer-to-peer side of a node: the sockets, timers and tasks that drive the state machines in `p2pmods.protocol`.
 
-Open `mesh.py` first. A `Mesh` is this node's presence in one swarm, and it builds and runs these layers, each of
-which uses the ones before it:
+Open `mesh.py` first. A `Mesh` is this node's presence in one swarm, and it builds and runs these layers:
 
-- `links/` keeps authenticated connections to peers and sends requests over them.
+- `links/` keeps authenticated connections (links) to peers and sends requests over them.
 - `discovery/` finds addresses to dial.
-- `membership/` tracks which nodes are alive, which are directors and which are banned.
+- `membership/` tracks which nodes are alive, which are banned, and which are directors (nodes that keep the
+  directory).
 - `transfer/` uploads, downloads and relays files.
 - `directory/` finds out which peer has a file or is downloading it.
 
-`builders.py` has one function that constructs each layer. `sharing_policy.py` alone decides which files and module
-paths peers may see, and `upload_policy.py` decides when and how fast the node uploads.
+`builders.py` has one function that constructs each layer, and `coordinator.py` keeps their state machines consistent.
+`sharing_policy.py` decides which files and module paths peers may see, and `upload_policy.py` decides when and how
+fast the node uploads. `sumdb_peers.py` exchanges checksum database data with peers, `secret_rotation.py` distributes
+a team's new secret, and `report.py` builds the status reports.
 """

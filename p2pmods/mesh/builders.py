@@ -1,8 +1,8 @@
-"""Builds the components of a mesh, with one function for each folder of this package.
+"""Builds the components of a mesh, with one function for each subpackage and one for the `Coordinator`.
 
-`Mesh` calls the builders in the order of this file. Each takes the results of earlier ones. Events travel
-the other way, from a lower layer to a higher one, through callbacks that `Mesh` passes in as keyword arguments. No
-builder calls them.
+`Mesh` calls the builders in the order of this file. Each takes the results of earlier ones. Events travel the other
+way, from a lower layer to a higher one, through callbacks that `Mesh` passes in as keyword arguments. The builders
+only store these callbacks, because the components that they use may not exist yet.
 """
 
 from __future__ import annotations
@@ -96,8 +96,9 @@ class MeshContext:
     """The services that a mesh needs from the rest of the node.
 
     `capabilities` returns how well this node can download for others. `tree_state` is described in `LookupClient`.
-    `answer_sumdb` answers a peer's request about the checksum database, and `check_head` checks a peer's tree head.
-    `on_uploaded` is described in `FileSender`. All meshes of a node share `rate_limiter` and `names`.
+    `answer_sumdb` answers a peer's request about the checksum database, and `check_head(note, node_id)` checks a
+    peer's signed tree head. `on_uploaded` is described in `FileSender`. All meshes of a node share `rate_limiter` and
+    `names`.
     """
 
     peer_files: FilesForPeers

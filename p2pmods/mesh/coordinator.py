@@ -1,6 +1,7 @@
 """Passes events between the protocol state machines of one node, so that they agree on its role and its peers.
 
-This module uses no clock and no socket, so the simulations run it unchanged.
+The role is director or leaf; see `p2pmods.mesh.membership`. This module uses no clock and no socket, so the
+simulations run it unchanged.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ MAX_MET_NODES: Final = 1024
 
 @dataclass(slots=True)
 class Coordinator:
-    """Keeps a node's directory machines, link table and discovery effort consistent with its role.
+    """Keeps a node's directory state machines, link table and discovery effort consistent with its role.
 
     Call `reconcile` after any other method, and after any call to `roles`.
     """
@@ -62,7 +63,9 @@ class Coordinator:
         self._neighborhood.heard(node, self.roles.view)
 
     def needs_no_dial(self, node: str) -> bool:
-        """Return whether discovery can skip `node`, because it is linked or this node already has enough links."""
+        """Return whether discovery can skip `node`: it is linked, or is a known director and there are enough
+        links.
+        """
         return self.links.find(node) is not None or self.discovery_effort.skips(node, self.roles.view)
 
     def on_linked(self, node: str, *, now: float) -> bool:
@@ -99,7 +102,7 @@ class Coordinator:
         return is_due
 
     def reconcile(self, *, now: float) -> bool:
-        """Apply the node's current role and view of the directors to the other machines.
+        """Apply the node's current role and view of the directors to the other state machines.
 
         Return whether the view has changed, in which case the directory's timers have changed too.
         """

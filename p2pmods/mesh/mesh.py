@@ -72,8 +72,8 @@ class Mesh:
         self.swarm, self.node_id, self.policy, self.context = swarm, id_of_key(key), policy, context
         self._settings, self._store = settings, store
         self.key_cloned = trio.Event()  # set when another running node turns out to have the same key
-        # Only a node's first mesh advertises the store in its directory. Members of the other swarms request files by
-        # hash.
+        # Set when this becomes the node's first (primary) mesh, the only one that advertises the store in its
+        # directory. Members of the other swarms request files by hash.
         self.is_first = trio.Event()
         self.sockets = open_sockets(settings.peer_listen, settings.data, start.ports)
         self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now))
@@ -177,7 +177,7 @@ class Mesh:
                 self.records.learn(open_record(raw))
 
     def connected(self) -> frozenset[str]:
-        """Return the linked nodes, plus the directors that are not linked only because this node has enough links."""
+        """Return the linked nodes, plus the known directors that discovery skips because there are enough links."""
         return self.links.linked().union(filter(self._coordinator.needs_no_dial, self.lookups.other_directors))
 
     @property
@@ -303,7 +303,7 @@ class Mesh:
         self._remember_addresses(record.record.node_id)
 
     def _reconcile(self) -> None:
-        """Apply the node's current role to the other machines, and wake the drivers of those that changed."""
+        """Apply the node's current role to the other state machines, and wake the drivers of those that changed."""
         before = self._coordinator.discovery_effort
         if self._coordinator.reconcile(now=trio.current_time()):
             self.directory.wake()
@@ -319,7 +319,7 @@ class Mesh:
         self._reconcile()
 
     def _on_interfaces_changed(self) -> None:
-        """Handle a change of interfaces or addresses. Ignore it if the mesh uses none of them."""
+        """Handle a change of interfaces or addresses. Ignore it if those that the mesh uses are unchanged."""
         before, flags = self.local_addresses, self._read_local_addresses()
         if self.local_addresses != before:
             self._rejoin(flags, lambda local_host: self.local_addresses.is_interface_unchanged(local_host, before))
@@ -340,7 +340,7 @@ class Mesh:
             self._mdns.on_network_changed(self.local_addresses)
 
     def _on_resume(self) -> None:
-        """Handle a resume from sleep, after which earlier leases and agreements are void."""
+        """Handle a resume from sleep, after which leases, provider records and links are all stale."""
         self.directory.server.on_resume()
         self.zip_claims.on_resume()
         self.members.on_resume()

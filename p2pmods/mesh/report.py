@@ -80,6 +80,8 @@ def mesh_report(mesh: Mesh) -> MeshReport:
         "database": mesh.policy.database,
         "role": "director" if mesh.records.is_director else "leaf",
         "mdns": mesh.has_mdns,
+        # The JSON keys are frozen: "unreached" lists failing configured addresses, "reluctance" is why uploads are
+        # suspended, and "given" counts uploads.
         "unreached": [{"address": str(address), "reason": reason} for address, reason in mesh.unreachable_addresses],
         "reluctance": mesh.policy.suspend_reason,
         "upload_limit": mesh.sender.rate_limiter.rate,

@@ -18,8 +18,9 @@ if TYPE_CHECKING:
 class SharingPolicy:
     """The rules for what this node requests from, and uploads to, the peers of one swarm.
 
-    The node may request any module that matches no private pattern, and uploads only files that the swarm's checksum
-    database has verified.
+    The node may request any module that matches no private pattern, and offers only files that the swarm's checksum
+    database has verified. Requests by hash within a team are the exception: they also cover unverified files and the
+    team's private modules.
 
     `database` is the name of that database, as it appears in proofs. `is_private` matches private module paths.
     `is_public` says that anyone may join the swarm. `is_team_module` matches the private paths that this swarm's
@@ -41,9 +42,8 @@ class SharingPolicy:
         self.paused = False  # whether the user has paused uploads
         self.is_metered: bool | None = None  # whether the connection is metered; None until `metered_known` is set
         self.metered_known = trio.Event()
-        self.vpn_addresses: frozenset[str] = (
-            frozenset()
-        )  # this machine's VPN addresses, over which nothing is uploaded
+        # this machine's VPN addresses, over which nothing is uploaded
+        self.vpn_addresses: frozenset[str] = frozenset()
         self.suspend_reason: str | None = None  # why uploads are suspended although the user did not pause them
 
     @property

@@ -58,6 +58,7 @@ async def is_metered(
     """Return whether the internet connection is metered, or None if that is unknown.
 
     This queries NetworkManager over D-Bus with systemd's `busctl`, whose output is the same in every locale.
+    `running` is a directory that exists while NetworkManager runs, and `deadline` is the timeout in seconds.
     """
     if not running.is_dir():
         return None

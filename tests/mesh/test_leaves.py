@@ -25,7 +25,7 @@ LEAVES = ("leo", "mia")
 def _leaves_refuse_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     """Close all incoming connections to LEAVES, as a firewall would."""
     refusing: set[int] = set()
-    welcome = Links._on_accepted
+    on_accepted = Links._on_accepted
 
     def open_some(listen: Any, data: Any, ports: Any) -> Any:
         sockets = open_sockets(listen, data, ports)
@@ -37,7 +37,7 @@ def _leaves_refuse_connections(monkeypatch: pytest.MonkeyPatch) -> None:
         if links.port in refusing:
             sock.close()
         else:
-            welcome(links, sock, host)
+            on_accepted(links, sock, host)
 
     monkeypatch.setattr("p2pmods.mesh.mesh.open_sockets", open_some)
     monkeypatch.setattr(Links, "_on_accepted", refuse)

@@ -277,11 +277,11 @@ async def test_slow_home_is_waited_for_as_long_as_upstream(scene: Scene, upstrea
     module = scene.next_version()
     genuine_mod = scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
 
-    async def hesitate(call: PeerRequest) -> None:
+    async def respond_slowly(call: PeerRequest) -> None:
         await trio.sleep(3 * SearchLimits().min_home_timeout)
         await sending_metadata(MetadataFiles(None, genuine_mod))(call)
 
-    scene.eve.handlers[GetMetadata] = hesitate
+    scene.eve.handlers[GetMetadata] = respond_slowly
     assert (await scene.ann.file(module, "mod")).headers["P2pmods-Source"] == source
 
 
@@ -307,20 +307,20 @@ async def test_a_home_gets_more_time_while_other_requests_are_slow_too(scene: Sc
 
 
 async def test_a_slow_home_is_waited_for_when_no_client_waits(scene: Scene) -> None:
-    asked, ahead = scene.next_version(), scene.next_version()
+    asked, prefetched = scene.next_version(), scene.next_version()
     files = {module.version: scene.world.upstream.files[f"/{FileKey(module, FileKind.MOD).url_path}"]
-             for module in (asked, ahead)}  # fmt: skip
+             for module in (asked, prefetched)}  # fmt: skip
 
-    async def hesitate(call: PeerRequest) -> None:
+    async def respond_slowly(call: PeerRequest) -> None:
         await trio.sleep(2 * SearchLimits().max_home_timeout)
         await sending_metadata(MetadataFiles(None, files[call.message.version]))(call)
 
-    scene.eve.handlers[GetMetadata] = hesitate
-    sums = go_sum(scene.world, asked) + go_sum(scene.world, ahead)
+    scene.eve.handlers[GetMetadata] = respond_slowly
+    sums = go_sum(scene.world, asked) + go_sum(scene.world, prefetched)
     command = await Command.begin(scene.ann, sums, [])
     assert await command.get(asked, "mod") == 200
     await command.wait_prefetched(1)
-    assert await command.get(ahead, "mod") == 200
+    assert await command.get(prefetched, "mod") == 200
     assert set((await command.end())["sources"]) == {"upstream", "peer"}
 
 
@@ -618,12 +618,12 @@ async def test_flood_of_record_requests_is_answered(scene: Scene) -> None:
 
 @pytest.mark.limits(mesh=MeshLimits(directory=DirectoryLimits(max_leases=20)))
 async def test_claims_for_many_modules_are_limited(scene: Scene) -> None:
-    ability = Capabilities(PROXY, HAS_SUMDB | UPLOADS, 0)
+    capabilities = Capabilities(PROXY, HAS_SUMDB | UPLOADS, 0)
     next_version = versions_at(scene.ann.node.node_id, scene.eve.node_id)
     kinds: list[type] = []
 
     async def claim(module: ModuleVersion) -> None:
-        response = await scene.eve.ask(scene.ann, Claim(str(module), ability, scene.eve.record))
+        response = await scene.eve.ask(scene.ann, Claim(str(module), capabilities, scene.eve.record))
         kinds.append(type(response.message))
 
     async with trio.open_nursery() as nursery:

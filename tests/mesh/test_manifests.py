@@ -154,9 +154,9 @@ async def test_invented_versions_do_not_displace_real_ones_from_the_list(
     world.publish(LIB, recorded=False)
     ann, eve = await start(cluster, "ann"), await start(cluster, "eve")
     assert await fetch_statuses(ann) == {200}
-    made_up = [f"v1.9.{number}" for number in range(200)]
+    invented = [f"v1.9.{number}" for number in range(200)]
     [mesh] = eve.node.swarms.meshes()[1:]
-    monkeypatch.setattr(mesh.version_lists, "_shareable_versions", lambda _path: made_up)
+    monkeypatch.setattr(mesh.version_lists, "_shareable_versions", lambda _path: invented)
     bob = await start(cluster, "bob", ann, eve, offline=True)
     assert (await bob.get(f"/{LIB.path}/@v/list")).text == f"{LIB.version}\n"
 

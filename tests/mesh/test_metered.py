@@ -92,21 +92,21 @@ async def test_metered_node_does_not_fetch_for_others(scene: Scene, monkeypatch:
 
     monkeypatch.setattr(upload_policy, "is_metered", fake_is_metered)
     monkeypatch.setattr(upload_policy, "battery_charge", lambda: None)
-    policy, ability = scene.mesh.policy, scene.mesh.context.capabilities
+    policy, capabilities = scene.mesh.policy, scene.mesh.context.capabilities
     await UploadPolicy(AUTO, None, policy, lambda: None).check()
     assert (await scene.ann.status())["mesh"]["reluctance"] == "the connection is metered"
-    assert ability().flags & (METERED | UPLOADS) == METERED
-    assert not ability().is_capable
+    assert capabilities().flags & (METERED | UPLOADS) == METERED
+    assert not capabilities().is_capable
     await UploadPolicy(OFF, None, policy, lambda: None).check()
     assert policy.suspend_reason is None
-    assert not ability().is_capable  # The user allows uploads, but homes still do not grant it leases.
+    assert not capabilities().is_capable  # The user allows uploads, but homes still do not grant it leases.
     await UploadPolicy(AUTO, False, policy, lambda: None).check()
-    assert ability().is_capable
+    assert capabilities().is_capable
     metered[0] = None
     await UploadPolicy(AUTO, True, policy, lambda: None).check()
-    assert not ability().flags & UPLOADS
+    assert not capabilities().flags & UPLOADS
     await UploadPolicy(AUTO, None, policy, lambda: None).check()
-    assert ability().is_capable
+    assert capabilities().is_capable
 
 
 async def test_metered_state_is_checked_after_a_sleep(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -391,8 +391,8 @@ async def test_private_setting_of_a_command_blocks_sharing_while_it_runs(world: 
     assert await get_zip(bob, world) == 503
     await bob.control("DELETE", f"sessions/{closing['token']}")
     assert await get_zip(bob, world) == 200
-    follows_go = open_session_body(load_private({}, {"GOENV": "off", "GOPRIVATE": "example.org"}))
-    await bob.control("POST", "sessions", follows_go)
+    session_body = open_session_body(load_private({}, {"GOENV": "off", "GOPRIVATE": "example.org"}))
+    await bob.control("POST", "sessions", session_body)
     assert await get_zip(bob, world) == 200
 
 

@@ -328,7 +328,7 @@ async def test_public_seed_looks_up_without_credentials(world: World, cluster: C
     def start(_module: ModuleVersion) -> SharedWork[Any]:
         started.set()
         refused: SharedWork[Any] = SharedWork()
-        refused.fail(SumdbError("nobody could"))
+        refused.fail(SumdbError("lookup failed"))
         return refused
 
     replicator._peer_sumdb = SimpleNamespace(start=start)  # type: ignore[assignment]

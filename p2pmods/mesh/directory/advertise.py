@@ -1,4 +1,4 @@
-"""Advertises each verified file in the store and in Go's module cache to the homes of its key."""
+"""Advertises each verified file in the store and in Go's module cache to its homes (the nodes that index it)."""
 
 from __future__ import annotations
 
@@ -96,7 +96,10 @@ class StoreAdvertiser:
             self._needs_full_scan = True  # Changes go unreported until the next run, so that run must start over.
 
     def fetched_for_us(self, key: FileKey) -> None:
-        """Treat a file as downloaded by this node, because the home that downloaded it for us does not store it."""
+        """Count a file as this node's own download, so that `on_fetched` is called once it is stored.
+
+        A home downloaded the file on this node's behalf, and does not store it.
+        """
         self._fetched_for_us[key] = None
 
     def reconsider(self) -> None:

@@ -1,6 +1,7 @@
-"""Forwards a leaf's directory requests through one of its own directors.
+"""Forwards a leaf's directory requests through one of the directors to which it keeps a link.
 
-In a large cluster, a home could not keep a link to every leaf that has a request for it.
+In a large cluster, a home could not keep a link to every leaf that has a request for it. The package docstring
+explains leaves, directors and homes.
 """
 
 from __future__ import annotations
@@ -48,8 +49,9 @@ class DirectorForwarding:
     def route(self, home: str, request: object, turn: int) -> Iterator[tuple[str, object]]:
         """Yield the node to which the block should send `request`, and the message to send.
 
-        A claim needs no envelope: any director forwards it to the best home, which a director learns sooner than a
-        leaf does.
+        `turn` is any counter; it spreads requests over this leaf's directors. A Claim is not wrapped in
+        ForwardToHome: any director forwards it to the best home, and a director learns about a change of homes sooner
+        than a leaf does.
         """
         is_direct = self._links.is_linked(home) or home not in self._rendezvous.directors
         via = home if is_direct and not isinstance(request, Claim) else self._rendezvous.next_hop(home, turn)

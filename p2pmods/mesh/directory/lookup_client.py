@@ -1,4 +1,8 @@
-"""Requests metadata (`.info` and `.mod` files) from homes, and looks up the providers of files."""
+"""Downloads metadata (`.info` and `.mod` files) from peers, and looks up the providers of files in the directory.
+
+Both go to a file's homes, the three directors that index it. A provider is a node that has the file; messages call it
+a `Holder`.
+"""
 
 from __future__ import annotations
 
@@ -79,10 +83,13 @@ _MAX_CACHED_RESPONSES: Final = 256
 
 
 class LookupClient:
-    """Queries the directory for metadata and providers.
+    """Downloads metadata from homes and providers, and asks homes who has a file.
 
-    `tree_state` returns the size of the checksum database's tree that this node has verified, and the number of tile
-    levels that it may lack to verify a record. A home uses both to attach a proof to its response.
+    `claim_context` supplies this node's ID, the known directors and the banned homes.
+
+    `tree_state` returns two numbers: the size of this node's verified tree head, and how many of the lowest tile
+    levels it may not have cached in full. From these, a peer works out which hashes to send as the inclusion proof of
+    a `.mod` file.
 
     `on_fetched` is called for each `.mod` file that a home downloaded for this node and does not store.
     """
@@ -123,7 +130,7 @@ class LookupClient:
         return frozenset(self._context.rendezvous.directors - {self._context.node})
 
     def record_home(self, module: ModuleVersion) -> str | None:
-        """Return the home that nodes ask first for `module`'s checksum record, if it is a nearby linked peer."""
+        """Return the home to ask first for `module`'s checksum record, or None unless it is a nearby linked peer."""
         banned = self._context.home_bans.avoided(now=trio.current_time())
         for home in self._context.rendezvous.homes(self._mod_key(module), banned)[:1]:
             if home in self._links.linked() and self._links.round_trip(home) < MAX_HOME_ROUND_TRIP:
@@ -133,10 +140,11 @@ class LookupClient:
     # Metadata
 
     async def metadata(self, key: FileKey, first_response_timeout: float) -> tuple[str, MetadataBody] | None:
-        """Return the ID of a version's home and the metadata that it sent, or None to use the upstream instead.
+        """Return a peer's ID and the metadata that it sent, or None to use the upstream instead.
 
-        If an earlier response for the same version included the file, use that. `first_response_timeout` is how many
-        seconds the home has to start responding.
+        The request goes to the version's first home that is not banned, or to a provider if that home is this node.
+        If an earlier response for the same version included the file, return that. `first_response_timeout` is how
+        many seconds the home has to start responding.
         """
         if (cached := self._cached_response(key)) is not None:
             return cached
@@ -164,7 +172,10 @@ class LookupClient:
         return await self.first_metadata(key, holders[:1], held_only=True, first_response_timeout=DEFAULT_HEAD_START)
 
     async def metadata_from_anyone(self, key: FileKey) -> tuple[str, MetadataBody] | None:
-        """Get metadata after the upstream has failed: from providers of the `.mod`, or from a home's upstream."""
+        """Get metadata after the upstream has failed: from providers of the `.mod`, or from a home's upstream.
+
+        Return None if no peer delivers it.
+        """
         holders = [holder.node for holder in await self.locate(FileKey(key.module, FileKind.MOD))]
         found = await self.first_metadata(key, holders[: self._limits.max_providers], held_only=True)
         if found is None:
@@ -177,7 +188,10 @@ class LookupClient:
     async def first_metadata(
         self, key: FileKey, nodes: Sequence[str], *, held_only: bool, first_response_timeout: float | None = None
     ) -> tuple[str, MetadataBody] | None:
-        """Get metadata from the first of `nodes` that has it or, unless `held_only` is set, can download it."""
+        """Get metadata from the first of `nodes` that has it or, unless `held_only` is set, can download it.
+
+        Return that node's ID with the metadata, or None if none of them delivers it.
+        """
         first_response_timeout = first_response_timeout or self._limits.provider_metadata_timeout
         for node in nodes:
             try:
@@ -193,10 +207,14 @@ class LookupClient:
     async def _ask_metadata(
         self, node: str, key: FileKey, *, held_only: bool, first_response_timeout: float
     ) -> MetadataBody | None:
-        """Request metadata from one node. On failure, raise PeerError and ban the node, unless it merely refused.
+        """Request metadata from one node.
 
-        The timeout grows when other requests are slow too. The homes are then queueing on a busy uplink, and avoiding
-        one would only send the same files over that uplink again.
+        Return None, without a ban, if the node does not start responding within `first_response_timeout` seconds or
+        tells this node to use its own upstream. Raise PeerRefused if it refuses. After any other failure, ban it as a
+        home and raise PeerError.
+
+        The timeout for the whole response grows when other requests are slow too. The homes are then queueing on a
+        busy uplink, and avoiding one would only send the same files over that uplink again.
         """
         started, timeout = trio.current_time(), trio.move_on_after(self._limits.metadata_timeout)
         self._timeouts[timeout] = started

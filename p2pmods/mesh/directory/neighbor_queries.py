@@ -1,4 +1,7 @@
-"""Asks neighbors directly for what the directory does not index: version lists and manifests of private modules."""
+"""Asks neighbors directly for what the directory does not index: version lists and manifests of private modules.
+
+The neighbors are the few peers that `membership/fallback_peers.py` selects.
+"""
 
 from __future__ import annotations
 
@@ -87,9 +90,8 @@ class NeighborVersions:
             return
         versions: list[str] = []
         if self._policy.is_uploading_over(call.local_host):
-            versions = await trio.to_thread.run_sync(
-                self._shareable_versions, path
-            )  # slow if there are many versions
+            # This runs in a thread because it is slow if there are many versions.
+            versions = await trio.to_thread.run_sync(self._shareable_versions, path)
         await call.reply(Versions(tuple(sort_versions(versions)[-MAX_VERSIONS:])))
 
 

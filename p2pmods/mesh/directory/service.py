@@ -1,4 +1,8 @@
-"""The directory's network I/O. `DirectoryServer` acts as a home, and `DirectoryClient` sends messages to homes."""
+"""The directory's network I/O. `DirectoryServer` acts as a home, and `DirectoryClient` sends messages to homes.
+
+The package docstring explains homes and leases, and `zip_claim.py` explains claims. An advert tells a home which
+files a node has.
+"""
 
 from __future__ import annotations
 
@@ -126,7 +130,7 @@ class DirectoryServer:
         self._changed.set()
 
     def on_resume(self) -> None:
-        """Handle a resume from sleep."""
+        """Handle a resume from sleep: forget all leases and providers, and refuse the claims that are waiting."""
         self._carry_out(self._home.wake())
 
     def holders(self, key: bytes) -> tuple[Holder, ...]:
@@ -356,7 +360,7 @@ class DirectoryClient:
                 self._nursery.start_soon(self.tell, action)
 
     def start(self, work: Callable[[DirectoryClient, Ask], Awaitable[None]], ask: Ask) -> None:
-        """Run `work` in the background."""
+        """Run `work(self, ask)` in the background. Do nothing if the client is not running."""
         if self._nursery is not None:
             self._nursery.start_soon(work, self, ask)
 

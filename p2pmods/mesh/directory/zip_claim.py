@@ -139,10 +139,7 @@ class ClaimDriver:
         self._directory.tell_soon(self._machine.finished(holding))
 
     def leave(self, *, out_of_reach: bool = False) -> None:
-        """End the claim, as a failure unless the zip has arrived.
-
-        `out_of_reach` means the upstream was unreachable.
-        """
+        """End the claim, as a failure unless the zip has arrived. Do nothing if it has already ended."""
         if not self._is_over:
             self._is_over = True
             machine = self._machine
@@ -233,7 +230,7 @@ class OpenClaims:
     async def claim(self, module: ModuleVersion, *, is_failing: bool = False) -> AsyncIterator[ClaimDriver]:
         """Keep a claim open for `module`'s zip during the block.
 
-        `is_failing` means this node's upstream has failed.
+        If `upstream_failed` is set, the homes are told that this node cannot download the zip for others.
         """
         key = self._swarm.object_key(module)
         capabilities = self._capabilities()

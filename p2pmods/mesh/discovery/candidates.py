@@ -102,7 +102,7 @@ class _Entry:
 class Candidates:
     """The addresses that discovery may dial, with their priorities and retry times.
 
-    `node_id` is this node's ID. Nodes for which `is_member` is true are not dialed. `now` is in seconds on any
+    `node_id` is this node's ID. Nodes for which `needs_no_dial` is true are not dialed. `now` is in seconds on any
     monotonic clock.
     """
 
@@ -152,7 +152,9 @@ class Candidates:
                 entry.announced_at = -math.inf
 
     def leads_to_member(self, address: Address) -> bool:
-        """Return whether the node that last answered at this configured address is connected."""
+        """Return whether the node that last answered at this configured address needs no dial, as when it is
+        linked.
+        """
         entry = self._entries.get(DialAttempt(address, None))
         return entry is not None and entry.node_id is not None and self._is_member(entry.node_id)
 

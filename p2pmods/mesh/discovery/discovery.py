@@ -43,14 +43,14 @@ class Dial(Protocol):
     async def __call__(self, address: Address, expect: str | None) -> str:
         """Return the ID of the node at `address`.
 
-        Raise OSError or P2pmodsError on failure or if it is not `expect`.
+        Raise OSError or P2pmodsError on failure, or if `expect` is given and another node responds.
         """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class AddressSources:
-    """The sources of addresses other than fellow members. A disabled source is None."""
+    """The sources of addresses to dial. `peers` are the configured addresses. A disabled source is None."""
 
     peers: tuple[Address, ...] = ()
     remembered: KnownPeers | None = None
@@ -77,7 +77,7 @@ class DiscoveryStatistics:
 class Discovery:
     """Dials candidate addresses, and saves the members that it meets for the next start.
 
-    `is_member` says whether a node needs no dial. `on_hint` is called with each node that mDNS announces.
+    Nodes for which `needs_no_dial` is true are skipped. `on_hint` is called with each node that mDNS announces.
     """
 
     def __init__(

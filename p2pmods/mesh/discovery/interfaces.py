@@ -360,7 +360,7 @@ def _can_be_dialed(address: IPAddress) -> bool:
 
 
 def on_mains(power: Path = POWER_SUPPLY_DIR) -> bool | None:
-    """Return whether this machine runs on mains power, or return None if that is unknown."""
+    """Return whether this machine is on AC power rather than on a battery, or None if that is unknown."""
     found = batteries(power)
     if found is None:
         state = system_battery()

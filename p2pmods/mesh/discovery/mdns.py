@@ -341,7 +341,7 @@ class Mdns:
         self._effort = DiscoveryEffort()
 
     def set_effort(self, effort: DiscoveryEffort) -> None:
-        """Apply a new discovery effort. A node that does not listen runs no session at all."""
+        """Apply a new discovery effort. While `effort.listens` is false, no session runs at all."""
         before, self._effort = self._effort, effort
         if effort.listens and not before.listens:
             self._wake.set()
@@ -438,7 +438,7 @@ class ThreadBridge:
         self._hints: deque[Hint] = deque()
 
     def report_started(self) -> None:
-        """Report that multicast works and that this node is announced."""
+        """Report that multicast works and that the session has started."""
         call_soon(self._token, self._on_started)
 
     def report_hint(self, hint: Hint) -> None:

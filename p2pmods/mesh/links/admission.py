@@ -102,7 +102,8 @@ class LinkTable(Generic[L]):
     def adapt_timeouts(self, *, is_crowded: bool, is_leaf: bool) -> None:
         """Adapt the timeouts to the cluster size.
 
-        In a large cluster, pings are rare and a leaf closes idle links soon.
+        In a large cluster (`is_crowded`), pings are rare, and a leaf (a node that is not a director) closes idle
+        links soon.
         """
         self._idle_timeout = self._limits.leaf_idle_timeout if is_crowded and is_leaf else self._limits.idle_timeout
         self.ping_interval = self._limits.crowded_ping_interval if is_crowded else IDLE_PING_INTERVAL
@@ -141,7 +142,10 @@ class LinkTable(Generic[L]):
 
 
 class Admission:
-    """Enforces the limits on inbound connections, in total and per address block."""
+    """Enforces the limits on inbound connections, in total and per address block.
+
+    A link is half-open from when it is accepted until its handshake is complete.
+    """
 
     def __init__(self, limits: LinkLimits, table: LinkTable[Link]) -> None:
         self._limits = limits

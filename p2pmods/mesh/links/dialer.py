@@ -26,9 +26,8 @@ OpenLink = Callable[["Endpoint", "str | None"], "Awaitable[Link]"]
 
 
 HEAD_START: Final = 0.3  # seconds of dialing a node's addresses before a director is asked for an introduction
-DIAL_ROUND_TRIPS: Final = (
-    4  # round trips in a dial (datagram, TCP, TLS, preface), each of which extends the head start
-)
+# round trips in a dial (datagram, TCP, TLS, preface), each of which extends the head start
+DIAL_ROUND_TRIPS: Final = 4
 
 
 @dataclass(slots=True)

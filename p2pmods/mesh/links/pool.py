@@ -163,7 +163,7 @@ class Links:
         """Send a request that the peer answers immediately and without a body, and return the response message.
 
         The timeout is `seconds`, extended while peers are slow and while this node's own event loop lags. Raise
-        PeerTimeout when it expires. Otherwise, this behaves like `request`.
+        PeerTimeout when it expires. `not_over` and the other errors are as for `request`.
         """
         sent_at, pending = trio.current_time(), _PendingResponse(PeerTimeout(node_id, "timed out"))
 
@@ -225,7 +225,7 @@ class Links:
         raise PeerError(expect or str(endpoint), "connection timed out")
 
     async def dial_untrusted(self, endpoint: Endpoint, *, expect: str | None = None, deadline: float) -> str:
-        """Like `dial`, but for an address that a peer supplied: first check that a node is listening there."""
+        """Like `dial`, but for an address that a peer supplied: raise PeerError unless `may_dial` allows it."""
         with trio.move_on_at(deadline):
             return (await self._open_untrusted(endpoint, expect)).peer
         raise PeerError(expect or str(endpoint), "connection timed out")

@@ -37,9 +37,8 @@ class AddressCheck:
     def __init__(self, members: SwimDriver, local_addresses: Callable[[], LocalAddresses]) -> None:
         self._members = members
         self._local_addresses = local_addresses
-        self._confirmed: OrderedDict[Endpoint, float] = (
-            OrderedDict()
-        )  # when each address last had a link, oldest first
+        # when each address last had a link, oldest first
+        self._confirmed: OrderedDict[Endpoint, float] = OrderedDict()
         # when each address last failed a probe, oldest first
         self._unresponsive: OrderedDict[Endpoint, float] = OrderedDict()
         self._unchecked_dials = TokenBucket(UNCHECKED_DIAL_RATE, UNCHECKED_DIAL_BURST)
@@ -59,7 +58,10 @@ class AddressCheck:
         self._members.machine.forget_addresses()
 
     async def may_dial(self, endpoint: Endpoint) -> bool:
-        """Return whether a node is known to listen at `endpoint`, or answers a ping there within a second."""
+        """Return whether `endpoint` may be dialed, because a node is known to listen there or answers a ping.
+
+        If datagrams do not work on this network at all, also allow a rate-limited number of unanswered addresses.
+        """
         if endpoint in self._confirmed:
             return True
         if not self._is_plausible(endpoint.host):

@@ -1,4 +1,7 @@
-"""The peers that a mesh temporarily avoids. Bans are per role, because a poor home may still be a good provider."""
+"""The peers that a mesh temporarily avoids. Bans are per role, because a poor home may still be a good provider.
+
+`p2pmods.mesh.directory` explains the roles of home, provider and fetcher.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ class PeerBans:
         self.fetchers = BanList(duration=SHORT_BAN_DURATION)
         # Neighbors that a query could not reach. They are not dialed for the next query.
         self.unreachable = BanList(duration=SHORT_BAN_DURATION)
-        # Peers that accepted a request by hash and never responded. They are not asked again.
+        # Peers that accepted a request by hash and never responded. They get no further such requests.
         self.unresponsive = BanList(duration=SHORT_BAN_DURATION)
         # Peers that can neither dial this node nor be dialed. Their files are relayed by a director.
         self.needs_relay = BanList(duration=SHORT_BAN_DURATION)
@@ -45,7 +48,10 @@ class PeerBans:
             ban_list.ban(node, now=trio.current_time(), sent_bad_data=True)
 
     def unban(self, node: str) -> None:
-        """Lift the bans on a node that has reconnected, because it may only have been unreachable."""
+        """Lift a reconnected node's bans as a home, provider and fetcher, because it may only have been unreachable.
+
+        A ban for bad data stays; see `BanList.unban`.
+        """
         for ban_list in self._lifted_on_reconnect:
             ban_list.unban(node, now=trio.current_time())
 

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
 LINK_REQUEST_TIMEOUT: Final = 1.0  # seconds for a request over a link; at least as long as a probe's own deadline
 DATAGRAM_BATCH_SIZE: Final = 32  # datagrams handled before other tasks run; about 10 ms of work
+# refusal code for a membership request to a leaf
 NOT_A_DIRECTOR: Final = FIRST_MESSAGE_CODE
 
 log = structlog.get_logger()

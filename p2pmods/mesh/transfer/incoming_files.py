@@ -242,9 +242,9 @@ class IncomingFiles:
         return self._files.get((key, token))
 
     async def find(self, key: FileKey, token: bytes) -> IncomingFile | None:
-        """Wait up to START_TIMEOUT for the file and return it.
+        """Return the file, or None if its download does not start within START_TIMEOUT.
 
-        A peer may learn of a lease before the fetcher does.
+        The wait is needed because a peer may learn of a lease before the fetcher does.
         """
         with trio.move_on_after(START_TIMEOUT):
             while (key, token) not in self._files:

@@ -62,7 +62,7 @@ class PieceBuffer:
         self._in_order = 0
 
     def cut_into_pieces(self) -> None:
-        """Convert the bytes received in order into pieces."""
+        """Record the bytes received in order as pieces. An incomplete last piece is ignored."""
         for piece in range(self._in_order // PIECE_SIZE):
             self._hashes[piece] = hashlib.sha256(self.storage.read(piece * PIECE_SIZE, PIECE_SIZE)).digest()
 
@@ -85,5 +85,5 @@ class PieceBuffer:
         self.storage.discard()
 
     def finish(self, length: int) -> None:
-        """Truncate the complete zip to `length`, which removes what is left of a longer object."""
+        """Truncate the complete zip to `length`, which removes any bytes left by an earlier, longer download."""
         self.storage.cut(length)

@@ -1,4 +1,4 @@
-"""Downloads an object in pieces from several peers, while sharing the pieces that have arrived."""
+"""Downloads an object (a zip's exact bytes) in pieces from several peers, and shares the pieces as they arrive."""
 
 from __future__ import annotations
 
@@ -97,9 +97,9 @@ async def follow(
     *,
     on_started: Callable[[], None] = lambda: None,
 ) -> None:
-    """Subscribe to a node's piece announcements, and call `on_news` for each one until the node ends the stream.
+    """Subscribe to a node's piece announcements, and call `on_announcement` for each until the node ends the stream.
 
-    Raise PeerError or MalformedData. Exceptions from `on_news` propagate.
+    Raise PeerError or MalformedData. Exceptions from `on_announcement` propagate.
     """
     deadline = trio.current_time() + limits.request_timeout
     response = await retry_while_busy(node, lambda: links.request(node, wanted, deadline=deadline), limits)
@@ -109,8 +109,8 @@ async def follow(
         on_started()
         reader = AnnouncementReader()
         async for data in response:
-            for news in reader.feed(data):
-                on_news(news)
+            for announcement in reader.feed(data):
+                on_news(announcement)
                 await trio.lowlevel.checkpoint()  # One read can contain very many announcements.
     finally:
         with trio.CancelScope(shield=True):
@@ -258,10 +258,10 @@ class _PieceTransfer:
 
     async def _follow(self, node: str) -> None:
         wanted = Follow(self._name, len(self._list.hashes), self._client.records.record.raw)
-        on_news, on_started = partial(self._receive_news, node), partial(self._download.joined, node)
+        on_announcement, on_started = partial(self._receive_news, node), partial(self._download.joined, node)
         try:
             with self._followed[node]:
-                await follow(self._client.links, node, wanted, on_news, self._limits, on_started=on_started)
+                await follow(self._client.links, node, wanted, on_announcement, self._limits, on_started=on_started)
         except MalformedData as error:
             log.info("invalid piece announcement from peer", peer=node, reason=str(error))
             self._client.ban(node)

@@ -1,4 +1,4 @@
-"""Uploads pieces to peers, and announces the available pieces to the peers that follow an object."""
+"""Uploads pieces to peers, and announces the available pieces to followers (peers that have subscribed to a zip)."""
 
 from __future__ import annotations
 
@@ -120,8 +120,8 @@ class PieceServer:
         try:
             await call.reply_stream(FollowAck())
             while True:
-                if news := source.news(call.peer):
-                    await _send_news(call, news)
+                if announcements := source.news(call.peer):
+                    await _send_news(call, announcements)
                 else:
                     await source.wait()
                     await trio.sleep(ANNOUNCE_DELAY)
@@ -177,13 +177,13 @@ class PieceServer:
     async def _follow_back(self, source: PieceSource, node: str) -> None:
         """Learn which pieces a follower has. A follower that does not announce any still gets its share."""
 
-        def on_news(news: Announcement) -> None:
+        def on_announcement(news: Announcement) -> None:
             source.offer.follower_announced(node, news, now=trio.current_time())
             source.changed()
 
         wanted = Follow(source.name, len(source.pieces.hashes), self._records.record.raw)
         try:
-            await follow(self._links, node, wanted, on_news, self._download_limits)
+            await follow(self._links, node, wanted, on_announcement, self._download_limits)
         except MalformedData as error:
             log.info("invalid piece announcement from peer", peer=node, reason=str(error))
             self._ban(node)

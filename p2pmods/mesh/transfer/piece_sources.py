@@ -1,4 +1,7 @@
-"""The objects that this node uploads in pieces: stored files, incoming files and its own piece downloads."""
+"""The zips that this node uploads in pieces: stored files, incoming files and its own piece downloads.
+
+The package docstring explains objects and followers.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Downloads zips from providers, or from a fetcher that is still downloading them. Large zips come in pieces."""
+"""Downloads zips from providers, or from a fetcher that is still downloading them. Large zips come in pieces.
+
+A claim is this node's search for a source of one zip; see `directory/zip_claim.py`.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,7 @@ class ZipReceiver:
     async def from_holders(
         self, key: FileKey, holders: Iterable[Holder], buffer: PieceBuffer, received: Callable[[int], None] | None
     ) -> list[str]:
-        """Download the object that most of the providers have.
+        """Download the zip from the largest group of providers that advertise identical bytes.
 
         Return the IDs of the senders. The first one is to blame if the zip turns out to be wrong. Raise PeerError if
         the download is incomplete, and StoreError if it cannot be written.
@@ -107,7 +110,7 @@ class ZipReceiver:
     async def from_fetcher(
         self, key: FileKey, fetch: ActiveDownload, buffer: PieceBuffer, received: Callable[[int], None]
     ) -> list[str]:
-        """Download a file while its fetcher is still receiving it. Raise PeerError or StoreError.
+        """Download a file while its fetcher is still receiving it. The result and errors are as for `from_holders`.
 
         A large file continues in pieces, which all of the nodes downloading it share with each other.
         """
@@ -229,7 +232,7 @@ def _is_wanted(head: FileHead, wanted: GetFile, *, may_grow: bool) -> bool:
 
 
 def holders_of_most_common(holders: Iterable[Holder]) -> list[Holder]:
-    """Return the providers of the most common object. Bytes of different objects must never be mixed."""
+    """Return the largest group of providers with the same SHA-256 and size. Different bytes must never be mixed."""
     by_object: dict[tuple[bytes, int], list[Holder]] = {}
     for holder in holders:
         by_object.setdefault((holder.sha256, holder.size), []).append(holder)

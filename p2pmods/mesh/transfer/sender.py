@@ -89,7 +89,12 @@ class OpenFile:
 
 
 class FilesForPeers(Protocol):
-    """The files that this node shares. All of them are verified, and none has a private path."""
+    """The files that this node shares with one swarm.
+
+    Only verified files of public modules are shared, except that a teammate that requests a file by hash also gets
+    unverified files and the team's private modules. The methods that open a file return None if it is missing or is
+    not shared.
+    """
 
     def open_file(self, key: FileKey, sha256: str | None) -> OpenFile | None:
         """Open a complete file with this SHA-256 (in hex), or with any hash if it is None. The caller closes it."""

@@ -1,4 +1,7 @@
-"""Aborts a slow download that has no claim, using the rule in `protocol/directory/slow_peer.py`."""
+"""Aborts a slow download from a peer, using the rule in `protocol/directory/slow_peer.py`.
+
+This is for downloads without a claim (see `directory/zip_claim.py`). A claim applies the same rule itself.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +24,8 @@ def abort_if_slow(rate: ReceiveRate, node: str, *, is_growing: bool = False) -> 
     """Watch a download from `node`, and raise PeerError if it is too slow.
 
     The block must call the yielded function with each count of bytes received. If `is_growing` is set, the node is
-    still downloading the file itself, so any progress is enough. The requester that waits for this file has a claim,
-    which judges the speed.
+    still downloading the file itself, so any progress is enough. That happens in a relay, where the node that
+    requested the relay judges the speed.
     """
     detector = SlowPeerDetector(rate, has_claim=False, now=trio.current_time())
 

@@ -74,13 +74,13 @@ async def poison(ann: Client, module: ModuleVersion) -> None:
     await trio.to_thread.run_sync(ann.node.store.poison, FileKey(module, FileKind.ZIP), "a test")
 
 
-@pytest.mark.parametrize("take_away", [remove, quarantine, poison], ids=lambda verb: verb.__name__)
-async def test_deleted_files_are_withdrawn(scene: Scene, take_away: Callable[..., object]) -> None:
+@pytest.mark.parametrize("delete", [remove, quarantine, poison], ids=lambda verb: verb.__name__)
+async def test_deleted_files_are_withdrawn(scene: Scene, delete: Callable[..., object]) -> None:
     module, other = scene.next_version(), scene.next_version()
     await download(scene, module)
     await download(scene, other)
     await wait_advertised(scene, keys(module) | keys(other))
-    await take_away(scene.ann, module)  # type: ignore[misc]
+    await delete(scene.ann, module)  # type: ignore[misc]
     await wait_advertised(scene, keys(other))
     assert set(scene.mesh.store_advertiser.offered()) == {FileKey(other, kind) for kind in KINDS}
 

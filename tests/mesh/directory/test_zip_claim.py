@@ -71,7 +71,7 @@ class ClaimHarness:
     def __init__(self, nursery: trio.Nursery) -> None:
         self.machine, self.directory = FakeMachine(), FakeDirectory()
         self.claim = ClaimDriver("m@v1", self.machine, self.directory, nursery)  # type: ignore[arg-type]
-        self.begun: list[ZipSource] = []
+        self.attempts: list[ZipSource] = []
         self.ended: list[ZipSource] = []
         self.nursery = nursery
 
@@ -85,7 +85,7 @@ class ClaimHarness:
         """
         while True:
             source = await self.claim.next_source()
-            self.begun.append(source)
+            self.attempts.append(source)
             with self.claim.trying(source):
                 try:
                     return await self._get(source, outcomes)
@@ -113,7 +113,7 @@ async def test_first_decision_is_carried_out(autojump_clock: MockClock, case: Cl
     case.machine.actions["handle_timer"] = [FIRST, NOTICE]
     case.run()
     assert await case.obtain({b"1": "the zip"}) == "the zip"
-    assert case.begun == [FIRST]
+    assert case.attempts == [FIRST]
     assert case.directory.notifications == [NOTICE]
 
 
@@ -121,8 +121,8 @@ async def test_failed_source_leads_to_another_decision(autojump_clock: MockClock
     case.machine.actions["handle_timer"] = [FIRST]
     case.machine.actions["lost"] = [SECOND]
     case.run()
-    assert await case.obtain({b"1": PeerError("eve", "lies"), b"2": "the zip"}) == "the zip"
-    assert case.begun == [FIRST, SECOND]
+    assert await case.obtain({b"1": PeerError("eve", "sent bad data"), b"2": "the zip"}) == "the zip"
+    assert case.attempts == [FIRST, SECOND]
     assert case.machine.calls.count("lost") == 1
 
 
@@ -137,7 +137,7 @@ async def test_later_decision_cancels_the_download(autojump_clock: MockClock, ca
 
     case.nursery.start_soon(decide_later)
     assert await case.obtain({}) == "upstream"
-    assert case.begun == [FIRST, ALONE]
+    assert case.attempts == [FIRST, ALONE]
     assert case.ended == [FIRST, ALONE]
 
 
@@ -145,7 +145,7 @@ async def test_latest_of_two_decisions_counts(autojump_clock: MockClock, case: C
     case.machine.actions["handle_timer"] = [FIRST, SECOND]
     case.run()
     assert await case.obtain({b"2": "the zip"}) == "the zip"
-    assert case.begun == [SECOND]
+    assert case.attempts == [SECOND]
 
 
 async def test_cancel_transfers_cancels_the_download(autojump_clock: MockClock, case: ClaimHarness) -> None:
@@ -163,7 +163,7 @@ async def test_cancel_transfers_cancels_the_download(autojump_clock: MockClock, 
 
     case.nursery.start_soon(move)
     assert await case.obtain({}) == "upstream"
-    assert case.begun == [FIRST, ALONE]
+    assert case.attempts == [FIRST, ALONE]
     assert case.directory.notifications == [NOTICE]
 
 
@@ -173,7 +173,7 @@ async def test_cancel_transfers_drops_a_pending_decision(autojump_clock: MockClo
     case.machine.actions["handle_timer"] = [ALONE]
     case.run()
     assert await case.obtain({}) == "upstream"
-    assert case.begun == [ALONE]
+    assert case.attempts == [ALONE]
 
 
 async def test_polling_checks_the_timers_early(autojump_clock: MockClock, case: ClaimHarness) -> None:
@@ -197,10 +197,10 @@ async def test_other_errors_are_final(autojump_clock: MockClock, case: ClaimHarn
     assert "lost" not in case.machine.calls
 
 
-@pytest.mark.parametrize(("answer", "heard"), [("an answer", "answered"), (None, "unanswered")])
-async def test_requests_are_sent_and_responses_returned(case: ClaimHarness, answer: object, heard: str) -> None:
+@pytest.mark.parametrize(("answer", "event"), [("an answer", "answered"), (None, "unanswered")])
+async def test_requests_are_sent_and_responses_returned(case: ClaimHarness, answer: object, event: str) -> None:
     case.machine.actions["handle_timer"] = [Ask(7, "home", "claim", 1.0)]
-    case.machine.actions[heard] = [FIRST]
+    case.machine.actions[event] = [FIRST]
     case.directory.answer = answer
     case.run()
     assert await case.obtain({b"1": "the zip"}) == "the zip"

@@ -131,7 +131,7 @@ def read_until(node: subprocess.Popen[str], *words: str) -> str:
         sys.stdout.write(line)
         if line.split()[: len(words)] == list(words):
             return line
-    pytest.fail(f"it ended without saying {words}")
+    pytest.fail(f"the process exited without printing {words}")
 
 
 def test_two_machines_find_each_other(lan: Lan) -> None:

@@ -82,7 +82,7 @@ class FakeLinks:
         await trio.lowlevel.checkpoint()
         self.dialed.append((endpoint, expect))
         if endpoint.port == 1:
-            raise PeerError(expect or "", "nobody there")
+            raise PeerError(expect or "", "connection refused")
         return expect or ""
 
     async def ask(self, node: str, message: object, seconds: float) -> Any:

@@ -214,7 +214,7 @@ async def test_upstream_is_used_when_the_fetcher_is_too_slow(scene: Scene, way: 
 async def test_broken_transfer_does_not_blame_the_next_provider(scene: Scene, tmp_path: Path) -> None:
     """Eve sends wrong bytes and stops; Dan, who is honest, completes the zip."""
 
-    async def break_off(call: PeerRequest) -> None:
+    async def abort_midway(call: PeerRequest) -> None:
         data = scene.world.zips[wanted_by(call)]
         await call.reply_stream(FileHead(len(data), digest(data)), len(data))
         await call.send(b"x" * 100)
@@ -231,7 +231,7 @@ async def test_broken_transfer_does_not_blame_the_next_provider(scene: Scene, tm
     async with open_eve(tmp_path / "dan", scene.ann, 2) as dan:
         both = versions_at(dan.node_id, scene.ann.node.node_id, iter(lambda: scene.versions().version, ""))
         module, other = scene.world.publish(both()), scene.world.publish(both())
-        scene.eve.handlers[GetFile], dan.handlers[GetFile] = break_off, honest
+        scene.eve.handlers[GetFile], dan.handlers[GetFile] = abort_midway, honest
 
         async def name_both(call: PeerRequest) -> None:
             data = scene.world.zips[

@@ -146,7 +146,7 @@ class ScriptedPeers:
         self.requested.append(node)
         if self.busy.get(node, 0):
             self.busy[node] -= 1
-            raise PeerRefused(node, BUSY, "gives enough already")
+            raise PeerRefused(node, BUSY, "too many uploads in progress")
         start = message.first * PIECE_SIZE
         return FakeResponse(node, Pieces(), self.honest.data[start : start + message.count * PIECE_SIZE], delay=0.01)
 

@@ -21,7 +21,7 @@ FULL_DURATION = 100  # seconds that a complete transfer takes
 
 
 @pytest.mark.parametrize(
-    ("count", "every", "others", "is_growing", "lasts"),
+    ("count", "interval", "others", "is_growing", "duration"),
     [
         (MIN_RATE, 1, 0, False, FULL_DURATION),
         (10 * MIN_RATE, 10, 0, False, FULL_DURATION),
@@ -32,15 +32,24 @@ FULL_DURATION = 100  # seconds that a complete transfer takes
         (1, 1, 0, True, FULL_DURATION),
         (0, math.inf, 0, True, 15),
     ],
-    ids=["at the floor", "in bursts", "among others", "half", "trickles", "silent", "grows", "does not grow"],
+    ids=[
+        "at the minimum rate",
+        "in bursts",
+        "with other traffic",
+        "half rate",
+        "trickles",
+        "silent",
+        "grows",
+        "does not grow",
+    ],
 )
 async def test_transfer_is_aborted_only_when_the_peer_is_too_slow(
-    autojump_clock: MockClock, count: int, every: float, others: int, is_growing: bool, lasts: float
+    autojump_clock: MockClock, count: int, interval: float, others: int, is_growing: bool, duration: float
 ) -> None:
     rate, started = ReceiveRate(SlowPeerLimits()), trio.current_time()
     with suppress(PeerError), abort_if_slow(rate, "eve", is_growing=is_growing) as received:
         while trio.current_time() < started + FULL_DURATION:
-            await trio.sleep(every)
+            await trio.sleep(interval)
             rate.received(others, now=trio.current_time())
             received(count)
-    assert trio.current_time() - started == pytest.approx(lasts, abs=1)
+    assert trio.current_time() - started == pytest.approx(duration, abs=1)

@@ -127,9 +127,9 @@ class Spy:
 
     async def released(self) -> Release:
         """Wait for the release of the lease that is sent to the homes, and return it."""
-        heard = self.scene.eve.received
+        messages = self.scene.eve.received
         release: Release = await wait_until(
-            lambda: next((message for message in heard if isinstance(message, Release)), None), timeout=40
+            lambda: next((message for message in messages if isinstance(message, Release)), None), timeout=40
         )
         return release
 
@@ -320,13 +320,13 @@ async def test_restart_from_a_local_source_is_hidden(
     data, spy = scene.world.zips[module], Spy(scene, module)
     SourceContext(scene, module, intranet, tmp_path, monkeypatch).use(f"{scene.world.upstream.url},{intranet}")
 
-    async def break_off(exchange: faults.Exchange) -> None:
+    async def abort_midway(exchange: faults.Exchange) -> None:
         await exchange.send_head(exchange.response)
         await exchange.stream.send_all(data[:first])
         await spy.wait_for_bytes(first)
         exchange.abort()
 
-    scene.world.upstream.fault(".zip", break_off, times=1)
+    scene.world.upstream.fault(".zip", abort_midway, times=1)
     scene.world.upstream.fault(".zip", faults.status(404), times=1)
     async with fetching(spy, stop_halfway(scene)):
         scene.eve.received.clear()
