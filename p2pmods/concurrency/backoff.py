@@ -32,13 +32,14 @@ class Backoff:
         return min(self.first * 2.0 ** min(failures - 1, _MAX_DOUBLINGS), self.max_delay)
 
 
+# The time between two warnings about the same failure.
 LOG_INTERVAL: Final = Backoff(60.0)
 
 
 class FailureLog:
     """Logs a recurring failure at once, then at growing intervals, and logs the recovery.
 
-    `failure` and `recovery` are the two messages. A warning includes the number of failures since the previous one.
+    `failure` and `recovery` are the two log messages. Each warning counts the failures since the previous warning.
     """
 
     def __init__(self, failure: str, recovery: str | None = None) -> None:
@@ -57,7 +58,7 @@ class FailureLog:
             self._warnings, self._unlogged, self._logged_at = self._warnings + 1, 0, now
 
     def succeeded(self, **details: object) -> None:
-        """Record a success, and log it if the last line was a warning."""
+        """Record a success. If a failure was logged since the last success, log the `recovery` message, if any."""
         if self._warnings and self._recovery is not None:
             log.info(self._recovery, **details)
         self._warnings = 0

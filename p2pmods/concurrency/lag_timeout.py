@@ -14,8 +14,7 @@ import trio
 if TYPE_CHECKING:
     from types import TracebackType
 
-# Seconds of one event loop iteration that count toward a timeout; the rest is lag. Long-running work is split into
-# slices of this length.
+# Seconds of one event loop iteration that count toward a timeout; the rest is lag.
 TIME_SLICE: Final = 0.01
 MAX_EXTENSION_FACTOR: Final = 10  # lag extends a timeout to at most this multiple of its length
 
@@ -41,7 +40,7 @@ class _LagMonitor(trio.abc.Instrument):
                 scope.deadline = min(scope.deadline + lag, max_deadline)
 
 
-_current_monitor = trio.lowlevel.RunVar[_LagMonitor | None]("stalls", default=None)
+_current_monitor = trio.lowlevel.RunVar[_LagMonitor | None]("lag_monitor", default=None)
 
 
 class lag_tolerant_timeout:  # noqa: N801  # named like `trio.move_on_after`

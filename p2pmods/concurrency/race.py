@@ -4,8 +4,8 @@ When there are several ways to get something, trying them one by one is slow if 
 once wastes work. In a race, attempts start in order, each when the previous one has finished or has used up its head
 start. The first result wins and cancels the other attempts.
 
-This is the only fallback mechanism in the node. It is used for the addresses of a host, the sources of a file, the
-sources of an inclusion proof, and neighbors.
+The node uses races to choose among the addresses of a host, the sources of a file, the sources of an inclusion proof,
+and peers.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Attempt(Generic[T]):
 async def race(
     attempts: Iterable[Attempt[T]], *, recoverable: Errors = (), close: Callable[[T], object] = lambda _: None
 ) -> T:
-    """Run `attempts` and return the first result. If there is none, raise the last error, or else NoOffer.
+    """Run `attempts` and return the first result. If there is none, raise the last error, or else NoResult.
 
     An error in `recoverable` eliminates only the attempt that raised it; any other error ends the race. `close` is
     called for each result that is not returned, even after a cancellation.

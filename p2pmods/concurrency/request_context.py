@@ -48,7 +48,7 @@ class RequestContext:
 
     is_offline: bool = False  # the command was run with `--offline`
     fail_fast_timeout: float = math.inf  # seconds; see `fail_fast`
-    uses_reserve: bool = False  # files are stored even if the disk is low on space
+    uses_reserve: bool = False  # files are stored even if the disk is low on space; see `store/free_space.py`
     # The client's environment. The reference is weak because a request's tasks may outlive the client's session.
     client_env: weakref.ref[ClientEnv] | None = None
     waiters: WaitingClients | None = None  # the clients that are blocked on this task's work

@@ -1,4 +1,7 @@
-"""Merge identical concurrent requests into one piece of work, which continues if a caller is canceled."""
+"""Merge identical concurrent requests into one piece of work, which continues if a caller is canceled.
+
+This module also has `gather`, which runs several different calls concurrently.
+"""
 
 from __future__ import annotations
 

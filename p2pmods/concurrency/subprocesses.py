@@ -52,14 +52,14 @@ async def run_bounded(
 ) -> Completed:
     """Run `command` and return its exit status and output.
 
-    The command is killed after `timeout` seconds, but not while a client is waiting for it. At most `max_output`
-    bytes are read from each of stdout and stderr. If `cwd` is None, it runs in the current directory. With
-    `low_priority`, it runs at a low CPU priority.
+    The command is killed after `timeout` seconds, but not while a client is waiting for it. It is also killed if it
+    writes more than `max_output` bytes to either stdout or stderr. Both cases raise LimitExceeded. If `cwd` is None,
+    it runs in the current directory. With `low_priority`, it runs at a low CPU priority.
 
     Afterward, even after a cancellation, the whole process group is killed, unless the command exited by itself and
     `allow_daemons` is set.
 
-    Raises LimitExceeded, or OSError if the command cannot be started.
+    Raises OSError if the command cannot be started.
     """
     process = await trio.lowlevel.open_process(
         invocation(command, env),
@@ -131,7 +131,7 @@ async def kill_tree(process: trio.Process) -> None:
                 await trio.to_thread.run_sync(kill_descendants, process.pid)
             process.kill()
     else:
-        # The group has already exited. macOS raises PermissionError for zombies.
+        # The group may have already exited. macOS raises PermissionError for zombies.
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
     await process.wait()

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 RESTART_DELAY: Final = 30.0  # seconds before the first restart of a failed task
 MIN_LOG_INTERVAL: Final = 10.0  # seconds during which further errors at the same location are only counted
 _MAX_LOCATIONS: Final = 100
-_LOCATION_ATTRIBUTE: Final = "logged_as_fault_at"  # marks an exception as logged, and stores its source location
+_LOCATION_ATTRIBUTE: Final = "logged_error_location"  # marks an exception as logged, and stores its source location
 
 log = structlog.get_logger()
 # For each source location: when an error was last logged, and how many have been suppressed since.
@@ -40,7 +40,10 @@ _logged_locations: BoundedDict[str, tuple[float, int]] = BoundedDict(_MAX_LOCATI
 
 
 def source_location(error: BaseException) -> str:
-    """Return the innermost p2pmods file and line in the traceback, such as `fetch/fetcher.py:120`."""
+    """Return the innermost p2pmods file and line in the traceback, such as `fetch/fetcher.py:120`.
+
+    If no frame is in p2pmods, return the outermost frame's location, or "?" if there is no traceback.
+    """
     error = next(leaf_exceptions(error))
     if (logged := getattr(error, _LOCATION_ATTRIBUTE, None)) is not None:
         return str(logged)
@@ -56,7 +59,8 @@ def source_location(error: BaseException) -> str:
 def log_internal_error(activity: str, error: BaseException, **details: object) -> None:
     """Log an unexpected exception with its source location and traceback.
 
-    Each exception is logged only once, even if many tasks receive it.
+    Each exception is logged at most once, even if many tasks receive it. Within MIN_LOG_INTERVAL of a logged error,
+    further errors at the same location are only counted.
     """
     now, location, inner = time.monotonic(), source_location(error), next(leaf_exceptions(error))
     if hasattr(inner, _LOCATION_ATTRIBUTE):
@@ -89,11 +93,13 @@ def _is_internal_error(error: BaseException) -> bool:
 
 
 class error_boundary:  # noqa: N801  # named like a function: `with error_boundary("a request"):`
-    """A context manager that catches and logs every unexpected Exception in its block.
+    """A context manager that catches every unexpected Exception in its block.
 
-    Afterward, `internal_error` is the exception, or None. It is logged as an error in `activity`, with `details` as
-    log fields, or else passed to `report` if that is given. Errors in `expected` propagate. If a group contains both
-    an exception and a cancellation, the exception is caught and the cancellation propagates.
+    The exception is passed to `report` if that is given. Otherwise it is logged as an error in `activity`, with
+    `details` as log fields. Afterward, `internal_error` is the exception, or None if there was none.
+
+    Errors in `expected` propagate. If a group contains both an exception and a cancellation, the exception is caught
+    and the cancellation propagates.
     """
 
     __slots__ = ("_activity", "_details", "_expected", "_report", "internal_error")
@@ -173,8 +179,9 @@ class Tasks:
 
 @asynccontextmanager
 async def open_tasks() -> AsyncIterator[Tasks]:
-    """Open a `Tasks` group. Like `trio.open_nursery`, it waits for its tasks, and an error in the block cancels
-    them.
+    """Open a `Tasks` group.
+
+    Like `trio.open_nursery`, it waits for its tasks, and an error in the block cancels them.
     """
     async with trio.open_nursery() as nursery:
         yield Tasks(nursery)

@@ -4,6 +4,7 @@ A handler receives a size-limited `Request` and returns a `Response` (both in `m
 HEAD, Range, conditional requests, timeouts, limits and malformed input.
 
 Start with `server.py`, then `connection.py`, which reads requests through `parser.py` or `fast_path.py` and sends
-responses through `response_writer.py`. `guard.py` has the checks against requests from web pages, and
+responses through `response_writer.py`. `server_context.py` has the state that the connections share, and
+`listening.py` opens the listening sockets. `guard.py` has the checks against requests from web pages, and
 `socket_table.py` finds the owner of a client socket.
 """

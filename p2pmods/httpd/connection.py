@@ -26,7 +26,7 @@ _OVERLOADED_RESPONSE = closing_response(503, "too many connections")
 
 
 class Connection:
-    """One client connection. The server calls `expire` once `Service.clock` has passed `deadline`."""
+    """One client connection. The server calls `expire` once `ServerContext.clock` has passed `deadline`."""
 
     def __init__(self, service: Service, sock: socket.socket, client: str, *, is_reserved: bool = False) -> None:
         """`is_reserved` marks a connection beyond the server's limit, which is closed after one request."""
@@ -74,8 +74,8 @@ class Connection:
         """Cancel a long-running handler if its client has closed the connection, as Go's server does."""
         if self._running_handler is None:
             return
-        service = self._service
-        if not service.stopping and service.clock - self._running_handler[1] < service.limits.disconnect_check_delay:
+        context = self._service
+        if not context.stopping and context.clock - self._running_handler[1] < context.limits.disconnect_check_delay:
             return
         try:
             is_gone = not self._sock.recv(1, socket.MSG_PEEK)
@@ -87,7 +87,10 @@ class Connection:
             self._running_handler[0].cancel()
 
     def evict(self) -> None:
-        """Close an idle connection to free its slot. A new one gets a 503, because its request may be on the way."""
+        """Close an idle connection to free its slot.
+
+        If it has not received anything yet, it gets a 503 first, because its request may be on the way.
+        """
         self._is_evicted = True
         self.expire()
 
@@ -179,11 +182,11 @@ class Connection:
             plain = is_plain(request) and self._service.is_admitted(request)
             if plain and len(requests) == 1 and parser.idle:
                 self._fast_path.learn(data, request.headers)
-            ready = self._service.prerendered_response(request) if plain else None
-            if ready is None:
+            prerendered = self._service.prerendered_response(request) if plain else None
+            if prerendered is None:
                 await self._handle(request)
             else:
-                await self._send(ready)
+                await self._send(prerendered)
             if self._done:
                 return  # later pipelined requests get no response
         if parser.wants_continue and parser.refusal is None:
@@ -217,8 +220,9 @@ class Connection:
         self.deadline = self._service.clock + self._service.limits.stall_timeout
 
     async def _linger(self) -> None:
-        """Drain the input so that the client can read the last response. Closing with unread input would send a
-        reset.
+        """Drain the input so that the client can read the last response.
+
+        Closing with unread input would reset the connection.
         """
         try:
             self._sock.shutdown(socket.SHUT_WR)

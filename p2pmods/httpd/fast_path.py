@@ -1,7 +1,9 @@
 """Serve repeated plain GET requests on a connection without parsing their headers again. This module does no I/O.
 
-A client's headers rarely change between requests. Once a plain request has been parsed and admitted, its header block
-is cached. If a later request has exactly the same header bytes, only its target has to be read.
+A request is *plain* if it is a keep-alive HTTP/1.1 GET with no header that could change the response (`is_plain`). A
+client's headers rarely change between requests. Once a plain request has been parsed, and accepted by the server's
+`admit` hook, its header block is cached. If a later request has exactly the same header bytes, only its target has to
+be read.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ class FastResult(NamedTuple):
     """The outcome of `FastPath.consume`."""
 
     responses: list[bytes]  # pre-rendered responses to the leading requests
-    request: Request | None  # the next request, if `fast` has no response for it
+    request: Request | None  # the next request, if the FastHandler has no response for it
     rest: bytes  # the remaining bytes, which go to the parser
 
 
@@ -66,8 +68,9 @@ class FastPath:
         self._headers: Headers = {}
 
     def learn(self, data: bytes, headers: Headers) -> None:
-        """Cache the header block of `data`, which must be exactly one plain, admitted request with these
-        `headers`.
+        """Cache the header block of `data`, unless it is too large.
+
+        `data` must be exactly one plain, admitted request with these `headers`.
         """
         line, end, header_block = data.partition(_LINE_END)
         if line.startswith(b"GET ") and b"\n" not in line and end and len(header_block) <= _MAX_HEADER_BLOCK_SIZE:

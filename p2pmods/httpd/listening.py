@@ -79,8 +79,9 @@ async def accept_from(
 ) -> None:
     """Accept connections forever, and call `on_connection` with each socket and its client's host.
 
-    The sockets are non-blocking and have TCP_NODELAY set. If the process runs out of file descriptors or memory, call
-    `free_resources` and try again after `retry_delay` seconds.
+    The sockets are non-blocking and have TCP_NODELAY set. If accepting fails, usually because the process has run out
+    of file descriptors or memory, call `free_resources` and try again after `retry_delay` seconds. Raises OSError if
+    the listener is no longer usable.
     """
     failure_log = FailureLog("failed to accept a connection; will retry")
     while True:

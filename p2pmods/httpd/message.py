@@ -29,8 +29,9 @@ _VALUE = re.compile(r"[\t\x20-\x7e\x80-\xff]*\Z")  # no CR, LF or NUL, to preven
 
 
 class Upload(Protocol):
-    """Receives a request body as it arrives, so that it is never held in memory. The server discards it at the
-    end.
+    """Receives a request body as it arrives, so that it is never held in memory.
+
+    The server calls `discard` when the connection ends.
     """
 
     @property
@@ -118,11 +119,11 @@ def _is_sendable(name: str, value: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """A status, headers and a body. The server adds Content-Length.
+    """A status, headers and a body. The server adds Content-Length, and omits the body for a HEAD request.
 
-    For a 200 response with an ETag, the server handles HEAD, Range and If-None-Match. An iterator body is sent in
-    chunks as it yields them. Raises ValueError for a header that contains a line break or that only the server may
-    set.
+    For a 200 response with an ETag, the server handles Range and If-None-Match, unless the body is an iterator. An
+    iterator is sent in chunks as it yields them. Raises ValueError for a header that is malformed, for example with a
+    line break, or that only the server may set.
     """
 
     status: int
@@ -171,7 +172,7 @@ def encode_head(status: int, headers: Iterable[tuple[str, str]], length: int | N
 
 
 def prerender(response: Response) -> bytes:
-    """Serialize a complete keep-alive response to a GET, for the `fast` hook. The body must be bytes or None."""
+    """Serialize a complete keep-alive response to a GET, for a `FastHandler`. The body must be bytes or None."""
     body = response.body
     if body is not None and not isinstance(body, bytes):
         raise TypeError("only an in-memory body can be pre-rendered")

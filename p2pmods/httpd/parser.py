@@ -146,7 +146,7 @@ class RequestParser:
         self.body_size = 0  # bytes of the body received so far
         self._overhead_bytes = 0  # bytes read without progress: in an unfinished head, or between body chunks
 
-    # httptools callbacks. They must not raise, because httptools would report a parse error.
+    # httptools callbacks. They report invalid input with `_refuse`; an exception in one is a bug.
 
     def on_message_begin(self) -> None:
         self.messages += 1

@@ -27,8 +27,9 @@ log = structlog.get_logger()
 
 
 def shield(scope: trio.CancelScope) -> None:
-    """Shield `scope`, unless the calling task is already canceled, in which case nothing would ever cancel
-    `scope`.
+    """Shield `scope` from outside cancellation, unless the calling task is already canceled.
+
+    In that case the code that would later cancel `scope` may never run, so a shielded scope would never end.
     """
     scope.shield = trio.current_effective_deadline() > -math.inf
 
@@ -43,9 +44,9 @@ class ServerStatistics:
     open: int
     accepted: int
     rejected: int  # connections rejected because of the limit
-    handled: int  # requests answered by the handler
-    prerendered: int  # requests answered by `fast`
-    errors: int  # exceptions raised by handlers and response bodies
+    handled: int  # requests answered by the handler, or refused by `admit`
+    prerendered: int  # requests answered with a pre-rendered response
+    errors: int  # unexpected exceptions in handlers, response bodies and connections
 
 
 class Server:
@@ -53,9 +54,10 @@ class Server:
 
     The optional hooks are:
 
-    - `admit` can refuse a request based on its headers alone. For responses from `fast`, it is called only once per
+    - `admit` can refuse a request based on its headers alone. For pre-rendered responses, it is called only once per
       connection and set of headers.
-    - `fast` is tried before `handler` for plain GET requests, and must not block.
+    - `fast` is the fast path's handler (see `fast_path.py`). It is tried before `handler` for plain GET requests,
+      returns a pre-rendered response or None, and must not block.
     - `body_limit` returns, for a method, path and headers, the maximum body size (by default, zero), an Upload to
       stream the body to, or a Refusal.
     - `on_error` receives the exceptions of handlers (the client gets a 500) and of connections.
@@ -144,17 +146,17 @@ class Server:
 
     async def _drain(self) -> None:
         """Wait until all connections have ended, or until the server gives up on them."""
-        service, limits = self._service, self._limits
-        service.progress_at, downloaded = trio.current_time(), self._downloaded()
+        context, limits = self._service, self._limits
+        context.progress_at, downloaded = trio.current_time(), self._downloaded()
         is_announced = False
         with trio.move_on_after(limits.shutdown_timeout):
             while self._connections and not self._aborted:
-                if trio.current_time() >= service.progress_at + limits.shutdown_stall_timeout:
+                if trio.current_time() >= context.progress_at + limits.shutdown_stall_timeout:
                     break
                 with trio.move_on_after(limits.check_interval):
                     await self.wait_no_connections()
                 if downloaded != (downloaded := self._downloaded()):
-                    service.progress_at = trio.current_time()
+                    context.progress_at = trio.current_time()
                 if not is_announced and (requests := self._count_busy()):
                     is_announced = True
                     log.info("shutting down; waiting for requests in progress", requests=requests)
@@ -237,10 +239,10 @@ class Server:
                 self._all_closed.unpark_all()
 
     def _evict_idle_connection(self) -> bool:
-        """Close the connection that has been idle the longest (to within one check interval). Return False if none
-        is.
+        """Close the connection that has been idle the longest, and return whether there was one.
 
-        Connections that have not sent a request yet are evicted last, because one may be on its way.
+        Idle times are accurate to one check interval. Connections that have not sent a request yet are evicted last,
+        because one may be on its way.
         """
         for connection in sorted(self._connections, key=lambda candidate: (candidate.is_fresh, candidate.deadline)):
             if connection.is_idle:

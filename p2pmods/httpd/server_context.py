@@ -47,13 +47,16 @@ class Service:
         return self._admit(request.headers) is None
 
     def prerendered_response(self, request: Request) -> bytes | None:
-        """Return the response of `fast` to a plain, admitted GET request, or None."""
+        """Return the pre-rendered response to a plain, admitted GET request, or None if there is none."""
         response = self.fast(request.target.encode("ascii"), request.endpoints) if self.fast else None
         self.prerendered += response is not None
         return response
 
     async def respond(self, request: Request) -> Response:
-        """Return the handler's response, or a 500 if the handler fails. Raises nothing but cancellations."""
+        """Return the refusal from `admit`, or else the handler's response, or a 500 if either fails.
+
+        Raises nothing but cancellations.
+        """
         with error_boundary("an HTTP request handler", partial(self.report, request=request)) as boundary:
             refusal = self._admit(request.headers)
             response = refusal if refusal is not None else await self._handler(request)

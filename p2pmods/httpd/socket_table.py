@@ -42,8 +42,9 @@ class SocketEndpoints:
 
 
 def client_socket(endpoints: SocketEndpoints) -> tuple[int, int] | tuple[None, None]:
-    """Return the user ID and inode of the client's socket, or (None, None) if unknown, as on systems other than
-    Linux.
+    """Return the user ID and inode of the client's socket.
+
+    Returns (None, None) if they are unknown, as on systems other than Linux.
     """
     if sys.platform == "linux":
         with suppress(OSError), socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:

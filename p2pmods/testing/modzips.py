@@ -53,7 +53,8 @@ class ArchiveDefects:
     """Defects of a zip as a whole: extra bytes in various places, and wrong fields in the end records.
 
     `before` is prepended to the finished zip, as in a self-extracting archive. `shift` is added to the offset of the
-    central directory. `locator` replaces the offset of the zip64 record.
+    central directory. `count` replaces the number of entries, and `locator` the offset of the zip64 record. `zip64`
+    forces that record to be present or absent.
     """
 
     before: bytes = b""

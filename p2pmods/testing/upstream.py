@@ -89,7 +89,7 @@ class FakeUpstream:
         self.files[f"{prefix}/@latest"] = self.files[f"{prefix}/@v/{escape_version(newest)}.info"]
 
     def remove(self, module: ModuleVersion) -> None:
-        """Stop serving this version, as if it had been deleted upstream."""
+        """Stop serving this version, as if it had been deleted upstream. `@latest` is not updated."""
         for kind in FileKind:
             self.files.pop(f"/{FileKey(module, kind).url_path}", None)
         versions = self._versions.get(module.path, set())
@@ -101,9 +101,7 @@ class FakeUpstream:
         self._fault_rules.append(_FaultRule(part, fault, times))
 
     def limit_connections(self, max_connections: int, refusal: Fault) -> None:
-        """Serve at most `max_connections` connections at a time, and apply `refusal` to the requests on all
-        others.
-        """
+        """Serve at most `max_connections` connections at a time. Requests on any others get the fault `refusal`."""
         self._max_connections, self._refusal = max_connections, refusal
 
     def clear_faults(self) -> None:

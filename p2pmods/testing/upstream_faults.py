@@ -1,5 +1,6 @@
-"""Faults to inject into a `FakeUpstream`. A fault is an async function that takes over the response to one
-request.
+"""Faults to inject into a `FakeUpstream`.
+
+A fault is an async function that takes over the response to one request.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class FakeRequest:
 
 @dataclass(frozen=True, slots=True)
 class FakeResponse:
-    """A response. Content-Length is added unless `headers` has it."""
+    """A response. Content-Length is added unless `headers` has it. A header with an empty value is omitted."""
 
     status: int
     body: bytes
@@ -56,7 +57,7 @@ class Exchange:
         await self.stream.send_all("\r\n".join([*lines, "", ""]).encode("latin-1"))
 
     def abort(self) -> None:
-        """Close the connection with a TCP reset."""
+        """Close the connection with a TCP reset, and raise trio.ClosedResourceError."""
         self.tcp.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.tcp.socket.close()
         raise trio.ClosedResourceError

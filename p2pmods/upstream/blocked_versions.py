@@ -1,10 +1,11 @@
 """Find out whether the upstream blocks a module version on purpose.
 
 The public mirror refuses known malware with a 403 whose body says so. Corporate proxies enforce a block list with 403
-or 451. The same statuses also occur for reasons that have nothing to do with the version, and peers must keep helping
-in those cases:
+or 451. A blocked version must not be downloaded from peers either. But the same statuses also occur for reasons that
+have nothing to do with the version, and then the node may still use its peers:
 
-- A proxy refuses everything, because it blocks a region or a login has expired. A control request detects this.
+- A proxy refuses everything, because it blocks a region or a login has expired. A *control request* detects this: as
+  in an experiment, it requests a harmless path, to see whether that is refused too.
 - The target of a redirect refuses, for example because a signed URL has expired.
 
 Athens blocks a version with a 404. That cannot be distinguished from a deleted tag, so it is not a refusal.
@@ -55,12 +56,12 @@ class Availability(Enum):
 
     SERVED = auto()  # a proxy serves the zip
     ABSENT = auto()  # no proxy has it, so `go` would turn to version control or fail
-    UNKNOWN = auto()  # no usable response: a timeout, a server error or a failed login
+    UNKNOWN = auto()  # the probe was skipped, or ended in a timeout, a server error or a failed login
 
 
 @dataclass(slots=True)
 class _ProbeMethod:
-    """The HTTP method for probing one proxy. It is None until a probe has succeeded there."""
+    """The HTTP method for probing one proxy. `method` is None until a probe has succeeded there."""
 
     method: bytes | None
     detecting: trio.Lock
@@ -77,8 +78,9 @@ class PolicyClient:
     async def probe(self, path: str, client_env: ClientEnvironment | None, *, corporate_only: bool) -> Availability:
         """Probe the GOPROXY list for the zip at `path`, in the order that `go` uses.
 
-        With `corporate_only`, stop at the first proxy that is not a corporate proxy. Raises PolicyRefusal if the last
-        result is a deliberate refusal.
+        With `corporate_only`, return UNKNOWN at the first proxy that is not a corporate proxy. Raises PolicyRefusal
+        if a proxy refuses the version on purpose, unless `go` would continue to a proxy that serves it, or to
+        `direct` or `off`.
         """
         result, refusal = Availability.ABSENT, None
         for step in self._steps:

@@ -59,7 +59,8 @@ class UpstreamStatistics:
 
     - `state` is `online`, `offline`, or `off` if the GOPROXY list is empty or starts with `off`.
     - `is_captive` is true if there is probably a captive portal.
-    - `last_success` is a Unix time.
+    - `steps` are the entries of the GOPROXY list, without credentials.
+    - `last_success` is a Unix time, or None if no file has been received yet.
     - `fetching` lists the files that are being downloaded or have just finished.
     - `is_tried` is false if no request has been made yet, in which case `online` is only an assumption.
     """
@@ -92,7 +93,7 @@ class Upstream:
         self._vcs = vcs
         self._reachability = reachability
         self._clock = clock
-        # Infinity while the download is in progress.
+        # The trio time at which each recent download ended, or infinity while it is in progress.
         self._finished_at: BoundedDict[FileKey, float] = BoundedDict(MAX_RECENT_FILES)
         self._policy = PolicyClient(client, steps)
         self._sumdb = SumdbAccess(steps, self._get, reachability)
@@ -153,17 +154,19 @@ class Upstream:
         return await self._search(path, url, request, lambda vcs: vcs.versions(path))
 
     async def fetch_latest(self, path: str) -> tuple[bytes, Source]:
-        """Return the `.info` for `@latest` and its source.
+        """Return the `.info` for `@latest` and its source. Raises UpstreamFailed or InvalidPath.
 
-        Raises NotFound if the upstream has none, in which case the caller should use the version list.
+        The error is a NotFound if the upstream has no `@latest`, in which case the caller should use the version
+        list.
         """
         url = f"{escape_path(path)}/@latest"
         request = partial(self._get, path=url, kind=ResourceKind.INFO, client_env=client_env_for(path))
         return await self._search(path, url, request, lambda vcs: vcs.query(path, "latest"))
 
     async def fetch_query(self, path: str, query: str) -> tuple[bytes, Source]:
-        """Return the `.info` for a branch, tag or commit hash, and its source. Raises UpstreamFailed or
-        InvalidVersion.
+        """Return the `.info` for a branch, tag or commit hash, and its source.
+
+        Raises UpstreamFailed, InvalidPath or InvalidVersion.
         """
         url = f"{escape_path(path)}/@v/{escape_version(query)}.info"
         request = partial(self._get, path=url, kind=ResourceKind.INFO, client_env=client_env_for(path))

@@ -52,9 +52,9 @@ class UpstreamLimits:
     min_rate: int = 4 << 10  # for all bodies together, so that a slow connection does not cause failures
     # `min_rate` is measured over windows of this length.
     rate_window: float = 15.0
-    # The timeout between two reads of a body that a client is waiting for. The rest is then requested on another
-    # connection, if little would be lost, and the timeout doubles. Without it, every client that needs the file would
-    # hang.
+    # The timeout between two reads of a body, even if a client is waiting. The rest is then requested on another
+    # connection, and the timeout doubles. It applies only if that loses little (`Transfer.is_cheap_to_resume`).
+    # Without it, every client that needs the file would hang.
     stall_timeout: float = 60.0
     # How long after a lost connection the rest of a body is still retried. The `go` command's connections survive an
     # outage of this length, given the keepalive settings of net/http (after 30 s, then 9 times every 15 s).
@@ -69,8 +69,9 @@ class UpstreamLimits:
     max_concurrent_requests: int = 32  # per host, for everything except zips
     # The share of `max_concurrent_requests` that peers may use, so that the user's own builds always get a slot.
     max_requests_for_peers: int = 16
+    # per host
     max_concurrent_zips: int = 8
-    # Policy probes have their own slots, so that slow ones do not delay downloads.
+    # Policy probes (see `blocked_versions.py`) have their own slots, so that slow ones do not delay downloads.
     max_concurrent_zip_probes: int = 32
     # How long other probes wait while the first one finds out which HTTP method the proxy supports.
     probe_detection_timeout: float = 0.5
@@ -83,7 +84,8 @@ class UpstreamLimits:
     # The interval between background probes during an outage, plus up to 25% jitter. It determines how soon the end
     # of the outage is noticed.
     probe_interval: float = 2.0
-    probe_timeout: float = 15.0  # long enough for the slowest connection
+    # For one outage probe, or the control requests after a refusal. It is long enough for the slowest connection.
+    probe_timeout: float = 15.0
     # How long a finished download is still listed as in progress, so that the dashboard shows it.
     recent_file_duration: float = 2.0
 

@@ -52,7 +52,11 @@ _current: ContextVar[PrefixProbe | None] = ContextVar("probe", default=None)
 
 @dataclass(slots=True)
 class _ProbeResult:
-    """The result of one request to a proxy. `is_found` is None if the request failed."""
+    """The result of one request to a proxy.
+
+    `is_found` is None until the request ends, and stays None after any error other than "not found". A canceled
+    request counts as not found.
+    """
 
     started: float
     done: trio.Event = field(default_factory=trio.Event)
@@ -108,7 +112,10 @@ class PrefixSearch:
 
 
 def current_probe(url: str) -> PrefixProbe | None:
-    """Return the client request that the calling task serves, if it is for this path of the proxy protocol."""
+    """Return the client request that the calling task serves if it is for `url`, else None.
+
+    `url` is a path of the module proxy protocol, such as `example.com/m/@v/list`.
+    """
     probe = _current.get()
     return probe if probe is not None and url == f"{escape_path(probe.path)}/{probe.endpoint}" else None
 
@@ -129,6 +136,7 @@ class PrefixProbe:
         self.endpoint = endpoint
         self._version = version
         self._is_package = is_package
+        # Requests before this time belong to another command.
         self._since = -math.inf if search.is_identified else trio.current_time() - BURST_WINDOW
 
     async def walk(

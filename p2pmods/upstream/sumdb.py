@@ -51,7 +51,7 @@ class SumdbAccess:
         self._route_lock = trio.Lock()
 
     async def fetch(self, name: str, endpoint: str, url: str | None) -> bytes:
-        """Return the body of `endpoint` in the database `name`. Raises UpstreamFailed."""
+        """Return the body of `endpoint` in the database `name`, from `url` if it is given. Raises UpstreamFailed."""
         if self._reachability.is_forced_offline:
             raise UpstreamUnavailable(name, self._reachability.offline_reason)
         route = await self._route(name, url)

@@ -20,12 +20,12 @@ async def lagging_work(clock, rounds):
     return "answered"
 
 
-@pytest.mark.parametrize(("rounds", "lasts"), [(0, 2), (3, 5 - 3 * TIME_SLICE)])
-async def test_timeout_is_extended_by_the_lag(autojump_clock, rounds, lasts):
+@pytest.mark.parametrize(("rounds", "expected_duration"), [(0, 2), (3, 5 - 3 * TIME_SLICE)])
+async def test_timeout_is_extended_by_the_lag(autojump_clock, rounds, expected_duration):
     with lag_tolerant_timeout(2):
         await lagging_work(autojump_clock, rounds)
         await trio.sleep_forever()
-    assert trio.current_time() == pytest.approx(lasts)
+    assert trio.current_time() == pytest.approx(expected_duration)
 
 
 async def test_timeout_expires_eventually_under_constant_lag(autojump_clock):

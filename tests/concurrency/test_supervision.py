@@ -45,13 +45,13 @@ async def test_failed_background_task_is_restarted_with_backoff(
     async def work(*, task_status: trio.TaskStatus[None]) -> None:
         start_times.append(trio.current_time())
         if len(start_times) < 3:
-            raise RuntimeError("a fault of ours")
+            raise RuntimeError("simulated bug")
         task_status.started()
 
     async with trio.open_nursery() as nursery:
         await nursery.start(supervised, "work", work)
     assert [round(at - start_times[0]) for at in start_times] == [0, RESTART_DELAY, 3 * RESTART_DELAY]
-    assert "internal error in work: a fault of ours" in internal_errors[0]
+    assert "internal error in work: simulated bug" in internal_errors[0]
 
 
 async def test_failing_task_does_not_cancel_the_others(internal_errors: list[str]) -> None:
@@ -76,7 +76,7 @@ async def test_error_grouped_with_a_cancellation_is_caught_and_the_cancellation_
         try:
             await trio.sleep_forever()
         finally:
-            raise ValueError("a fault of ours")
+            raise ValueError("simulated bug")
 
     async def wait_for_both() -> None:
         async with trio.open_nursery() as nursery:
@@ -97,7 +97,7 @@ def test_keyboard_interrupt_and_system_exit_propagate(error: BaseException) -> N
     with pytest.raises(type(error)), error_boundary("work"):
         raise error
     with pytest.raises(BaseExceptionGroup) as caught, error_boundary("work", lambda _fault: None):
-        raise BaseExceptionGroup("", [ValueError("a fault of ours"), error])
+        raise BaseExceptionGroup("", [ValueError("simulated bug"), error])
     assert caught.value.exceptions == (error,)
 
 
@@ -105,7 +105,7 @@ async def test_failing_callback_from_a_thread_is_contained(internal_errors: list
     token, done = trio.lowlevel.current_trio_token(), trio.Event()
 
     def fail() -> None:
-        raise ValueError("a fault of ours")
+        raise ValueError("simulated bug")
 
     await trio.to_thread.run_sync(call_soon, token, fail)
     await trio.to_thread.run_sync(call_soon, token, done.set)
@@ -121,7 +121,7 @@ def test_internal_error_is_logged_once_with_its_innermost_p2pmods_line(internal_
     assert re.search(r"^internal error in reading: .* \(gomod/info\.py:\d+\)$", internal_errors[0])
 
 
-@pytest.mark.parametrize("error", [StoreError("expected"), RuntimeError("a fault of ours")])
+@pytest.mark.parametrize("error", [StoreError("expected"), RuntimeError("simulated bug")])
 async def test_failed_shared_work_fails_its_waiters_but_not_the_node(
     error: Exception, internal_errors: list[str]
 ) -> None:
@@ -161,7 +161,7 @@ async def test_error_after_started_is_only_logged(internal_errors: list[str]) ->
     async def work(*, task_status: trio.TaskStatus[int]) -> None:
         task_status.started(42)
         await proceed.wait()
-        raise RuntimeError("a fault of ours")
+        raise RuntimeError("simulated bug")
 
     async with open_tasks() as tasks:
         assert await tasks.start(work) == 42
@@ -172,10 +172,10 @@ async def test_error_after_started_is_only_logged(internal_errors: list[str]) ->
 async def test_error_before_started_propagates_to_the_caller() -> None:
     async def work(*, task_status: trio.TaskStatus[int]) -> None:
         await trio.lowlevel.checkpoint()
-        raise StoreError("no room")
+        raise StoreError("disk full")
 
     async with open_tasks() as tasks:
-        with pytest.raises(StoreError, match="no room"):
+        with pytest.raises(StoreError, match="disk full"):
             await tasks.start(work)
 
 
@@ -206,7 +206,7 @@ def _failing(work: Callable[..., object], times: int) -> tuple[Callable[..., obj
     def fail(*args: object, **kwargs: object) -> object:
         if remaining:
             remaining.pop()
-            raise ValueError("a fault of ours")
+            raise ValueError("simulated bug")
         return work(*args, **kwargs)
 
     return fail, remaining
@@ -218,8 +218,8 @@ async def test_internal_error_in_the_mesh_stops_neither_the_node_nor_the_mesh(
 ) -> None:
     monkeypatch.setattr("p2pmods.concurrency.supervision.RESTART_DELAY", 0.0)
     world.publish()
-    async with open_cluster(world) as room:
-        ann = await room.start("ann")
+    async with open_cluster(world) as cluster:
+        ann = await cluster.start("ann")
         await download(ann)
         await ann.wait_proven()
         remaining = {}
@@ -227,7 +227,7 @@ async def test_internal_error_in_the_mesh_stops_neither_the_node_nor_the_mesh(
             for owner, name in FAULTY:
                 failing, remaining[f"{owner.__name__}.{name}"] = _failing(getattr(owner, name), 2)
                 faulty.setattr(owner, name, failing)
-            bob = await room.start("bob", ann)
+            bob = await cluster.start("bob", ann)
             with trio.move_on_after(20):
                 while any(remaining.values()):  # some begin after a while
                     if bob.node.mesh is not None:
@@ -245,11 +245,11 @@ async def test_internal_error_while_handling_peer_data_does_not_fail_the_build(
     world: World, monkeypatch: pytest.MonkeyPatch, internal_errors: list[str], name: str
 ) -> None:
     world.publish()
-    async with open_cluster(world) as room:
-        ann = await room.start("ann")
+    async with open_cluster(world) as cluster:
+        ann = await cluster.start("ann")
         await download(ann)
         await ann.wait_proven()
-        bob = await room.start("bob", ann)
+        bob = await cluster.start("bob", ann)
         await wait_met(ann, bob)
         await wait_offered(bob)
         owner = OpenClaims if name == "claim" else client

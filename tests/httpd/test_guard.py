@@ -67,7 +67,7 @@ def test_only_get_and_head_are_read_methods() -> None:
 
 
 @pytest.mark.parametrize(
-    ("sent", "meant"),
+    ("sent", "expected"),
     [
         ("/github.com/%21up/x/@v/list", "/github.com/!up/x/@v/list"),
         ("/a+b", "/a+b"),
@@ -79,8 +79,8 @@ def test_only_get_and_head_are_read_methods() -> None:
         ("", ""),
     ],
 )
-def test_a_path_is_decoded_exactly_once(sent: str, meant: str) -> None:
-    assert decode_path(sent) == meant
+def test_a_path_is_decoded_exactly_once(sent: str, expected: str) -> None:
+    assert decode_path(sent) == expected
 
 
 @pytest.mark.parametrize(

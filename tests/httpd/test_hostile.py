@@ -189,14 +189,14 @@ def test_arbitrary_bytes_never_crash_the_server(streams: list[bytes]) -> None:
     trio.run(attack)
 
 
-@pytest.mark.parametrize(("hook", "asked"), [("fast", GET), ("admit", GET), ("body_limit", POST)])
-async def test_failing_hook_gives_500(hook: str, asked: bytes) -> None:
+@pytest.mark.parametrize(("hook", "raw_request"), [("fast", GET), ("admit", GET), ("body_limit", POST)])
+async def test_failing_hook_gives_500(hook: str, raw_request: bytes) -> None:
     def fail(*_: object) -> None:
-        raise ValueError("a fault of ours")
+        raise ValueError("simulated bug")
 
     async with serving(hello, **{hook: fail}) as world:
         async with world.client() as client:
-            await client.send(asked + (HOST + b"\r\n" if asked == GET else b"Content-Length: 1\r\n\r\nx"))
+            await client.send(raw_request + (HOST + b"\r\n" if raw_request == GET else b"Content-Length: 1\r\n\r\nx"))
             response = await client.read_response()
         assert response.status == 500
         assert b"internal error at " in response.body

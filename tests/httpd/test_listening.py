@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 TCP_CONGESTION: int = getattr(socket, "TCP_CONGESTION", -1)
 needs_congestion_option = pytest.mark.skipif(
-    TCP_CONGESTION < 0, reason="this system has one congestion control for all"
+    TCP_CONGESTION < 0, reason="this system has no per-socket congestion control"
 )
 
 
 @dataclass
 class CongestionControlSpy:
-    made: list[bytes] = field(default_factory=list)
+    algorithms: list[bytes] = field(default_factory=list)
     forbidden: bool = False
 
 
@@ -56,26 +56,26 @@ def choices(monkeypatch: pytest.MonkeyPatch) -> CongestionControlSpy:
     """Record every congestion control that a socket requests from now on."""
     choices = CongestionControlSpy()
 
-    class Watched(socket.socket):
+    class SpySocket(socket.socket):
         def setsockopt(self, *arguments: Any) -> None:
             if arguments[:2] == (socket.IPPROTO_TCP, TCP_CONGESTION):
-                choices.made.append(arguments[2])
+                choices.algorithms.append(arguments[2])
                 if choices.forbidden:
                     raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
             super().setsockopt(*arguments)
 
-    monkeypatch.setattr(socket, "socket", Watched)
+    monkeypatch.setattr(socket, "socket", SpySocket)
     return choices
 
 
 @needs_congestion_option
-@pytest.mark.parametrize(("host", "made"), [("127.0.0.1", [b"reno"]), ("0.0.0.0", [])])
+@pytest.mark.parametrize(("host", "algorithms"), [("127.0.0.1", [b"reno"]), ("0.0.0.0", [])])
 async def test_other_addresses_keep_the_system_default(
-    host: str, made: list[bytes], choices: CongestionControlSpy
+    host: str, algorithms: list[bytes], choices: CongestionControlSpy
 ) -> None:
     (listener,) = await listen(host, 0)
     listener.close()
-    assert choices.made == made
+    assert choices.algorithms == algorithms
 
 
 @needs_congestion_option
@@ -84,7 +84,7 @@ async def test_files_are_served_if_setting_the_congestion_control_is_forbidden(
 ) -> None:
     choices.forbidden = True
     await check_a_large_file_arrives(tmp_path / "large")
-    assert choices.made == [b"reno"]
+    assert choices.algorithms == [b"reno"]
 
 
 async def test_files_are_served_if_the_system_has_no_congestion_control_option(
@@ -92,7 +92,7 @@ async def test_files_are_served_if_the_system_has_no_congestion_control_option(
 ) -> None:
     monkeypatch.delattr(socket, "TCP_CONGESTION", raising=False)
     await check_a_large_file_arrives(tmp_path / "large")
-    assert choices.made == []
+    assert choices.algorithms == []
 
 
 async def check_a_large_file_arrives(path: Path) -> None:

@@ -41,9 +41,9 @@ PARTS = [
 ]
 
 
-@pytest.mark.parametrize(("asked", "status", "offset", "length"), PARTS)
-def test_range_selects_the_expected_part(asked: str, status: int, offset: int, length: int) -> None:
-    part = choose_part({"range": asked}, ETAG, 10)
+@pytest.mark.parametrize(("range_header", "status", "offset", "length"), PARTS)
+def test_range_selects_the_expected_part(range_header: str, status: int, offset: int, length: int) -> None:
+    part = choose_part({"range": range_header}, ETAG, 10)
     assert (part.status, part.offset, part.length) == (status, offset, length)
     if status == 206:
         assert ("Content-Range", f"bytes {offset}-{offset + length - 1}/10") in part.headers
@@ -52,8 +52,8 @@ def test_range_selects_the_expected_part(asked: str, status: int, offset: int, l
 
 
 @given(st.text(alphabet="bytes=0123456789-, ", max_size=20), st.integers(0, 50))
-def test_range_never_exceeds_the_file(asked: str, size: int) -> None:
-    part = choose_part({"range": asked}, ETAG, size)
+def test_range_never_exceeds_the_file(range_header: str, size: int) -> None:
+    part = choose_part({"range": range_header}, ETAG, size)
     assert 0 <= part.offset <= part.offset + part.length <= size
     assert part.status != 206 or part.length > 0
 
@@ -66,12 +66,14 @@ def test_mismatched_if_range_selects_the_whole_file(if_range: str, status: int) 
 
 
 @pytest.mark.parametrize(
-    ("held", "unmodified"),
+    ("if_none_match", "unmodified"),
     [(ETAG, True), ('W/"abc"', True), ('"x", "abc"', True), ("*", True), ('"x"', False), ("abc", False), ("", False)],
 )
-def test_matching_if_none_match_gives_304(held: str, unmodified: bool) -> None:
-    assert is_unmodified(held, ETAG) is unmodified
-    assert choose_part({"if-none-match": held, "range": "bytes=0-0"}, ETAG, 10).status == (304 if unmodified else 206)
+def test_matching_if_none_match_gives_304(if_none_match: str, unmodified: bool) -> None:
+    assert is_unmodified(if_none_match, ETAG) is unmodified
+    assert choose_part({"if-none-match": if_none_match, "range": "bytes=0-0"}, ETAG, 10).status == (
+        304 if unmodified else 206
+    )
 
 
 async def test_ranges_apply_only_to_a_200_with_an_etag() -> None:

@@ -189,7 +189,7 @@ async def test_head_request_does_not_start_the_body_iterator() -> None:
             return self
 
         async def __anext__(self) -> bytes:
-            raise AssertionError("asked for bytes")
+            raise AssertionError("the body was read")
 
         async def aclose(self) -> None:
             closed.set()

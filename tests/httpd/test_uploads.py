@@ -70,7 +70,7 @@ async def test_pipelined_second_upload_is_ignored() -> None:
         b"Expect: 100-continue\r\nContent-Length: 100001\r\n\r\n",
         CHUNKED + b"186a1\r\n" + bytes(100_001),
     ],
-    ids=["stated", "asked first", "in chunks"],
+    ids=["content-length", "expect 100-continue", "chunked"],
 )
 async def test_oversized_upload_is_refused_and_discarded(request_: bytes) -> None:
     upload = FakeUpload()

@@ -53,15 +53,15 @@ async def test_first_proxy_that_has_the_file_is_the_source(
 
 
 @pytest.mark.parametrize(
-    ("separator", "status", "goes_on"),
+    ("separator", "status", "falls_through"),
     [(",", 404, True), (",", 410, True), (",", 403, False), (",", 500, False), ("|", 404, True), ("|", 403, True)],
 )
 async def test_comma_falls_through_only_on_not_found_and_pipe_on_any_error(
-    fake: FakeUpstream, second: FakeUpstream, client: ProxyClient, separator: str, status: int, goes_on: bool
+    fake: FakeUpstream, second: FakeUpstream, client: ProxyClient, separator: str, status: int, falls_through: bool
 ) -> None:
     fake.fault("/", faults.status(status))
     upstreams = upstream(f"{fake.url}{separator}{second.url}", client)
-    if goes_on:
+    if falls_through:
         assert await fetch_mod_source(upstreams) == second.url
     else:
         with pytest.raises(UpstreamFailed) as caught:
@@ -78,7 +78,7 @@ async def test_partial_file_is_discarded_before_the_next_entry(
 
 
 @pytest.mark.parametrize(
-    ("statuses", "told"),
+    ("statuses", "expected_error"),
     [
         ((404, 404), NotFound),  # the last "not found"
         ((500, 404), Unavailable),  # a proxy error takes precedence over "not found"
@@ -91,11 +91,11 @@ async def test_most_informative_error_is_raised_with_all_attempts(
     second: FakeUpstream,
     client: ProxyClient,
     statuses: tuple[int, int],
-    told: type[Exception],
+    expected_error: type[Exception],
 ) -> None:
     fake.fault("/", faults.status(statuses[0], "one"))
     second.fault("/", faults.status(statuses[1], "two"))
-    with pytest.raises(told) as caught:
+    with pytest.raises(expected_error) as caught:
         await fetch_mod_source(upstream(f"{fake.url}|{second.url}", client))
     assert isinstance(caught.value, UpstreamFailed)
     assert [(a.source, a.status) for a in caught.value.attempts] == [
@@ -170,15 +170,15 @@ async def test_dead_proxy_before_a_pipe_is_tried_only_once(second: FakeUpstream,
 
 
 @pytest.mark.parametrize(
-    ("goproxy", "asked"), [("{0}|{1}", 1), ("{0},{1}", QUICK.max_attempts), ("{0}|", QUICK.max_attempts)]
+    ("goproxy", "expected_requests"), [("{0}|{1}", 1), ("{0},{1}", QUICK.max_attempts), ("{0}|", QUICK.max_attempts)]
 )
 async def test_failing_proxy_is_not_retried_if_there_is_a_fallback(
-    fake: FakeUpstream, second: FakeUpstream, client: ProxyClient, goproxy: str, asked: int
+    fake: FakeUpstream, second: FakeUpstream, client: ProxyClient, goproxy: str, expected_requests: int
 ) -> None:
     fake.fault("/", faults.status(503))
-    with nullcontext() if asked == 1 else pytest.raises(Unavailable):
+    with nullcontext() if expected_requests == 1 else pytest.raises(Unavailable):
         assert await fetch_mod_source(upstream(goproxy.format(fake.url, second.url), client)) == second.url
-    assert len(fake.requests) == asked
+    assert len(fake.requests) == expected_requests
 
 
 async def test_interrupted_zip_resumes_even_if_there_is_a_fallback(

@@ -272,13 +272,13 @@ async def test_deadline_applies_again_after_the_client_disconnects(autojump_cloc
         with client_waits(), work.waiting(), trio.move_on_after(seconds):
             await trio.sleep_forever()
 
-    for waits, lasts in (([], 60), ([10], 60), ([100, 300], 300)):
+    for waits, expected_duration in (([], 60), ([10], 60), ([100, 300], 300)):
         start = trio.current_time()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run_work)
             for seconds in waits:
                 nursery.start_soon(wait_for, seconds)
-        assert ended.pop() - start == pytest.approx(lasts)
+        assert ended.pop() - start == pytest.approx(expected_duration)
 
 
 async def test_waiting_clients_propagate_to_nested_work(autojump_clock: MockClock) -> None:

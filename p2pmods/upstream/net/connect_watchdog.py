@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from p2pmods.upstream.net.reachability import HostReachability
 
-# seconds; a faster reply came from a local cache and says nothing about the network
+# A reply that takes fewer seconds than this came from a local cache, and says nothing about the network.
 LOCAL_REPLY_THRESHOLD: Final = 0.01
 # The share of its timeout that an attempt gets even if others began waiting for the host earlier.
 MIN_TIMEOUT_FRACTION: Final = 0.4
@@ -32,9 +32,9 @@ class ConnectWatchdog:
     """Times the steps of one attempt to connect to `host`: the name lookup, the connection and the handshake.
 
     If a step gets no reply for `unresponsive_timeout` seconds, the host is marked unresponsive in `reachability`. An
-    attempt under `fail_fast` then fails. Any other attempt fails `connect_timeout` seconds after the last reply.
-    Attempts that start later time out together with the first one, but each gets at least MIN_TIMEOUT_FRACTION of the
-    timeout.
+    attempt under `fail_fast` then fails, as soon as its fail-fast timeout has passed too. Any attempt fails
+    `connect_timeout` seconds after the last reply. Attempts that start later time out together with the first one,
+    but each gets at least MIN_TIMEOUT_FRACTION of the timeout.
     """
 
     def __init__(

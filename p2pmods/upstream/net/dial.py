@@ -38,8 +38,9 @@ class _Resolution:
 
 
 class NameResolver:
-    """A caching resolver. Concurrent connections to a host share one query, because resolvers drop bursts of
-    queries.
+    """A caching resolver.
+
+    Concurrent connections to a host share one query, because DNS servers drop bursts of queries.
     """
 
     def __init__(self) -> None:
@@ -50,19 +51,19 @@ class NameResolver:
 
         This has no timeout, so the caller must set one.
         """
-        entry_state, started = self._names.setdefault(host, _Resolution()), trio.current_time()
-        async with entry_state.lock:
-            if entry_state.failure is not None and entry_state.failed_at > started:
-                raise entry_state.failure.with_traceback(None)
-            if trio.current_time() >= entry_state.expires_at:
+        resolution, started = self._names.setdefault(host, _Resolution()), trio.current_time()
+        async with resolution.lock:
+            if resolution.failure is not None and resolution.failed_at > started:
+                raise resolution.failure.with_traceback(None)
+            if trio.current_time() >= resolution.expires_at:
                 try:
                     found = await call_hedged(partial(_query_resolver, host), close=lambda _: None)
                 except OSError as error:
-                    entry_state.failure, entry_state.failed_at = error, trio.current_time()
+                    resolution.failure, resolution.failed_at = error, trio.current_time()
                     raise
-                entry_state.addresses = interleaved([str(entry[4][0]) for entry in found])[:_MAX_ADDRESSES]
-                entry_state.expires_at = trio.current_time() + _ADDRESS_TTL
-        return entry_state.addresses
+                resolution.addresses = interleaved([str(entry[4][0]) for entry in found])[:_MAX_ADDRESSES]
+                resolution.expires_at = trio.current_time() + _ADDRESS_TTL
+        return resolution.addresses
 
 
 class ResolverThreads(trio.abc.HostnameResolver):

@@ -27,7 +27,10 @@ def is_internal_name(host: str) -> bool:
 
 
 def is_machine_local_address(text: str) -> bool:
-    """Return whether the address `text` is meaningful only on this machine, and not even to others on the LAN."""
+    """Return whether the address `text` is meaningful only on this machine, and not even to others on the LAN.
+
+    Returns True if `text` is not a valid address.
+    """
     try:
         address = ipaddress.ip_address(text)
     except ValueError:

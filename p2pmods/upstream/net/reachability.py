@@ -41,9 +41,10 @@ class Outage:
     """The outage of one host.
 
     `since` is the start of the first attempt that got no reply, and `last_attempt_at` the start of the latest one.
-    While `blocked_until` is None, that attempt is still in progress, and only requests whose fail-fast timeout is at
-    most `waited` fail at once: an attempt has already waited that many seconds without success. Otherwise all
-    requests fail until `blocked_until`.
+
+    If `blocked_until` is set, the host is unreachable, and all requests fail until then. If it is None, the host is
+    unresponsive, and the latest attempt is still in progress. `waited` is then the longest timeout in seconds that
+    has already expired without a reply, so a request whose fail-fast timeout is no longer than that fails at once.
     """
 
     since: float
@@ -53,7 +54,7 @@ class Outage:
 
 
 class HostReachability:
-    """The circuit breakers of all upstream hosts, keyed by `host:port`."""
+    """The circuit breakers of all upstream hosts, keyed by `host:port`. `forced` turns on offline mode."""
 
     def __init__(self, *, forced: bool = False) -> None:
         self._forced = forced
@@ -111,7 +112,10 @@ class HostReachability:
         return delay
 
     def retry_delay(self, host: str, *, now: float) -> float:
-        """Return the same delay as `begin_attempt`, but without starting an attempt."""
+        """Return the same delay as `begin_attempt`, but without starting an attempt.
+
+        The call counts as a recent request to `host` for `next_to_probe`.
+        """
         self._last_request_at[host] = now
         outage = self._outages.get(host)
         if outage is None:
@@ -144,8 +148,9 @@ class HostReachability:
         )
 
     def unresponsive_timeout(self, default: float) -> float:
-        """Return the seconds without a reply after which a host is unresponsive: `default`, or more on a slow
-        network.
+        """Return the seconds without a reply after which a host is unresponsive.
+
+        That is `default`, or more on a slow network.
         """
         return max(default, min(2 * self._slowest_step, TRIAL_TIMEOUT / 2))
 
@@ -197,8 +202,8 @@ class HostReachability:
         """Return the least recently probed host in `known` that is in an outage and has had a recent request.
 
         While the node is offline, hosts that responded earlier are candidates too, because they can show that the
-        network is up. Returns None if there is no candidate, or behind a captive portal. The caller must report the
-        result with `succeeded` or `failed`.
+        network is up. Returns None if there is no candidate, in offline mode, or behind a captive portal. The caller
+        must report the result with `succeeded` or `failed`.
         """
         if self.is_forced_offline or self.is_captive(now=now):
             return None

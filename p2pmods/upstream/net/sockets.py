@@ -31,8 +31,9 @@ class ConnectionLost(Exception):
 
 
 class Stream(Protocol):
-    """A bidirectional byte stream, for one task at a time. After an error or a cancellation, only `close` is
-    valid.
+    """A bidirectional byte stream, for one task at a time.
+
+    After an error or a cancellation, only `close` may be called.
     """
 
     async def receive(self) -> memoryview:

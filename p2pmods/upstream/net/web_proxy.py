@@ -1,4 +1,7 @@
-"""Interpret HTTP_PROXY, HTTPS_PROXY and NO_PROXY in the same way as golang.org/x/net/http/httpproxy."""
+"""Interpret HTTP_PROXY, HTTPS_PROXY and NO_PROXY in the same way as golang.org/x/net/http/httpproxy.
+
+The proxies in these variables are called *web proxies* here, to distinguish them from module proxies.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,7 @@ Start with `client.py`, which follows a request through retries and redirects. T
 
 - `url.py`, `pool.py` and `http1.py` parse URLs, pool connections and speak HTTP/1.1.
 - `response.py`, `transfer.py` and `retries.py` classify responses, receive and resume bodies, and schedule retries.
-- `hosts.py` limits the concurrency for each host. `host_check.py` and `host_probe.py` check whether it is reachable.
+- `hosts.py` limits the concurrency for each host. `host_check.py` checks whether it responds while another program
+  waits for it, and `outage_probe.py` detects the end of an outage.
 - `goauth.py` and `client_env.py` provide credentials, and `anonymity.py` keeps them out of requests for peers.
 """

@@ -34,7 +34,8 @@ class AnonymityRules:
     def has_no_credentials(self, base: str) -> bool:
         """Return whether requests under the URL `base` carry no credentials, for either the upstream or a web proxy.
 
-        This runs no GOAUTH command. Until one of the user's own requests has run them, the result is False.
+        This runs no GOAUTH command. If there are any, the result for an HTTPS URL is False until one of the user's
+        own requests has run them.
         """
         credentials = self._goauth.cached()
         if credentials is None and not base.lower().startswith("http:"):
@@ -55,7 +56,7 @@ class AnonymityRules:
         await self.check_not_internal(url)
 
     async def check_not_internal(self, url: RequestUrl) -> None:
-        """Raise UpstreamRefused if `url` is on an internal host, which public peers could not reach themselves."""
+        """Raise UpstreamRefused if `public_peers` is set and `url` is on an internal host or cannot be resolved."""
         if not self._public_peers:
             return
         try:

@@ -105,7 +105,7 @@ class UpstreamRequest:
     stalls: int = 0  # see `UpstreamLimits.stall_timeout`
 
     def is_throttled(self, error: UpstreamFailed) -> bool:
-        """Return whether the host throttled the request, with a status or by disconnecting before any response."""
+        """Return whether the host may have throttled the request: it sent 429 or 503, or no response at all."""
         return self.head is None or error.attempts[-1].status in THROTTLING_STATUSES
 
     def is_host_failure(self, error: UpstreamFailed) -> bool:
@@ -512,8 +512,9 @@ class ProxyClient:
         return self.host_checker.watchdog(request.url, is_peer_controlled=request.anonymous and is_redirected)
 
     async def _send(self, request: UpstreamRequest, url: RequestUrl) -> tuple[UpstreamConnection, ResponseHead]:
-        """Send the request, and return the connection and the response head. The caller must `release` the
-        connection.
+        """Send the request, and return the connection and the response head.
+
+        The caller must release the connection to the pool.
         """
         request.head, request.is_logged = None, False
         data = request.encode(url, self._pool.forwarding_proxy_for(url))
@@ -549,6 +550,7 @@ class ProxyClient:
         request.transfer.finish()
 
     async def _read(self, request: UpstreamRequest, connection: UpstreamConnection) -> bytes:
+        """Return the next part of the body, or b"" at its end. Raises _Stalled after the stall timeout."""
         stall_timeout = (
             self.limits.stall_timeout * 2**request.stalls if request.transfer.is_cheap_to_resume else math.inf
         )

@@ -100,7 +100,7 @@ def has_credentials_below(credentials: Mapping[str, Headers], url_prefix: str) -
 
 
 def find_credentials(credentials: Mapping[str, Headers], url_prefix: str) -> Headers:
-    """Return the headers for the longest match of `url_prefix`, comparing whole path elements."""
+    """Return the headers for the longest match of `url_prefix`, comparing whole path elements, or () if none."""
     prefix = url_prefix.rstrip("/")
     while prefix not in credentials:
         prefix, slash, _ = prefix.rpartition("/")
@@ -128,8 +128,9 @@ class AuthMethod:
 
 
 def parse_goauth(text: str) -> tuple[AuthMethod, ...]:
-    """Return the methods in order of precedence, or none for `off`. Raises ValueError if `go` would reject the
-    value.
+    """Return the methods in order of precedence, or none for `off`.
+
+    Raises ValueError if `go` would reject the value.
     """
     methods = tuple(_parse_method(part.strip()) for part in (text or "netrc").split(";"))
     if all(method.kind != "off" for method in methods):
@@ -267,7 +268,7 @@ class GoAuth:
         self._limiter = trio.CapacityLimiter(MAX_CONCURRENT_COMMANDS)
 
     def cached(self) -> Mapping[str, Headers] | None:
-        """Return the credentials if they are available without running a command, else None."""
+        """Return the credentials, or None if a command has to be run first or GOAUTH is invalid."""
         self._reload_settings()
         is_known = self._has_run or all(method.kind != "command" for method in self._methods)
         return self._credentials if is_known and not self._setting_error else None
@@ -348,8 +349,9 @@ class GoAuth:
         return {url_prefix_for(prefix): authorization(value)}
 
     async def _run(self, command: Sequence[str], *, stdin: bytes, directory: str | None = None) -> bytes:
-        """Run a program in the user's environment and return its output. Raises ValueError, LimitExceeded or
-        OSError.
+        """Run a program in the user's environment and return its output.
+
+        Raises ValueError, LimitExceeded or OSError.
         """
         program = look_path(command[0], self._environ)
         if program is None:
@@ -409,8 +411,9 @@ class GoAuth:
             self._merge_methods()
 
     def _merge_methods(self) -> None:
-        """Merge the credentials of all methods. The first in GOAUTH wins, even if it has no headers for a URL
-        prefix.
+        """Merge the credentials of all methods.
+
+        For each URL prefix, the first method in GOAUTH that lists it wins, even if it gives no headers.
         """
         table: dict[str, Headers] = {}
         for method in reversed(self._methods):

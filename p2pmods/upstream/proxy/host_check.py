@@ -44,8 +44,9 @@ class HostChecker:
     def watchdog(self, url: RequestUrl, *, is_peer_controlled: bool = False) -> ConnectWatchdog:
         """Return a watchdog for one connection attempt for a request to `url`.
 
-        Set `is_peer_controlled` if a peer could have chosen the redirect target. A timeout is then not recorded,
-        because the peer could use it to make the host look unreachable.
+        With `is_peer_controlled`, a timeout is not recorded in the shared circuit breakers. Set it if a peer could
+        use the timeout to make the host look unreachable, for example by choosing a request that is redirected
+        elsewhere.
         """
         reachability, limits = HostReachability() if is_peer_controlled else self._reachability, self._limits
         return ConnectWatchdog(
@@ -67,8 +68,9 @@ class HostChecker:
             return False
 
     async def run_checked(self, url: RequestUrl, work: Callable[[], Awaitable[T]]) -> T:
-        """Run `work`, which may be blocked on the host of `url`, and raise Unresponsive if that host does not
-        respond.
+        """Run `work`, which may be blocked on the host of `url`, and return its result.
+
+        If it is slow, open a test connection, and raise Unresponsive if the host does not respond to that.
         """
         return await race(
             [Attempt(work, self._limits.unresponsive_timeout), Attempt(partial(self._fail_if_unresponsive, url))]
@@ -89,7 +91,9 @@ class HostChecker:
             raise
 
     async def probe(self, authority: str) -> None:
-        """Tell `reachability` whether one of the `external_hosts` accepts connections."""
+        """Try to connect to one of the `external_hosts`, and record the result. Only a timeout counts as a
+        failure.
+        """
         started = trio.current_time()
         try:
             await self._try_connect(self._external_hosts[authority])

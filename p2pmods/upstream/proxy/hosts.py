@@ -58,7 +58,7 @@ class RequestSlots:
     def __init__(self, total: int, parent: RequestSlots | None = None) -> None:
         self._total = total
         self._free = total  # negative if `resize` has lowered the total below the number in use
-        # Each with a function that reports whether a client is waiting for it.
+        # The queued requests, each with a function that reports whether a client is waiting for it.
         self._waiting: dict[trio.Event, Callable[[], bool]] = {}
         self._parent = parent
 
@@ -132,8 +132,9 @@ class AdaptiveConcurrency:
         self._has_increased = False
 
     def is_serving_others(self, *, since: int) -> bool:
-        """Return whether the host is sending a body now, or has accepted a request since `accepted` equaled
-        `since`.
+        """Return whether the host is sending a body now, or has accepted another request.
+
+        `since` is the earlier value of `accepted` to compare with.
         """
         return self.bodies > 0 or self.accepted > since
 

@@ -117,8 +117,9 @@ class _Parser:
 
 
 def repair_head(data: bytes) -> bytes:
-    """Return `data` without spaces before header colons and without duplicate header lines (such as
-    Content-Length).
+    """Remove spaces before header colons, and duplicate header lines such as a repeated Content-Length.
+
+    Returns `data` unchanged if it does not contain a complete head.
     """
     match = _END_OF_HEAD.search(data)
     if match is None:

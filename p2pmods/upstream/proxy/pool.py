@@ -171,9 +171,7 @@ class ConnectionPool:
                 connection.close()
 
     def network_changed(self) -> None:
-        """Clear the DNS cache and close all idle connections, whose local address may have disappeared without
-        notice.
-        """
+        """Clear the DNS cache and close all idle connections, whose local address may no longer exist."""
         self._resolver = NameResolver()
         for idle in self._idle.values():
             for connection in idle:

@@ -101,7 +101,10 @@ def refusal_type(head: ResponseHead, body: bytes, path: str, redirect_target: st
 def raise_for_status(
     source: str, head: ResponseHead, body: bytes, *, had_credentials: bool, refusal: type[UpstreamRefused]
 ) -> None:
-    """Raise the matching error for any status except 200 and 206. `body` is the start of the response body."""
+    """Raise the matching UpstreamFailed for any status except 200 and 206, wrapped in Retryable if it is temporary.
+
+    `body` is the start of the response body. `refusal` is the error class for a 403 or 451; see `refusal_type`.
+    """
     status = head.status
     if status in (200, 206):
         return
@@ -136,7 +139,10 @@ def _retry_after(head: ResponseHead) -> float:
 
 
 def error_detail(content_type: str, body: bytes) -> str:
-    """Return the text of a `text/plain` error body on one line, up to its first blank line, as `go` shows it."""
+    """Return the text of an error body on one line, up to its first blank line, as `go` shows it.
+
+    Returns "" unless the body is `text/plain` in UTF-8 or ASCII.
+    """
     media_type, _, parameters = content_type.lower().partition(";")
     charset = parameters.partition("charset=")[2].strip(' "')
     if media_type.strip() != "text/plain" or charset not in ("", "utf-8", "us-ascii"):

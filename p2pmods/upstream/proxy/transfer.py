@@ -29,7 +29,7 @@ MAX_DRAINED: Final = 64 << 10  # bytes of an unwanted body that are read so that
 
 
 class Transfer:
-    """Validates the size and length of one file, and resumes it across responses. It has no I/O and no clock.
+    """Writes one file to a sink, checks its type and size, and resumes it across responses. It does no network I/O.
 
     For each response, call `begin`, then `receive` for each chunk, then `finish`. They raise Retryable or
     UpstreamFailed. `source` is the name of the upstream in error messages.
@@ -44,6 +44,7 @@ class Transfer:
         self._kind = kind
         self._sink = sink
         self._listener = listener
+        # the first bytes of the body, or all of it for a `.info` file
         self._start = bytearray()
         self._total: int | None = None
         self._validator: str | None = None
@@ -163,7 +164,7 @@ class Transfer:
 
 
 def _validator(head: ResponseHead) -> str | None:
-    """Return the value for If-Range: a strong ETag or a date (RFC 9110, section 13.1.5)."""
+    """Return the value for If-Range: a strong ETag or a date (RFC 9110, section 13.1.5), or None if there is none."""
     etag = head.headers.get("etag", "")
     if etag.startswith('"'):
         return etag

@@ -112,9 +112,9 @@ def _is_domain_or_subdomain(host: str, parent: str) -> bool:
 
 @lru_cache(64)
 def split_host(authority: str) -> tuple[str, int | None]:
-    """Split `host`, `host:port` or `[address]:port` into a lowercase ASCII host without brackets, and a port.
+    """Split `host`, `host:port` or `[address]:port` into a lowercase ASCII host without brackets, and a port or None.
 
-    Raises ValueError for a name that cannot be resolved, such as one with an empty or overlong label.
+    Raises ValueError for an invalid port or name, such as a name with an empty or overlong label.
     """
     name, bracket, rest = authority.lower().removeprefix("[").partition("]")
     if not bracket:

@@ -78,7 +78,7 @@ class VersionControl:
 
     No zip is built for a `.mod` or `.info` request, and consecutive requests for one module path share a checkout. A
     module that is private to the requesting client is downloaded in that client's environment, with the `go` command
-    found there. The methods raise UpstreamFailed.
+    found there. The methods raise UpstreamFailed or InvalidPath.
     """
 
     def __init__(
@@ -96,10 +96,12 @@ class VersionControl:
         node_url: Callable[[], str] = str,
         host_checker: HostChecker | None = None,
     ) -> None:
-        """`settings` reads Go's settings from an environment. It is called in a thread, once per environment.
+        """`go` is the node's own `go` command, or None if there is none.
 
-        `node_url` returns the URL of a module proxy that serves toolchains. `host_checker` detects an unresponsive
-        host, which Git would wait a long time for.
+        `vcs_credentials` lets the runs in the node's own environment use the user's credentials. `settings` reads
+        Go's settings from an environment. It is called in a thread, once per environment. `node_url` returns the URL
+        of a module proxy that serves toolchains. `host_checker` detects an unresponsive host, which Git would wait a
+        long time for.
         """
         self._go = go
         self._reachability = reachability
@@ -282,8 +284,9 @@ class VersionControl:
             raise
 
     def _default_go(self, settings: Mapping[str, str]) -> _GoCommand | None:
-        """Return the `go` command in GOROOT. The one on PATH may be a version manager's shim that fails in a
-        checkout.
+        """Return the `go` command in GOROOT, or else the node's own, or None.
+
+        The one on PATH may be a version manager's shim that fails in a checkout.
         """
         command = go_in_goroot(settings.get("GOROOT", "")) or self._go
         return None if command is None else _GoCommand(command, {})

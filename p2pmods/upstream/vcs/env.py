@@ -1,7 +1,8 @@
 """Build the environment in which the node runs the `go` command.
 
-For public modules it is built from scratch, so that none of the user's settings leak in. For a client's private
-modules it is the client's own environment, in which `go` would run version control without the node.
+For public modules it is built from scratch, and inherits only a fixed list of the user's variables and settings. For
+a client's private modules it is the client's own environment, in which `go` would run version control without the
+node.
 """
 
 from __future__ import annotations
@@ -76,7 +77,8 @@ def go_environment(
     """Return the complete environment for `go` and Git, in which they write only under `directory`.
 
     `settings` comes from `read_go_settings`, and `git_http` from `read_git_http_config`. `is_insecure` means that
-    GOINSECURE matches the module, so Git may use plain HTTP. `extra` overrides everything else, except that its
+    GOINSECURE matches the module, so Git may use plain HTTP. With `credentials`, they get the user's real home
+    directory, SSH agent, Git configuration and GOAUTH. `extra` overrides everything else, except that its
     GIT_CONFIG_* entries are appended to the others.
     """
     home, extra = str(directory), dict(extra or {})

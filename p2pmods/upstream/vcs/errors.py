@@ -53,8 +53,9 @@ class InternalHostGuard:
         self._resolve = resolve or resolve_host
 
     async def check(self, path: str) -> None:
-        """Raise UpstreamRefused if the host of module `path` is internal. Unknown names are left for `go` to
-        report.
+        """Raise UpstreamRefused if the host of module `path` is internal and `path` is not in `allowed`.
+
+        A name that does not resolve is left for `go` to report.
         """
         if not self._allowed.matches(path):
             await self._check_host("https", path.partition("/")[0])
@@ -68,8 +69,8 @@ class InternalHostGuard:
     def login_advice(self, path: str, patterns: str) -> str:
         """Return the advice to show after a Git authentication error. `patterns` is the user's GOPRIVATE.
 
-        The `go` command would need that setting even without the node, because the checksum database has no private
-        modules.
+        If `path` is not yet private, the advice is to add it to GOPRIVATE. The `go` command would need that even
+        without the node, because the checksum database has no private modules.
         """
         if self._allowed.matches(path):
             return f"to let git use your credentials, build with `{hint('run -- go ...')}` or enable vcs_credentials"

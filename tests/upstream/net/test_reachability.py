@@ -206,7 +206,7 @@ async def test_sumdb_request_does_not_wait_for_the_trial_request(
 
     async def get(step: ProxyStep, endpoint: str, want: ResourceKind) -> bytes:
         if state.begin_attempt(HOST, now=trio.current_time()):
-            raise UpstreamUnavailable(HOST, "out of reach")
+            raise UpstreamUnavailable(HOST, "unreachable")
         await trio.sleep_forever()
         raise AssertionError
 

@@ -42,8 +42,8 @@ class SocksProxy:
         if self._expected_login:
             assert 2 in methods[2:]
             await stream.send_all(b"\x05\x02")
-            is_right = await stream.receive_some() == self._expected_login
-            await stream.send_all(b"\x01\0" if is_right else b"\x01\x01")
+            is_valid_login = await stream.receive_some() == self._expected_login
+            await stream.send_all(b"\x01\0" if is_valid_login else b"\x01\x01")
         else:
             await stream.send_all(b"\x05\0")
         if not (request := await stream.receive_some()):

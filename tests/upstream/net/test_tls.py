@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @pytest.mark.posix("a script with a #! line")
 @pytest.mark.parametrize(
-    ("version", "platform", "counts"),
+    ("version", "platform", "is_honored"),
     [
         ("go1.26.8", "linux", True),
         ("go1.26.8", "darwin", False),
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     ],
 )
 def test_cert_variables_are_honored_depending_on_go_version_and_platform(
-    tmp_path: Path, version: str, platform: str, counts: bool
+    tmp_path: Path, version: str, platform: str, is_honored: bool
 ) -> None:
     (tmp_path / "go").write_text(f"#!/bin/sh\necho '{json.dumps({'GOVERSION': version})}'\n")
     (tmp_path / "go").chmod(0o700)
     for variables in ({"SSL_CERT_FILE": "/ca.pem"}, {"SSL_CERT_DIR": "/certs"}):
         found = cert_locations({"PATH": str(tmp_path), **variables}, platform)
         assert found == (
-            (variables.get("SSL_CERT_FILE", ""), variables.get("SSL_CERT_DIR", "")) if counts else ("", "")
+            (variables.get("SSL_CERT_FILE", ""), variables.get("SSL_CERT_DIR", "")) if is_honored else ("", "")
         )

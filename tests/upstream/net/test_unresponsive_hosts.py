@@ -137,9 +137,9 @@ async def test_slow_host_gets_few_hedged_requests(fake: FakeUpstream) -> None:
     assert len(fake.requests) < 14
 
 
-@pytest.mark.parametrize("is_for_stranger", [False, True])
+@pytest.mark.parametrize("is_for_public_peer", [False, True])
 async def test_name_that_only_the_web_proxy_resolves_does_not_mark_the_host_unresponsive(
-    is_for_stranger: bool, monkeypatch: pytest.MonkeyPatch
+    is_for_public_peer: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def resolve(_resolver: object, _host: str) -> tuple[str, ...]:
         await trio.sleep_forever()
@@ -151,7 +151,7 @@ async def test_name_that_only_the_web_proxy_resolves_does_not_mark_the_host_unre
         HostReachability(), limits=replace(LIMITS, connect_timeout=0.2), environ=environ, netrc={}, public_peers=True
     )
     with trio.fail_after(5):
-        if is_for_stranger:
+        if is_for_public_peer:
             with pytest.raises(Unavailable):
                 await client.fetch("https://proxy.example.com", MODULE, ResourceKind.MOD, BytesSink(), anonymous=True)
         else:

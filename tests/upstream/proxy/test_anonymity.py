@@ -84,12 +84,14 @@ async def test_proxy_without_credentials_is_used_for_peers(secure: FakeUpstream,
     client.close()
 
 
-@pytest.mark.parametrize("place", ["{host}", "{host}/", "{host}/example.com", "{host}/example.com/!widget/@v"])
+@pytest.mark.parametrize(
+    "machine_template", ["{host}", "{host}/", "{host}/example.com", "{host}/example.com/!widget/@v"]
+)
 async def test_proxy_with_a_netrc_entry_is_not_used_for_peers(
-    secure: FakeUpstream, environ: dict[str, str], place: str
+    secure: FakeUpstream, environ: dict[str, str], machine_template: str
 ) -> None:
     """This holds even if the entry covers only some of the proxy's paths."""
-    machine = place.format(host=f"127.0.0.1:{secure.port}")
+    machine = machine_template.format(host=f"127.0.0.1:{secure.port}")
     client = client_with(environ, f"machine {machine} login me password pw\n")
     upstreams = upstream(secure.url, client)
     assert await is_refused_for_peers(upstreams)
@@ -173,7 +175,7 @@ async def test_file_url_is_not_used_for_peers(client: ProxyClient, tmp_path: Pat
 async def test_version_control_is_not_used_for_peers(client: ProxyClient) -> None:
     class Vcs:
         async def fetch_file(self, *_: object) -> None:
-            raise AssertionError("asked for another node")
+            raise AssertionError("version control was used on behalf of a peer")
 
     vcs: Any = Vcs()
     for upstreams in (upstream("direct", client, vcs=vcs), upstream("off", client, no_proxy="example.com", vcs=vcs)):
@@ -212,11 +214,11 @@ async def test_redirect_to_an_internal_host_is_not_followed_for_public_peers(
 ) -> None:
     internal = FakeUpstream()
 
-    async def is_inside(_connections: ConnectionPool, origin: RequestUrl) -> bool:
+    async def fake_is_internal(_connections: ConnectionPool, origin: RequestUrl) -> bool:
         await trio.lowlevel.checkpoint()
         return origin.port == internal.port
 
-    monkeypatch.setattr(ConnectionPool, "is_internal", is_inside)
+    monkeypatch.setattr(ConnectionPool, "is_internal", fake_is_internal)
     async with internal.running():
         fake.fault("/", faults.redirect(f"{internal.url}/{MOD.url_path}"))
         client = client_with({}, public_peers=True)
@@ -243,7 +245,7 @@ class Resolver(trio.abc.HostnameResolver):
 
 
 @pytest.mark.parametrize(
-    ("host", "addresses", "inside"),
+    ("host", "addresses", "expected"),
     [
         ("proxy.example", ["142.250.1.141"], False),
         ("proxy.example", ["2607:f8b0::8d"], False),
@@ -256,11 +258,11 @@ class Resolver(trio.abc.HostnameResolver):
         ("athens.internal", ["142.250.1.141"], True),
     ],
 )
-async def test_internal_host_detection(host: str, addresses: list[str], inside: bool) -> None:
+async def test_internal_host_detection(host: str, addresses: list[str], expected: bool) -> None:
     trio.socket.set_custom_hostname_resolver(Resolver(*addresses))
     assert (
         await ConnectionPool({}, QUICK.idle_timeout).is_internal(parse_request_url(f"https://{host}", "", {}))
-        is inside
+        is expected
     )
 
 

@@ -77,11 +77,11 @@ async def test_transient_failure_is_retried(fake: FakeUpstream, client: ProxyCli
     assert client.statistics()[0].retries == 3
 
 
-@pytest.mark.parametrize(("wish", "told"), [("1", 1), ("0", 0), ("", 0)])
+@pytest.mark.parametrize(("retry_after_header", "expected_callbacks"), [("1", 1), ("0", 0), ("", 0)])
 async def test_listener_is_notified_of_retry_after(
-    fake: FakeUpstream, client: ProxyClient, wish: str, told: int
+    fake: FakeUpstream, client: ProxyClient, retry_after_header: str, expected_callbacks: int
 ) -> None:
-    fake.fault(".zip", faults.status(429, retry_after=wish), times=1)
+    fake.fault(".zip", faults.status(429, retry_after=retry_after_header), times=1)
     events: list[int | None] = []
 
     class Recorder(TransferListener):
@@ -98,7 +98,7 @@ async def test_listener_is_notified_of_retry_after(
     await tolerant_client.fetch(fake.url, ZIP_KEY.url_path, ResourceKind.ZIP, sink, Recorder())
     tolerant_client.close()
     assert sink.getvalue() == ZIP
-    assert events == [0] * told + [len(ZIP)]
+    assert events == [0] * expected_callbacks + [len(ZIP)]
 
 
 async def test_persistent_failure_stops_after_max_attempts(fake: FakeUpstream, client: ProxyClient) -> None:
@@ -149,11 +149,11 @@ async def test_interrupted_zip_resumes_with_a_range_request(fake: FakeUpstream, 
 async def test_zip_that_changes_during_resumption_is_restarted(fake: FakeUpstream, client: ProxyClient) -> None:
     other = ZIP[:1000] + b"!" + ZIP[1000:]
 
-    async def cut_and_change(exchange: faults.Exchange) -> None:
+    async def truncate_and_change(exchange: faults.Exchange) -> None:
         fake.files[f"/{ZIP_KEY.url_path}"] = other
         await faults.truncated(200_000)(exchange)
 
-    fake.fault(".zip", cut_and_change, times=1)
+    fake.fault(".zip", truncate_and_change, times=1)
     assert await fetch(fake, client) == other
 
 
@@ -164,12 +164,12 @@ async def test_download_restarts_if_the_server_ignores_range(fake: FakeUpstream,
 
 
 async def test_download_restarts_if_the_server_sends_the_wrong_range(fake: FakeUpstream, client: ProxyClient) -> None:
-    async def wrong_part(exchange: faults.Exchange) -> None:
+    async def wrong_range(exchange: faults.Exchange) -> None:
         headers = {"Content-Range": f"bytes 5-{len(ZIP) - 1}/{len(ZIP)}"}
         await faults.send(with_response(exchange, faults.FakeResponse(206, ZIP[5:], headers)))
 
     fake.fault(".zip", faults.truncated(200_000), times=1)
-    fake.fault(".zip", wrong_part, times=1)
+    fake.fault(".zip", wrong_range, times=1)
     assert await fetch(fake, client) == ZIP
     assert "range" not in fake.log[2].headers
 
@@ -204,7 +204,7 @@ async def test_login_page_is_reported_as_a_captive_portal(
     assert client.reachability.is_offline
 
 
-@pytest.mark.parametrize("portal", [faults.login_page(), faults.status(511)], ids=["a page", "511"])
+@pytest.mark.parametrize("portal", [faults.login_page(), faults.status(511)], ids=["login page", "511"])
 async def test_captive_portal_is_remembered_until_a_file_arrives(
     fake: FakeUpstream, client: ProxyClient, portal: faults.Fault
 ) -> None:
@@ -299,9 +299,9 @@ async def test_slow_body_above_the_minimum_rate_succeeds(fake: FakeUpstream, cli
     assert await fetch(fake, client) == ZIP
 
 
-@pytest.mark.parametrize("came", [0, 1000])
-async def test_stalled_body_times_out(fake: FakeUpstream, client: ProxyClient, came: int) -> None:
-    fake.fault(".zip", faults.stall(came))
+@pytest.mark.parametrize("bytes_sent", [0, 1000])
+async def test_stalled_body_times_out(fake: FakeUpstream, client: ProxyClient, bytes_sent: int) -> None:
+    fake.fault(".zip", faults.stall(bytes_sent))
     error = await failure(fake, client)
     assert isinstance(error, Unavailable)
     assert "timed out: no data for" in error.reason
@@ -351,11 +351,11 @@ async def test_invalid_truncated_oversized_or_unknown_encoding_is_rejected(
 async def test_non_http_response_is_reported_as_unavailable(
     fake: FakeUpstream, client: ProxyClient, garbage: bytes
 ) -> None:
-    async def no_http(exchange: faults.Exchange) -> None:
+    async def not_http(exchange: faults.Exchange) -> None:
         await exchange.stream.send_all(garbage)
         await exchange.stream.aclose()
 
-    fake.fault("/", no_http)
+    fake.fault("/", not_http)
     assert isinstance(await failure(fake, client, MOD), Unavailable)
 
 

@@ -116,11 +116,11 @@ def test_client_cannot_override_the_direct_download_settings(tmp_path: Path) -> 
     assert env.keys().isdisjoint({*tracing, "PWD"})
 
 
-@pytest.mark.parametrize(("count", "then"), [("", "2"), ("1", "3"), ("-1", "-1"), ("9" * 5000, "9" * 5000)])
-def test_client_git_config_variables_are_preserved(tmp_path: Path, count: str, then: str) -> None:
+@pytest.mark.parametrize(("count", "expected_count"), [("", "2"), ("1", "3"), ("-1", "-1"), ("9" * 5000, "9" * 5000)])
+def test_client_git_config_variables_are_preserved(tmp_path: Path, count: str, expected_count: str) -> None:
     environ = {"GIT_CONFIG_COUNT": count, "GIT_CONFIG_KEY_0": "a.b", "GIT_CONFIG_VALUE_0": "c"}
     env = client_go_environment(tmp_path, environ)
-    assert env["GIT_CONFIG_COUNT"] == then
+    assert env["GIT_CONFIG_COUNT"] == expected_count
     assert env["GIT_CONFIG_KEY_0"] == ("a.b" if count else "gc.auto")
 
 

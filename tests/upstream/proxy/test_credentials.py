@@ -181,7 +181,7 @@ def test_netrc_is_not_used_over_plain_http() -> None:
 
 
 @pytest.mark.parametrize(
-    ("locations", "kept"),
+    ("locations", "keeps_credentials"),
     [
         (["/elsewhere"], True),
         (["https://a.example:8443/x"], True),
@@ -193,11 +193,11 @@ def test_netrc_is_not_used_over_plain_http() -> None:
         (["https://b.example/x", "https://a.example/x"], False),
     ],
 )
-def test_redirects_keep_credentials_only_for_the_same_domain(locations: list[str], kept: bool) -> None:
+def test_redirects_keep_credentials_only_for_the_same_domain(locations: list[str], keeps_credentials: bool) -> None:
     first = origin = parse_request_url("https://a.example", "x", {"a.example": HEADERS})
     for location in locations:
         origin = resolve_redirect(origin, location, first)
-    assert origin.credentials == (HEADERS if kept else ())
+    assert origin.credentials == (HEADERS if keeps_credentials else ())
 
 
 async def test_redirect_to_another_port_keeps_credentials(

@@ -33,11 +33,11 @@ REJECTIONS = {
 }
 
 
-@pytest.mark.parametrize("way", REJECTIONS)
-async def test_all_files_arrive_from_a_host_limited_to_four_connections(fake: FakeUpstream, way: str) -> None:
+@pytest.mark.parametrize("rejection", REJECTIONS)
+async def test_all_files_arrive_from_a_host_limited_to_four_connections(fake: FakeUpstream, rejection: str) -> None:
     fake.files = {f"/x/@v/v1.{n}.0.mod": b"module x\n" for n in range(FILES)}
     fake.fault("", faults.late(0.005))
-    fake.limit_connections(4, REJECTIONS[way])
+    fake.limit_connections(4, REJECTIONS[rejection])
     client = ProxyClient(
         HostReachability(), limits=replace(UpstreamLimits(), max_retry_after=1.0), environ={}, netrc={}
     )

@@ -11,7 +11,7 @@ from p2pmods.upstream.proxy.hosts import RequestSlots
 
 async def test_request_with_a_waiting_client_goes_before_prefetches() -> None:
     slots, order = RequestSlots(1), []
-    waiters = {name: Waiters() for name in ("ahead 1", "ahead 2", "joined")}
+    waiters = {name: Waiters() for name in ("prefetch 1", "prefetch 2", "joined")}
 
     async def work(name: str) -> None:
         waiters[name].attach_current_task()
@@ -21,7 +21,7 @@ async def test_request_with_a_waiting_client_goes_before_prefetches() -> None:
     async def client_request() -> None:
         with client_waits():
             async with slots:
-                order.append("asked")
+                order.append("requested")
 
     async with slots, trio.open_nursery() as nursery:
         for name in waiters:
@@ -32,7 +32,7 @@ async def test_request_with_a_waiting_client_goes_before_prefetches() -> None:
         await trio.testing.wait_all_tasks_blocked()
         await slots.__aexit__()
         await trio.testing.wait_all_tasks_blocked()
-        assert order == ["joined", "asked", "ahead 1", "ahead 2"]
+        assert order == ["joined", "requested", "prefetch 1", "prefetch 2"]
         nursery.cancel_scope.cancel()
         await slots.__aenter__()
 

@@ -67,7 +67,16 @@ CHUNK = b"9\r\nmodule x\n\r\n0\r\n\r\n"
         PLAIN.replace(b"OK\r\n", b"OK\r\nContent-Security-Policy: %b\r\n" % (b"x" * 100_000)),
         PLAIN.replace(b"OK\r\n", b"OK\r\nContent-Encoding: aws-chunked\r\n"),
     ],
-    ids=["twice", "beside chunks", "chunk", "line ends", "colon", "folded", "long", "encoding"],
+    ids=[
+        "duplicate length",
+        "length and chunked",
+        "space after chunk size",
+        "bare LF",
+        "space before colon",
+        "folded header",
+        "long header",
+        "aws-chunked",
+    ],
 )
 async def test_malformed_responses_that_net_http_accepts_are_accepted(answer: bytes) -> None:
     async with RawServer(answer, close=True).running() as server:
@@ -138,8 +147,8 @@ async def test_endless_headers_are_rejected(answer: bytes) -> None:
             await fetch(server)
 
 
-@pytest.mark.parametrize("farewell", [False, True])
-async def test_tls_body_without_a_length_requires_close_notify(tmp_path: Path, *, farewell: bool) -> None:
+@pytest.mark.parametrize("sends_close_notify", [False, True])
+async def test_tls_body_without_a_length_requires_close_notify(tmp_path: Path, *, sends_close_notify: bool) -> None:
     authority = trustme.CA()
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -149,14 +158,14 @@ async def test_tls_body_without_a_length_requires_close_notify(tmp_path: Path, *
         stream = trio.SSLStream(tcp, context, server_side=True)
         await stream.receive_some()
         await stream.send_all(OK + b"\r\nmodule x\n")
-        await (stream.unwrap() if farewell else tcp.aclose())
+        await (stream.unwrap() if sends_close_notify else tcp.aclose())
 
     async with trio.open_nursery() as nursery:
         listeners = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
         url = f"https://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
         environ = {"SSL_CERT_FILE": str(tmp_path / "ca.pem")}
         client = ProxyClient(HostReachability(), limits=QUICK, environ=environ, netrc={})
-        if farewell:
+        if sends_close_notify:
             assert await client.get(url, "x/@v/v1.0.0.mod", ResourceKind.MOD) == b"module x\n"
         else:
             with pytest.raises(Unavailable, match="connection lost"):

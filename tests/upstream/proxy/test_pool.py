@@ -124,12 +124,12 @@ async def test_black_holed_address_costs_only_a_head_start(
 ) -> None:
     real = trio.open_tcp_stream
 
-    async def swallow(host: str, port: int) -> trio.SocketStream:
+    async def hang(host: str, port: int) -> trio.SocketStream:
         if host == "2001:db8::1":
             await trio.sleep_forever()
         return await real(host, port)
 
-    monkeypatch.setattr(trio, "open_tcp_stream", swallow)
+    monkeypatch.setattr(trio, "open_tcp_stream", hang)
     stream = await dial(("2001:db8::1", "127.0.0.1"), fake.port)
     await stream.aclose()
 

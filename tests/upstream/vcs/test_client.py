@@ -175,7 +175,7 @@ async def test_a_deleted_repository_is_not_found(vcs: VersionControl, host: GitH
 
 @pytest.mark.go
 @pytest.mark.parametrize(
-    ("private", "cure"),
+    ("private", "advice"),
     [
         ("", "go env -w GOPRIVATE=github.com/acme`"),
         ("corp.example", "go env -w GOPRIVATE=corp.example,github.com/acme`"),
@@ -183,7 +183,7 @@ async def test_a_deleted_repository_is_not_found(vcs: VersionControl, host: GitH
     ],
 )
 @pytest.mark.skipif(shutil.which("git") is None, reason="no git command")
-async def test_authentication_failure_explains_how_to_pass_credentials(temp: Path, private: str, cure: str) -> None:
+async def test_authentication_failure_explains_how_to_pass_credentials(temp: Path, private: str, advice: str) -> None:
     async def refuse(stream: trio.SocketStream) -> None:
         await stream.receive_some()
         await stream.send_all(
@@ -207,7 +207,9 @@ async def test_authentication_failure_explains_how_to_pass_credentials(temp: Pat
             await fetch(vcs, FileKind.MOD)
         failures = StepFailures()
         failures.add(caught.value, direct=True)
-        assert cure in FetchFailed("m", FailureVerdict.NOT_FOUND, [failures.error()]).text().partition("\nhint: ")[2]
+        assert (
+            advice in FetchFailed("m", FailureVerdict.NOT_FOUND, [failures.error()]).text().partition("\nhint: ")[2]
+        )
         await vcs.aclose()
         nursery.cancel_scope.cancel()
 
@@ -267,7 +269,7 @@ async def test_already_downloaded_toolchain_is_used_for_a_newer_module(
 
 
 @pytest.mark.go
-@pytest.mark.skipif(sys.platform != "linux" or platform.machine() != "x86_64", reason="the toolchain is for that")
+@pytest.mark.skipif(sys.platform != "linux" or platform.machine() != "x86_64", reason="needs linux/amd64")
 @pytest.mark.parametrize("setting", ["auto", "local"])
 async def test_toolchain_is_downloaded_from_the_node_if_gotoolchain_allows(
     temp: Path, host: GitHost, setting: str
@@ -640,11 +642,11 @@ async def test_direct_entry_uses_version_control(vcs: VersionControl, client: Pr
 
 @pytest.mark.go
 @pytest.mark.parametrize(
-    ("goproxy", "status", "is_lacking"),
+    ("goproxy", "status", "is_on_no_proxy"),
     [("{0},direct", 404, True), ("{0}|direct", 500, False), ("direct", 404, False)],
 )
 async def test_module_on_no_proxy_is_marked_as_such_if_its_repository_is_unreachable(
-    fake: FakeUpstream, temp: Path, client: ProxyClient, goproxy: str, status: int, *, is_lacking: bool
+    fake: FakeUpstream, temp: Path, client: ProxyClient, goproxy: str, status: int, *, is_on_no_proxy: bool
 ) -> None:
     fake.fault("/", faults.status(status))
     vcs = make_vcs(temp, {"HTTPS_PROXY": "http://127.0.0.1:9"})
@@ -652,7 +654,7 @@ async def test_module_on_no_proxy_is_marked_as_such_if_its_repository_is_unreach
     for _ in range(2):  # the second request finds the host in an outage
         with pytest.raises(Unreachable) as caught:
             await upstreams.fetch_latest("vanity.example/widget")
-        assert isinstance(caught.value, NotOnAnyProxy) is is_lacking
+        assert isinstance(caught.value, NotOnAnyProxy) is is_on_no_proxy
     await vcs.aclose()
 
 
