@@ -6,10 +6,10 @@ Each state machine takes bytes or messages, the time and a source of randomness,
 Start with `directory/home.py`, which explains how a swarm downloads each zip only once. The parts, from the bottom
 up, are:
 
-- `wire`: message encoding, framing and multiplexing on a link.
+- `wire`: message encoding, framing and multiplexing on a link (the TLS connection between two nodes).
 - `identity`: node keys, certificates, signed node records and swarm secrets.
-- `membership`: failure detection among the directors.
-- `roles`: whether a node is a director or a leaf.
+- `membership`: failure detection among the directors (the swarm's supernodes).
+- `roles`: whether a node is a director or a leaf (any other node).
 - `directory`: who has which zip, and who may download it from the upstream.
 - `transfer`: moving files between nodes, whole or in pieces.
 - `buildcache.py`: the messages of the shared build cache.

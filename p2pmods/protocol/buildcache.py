@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 STDLIB: Final = "std"  # the module name of standard library packages
 HASH_SIZE: Final = 32  # bytes in the `go` command's action and output IDs (SHA-256)
-TAG_SIZE: Final = 16  # bytes in a tag, which identifies a variant or a module version
+TAG_SIZE: Final = 16  # bytes in a tag: a truncated hash that identifies a variant or a module version
 MAX_MODULES: Final = 4000  # tags in one ListCompiled, so that it fits in 64 KiB
 MAX_NAME: Final = 1000  # characters in a module or package name
 _DOMAIN: Final = "compiled package"

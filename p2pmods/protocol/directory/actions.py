@@ -15,7 +15,7 @@ class Ask:
 
     The driver reports the outcome exactly once, passing `ask_id` back to the state machine. It calls `answered` with
     the response, or `unanswered` if there is no link, the request is refused, or `timeout` seconds have passed since
-    the link came up.
+    the link came up. A state machine that has no `unanswered` gets `answered` with None instead.
     """
 
     ask_id: int

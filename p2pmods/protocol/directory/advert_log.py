@@ -1,4 +1,4 @@
-"""The sequenced log in which a node sends changes to its cached files to one home."""
+"""The sequenced log in which a node sends changes to its cached files to one home. See `adverts.py`."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class AdvertLog:
         self._queued[key] = holding
 
     def restart(self, holdings: Iterable[Holding]) -> None:
-        """Start a new log that contains all of `holdings`."""
+        """Start a new log that contains `holdings`, up to the number of keys that the home accepts."""
         self._queued = {holding.key: holding for holding in itertools.islice(holdings, self._max_keys)}
         self._advertised = set(self._queued)
         self._unacknowledged = None

@@ -1,6 +1,7 @@
-"""The provider's side of advertising: tells each home, in rate-limited batches, which files this node has.
+"""The provider's side of advertising: tells the homes, in rate-limited batches, which files this node has.
 
-In crowd mode a leaf advertises to two of its directors instead. They include the leaf's files in their own
+A file's homes are the three directors that index it (`rendezvous.py`). In crowd mode, which a large swarm uses
+(`roles/machine.py`), a leaf advertises to two of its directors instead. They include the leaf's files in their own
 advertisements to the homes.
 """
 
@@ -64,8 +65,9 @@ class Advertiser:
         self._homes: dict[bytes, tuple[str, ...]] = {}  # for each key, the nodes to which it is advertised
         self._directors = rendezvous.directors  # the nodes that may be sent adverts
         self._unplaced: dict[bytes, Holding] = {}  # keys whose homes may have changed and must be recomputed
-        self._joined: frozenset[str] = frozenset()  # directors that joined since `_unplaced` was last empty
-        # Directors that left since `_unplaced` was last empty. One that has returned has lost all our entries.
+        self._joined: frozenset[str] = frozenset()  # directors that joined since `_keys_to_reassign` was last empty
+        # Directors that left since `_keys_to_reassign` was last empty. One that has returned has lost this node's
+        # entries.
         self._left: frozenset[str] = frozenset()
         self._logs: dict[str, AdvertLog] = {}  # by home
         self._active_logs: dict[str, AdvertLog] = {}  # the logs that may have something to send
@@ -92,9 +94,7 @@ class Advertiser:
             self._withdraw_from(self._homes.pop(key), key)
 
     def advertise_for_leaf(self, key: bytes, holding: LeafHolding | None) -> None:
-        """Set the leaf to advertise for `key` when this node lacks the file itself. None means that no leaf has
-        it.
-        """
+        """Set the leaf to advertise for `key` when this node lacks the file. None means that no leaf has it."""
         if holding is None:
             self._leaf_holdings.pop(key, None)
         else:

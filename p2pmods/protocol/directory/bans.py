@@ -2,8 +2,8 @@
 
 A node keeps one `BanList` for each role that a peer can play; see `p2pmods/mesh/membership/bans.py`.
 
-A peer that was merely unreachable is unbanned when it comes back, but at most once every ten minutes. Otherwise it
-could evade every ban by reconnecting. A ban for sending bad data is never lifted early.
+When a peer comes back, its ban is lifted, but at most once every ten minutes. Otherwise it could evade every ban by
+reconnecting. A ban for sending bad data is never lifted early.
 """
 
 from __future__ import annotations
@@ -106,8 +106,9 @@ class BanList:
         return self.banned(now=now) | self._relay_only()
 
     def banned(self, *, now: float) -> frozenset[str]:
-        """Return the peers that are currently banned. Unlike peers that need a relay, these may be reported to
-        homes.
+        """Return the peers that are currently banned.
+
+        Unlike the peers that only need a relay, these may be listed in `Claim.avoid`.
         """
         for node in [node for node, until in self._until.items() if until <= now]:
             del self._until[node]

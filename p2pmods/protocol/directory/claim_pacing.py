@@ -1,7 +1,7 @@
-"""Limits the rate at which a home refers claimants to the few providers of a zip in crowd mode.
+"""Limits the rate at which a home refers claimants to the few providers of a zip in crowd mode (a large swarm).
 
 If they all arrived at once, most would find the providers busy or fail to connect, and would go to the upstream. The
-home therefore tells the excess claimants when to retry.
+home therefore tells the excess claimants when to retry. `home.py` explains homes and claims.
 """
 
 from __future__ import annotations

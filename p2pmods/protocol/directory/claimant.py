@@ -134,8 +134,9 @@ ClaimAction = Ask | Tell | FetchFrom | StreamFromFetcher | GoUpstream | CancelTr
 
 
 class OwnedLease:
-    """A lease that was granted to this node, which must renew and release it. `record` is the node's signed
-    record.
+    """A lease that was granted to this node, which must renew and release it.
+
+    `record` is this node's signed record.
     """
 
     def __init__(self, key: bytes, terms: SignedLease, record: bytes, rendezvous: Rendezvous, *, now: float) -> None:
@@ -293,7 +294,10 @@ class Claimant:
         return [*self._query.ask_first(self._drop_source(now), now=now)] or self._fall_back(now)
 
     def stopped(self, peer: str, stop: Stop, *, now: float) -> list[ClaimAction]:
-        """Handle a Stop from the home `peer`: another fetcher takes over, or this node continues without a lease."""
+        """Handle a Stop from the home `peer`: another fetcher takes over, or this node continues without a lease.
+
+        A Stop that is not for the current lease, or not from one of its homes, is ignored.
+        """
         owned_lease = self.owned_lease
         if self.state is not ClaimState.FETCHING or owned_lease is None or stop.token != owned_lease.terms.token:
             return []
@@ -530,7 +534,7 @@ class Claimant:
             self._context.home_bans.ban(self._query.home, now=now, timed_out=timed_out)
         actions: list[ClaimAction] = [*self._query.retry_with_next(now=now)]
         if not actions and self.state is ClaimState.RECEIVING and self._detector.has_begun and not self._query.urgent:
-            # Data did arrive, so the homes can help.
+            # The homes named a working source before, so they are worth asking again.
             actions = [*self._query.ask_first(self._drop_source(now), now=now)]
         return actions or self._fall_back(now)
 

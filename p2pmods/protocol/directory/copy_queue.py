@@ -1,4 +1,4 @@
-"""A seed's queue of the module versions that it has been asked to replicate."""
+"""The queue of module versions that a seed (an always-on node that keeps copies) has been asked to replicate."""
 
 from __future__ import annotations
 
@@ -57,8 +57,9 @@ class CopyQueue:
         return len(self._entries)
 
     def put(self, key: FileKey, peer: str, *, now: float, unix_time: float) -> bool:
-        """Queue a `.mod` file or zip at the request of `peer`. Return False if the queue or the peer's quota is
-        full.
+        """Queue a `.mod` file or zip at the request of `peer`.
+
+        Return False if its version is not queued yet, and the queue or the peer's quota is full.
         """
         with_zip = key.kind is FileKind.ZIP
         known = self._entries.get(key.module)

@@ -1,4 +1,7 @@
-"""Chooses which home a claimant asks next and with what timeout, and delays claims until peers are known."""
+"""Chooses which home a claimant asks next and with what timeout, and delays claims until peers are known.
+
+`home.py` explains homes and claims.
+"""
 
 from __future__ import annotations
 
@@ -94,8 +97,9 @@ class HomeQuery:
         self._failed_providers.update(nodes if are_providers else ())
 
     def home_unreachable(self) -> None:
-        """Leave the last home out of the nodes to avoid: this node cannot reach it, but another home may forward to
-        it.
+        """Leave the last home out of `Claim.avoid`.
+
+        This node cannot reach it, but another home may be able to forward the claim to it.
         """
         if self.home in self._tried:
             self._tried.remove(self.home)

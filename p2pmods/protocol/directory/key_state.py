@@ -1,4 +1,7 @@
-"""A home's state for each key: its lease, the complaints that await a response, and the fetchers that failed."""
+"""A home's state for each key: its lease, the complaints that await a response, and the fetchers that failed.
+
+`home.py` explains these terms.
+"""
 
 from __future__ import annotations
 
@@ -126,7 +129,7 @@ class KeyStates:
         """End the key's lease as failed. The rival lease, if any, takes its place.
 
         A fetcher that had renewed the lease gets no lease for this key for a minute. It gets none for other keys
-        either, unless it was merely slow.
+        either, unless it was merely slow. It is not banned if its renewals may be going to other homes.
         """
         lease, state.lease, state.rival = state.lease, state.rival, None
         if lease is None or not lease.is_confirmed:

@@ -1,4 +1,7 @@
-"""A director's index of its leaves' files, which it advertises to the homes on their behalf in crowd mode."""
+"""A director's index of its leaves' files, which it advertises to the homes on their behalf in crowd mode.
+
+`roles/machine.py` explains directors, leaves and crowd mode.
+"""
 
 from __future__ import annotations
 
@@ -42,11 +45,12 @@ class LeafIndex:
 
     def receive(self, leaf: str, advert: LeafAdvert, *, now: float) -> AdvertAck:
         """Apply a leaf's advert, and return the acknowledgment. Raises MalformedData for another node's record."""
-        answer = self._receiver.receive(leaf, advert, now=now)
+        ack = self._receiver.receive(leaf, advert, now=now)
         self._advertise_changes(now)
-        return answer
+        return ack
 
     def forget(self, leaf: str, *, now: float) -> None:
+        """Remove all entries of `leaf`, and advertise another leaf for those keys if there is one."""
         self._receiver.forget(leaf)
         self._advertise_changes(now)
 

@@ -1,4 +1,4 @@
-"""The limits and timeouts of the directory and of seeds. Times are in seconds."""
+"""The limits and timeouts of the directory and of seeds. Times are in seconds. `home.py` explains the terms."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ class DirectoryLimits:
 
     # Keys with known providers. The least recently used key is evicted first, which costs an upstream download.
     max_keys: int = 32_768
-    # Keys that a home accepts from one node, and that a node advertises to one home. It takes `max_keys /
-    # max_keys_per_peer` flooding nodes to displace all other entries.
+    # Keys that a home accepts from one node, and that a node advertises to one home. To displace all other entries, a
+    # flood needs `max_keys / max_keys_per_peer` nodes.
     max_keys_per_peer: int = 8_192
     # Providers per key. The most recent quarter are always kept; of the others, a random one is evicted.
     max_holders_per_key: int = MAX_HOLDERS
@@ -37,8 +37,8 @@ class DirectoryLimits:
     max_pending_complaints: int = 1024
     first_retry_delay: float = 1.0  # delay before an unanswered advert is resent; doubles with each failure
     max_retry_delay: float = 60.0  # also bounds how long a home that has recovered stays uninformed
-    # The warm-up ends once no new member has been discovered for this long. Every cold build waits at least this
-    # long.
+    # The warm-up (see `ColdStart`) ends once no new member has been discovered for this long. A build on a node that
+    # has just started waits at least this long.
     warmup_quiet_period: float = 0.5
     max_warmup_duration: float = 2.0  # the warm-up ends this long after startup in any case
 

@@ -1,7 +1,7 @@
 """Looks up the providers of many keys in one round trip.
 
-Each home gets the keys that it is responsible for in one batch. If a key's first home is slow, a hedged request goes
-to its second home.
+Each key has three homes, the directors that index it (`rendezvous.py`). Each home gets its keys in batches. If a
+key's first home is slow, a hedged request goes to its second home.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """The directory's messages, which use the numbers 40 to 69. `docs/protocol/directory.md` has an example of each.
 
-Ages are in seconds, measured when the message is sent.
+`home.py` explains homes, claims and leases. A `Holder` is one provider of a file, and a `Holding` is one file of a
+provider. Ages are in seconds, measured when the message is sent.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ UPLOADS: Final = 2  # serves files to other nodes
 METERED: Final = 4  # on a metered connection
 CAPTIVE: Final = 8  # behind a captive portal
 FAILING: Final = 16  # its last upstream request failed
-CROWD_MODE: Final = 32  # it accepts RetryAfter, and only one of the key's homes may decide its claim
+# the node is in crowd mode: it accepts RetryAfter, and only the key's homes may decide its claim
+CROWD_MODE: Final = 32
 
 _NEVER: Final = 0xFFFFFFFF
 
@@ -64,6 +66,7 @@ class Capabilities:
 
 MAX_NAME: Final = 512  # characters in a path@version, so that a Lookup with 64 of them fits in one message
 MAX_SIZE: Final = 500 << 20  # bytes in a zip: x/mod/zip.MaxZipFile
+# bytes in a lease token, the random ID of a lease
 TOKEN_SIZE: Final = 16
 SHA256_SIZE: Final = 32
 MAX_AGE: Final = 0xFFFFFFFF  # seconds
@@ -71,6 +74,7 @@ MAX_HOLDERS: Final = 32  # providers that a home stores or returns for one key
 MAX_AVOIDED: Final = 8  # nodes to avoid in one Claim
 MAX_BATCH: Final = 64  # keys in one Lookup
 MAX_LOOKUP_HOLDERS: Final = 5  # providers per key in a LookupReply, so that a full batch fits in one message
+# signed node records in one LookupReply
 MAX_LOOKUP_RECORDS: Final = 24
 MAX_DELTAS: Final = 256  # additions, or removals, in one advert
 MAX_REPLICATE_FILES: Final = 64  # files in one Replicate
@@ -112,8 +116,9 @@ class Holder:
 
 @part
 class ActiveDownload:
-    """A zip that `fetcher` is still downloading. The fetcher and the lease token identify it until its hash is
-    known.
+    """A zip that `fetcher` is still downloading, and of which it can serve `received` bytes.
+
+    The fetcher and the lease token identify the zip until its hash is known.
     """
 
     fetcher: str = attrs.field(validator=check_node)
@@ -155,9 +160,7 @@ class Claim:
 
 @message(41)
 class Providers:
-    """Response: these nodes have the zip. `records` are those of their signed records that are known, in any
-    order.
-    """
+    """Response: these nodes have the zip. `records` has their signed records, if known, in any order."""
 
     holders: tuple[Holder, ...] = attrs.field(validator=at_most(MAX_HOLDERS))
     records: tuple[bytes, ...] = attrs.field(validator=each(MAX_HOLDERS, at_most(MAX_RECORD)))
@@ -245,7 +248,8 @@ class Release:
 class Stop:
     """Notice from a home to a fetcher: its lease is revoked.
 
-    The fetcher should switch to the download `instead`. If that is None, no other node is waiting for it.
+    The fetcher should switch to the download `instead`. If that is None, it continues for itself, without a lease.
+    `record` is the other fetcher's signed record, if it is known.
     """
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
@@ -319,9 +323,7 @@ class ReplicateAck:
 
 @message(56)
 class LeafAdvert(Advert):
-    """Request from a leaf to its director: an Advert of all the leaf's files, for the director to pass on to the
-    homes.
-    """
+    """Request from a leaf to its director: an Advert of the leaf's files, to be passed on to their homes."""
 
 
 @part

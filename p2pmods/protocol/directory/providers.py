@@ -1,4 +1,8 @@
-"""A home's index of providers: which files they have and how to reach them. Adverts keep it up to date."""
+"""A home's index of providers: which files they have and how to reach them.
+
+A home is one of the three directors that index a key (`rendezvous.py`). The providers' adverts keep the index up to
+date (`adverts.py`).
+"""
 
 from __future__ import annotations
 
@@ -148,7 +152,7 @@ class ProviderTable:
     def holders(
         self, key: bytes, limit: int | None, *, now: float, without: frozenset[str] = frozenset()
     ) -> tuple[Holder, ...]:
-        """Return up to `limit` providers of `key`, in random order."""
+        """Return up to `limit` live providers of `key` (all if it is None) other than `without`, in random order."""
         entries = self._keys.get(key)
         if entries is None:
             return ()
@@ -195,8 +199,9 @@ class AdvertReceiver:
         self._logs: dict[str, tuple[bytes, int]] = {}  # by node: its session and the next expected sequence number
 
     def receive(self, peer: str, advert: Advert, *, now: float) -> AdvertAck:
-        """Apply an advert from `peer`, and return the acknowledgment. Raises MalformedData for another node's
-        record.
+        """Apply an advert from `peer`, and return the acknowledgment.
+
+        Raises MalformedData if a record in it is invalid, or if the sender's record belongs to another node.
         """
         self._book.add(peer, advert.record)
         leaves = (

@@ -1,4 +1,4 @@
-"""Rendezvous hashing, which assigns each key to three directors: its homes.
+"""Rendezvous hashing, which assigns each key to three directors (the swarm's supernodes): its homes.
 
 Every director has a pseudorandom score for every key, and the three lowest scores win. Nodes that know the same
 directors therefore agree on the homes without exchanging any message. When a director joins or leaves, only the keys
@@ -39,7 +39,7 @@ class View:
 
     directors: frozenset[str] = frozenset()  # includes this node if it is a director
     legacy_directors: frozenset[str] = frozenset()  # the directors that lack the SERVES_LEAVES flag
-    is_crowded: bool = False  # the swarm is in crowd mode
+    is_crowded: bool = False  # the swarm is in crowd mode; see `roles/machine.py`
     # For a leaf in crowd mode, the directors through which it uses the directory. None for any other node.
     via_directors: tuple[str, ...] | None = None
 
@@ -58,7 +58,8 @@ class Rendezvous:
     def next_hop(self, home: str, turn: int) -> str:
         """Return the node to which a request for `home` should be sent.
 
-        A leaf in crowd mode rotates through its directors, so that a failed one does not affect consecutive requests.
+        That is `home` itself, except for a leaf in crowd mode. Such a leaf rotates through its directors by
+        `request_number`, so that a failed one does not affect consecutive requests.
         """
         via_directors = self.view.via_directors
         return via_directors[turn % len(via_directors)] if via_directors else home
@@ -69,8 +70,9 @@ class Rendezvous:
         return homes(key, self.directors - without) if without and not without.isdisjoint(best) else best
 
     def homes_after(self, key: bytes, before: tuple[str, ...], joined: frozenset[str]) -> tuple[str, ...]:
-        """Return `homes(key)`, computed faster from the earlier homes `before` and all directors that `joined`
-        since.
+        """Return `homes(key)`, computed faster from its earlier homes, `before`.
+
+        `joined` must contain every director that has joined since then.
         """
         if len(before) < HOMES_PER_KEY or not self.directors.issuperset(before):
             return homes(key, self.directors)

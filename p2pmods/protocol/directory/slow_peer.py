@@ -37,11 +37,11 @@ class SlowPeerLimits:
     first_extension: float = RENEW_INTERVAL
     # Delay before each further request to a home. A fetcher that sends nothing costs `budget + extension`.
     extension: float = 5.0
-    # How long a source can last on other transfers' bytes or on extensions. A slow fetcher costs `budget +
-    # max_stall`.
+    # How long a source can last on other transfers' bytes or on extensions. The time lost to a slow fetcher is
+    # `budget + max_stall`.
     max_stall: float = 15.0
-    # How long to wait without a byte for an untrusted peer that claims to be limited, and thus the cost of a false
-    # claim.
+    # How long to wait without a byte for a fetcher that reports being limited (see `Renew`). This is the time lost if
+    # the report is false.
     limited_timeout: float = 300.0
     slow_uplink_ttl: float = 60.0  # how long this node's upstream counts as slow after it was measured as slow
     claim_budget: float = 120.0  # the time budget of a whole claim, whatever its sources do
@@ -92,9 +92,7 @@ class ReceiveRate:
             self._slow_until = now + limits.slow_uplink_ttl
 
     def is_uplink_slow(self, *, now: float) -> bool:
-        """Return whether this node's upstream was recently below the minimum rate, so that using it would not
-        help.
-        """
+        """Return whether this node's upstream was recently below the minimum rate, so that it is no alternative."""
         return now < self._slow_until
 
 
@@ -117,7 +115,7 @@ class SlowPeerDetector:
         self._due = now + self._budget
         self._extended_until = -math.inf
         self._behind_since: float | None = None  # time of the first extension since the budget was last full
-        self._is_uploading = False  # the fetcher was once seen to have little more than it had sent
+        self._is_uploading = False  # the fetcher was once seen to have sent this node nearly all that it had
         self._last_fetcher_bytes = 0  # bytes that the fetcher had at the last confirmation
         self._follows_slow: bool = previous is not None and previous._was_slow
         self._was_slow: bool = self._follows_slow  # this fetcher or an earlier one made progress, but too slowly
@@ -145,8 +143,8 @@ class SlowPeerDetector:
     def extend_for_limited(self, fetcher_bytes: int, *, now: float) -> bool:
         """Extend the wait for a fetcher that a home says is limited, and return whether it was extended.
 
-        The claim is not credible if the fetcher reports more bytes than this node has and has sent none, or if it has
-        sent nothing for `limited_timeout` seconds.
+        The report is not credible if the fetcher has more bytes than this node and has sent none, or if it has sent
+        nothing for `limited_timeout` seconds.
         """
         if (
             fetcher_bytes > self.total_received and not self.has_begun

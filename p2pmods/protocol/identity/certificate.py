@@ -1,7 +1,7 @@
 """Issues the TLS certificates that authenticate links, and reads a peer's node ID from its certificate.
 
 The key of a swarm's certificate authority (CA) is derived from the swarm's secret. Every member can therefore sign
-its own certificate, and standard TLS verification rejects everyone else. The leaf certificate contains the node's own
+its own certificate, and standard TLS verification rejects everyone else. That certificate contains the node's own
 public key, which identifies the node.
 """
 

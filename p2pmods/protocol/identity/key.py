@@ -34,7 +34,7 @@ def public_bytes(key: Ed25519PrivateKey) -> bytes:
 
 @lru_cache(CACHE_SIZE)
 def id_from_public_key(public: bytes) -> str:
-    """Return the node ID of a 32-byte public key."""
+    """Return the node ID of a public key. Raises ValueError unless it has 32 bytes."""
     if len(public) != PUBLIC_SIZE:
         raise ValueError(f"public key must be {PUBLIC_SIZE} bytes, not {len(public)}")
     return base64.b32encode(public).decode("ascii").rstrip("=").lower()

@@ -1,4 +1,7 @@
-"""Node records: a node's addresses and flags, signed by that node so that others can forward them unchanged."""
+"""Node records: a node's addresses and flags, signed by that node so that others can forward them unchanged.
+
+The flags give the node's role and rank. `roles/machine.py` explains directors, leaves and crowd mode.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +102,7 @@ class SignedRecord:
 
 
 def sign_record(record: NodeRecord, key: Ed25519PrivateKey) -> SignedRecord:
-    """Sign `record` with the key of the node that it describes."""
+    """Sign `record`. Raises ValueError if `key` is not that of the node it describes, or if it is too large."""
     if record.public_key != public_bytes(key):
         raise ValueError("a node record must be signed with that node's key")
     data = encode_part(record)

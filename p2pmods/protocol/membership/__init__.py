@@ -1,5 +1,8 @@
 """Failure detection among a swarm's directors: SWIM with the Lifeguard extensions, without I/O.
 
+The directors are the swarm's supernodes (see `roles/machine.py`), and only they count as members here. *News* is what
+SWIM calls membership updates: signed node records and suspicions, piggybacked on other messages.
+
 Start with `machine.py`, which has the public interface and dispatches each message and timer to the other files:
 
 - `probing.py`: direct and indirect probes, and local health.

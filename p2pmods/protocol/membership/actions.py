@@ -46,7 +46,9 @@ class TellByLink:
 
 @dataclass(frozen=True, slots=True)
 class MeetByLink:
-    """Dial `endpoint`, which datagrams do not reach. If that succeeds, call `met` with the ID of the node there."""
+    """Dial `endpoint`, which datagrams do not reach. On success, call `on_connected` with the ID of the node
+    there.
+    """
 
     endpoint: Endpoint
 
@@ -93,7 +95,7 @@ class Left:
 
 @dataclass(frozen=True, slots=True)
 class Outranked:
-    """Higher-ranked directors fill all seats, so this node must step down."""
+    """The maximum number of directors rank higher than this node, so it must step down. See `director_seats.py`."""
 
     node_id: str
 

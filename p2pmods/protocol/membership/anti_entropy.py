@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 MAX_CONTENTS: Final = 32 << 10  # bytes of records and accusations in one message
 # Seconds that the table must be unchanged before an exchange, since gossip may still resolve recent changes.
 _QUIET_PERIOD: Final = 3.0
-_MAX_START_DELAY: Final = 10.0  # seconds of differing after which an exchange starts despite recent changes
+_MAX_START_DELAY: Final = 10.0  # seconds after which tables that still differ are exchanged despite recent changes
 _MIN_INTERVAL: Final = 5.0  # seconds between exchanges; doubles after each one that changed nothing
 _MAX_INTERVAL: Final = 300.0
 _MAX_ROUNDS: Final = BUCKETS + 1
@@ -61,7 +61,7 @@ class AntiEntropy:
         self._last_digest = b""
 
     def compare(self, node: bytes, digest: bytes, now: float, *, immediately: bool) -> None:
-        """Compare the table digest from an Ack of `node` with ours, and start an exchange if one is due.
+        """Compare the table digest from an Ack of `node` with this node's, and start an exchange if one is due.
 
         `immediately` skips the usual delays.
         """
@@ -96,11 +96,11 @@ class AntiEntropy:
         covered, records, accusations = 0, list[bytes](), list["Accusation"]()
         for i in differ:
             more_records, more_accusations = self._core.table.bucket(i)
-            whole = _fits(records + more_records, accusations + more_accusations)
-            if not whole and covered:
+            fits = _fits(records + more_records, accusations + more_accusations)
+            if not fits and covered:
                 break  # left for the next response
-            # Only keys generated for the purpose can overfill a bucket. Send a different random part of it each time.
-            records += more_records if whole else sample(self._core.entropy, more_records, MAX_BUCKET_ITEMS)
+            # A bucket overflows only if an attacker generated keys for it. Send a different random part each time.
+            records += more_records if fits else sample(self._core.entropy, more_records, MAX_BUCKET_ITEMS)
             records, accusations = _truncate(records, accusations + more_accusations)
             covered |= 1 << i
         return BucketContents(covered, tuple(records), tuple(accusations))
@@ -119,11 +119,12 @@ class AntiEntropy:
             self._finish(now)
 
     def failed(self, node_id: str, now: float) -> None:
+        """End the exchange because `node_id` did not respond."""
         if node_id == self._peer:
             self._finish(now)
 
     def receive_missing(self, node_id: str, missing: Missing, now: float) -> None:
-        """Apply the records and accusations that a peer sends after it has requested our buckets."""
+        """Apply the records and accusations that a peer sends after it has requested this node's buckets."""
         if node_id in self._answered:
             del self._answered[node_id]
             self._updates.apply(missing.records, missing.accusations, now)
@@ -157,8 +158,8 @@ class AntiEntropy:
 
     def _finish(self, now: float) -> None:
         self._peer = None
-        fruitless = self._core.table.digest() == self._digest_before
-        self._interval = min(self._interval * 2, _MAX_INTERVAL) if fruitless else _MIN_INTERVAL
+        is_unchanged = self._core.table.digest() == self._digest_before
+        self._interval = min(self._interval * 2, _MAX_INTERVAL) if is_unchanged else _MIN_INTERVAL
         self._not_before = now + self._interval
         self._differ_since = math.inf
 

@@ -20,8 +20,9 @@ VALIDATION_TTL: Final = 3600.0  # seconds; after that, the address may belong to
 
 
 class SourceLimits:
-    """A token bucket for each host, and the validated addresses. A full table evicts its least recently used
-    entry.
+    """A token bucket for each host, and the validated addresses.
+
+    When either table is full, the host that was seen, or the address that was validated, longest ago is evicted.
     """
 
     def __init__(self, now: float) -> None:

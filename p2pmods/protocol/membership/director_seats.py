@@ -1,6 +1,7 @@
-"""How many directors a swarm has, and how candidates are ranked.
+"""How many directors (supernodes) a swarm has, and how candidates are ranked.
 
-The ranking depends only on node records, so all nodes agree on it without an election.
+A *seat* is one of the limited places for a director. The ranking depends only on node records, so all nodes agree on
+it without an election. `roles/machine.py` explains how a node takes a seat.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class Seats:
 
     # With this many members in a swarm of untrusted peers, a new one must first answer at its address.
     vetting_threshold: int = 40
-    crowd_threshold: int = 80  # with this many directors, leaves use the directory only through their own
+    crowd_threshold: int = 80  # directors at which crowd mode begins: leaves use the directory only via their own
     target: int = 96  # a leaf becomes a candidate while fewer directors have at least its merit
     maximum: int = 128  # a director steps down when this many outrank it
 
@@ -45,7 +46,8 @@ def merit(flags: int) -> int:
 
 
 def tie_breaker(record: NodeRecord) -> bytes:
-    """Return the bytes that order nodes of equal merit. They exclude the key's first byte, which selects its
-    bucket.
+    """Return the bytes that order nodes of equal merit.
+
+    They exclude the key's first byte, which selects the node's anti-entropy bucket.
     """
     return record.public_key[8:16]

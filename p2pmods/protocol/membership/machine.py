@@ -1,11 +1,11 @@
-"""The membership state machine, which tracks the live directors of a swarm with SWIM and Lifeguard.
+"""The membership state machine, which tracks the live directors (supernodes) of a swarm with SWIM and Lifeguard.
 
-A driver passes in datagrams, link messages and the time, and carries out the resulting actions. Leaves have this
+A driver passes in datagrams, link messages and the time, and carries out the resulting actions. Other nodes have this
 machine too, but until `set_own_record` makes the node a director it only sends and answers address checks.
 
-Unlike in SWIM, no message declares a node dead. Only suspicions are gossiped, each signed by its accuser. Every node
-waits for the suspect to refute the suspicion, and then decides for itself. Dead members are pinged from time to time,
-so a node that is alive and reachable rejoins.
+Unlike in SWIM, no message declares a node dead. Only suspicions are gossiped, each as an *accusation* that is signed
+by its accuser. Every node waits for the suspect to refute the suspicion, and then decides for itself. Dead members
+are pinged from time to time, so a node that is alive and reachable rejoins.
 """
 
 from __future__ import annotations
@@ -56,7 +56,8 @@ _CATCH_UP_DELAY: Final = 0.3  # extra seconds to read the datagrams that arrived
 class MembershipStatistics:
     """A snapshot of the machine's state, for tests and simulations.
 
-    `members` counts the live directors, including this node.
+    `members` counts the live directors, including this node, and `gone` those that died or left. `health` is the
+    local health multiplier, from 1 (best) to 8.
     """
 
     members: int
@@ -114,12 +115,14 @@ class Membership:
         return record
 
     def seed_members(self, records: Iterable[SignedRecord], *, now: float) -> None:
-        """Seed the table with the directors that this node knew as a leaf."""
+        """Add the directors that this node knew as a leaf to the table, without gossiping them."""
         self._tick(now)
         self._updates.seed_members(records, now)
 
     def forget_members(self) -> None:
-        """Clear the table after stepping down. It would be stale by the time this node is a director again."""
+        """Forget the live members after stepping down. They would be stale by the time this node is a director
+        again.
+        """
         self._core.table.clear()
 
     def forget_addresses(self) -> None:
@@ -141,7 +144,7 @@ class Membership:
         return self._core.datagrams_work
 
     def leave(self, *, now: float) -> None:
-        """Announce to about a dozen members that this node is leaving, and stop."""
+        """Announce to up to a dozen members that this node is leaving, and stop. Does nothing on a leaf."""
         if self._core.is_director:
             self.set_own_record((), 0, now=now)
 
@@ -266,6 +269,7 @@ class Membership:
         return {record.record.node_id: record for record in records}
 
     def member_state(self, node_id: str) -> MemberState | None:
+        """Return the state of another node, or None if it is unknown. Raises MalformedData for an invalid ID."""
         return self._core.table.member_state(public_key_from_id(node_id))
 
     def statistics(self) -> MembershipStatistics:
@@ -391,7 +395,7 @@ class Membership:
             first.append(core.table.own.raw)
         known = core.table.latest_record(ping.sender)
         if known is not None and ping.padding and known.raw not in ping.news.records:
-            # The sender has restarted, and its new record is older than that of its last session.
+            # The sender has restarted, and must supersede the record of its last session.
             first.append(known.raw)
         if (gone := core.table.gone.get(ping.sender)) is not None and gone.is_dead:
             self._contacts.seems_alive(ping.sender, now)

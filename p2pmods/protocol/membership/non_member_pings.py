@@ -1,4 +1,4 @@
-"""Pings to nodes that are not live members: new addresses, dead members, and addresses that need checking.
+"""Pings outside the probe cycle: to new addresses, dead members, and addresses that need checking.
 
 Dead members are pinged because they may have been unreachable only from this node.
 """
@@ -146,7 +146,7 @@ class AddressChecks:
     def __init__(self, core: MembershipCore, message_sender: MessageSender) -> None:
         self._core = core
         self._message_sender = message_sender
-        # By nonce.
+        # For each nonce, the address being checked and the record being vetted, if any.
         self._pending: BoundedDict[bytes, tuple[Address, SignedRecord | None]] = BoundedDict(MAX_PENDING_CHECKS)
 
     def ask(self, address: Address, record: SignedRecord | None = None) -> None:

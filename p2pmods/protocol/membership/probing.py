@@ -120,9 +120,10 @@ class Prober:
         core.actions.append(ProbeByLink(id_from_public_key(probe.target), probe.ping))
 
     def end(self) -> bytes | None:
-        """End the probe in flight, if any, and return its target, which failed to answer.
+        """End the probe in flight, and return its target, which failed to answer.
 
-        Relays that did not report count against this node's own health.
+        Return None if there is no probe, or if its target is no longer a member. Relays that did not report count
+        against this node's own health.
         """
         probe = self._close()
         if probe is None or probe.target not in self._core.table.members:
@@ -132,7 +133,7 @@ class Prober:
         return probe.target
 
     def acked(self, ack: Ack, sender: Address, now: float) -> bytes | None:
-        """Process an ack. Return the target of the own or relayed probe that it answers, or None."""
+        """Process an ack. Return the target of the probe, local or relayed, that it answers, or None."""
         probe = self._probe
         if probe is not None and (ack.nonce, ack.sender) == (probe.ping.nonce, probe.target):
             if not probe.is_indirect:
@@ -171,10 +172,12 @@ class Prober:
         self._message_sender.send(ping, member.address())
 
     def relay_failed(self, nonce: bytes) -> None:
+        """Tell the requester that the target of a relayed probe did not answer in time."""
         if nonce in self._relayed:
             self._report(nonce, answered=False)
 
     def drop(self) -> None:
+        """Abandon this node's probe and all relayed probes, without reporting any result."""
         self._close()
         for nonce in self._relayed:
             self._core.timers.cancel(("relay", nonce))
@@ -243,8 +246,9 @@ class RoundTrips:
         self._samples.append(max(0.0, seconds))
 
     def p99(self) -> float:
-        """Return the 99th percentile: the second slowest of 100 samples, the slowest of fewer, or 0 if there are
-        none.
+        """Return the 99th percentile, or 0 if there are no samples.
+
+        This is the second slowest of 100 samples, or the slowest of fewer.
         """
         ordered = sorted(self._samples)
         return ordered[max(0, -(-len(ordered) * 99 // 100) - 1)] if ordered else 0.0

@@ -1,4 +1,4 @@
-"""Builds and queues pings, acks and gossip messages, each with as much news as fits."""
+"""Builds and queues pings, acks and gossip messages, each with as much news (membership updates) as fits."""
 
 from __future__ import annotations
 
@@ -33,8 +33,10 @@ class MessageSender:
         self._core.datagrams.append(Datagram(self._core.seal(encode(message)), to))
 
     def ping(self, target: bytes, first: Iterable[Item] = (), *, with_gossip: bool) -> Ping:
-        """Return a ping with a new nonce. Its news starts with any accusation against `target`, which can
-        refute it.
+        """Return a ping with a new nonce.
+
+        Its news starts with any accusation against `target`, so that the target can refute it. Then come the items in
+        `first` and, if `with_gossip` is set, the gossip queue.
         """
         core = self._core
         bare = Ping(core.entropy.randbytes(NONCE_SIZE), core.own.public_key, target, core.table.digest(), _NO_NEWS)

@@ -172,7 +172,7 @@ class Timer(Enum):
     REVIVE = auto()  # ping a dead member
     JOIN = auto()  # ping the addresses that have not answered
     REFUTE = auto()  # send a refutation that was rate-limited
-    SEATS = auto()  # there are more directors than seats: check whether to step down
+    SEATS = auto()  # there are too many directors: check whether to step down
 
 
 @dataclass(slots=True)
@@ -209,6 +209,7 @@ class MembershipCore:
     datagrams: list[Datagram] = field(default_factory=list)
     actions: list[Action] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
+    # until when probes use the normal interval rather than the idle one
     active_until: float = 0.0
 
     def __post_init__(self) -> None:

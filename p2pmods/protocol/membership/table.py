@@ -119,7 +119,7 @@ class OfferResult(Enum):
     """The effect that a record had on the table."""
 
     IGNORED = auto()  # it is not newer, has no address, or is of an unknown node that is not a director
-    REFUSED = auto()  # the table is full
+    REFUSED = auto()  # the table is full, or has too many members at that host
     JOINED = auto()
     CHANGED = auto()
     LEFT = auto()
@@ -141,7 +141,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Gone:
-    """A former member: either dead, with the accusations against it, or departed, with the record that says so."""
+    """A member that died, with the accusations against it, or that left, with the record that says so."""
 
     record: SignedRecord
     accusations: tuple[Accusation, ...] = ()
@@ -186,7 +186,7 @@ class MemberTable:
         return raw in self._raws
 
     def latest_record(self, node: bytes) -> SignedRecord | None:
-        """Return the latest record of another node, whether it is live or gone."""
+        """Return the latest record of another node, whether it is live or gone, or None if it is unknown."""
         found = self.members.get(node) or self.gone.get(node)
         return found.record if found else None
 
@@ -245,7 +245,7 @@ class MemberTable:
         self._raws.add(gone.record.raw)
 
     def clear(self) -> None:
-        """Forget all members."""
+        """Forget the live members. Former members and `own` are kept."""
         while self.members:
             self._toggle(self.members.popitem()[1].record)
 
@@ -260,7 +260,7 @@ class MemberTable:
         return b"".join([total.to_bytes(DIGEST_SIZE) for total in self._sums])
 
     def bucket(self, number: int) -> tuple[list[bytes], list[Accusation]]:
-        """Return a bucket's records, of live nodes and those that left, and one accusation for each dead node."""
+        """Return the records of a bucket's live and departed members, and one accusation for each dead one."""
         own = [self.own] if self.own is not None and bucket_index(self.own.record.public_key) == number else []
         live = [member.record for node, member in self.members.items() if bucket_index(node) == number]
         gone = [gone for node, gone in self.gone.items() if bucket_index(node) == number]

@@ -10,16 +10,18 @@ from typing import Final
 
 PROBE_INTERVAL: Final = 1.0  # seconds
 IDLE_INTERVAL: Final = 5.0  # seconds between probes while idle
-IDLE_AFTER: Final = 60.0  # seconds without news after which a node is idle
+IDLE_AFTER: Final = 60.0  # seconds without a membership update after which a node is idle
 MIN_PROBE_TIMEOUT: Final = 0.5  # seconds to wait for a direct ack before probing indirectly
 MAX_PROBE_TIMEOUT: Final = 2.0
 INDIRECT_PROBES: Final = 3
-GOSSIP_INTERVAL: Final = 0.2  # seconds between rounds while there is news
+GOSSIP_INTERVAL: Final = 0.2  # seconds between rounds while there are updates to send
 GOSSIP_FANOUT: Final = 3
 REVIVE_INTERVAL: Final = 10.0  # seconds between pings to dead members
 ALONE_REVIVE_INTERVAL: Final = 2.0  # seconds between such pings if all others are dead: this node is probably cut off
 CONFIRMATIONS: Final = 3  # independent confirmations that reduce a suspicion's timeout to its minimum
+# seconds; the minimum suspicion timeout with up to ten members
 _SUSPICION_FACTOR: Final = 4.0
+# the longest suspicion timeout, as a multiple of the shortest
 _SUSPICION_STRETCH: Final = 6.0
 _RETRANSMIT_FACTOR: Final = 4
 
@@ -44,7 +46,7 @@ def suspicion_timeout(members: int, confirmations: int) -> float:
 
 
 def transmissions(members: int) -> int:
-    """Return how many times one node sends each news item."""
+    """Return how many times one node sends each membership update."""
     return _RETRANSMIT_FACTOR * math.ceil(math.log10(members + 1))
 
 

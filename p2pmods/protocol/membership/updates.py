@@ -1,4 +1,4 @@
-"""Applies news to the member table: members join, change, are suspected, die and leave."""
+"""Applies membership updates (news) to the member table: members join, change, are suspected, die and leave."""
 
 from __future__ import annotations
 
@@ -186,7 +186,7 @@ class Updates:
         if accusation.subject == core.own.public_key:
             own = core.own.record
             if own is not None and accusation.is_about(own.record) and self._is_signed(accusation):
-                # Otherwise untrusted peers could make this node wait eight times as long for every probe.
+                # If every accusation counted, untrusted peers could make this node's probes eight times as slow.
                 if not core.distrust_accusations:
                     self._awareness.worse()
                 self.refute(now)

@@ -1,7 +1,7 @@
-"""Both sides of the exchange in which one node learns another's list of directors.
+"""Both sides of the exchange in which one node learns another's list of directors (see `machine.py`).
 
-To keep polling cheap, a list is sent only when it has changed, and only as short tags of its records. The requester
-then asks for the records that it lacks.
+To keep polling cheap, a list is sent only when it has changed, and only as *tags*: 8-byte IDs of its records. The
+requester then asks for the records that it lacks.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def top_ranked(records: Iterable[SignedRecord]) -> list[SignedRecord]:
 class DirectorList:
     """A list of directors that this node can serve. `records` maps tags to records.
 
-    `first` is the ID of the node that comes first in a response to WhoDirects.
+    `first` is the ID of the node that comes first in a response to LegacyListDirectors.
     """
 
     def __init__(self, records: Iterable[SignedRecord] = (), first: str = "") -> None:

@@ -1,6 +1,7 @@
 """Decides how actively a node discovers peers: whether it uses mDNS, and how fast it dials.
 
 Each network needs only a few nodes that answer mDNS queries, so most nodes in a large cluster stay quiet.
+`machine.py` explains directors, leaves and crowd mode.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from p2pmods.protocol.roles.machine import LEAF_LINKS
 if TYPE_CHECKING:
     from p2pmods.protocol.directory.rendezvous import View
 
-ENOUGH_LINKS: Final = 16  # as many as the neighbors that a node asks when the directory cannot help
+ENOUGH_LINKS: Final = 16  # the number of peers that a node asks directly when the directory cannot help
 MDNS_RESPONDERS: Final = 8  # directors on one network that answer mDNS queries
-# A leaf in crowd mode goes quiet once it has heard this many directors, since not every network has 8.
+# A leaf in crowd mode stops using mDNS once it has heard this many directors. The number is lower because a network
+# may have only a few.
 MDNS_RESPONDERS_FOR_LEAVES: Final = 2
 FAST_DIAL_INTERVAL: Final = 0.1  # seconds between dials while the node has few links
 # Seconds between dials once the node has enough links. These let two separate groups on one network find each other.
@@ -31,8 +33,9 @@ MAX_HEARD: Final = 1024  # nodes that are remembered as heard through mDNS
 class DiscoveryEffort:
     """How actively a node should discover peers.
 
-    `dial_interval` is the time in seconds between dials of discovered addresses, or math.inf for no dials.
-    `max_concurrent_dials` limits the dials of announced nodes that are in flight.
+    `announces` and `listens` say whether it advertises itself, and looks for others, through mDNS. `dial_interval` is
+    the time in seconds between dials of discovered addresses, or math.inf for no dials. `max_concurrent_dials` limits
+    the dials of announced nodes that are in flight.
     """
 
     announces: bool = True
@@ -56,6 +59,7 @@ class DiscoveryPolicy:
         self._heard: set[str] = set()
 
     def heard(self, node: str, view: View) -> None:
+        """Record that `node` announced itself through mDNS."""
         if len(self._heard) >= MAX_HEARD:  # the set accumulates every node that was ever heard
             self._heard &= view.directors
         self._heard.add(node)

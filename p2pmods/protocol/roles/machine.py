@@ -148,8 +148,8 @@ class Roles:
     def met(self, node: str, *, now: float, was_sought: bool = False) -> None:
         """Handle a link to a new peer, which may know other directors.
 
-        A node that is established in crowd mode meets too many peers to ask them all. It asks only if `was_sought`,
-        which means that it dialed the peer for that purpose.
+        A node that is established in crowd mode meets too many peers to ask them all for their lists. Set
+        `always_ask` if it dialed the peer for that purpose.
         """
         is_established = self.view.is_crowded and (self.is_director or self.view.via_directors)
         if was_sought or not is_established:
@@ -164,9 +164,7 @@ class Roles:
             self._poll_candidates(now)
 
     def refresh(self, *, now: float) -> None:
-        """Poll the directors early, because a leaf in crowd mode needs the current homes and not a minute-old
-        list.
-        """
+        """Poll the directors early, because a leaf in crowd mode needs an up-to-date list to compute homes."""
         for contact in filter(None, map(self._contacts.get, self.view.via_directors or ())):
             contact.due = min(contact.due, contact.listed_at + FIRST_POLL_INTERVAL)
         self._poll_candidates(now)
@@ -212,7 +210,7 @@ class Roles:
         self._ask_new_peers(now)
 
     def not_understood(self, ask_id: int, *, now: float) -> None:
-        """Handle a request that the peer does not support, by falling back to WhoDirects if possible."""
+        """Handle a request that the peer does not support, by falling back to LegacyListDirectors if possible."""
         node, contact = self._in_flight.get(ask_id, ("", None))
         if contact is None or contact.reader.is_legacy:
             self.answered(ask_id, None, now=now)
@@ -227,6 +225,7 @@ class Roles:
         return min(self._timer, self._long_up_at, crowd_ends, *(until for until, _ in self._lists.values()))
 
     def handle_timer(self, *, now: float) -> None:
+        """Expire old lists, set LONG_UP or leave crowd mode if it is time, and poll the peers that are due."""
         is_stale = self.view.is_crowded and now >= self._crowded_until
         if now >= self._long_up_at:
             self._long_up_at, is_stale = math.inf, True
@@ -246,7 +245,7 @@ class Roles:
         is_same = node in self._lists and self._lists[node][1] is listed
         is_new_director = self.is_director and now < self._promoted_at + PROBATION_DURATION
         if is_new_director and not self.view.is_crowded and not self._has_seat(listed.records.values()):
-            # It took its seat when it knew only newcomers. Staying would displace another director.
+            # This node took its seat when it knew only a few new directors. Staying would displace another.
             self._step_down(now)
         if not self.is_director:
             self._lists[node] = now + LIST_TTL, listed
@@ -276,7 +275,7 @@ class Roles:
             # other.
             first_hand = [node for node, (_, listed) in self._lists.items() if listed.has(node)]
             self._list = self._lists[first_hand[-1]][1] if first_hand else DirectorList()
-            # The list predates this node's stepping down. Serving it would make its leaves stay with it.
+            # The list predates this node's stepping down. If it still named this node, leaves would stay with it.
             if self._list.has(self._node):
                 self._list = DirectorList(o for o in self._list.records.values() if o.record.node_id != self._node)
         directors = frozenset(self.directors)
@@ -398,6 +397,7 @@ class Roles:
     # Becoming a director.
 
     def _has_seat(self, directors: Iterable[SignedRecord]) -> bool:
+        """Return whether fewer than the target number of `directors` have at least this node's merit."""
         own = self.record.record
         own_merit, others = (
             merit(own.flags),

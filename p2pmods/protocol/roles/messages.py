@@ -1,4 +1,4 @@
-"""The messages for dial-backs and for lists of directors."""
+"""The messages for dial-backs (reachability checks) and for lists of directors. `machine.py` explains both."""
 
 from __future__ import annotations
 
@@ -10,14 +10,15 @@ from p2pmods.protocol.identity.records import MAX_RECORD, Endpoint
 from p2pmods.protocol.wire.codec import at_most, between, each, message
 
 MAX_RECORDS: Final = 64  # records in one response
-MAX_LISTED: Final = 256  # directors in one list: twice the number of seats
-TAG_SIZE: Final = 8  # bytes in a record's tag, and in a list's digest
+MAX_LISTED: Final = 256  # directors in one list: twice `Seats.maximum`
+TAG_SIZE: Final = 8  # bytes in a record's short ID (see `record_tag`), and in a list's digest
 
 
 @message(10)
 class DialBack:
-    """Request: dial the sender at this port, at the address that its link comes from. The response is
-    DialBackReply.
+    """Request: dial the sender at this port, at the address that its link comes from.
+
+    The response is DialBackReply.
     """
 
     port: int = attrs.field(validator=between(1, 65535))

@@ -1,5 +1,8 @@
 """How a fetcher distributes the pieces of a zip as they arrive, like super-seeding in BitTorrent.
 
+The fetcher is the node that downloads the zip from the upstream, and its followers are the nodes that subscribe to
+its announcements (see `download.py`).
+
 While the fetcher's uplink is the bottleneck, it is fastest to upload no piece twice. So the fetcher *assigns* each
 new piece to one follower, and announces it only to that one. The other followers get the piece from there.
 
@@ -20,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 MAX_ASSIGNED: Final = 8  # pieces that are assigned to one follower but not yet sent to it
-LATE_TIMEOUT: Final = 4.0  # seconds without downloading an assigned piece, after which they are reassigned
+LATE_TIMEOUT: Final = 4.0  # seconds without a download after which a follower's pieces are reassigned
 BUSY_DELAY: Final = 1.0  # the uplink counts as busy once an assigned piece has waited this many seconds
 SPREAD_TIMEOUT: Final = 3.0  # seconds that a follower has to pass a piece on
 MAX_SKIPS: Final = 12  # an assigned piece is reassigned once its follower has downloaded this many others
@@ -143,9 +146,7 @@ class PieceDistribution:
         self._assign_pooled(now)
 
     def _became_late(self, follower: _Follower, now: float) -> bool:
-        """Return whether a follower is downloading nothing even though others have had a turn or the uplink is
-        idle.
-        """
+        """Return whether a follower has stopped downloading although others have had a turn or the uplink is idle."""
         if not follower.assigned or follower.is_late or now < follower.active_at + LATE_TIMEOUT:
             return False
         sent_since = self._sent - follower.sent_before
@@ -214,8 +215,9 @@ class PieceDistribution:
     def _assignable(self) -> int:
         """Return the pieces that can be assigned or opened now, so that a long pool is not scanned needlessly."""
         held_by_any, held_by_many, seen_by_all, lacked = 0, 0, -1, 0
-        # The pieces that all punctual followers have seen, and those that a late follower has not.
-        punctual, lacked_late = -1, 0
+        # `seen_by_punctual` is the pieces that every follower that is not late has or was assigned. `lacked_late` is
+        # those that some late follower lacks.
+        seen_by_punctual, lacked_late = -1, 0
         for peer in self._followers.values():
             seen = peer.has | peer.shown
             held_by_many |= held_by_any & peer.has
@@ -225,9 +227,9 @@ class PieceDistribution:
             if peer.is_late:
                 lacked_late |= unassigned
             else:
-                punctual &= seen
+                seen_by_punctual &= seen
                 lacked |= unassigned
-        lacked |= lacked_late & punctual
+        lacked |= lacked_late & seen_by_punctual
         return held_by_many | seen_by_all | lacked if lacked else 0
 
     def _assign(self, piece: int, now: float) -> None:

@@ -82,8 +82,8 @@ class PieceDownloadSession:
         self._on_record = on_record
         self._limits = limits
         self._fetcher = None if pieces.signer is None else id_from_public_key(pieces.signer)
-        # The fetcher has sent a piece list. One with no free follower slots only names its followers and ends the
-        # response, which does not mean that it is gone.
+        # Whether the fetcher has sent a piece list. A fetcher with no free follower slots only names its followers
+        # and ends the response, which does not mean that it is gone.
         self._has_heard_fetcher = False
         self._neighbors: set[str] = set()
         self._own_id = own_id

@@ -1,4 +1,7 @@
-"""The limits and timeouts for downloading from and uploading to peers. Times are in seconds."""
+"""The limits and timeouts for downloading from and uploading to peers. Times are in seconds.
+
+`download.py` explains pieces and followers, and `directory/home.py` explains homes.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +19,13 @@ class DownloadLimits:
     max_size: int = MAX_ZIP
     max_providers: int = 4  # providers that are tried, in turn, for a whole file
     max_neighbors: int = 14  # peers that are followed for one zip, each with an open request
-    # How long neighbors get to announce the last pieces that a departed fetcher sent them. A takeover is delayed by
-    # this much.
+    # How long to wait for neighbors to announce the last pieces that they got from a fetcher that has left. This
+    # delays the switch to a new fetcher.
     last_pieces_timeout: float = 1.0
     max_busy_tries: int = 10  # attempts with a peer that refuses as BUSY
-    busy_retry_delay: float = 0.3  # between those attempts; such a peer costs the product of the two
-    # For the start of a file that is requested by hash, which the peer may have to hash or download first. This cost
-    # is paid once.
+    busy_retry_delay: float = 0.3  # between those attempts; a busy peer wastes up to the product of the two
+    # How long to wait for the start of a file that is requested by hash, which the peer may first have to hash or
+    # download.
     by_hash_timeout: float = 60.0
     max_relays: int = 3  # directors that are asked to get such a file from nodes that this one cannot reach
     # For a peer to report which files it has. An unresponsive teammate delays `p2pmods check` by this much.

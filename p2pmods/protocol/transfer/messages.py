@@ -1,7 +1,8 @@
 """The messages for transferring files, which use the numbers 70 to 89.
 
 All responses are untrusted: the receiver verifies them like data from an upstream, but more strictly. `download.py`
-explains the messages for pieces, and `docs/protocol/transfer.md` has an example of each message.
+explains the messages for pieces, `directory/home.py` explains homes and leases, and `docs/protocol/transfer.md` has
+an example of each message.
 """
 
 from __future__ import annotations
@@ -203,8 +204,9 @@ class WhichByHash:
 
 @dataclass(frozen=True, slots=True)
 class MetadataBody:
-    """The body of a response to GetMetadata: the files, and the record that verifies the `.mod` if the home has
-    it.
+    """The body of a response to GetMetadata.
+
+    `record` is the checksum database record that verifies the `.mod`, or None if the home does not have it.
     """
 
     files: MetadataFiles

@@ -1,6 +1,7 @@
 """The uploading side of piece transfer: what a node announces to its followers about one zip.
 
-Followers learn the piece list, the pieces that they may request, and who the other followers are.
+A follower is a node that has subscribed with Follow (see `download.py`). It learns the piece list, the pieces that it
+may request, and who the other followers are.
 """
 
 from __future__ import annotations
@@ -95,10 +96,10 @@ class PieceOffer:
     def announcements(self, node: str, *, is_open: bool = True, now: float) -> list[Announcement]:
         """Return the next announcements for a follower. Call this until it returns an empty list.
 
-        Unless `is_open`, nothing about the zip itself is announced.
+        If `is_open` is False, only the other followers are announced, not the piece list or the pieces.
         """
         follower = self._followers[node]
-        news: list[Announcement] = []
+        announcements: list[Announcement] = []
         if (
             is_open
             and not follower.is_list_complete
@@ -106,13 +107,13 @@ class PieceOffer:
         ):
             follower.known = part.start + len(part.hashes) // SHA256_SIZE
             follower.is_list_complete = part.length is not None
-            news.append(part)
+            announcements.append(part)
         if is_open and (new := self._shown_to(node, now) & ~follower.have):
             follower.have |= new
-            news.append(Have(pack(new, new.bit_length())))
+            announcements.append(Have(pack(new, new.bit_length())))
         others = self._newest_followers(node, follower.others)
         follower.others.update(others)
-        return news + self._announce_followers(others)
+        return announcements + self._announce_followers(others)
 
     def has_shown(self, node: str, wanted: GetPieces, *, now: float) -> bool:
         """Return whether `node` is a follower and may be told about all of the requested pieces."""

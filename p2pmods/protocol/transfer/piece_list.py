@@ -33,8 +33,9 @@ _UNKNOWN_LENGTH: Final = (1 << 64) - 1
 
 
 class PieceList:
-    """The known part of a piece list. `signer` is its creator's public key, or None until a part has been
-    accepted.
+    """The known part of a piece list.
+
+    `signer` is its creator's public key. If that is not known in advance, it is None until a part has been accepted.
     """
 
     def __init__(self, name: ObjectName, signer: bytes | None = None) -> None:

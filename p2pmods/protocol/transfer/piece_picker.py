@@ -1,4 +1,4 @@
-"""Chooses which pieces of one zip to request from which neighbor.
+"""Chooses which pieces of one zip to request from which neighbor (a peer that this node follows for that zip).
 
 The rarest pieces go first, and each request goes to the neighbor with the fewest requests in flight. If a request is
 late, a hedged request for the same pieces goes to a second neighbor.
@@ -151,9 +151,9 @@ class PiecePicker:
         """Return the time at which to call `next` if nothing else happens, or math.inf."""
         if not self.wanted:
             return math.inf
-        late = ENDGAME_HEDGE_DELAY if self._is_endgame() else HEDGE_DELAY
+        delay = ENDGAME_HEDGE_DELAY if self._is_endgame() else HEDGE_DELAY
         moments = [
-            pending.active_at + late for neighbor in self._neighbors.values() for pending in neighbor.in_flight
+            pending.active_at + delay for neighbor in self._neighbors.values() for pending in neighbor.in_flight
         ]
         moments += [neighbor.busy_until for neighbor in self._neighbors.values()]
         return min((moment for moment in moments if moment > now), default=math.inf)

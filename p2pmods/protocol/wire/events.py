@@ -10,8 +10,9 @@ from enum import IntEnum
 
 
 class Code(IntEnum):
-    """The reason why a request was reset. Codes below 64 belong to the link; each message defines its own from
-    64 up.
+    """The reason why a request failed or was reset.
+
+    Codes below 64 belong to the link; each message defines its own from 64 up. Error messages show these names.
     """
 
     CANCELLED = 1  # the requester no longer wants the response
@@ -19,7 +20,7 @@ class Code(IntEnum):
     BUSY = 3  # this peer has too many requests in flight
     FAILED = 4  # an internal error in the responder
     TOO_SLOW = 5  # a deadline or the minimum rate was missed
-    MOVED = 6  # the request was not processed, and can be retried on another link
+    MOVED = 6  # the peer did not process the request, so it is safe to retry on another link
     LOST = 7  # the link closed
 
 

@@ -39,7 +39,7 @@ class FrameKind(IntEnum):
     """The kinds of frames. The comments give each frame's sender and payload."""
 
     REQUEST = 1  # requester: initial credit for the response body (4 bytes), message
-    ANSWER = 2  # responder, final: message
+    ANSWER = 2  # responder, final: the message of a response that has no body
     STREAM = 3  # responder: body length (8 bytes, all ones if unknown), message
     DATA = 4  # responder: 1 to 16384 bytes of the body
     END = 5  # responder, final: the body is complete

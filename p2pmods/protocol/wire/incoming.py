@@ -14,7 +14,7 @@ from p2pmods.util.token_bucket import TokenBucket
 
 MAX_CREDIT: Final = 16 << 20  # bytes of outstanding credit for one request
 STALL_TIMEOUT: Final = 60.0  # seconds that a body may wait for credit
-# Requests that the peer may cancel in a burst before their response. Each one starts work that is wasted.
+# Requests that the peer may cancel in a burst before their responses are complete. Each one wastes work.
 CANCELS_BURST: Final = 512
 CANCELS_PER_SECOND: Final = 64.0  # the sustained rate of such cancellations
 

@@ -107,7 +107,7 @@ class Mux:
         self, *, is_dialer: bool, budget: Budget, now: float, on_output: Callable[[], None] = lambda: None
     ) -> None:
         self.is_going_away = False  # either side has sent GOAWAY
-        self.last_used = now  # when a request was last sent or answered
+        self.last_used = now  # when a request or a response last began, or a frame for one arrived
         self._parity = 1 if is_dialer else 0
         self._decoder = FrameDecoder()
         self._outbox = Outbox()
@@ -145,8 +145,8 @@ class Mux:
     def request(self, message: bytes, *, now: float, deadline: float) -> int:
         """Send a request, and return its ID. Call this only while `can_request`.
 
-        An AnswerArrived or RequestFailed event follows. The request fails unless the response and its whole body have
-        arrived by `deadline`.
+        A ResponseArrived or RequestFailed event follows. The request fails unless the response and its whole body
+        have arrived by `deadline`. Raises ValueError if the message is too large.
         """
         self.last_used = now
         return self._outgoing.request(message, deadline=deadline)
@@ -239,6 +239,7 @@ class Mux:
         if finished := self._outbox.finished:
             self._outbox.finished = []
             self._incoming.forget(finished)
+            # A PONG has request ID 0, and is the only such frame that is reported as finished.
             if 0 in finished:
                 self._keep_alive.pong_sent()
         return data

@@ -46,7 +46,10 @@ class Outbox:
         return bool(self._control or self._ready)
 
     def control(self, kind: FrameKind, request: int, payload: bytes = b"", *, is_last: bool = False) -> None:
-        """Queue a control frame. Raises ValueError if it is too large."""
+        """Queue a control frame, which is any frame but DATA and END. Raises ValueError if it is too large.
+
+        If `is_last` is set, `request` is added to `finished` once the frame has been taken.
+        """
         frame = encode_frame(kind, request, payload)
         self.control_size += len(frame)
         self._control.append((frame, request if is_last else None))
@@ -79,6 +82,7 @@ class Outbox:
         self._refresh(request, body)
 
     def drop(self, request: int) -> None:
+        """Discard the body of `request`, if it has one."""
         self._bodies.pop(request, None)
         self._ready.pop(request, None)
 

@@ -21,8 +21,9 @@ MAX_NAME: Final = 256  # characters in a database's name
 MAX_PATH: Final = 1024  # characters
 MAX_VERSION: Final = 256  # characters
 MAX_TEXT: Final = 8 << 10  # bytes in a record, which is two go.sum lines
-MAX_NOTE: Final = 16 << 10  # bytes; a note has 200 with only the database's signature, and 3,500 with others added
-# the chains for the record, the requester's head and the responder's; see sumdb.bundle
+MAX_NOTE: Final = 16 << 10  # bytes in a signed tree head: 200 with the database's signature, 3,500 with others
+# Tiles in one response: a chain each for the record, the requester's tree head and the responder's. See
+# `p2pmods/sumdb/tile_bundle.py`.
 MAX_TILES: Final = 3 * MAX_LEVELS
 MAX_SIZE: Final = (1 << 63) - 1  # records in a tree
 
@@ -125,9 +126,7 @@ class HeadBundle:
 
 @message(96)
 class NotHeld:
-    """Response to any of these requests: the peer has nothing to send. The database itself may still have the
-    data.
-    """
+    """Response to any of these requests: the peer has nothing to send, though the database may have the data."""
 
 
 SumdbRequest = AskRecord | AskTile | AskHead

@@ -60,9 +60,10 @@ class TlsMachine:
             self._incoming.write_eof()
 
     def decrypt_into(self, buffer: memoryview) -> int:
-        """Decrypt as much as possible into `buffer`. Return the number of bytes, or 0 if more input is needed.
+        """Decrypt as much as possible into `buffer`, and return the number of bytes.
 
-        Raises ssl.SSLError, which is an SSLEOFError if the connection was truncated.
+        A result of 0 means that more input is needed or, if `has_ended` is set, that the stream has ended. Raises
+        ssl.SSLError, which is an SSLEOFError if the connection was truncated.
         """
         count = 0
         try:
@@ -88,7 +89,7 @@ class TlsMachine:
         return self._incoming.pending > 0
 
     def write(self, text: bytes) -> None:
-        """Encrypt `text`, which must not be empty. Raises ssl.SSLError."""
+        """Encrypt `plaintext`, which must not be empty. Raises ssl.SSLError."""
         self.object.write(text)
 
     @property
