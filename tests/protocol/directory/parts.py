@@ -35,7 +35,7 @@ def key_for(module: str) -> bytes:
 
 KEY = key_for(MODULE)
 MEMBERS = [member(number) for number in range(8)]
-BY_ID = {one.id: one for one in MEMBERS}
+BY_ID = {node.id: node for node in MEMBERS}
 RANKED = [BY_ID[node] for node in homes(KEY, BY_ID, len(BY_ID))]  # in rendezvous order for KEY
 FIRST, SECOND, THIRD, *OTHERS = RANKED
 ANN, BOB, EVE, DAN, FAY = OTHERS

@@ -21,7 +21,7 @@ from tests.protocol.directory.parts import ANN, BOB, MEMBERS, holding
 if TYPE_CHECKING:
     from p2pmods.protocol.directory.actions import Ask
 
-HOMES = [one.id for one in MEMBERS[:5]]
+HOMES = [node.id for node in MEMBERS[:5]]
 
 
 class AdvertNetwork:
@@ -35,14 +35,14 @@ class AdvertNetwork:
         self.sent: list[Ask] = []
 
     def step(self, seconds: float = 0.2, *, lose: str = "") -> None:
-        """Send the adverts that are due. `lose` may be "question" or "answer", to drop the requests or responses."""
+        """Send the adverts that are due. `lose` may be "request" or "response", to drop the requests or responses."""
         self.now += seconds
         for ask in self.ann.due(now=self.now):
             self.sent.append(ask)
             answer = None
-            if lose != "question":
+            if lose != "request":
                 answer = self.homes[ask.node].receiver.receive(ANN.id, ask.message, now=self.now)
-            if answer is None or lose == "answer":
+            if answer is None or lose == "response":
                 self.ann.unanswered(ask.ask_id, now=self.now)
             else:
                 self.ann.answered(ask.ask_id, answer, now=self.now)
@@ -95,7 +95,7 @@ def test_unchanged_file_is_advertised_only_once() -> None:
 def test_lost_advert_is_retransmitted() -> None:
     network = AdvertNetwork(HOMES[:1])
     network.ann.advertise(holding(1))
-    network.step(lose="question")
+    network.step(lose="request")
     assert network.keys_at(HOMES[0]) == set()
     network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(1).key}
@@ -106,7 +106,7 @@ def test_lost_ack_does_not_restart_the_log() -> None:
     network.ann.advertise(holding(1))
     network.run_until_idle()
     network.ann.advertise(holding(2))
-    network.step(1, lose="answer")
+    network.step(1, lose="response")
     network.ann.advertise(holding(3))
     network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(n).key for n in (1, 2, 3)}
@@ -147,7 +147,7 @@ def test_director_change_readvertises_only_keys_whose_homes_changed() -> None:
     network.ann.directors_changed()
     network.run_until_idle()
     changed = {holding(n).key for n in held if network.view.homes(holding(n).key) != before[n]}
-    added = {one.key for ask in network.sent for one in ask.message.added}
+    added = {entry.key for ask in network.sent for entry in ask.message.added}
     removed = {key for ask in network.sent for key in ask.message.removed}
     assert added == removed == changed
     assert 0 < len(changed) < len(held)
@@ -193,10 +193,10 @@ def test_provider_respects_the_key_limit_of_a_home() -> None:
 
 
 def test_the_rate_limit_is_shared_by_all_homes() -> None:
-    network = AdvertNetwork([one.id for one in MEMBERS])
+    network = AdvertNetwork([node.id for node in MEMBERS])
     for number in range(200):
         network.ann.advertise(holding(number))
-    network.homes = {one.id: ProviderRecords(Random(1)) for one in MEMBERS}
+    network.homes = {node.id: ProviderRecords(Random(1)) for node in MEMBERS}
     network.step(0.0)
     assert len(network.sent) <= 8
     network.sent.clear()
@@ -222,23 +222,23 @@ def test_retries_to_an_unresponsive_home_back_off() -> None:
     assert gaps[-1] == 60
 
 
-def advert(sequence: int, number: int, *, session: bytes = b"session1", begins: bool = False) -> Advert:
-    return Advert(session, sequence, begins, ANN.record, (holding(number),), ())
+def advert(sequence: int, number: int, *, session: bytes = b"session1", starts_log: bool = False) -> Advert:
+    return Advert(session, sequence, starts_log, ANN.record, (holding(number),), ())
 
 
 def test_sequence_gap_makes_the_home_ask_for_a_new_log() -> None:
-    intake = ProviderRecords(Random(1)).receiver
-    assert intake.receive(ANN.id, advert(0, 0), now=0).next_sequence is None
-    assert intake.receive(ANN.id, advert(7, 0, begins=True), now=0).next_sequence == 8
-    assert intake.receive(ANN.id, advert(8, 1), now=0).next_sequence == 9
-    assert intake.receive(ANN.id, advert(10, 2), now=0).next_sequence is None
-    assert intake.receive(ANN.id, advert(9, 2), now=0).next_sequence is None  # it was asked to start a new log
-    assert intake.receive(ANN.id, advert(0, 2, session=b"session2"), now=0).next_sequence is None
+    receiver = ProviderRecords(Random(1)).receiver
+    assert receiver.receive(ANN.id, advert(0, 0), now=0).next_sequence is None
+    assert receiver.receive(ANN.id, advert(7, 0, starts_log=True), now=0).next_sequence == 8
+    assert receiver.receive(ANN.id, advert(8, 1), now=0).next_sequence == 9
+    assert receiver.receive(ANN.id, advert(10, 2), now=0).next_sequence is None
+    assert receiver.receive(ANN.id, advert(9, 2), now=0).next_sequence is None  # it was asked to start a new log
+    assert receiver.receive(ANN.id, advert(0, 2, session=b"session2"), now=0).next_sequence is None
 
 
 def test_a_repeated_advert_is_applied_once() -> None:
     records = ProviderRecords(Random(1))
-    records.receiver.receive(ANN.id, advert(0, 0, begins=True), now=0)
+    records.receiver.receive(ANN.id, advert(0, 0, starts_log=True), now=0)
     for _ in range(2):
         assert records.receiver.receive(ANN.id, advert(1, 1), now=5).next_sequence == 2
     assert records.table.holders(holding(1).key, 1, now=9)[0].age == 4
@@ -247,22 +247,22 @@ def test_a_repeated_advert_is_applied_once() -> None:
 def test_an_advert_with_another_nodes_record_is_refused() -> None:
     records = ProviderRecords(Random(1))
     with pytest.raises(MalformedData):
-        records.receiver.receive(BOB.id, advert(0, 0, begins=True), now=0)
+        records.receiver.receive(BOB.id, advert(0, 0, starts_log=True), now=0)
     assert not records.table._nodes
 
 
 def test_least_recently_active_provider_is_evicted_at_the_log_limit() -> None:
     records = ProviderRecords(Random(1), DirectoryLimits(max_nodes=2))
-    for one in MEMBERS[:3]:
-        records.receiver.receive(one.id, Advert(bytes(8), 0, True, one.record, (holding(1),), ()), now=0)
-    assert {h.node for h in records.table.holders(holding(1).key, 9, now=0)} == {one.id for one in MEMBERS[1:3]}
+    for node in MEMBERS[:3]:
+        records.receiver.receive(node.id, Advert(bytes(8), 0, True, node.record, (holding(1),), ()), now=0)
+    assert {h.node for h in records.table.holders(holding(1).key, 9, now=0)} == {node.id for node in MEMBERS[1:3]}
 
 
 @settings(deadline=None)
 @given(
     st.lists(
         st.tuples(
-            st.sampled_from(["hold", "withdraw", "views", "lose question", "lose answer", "forget", "step"]),
+            st.sampled_from(["hold", "withdraw", "views", "lose request", "lose response", "forget", "step"]),
             st.integers(0, 7),
         ),
         max_size=40,
@@ -270,20 +270,20 @@ def test_least_recently_active_provider_is_evicted_at_the_log_limit() -> None:
 )
 def test_homes_converge_on_the_advertised_files(history: list[tuple[str, int]]) -> None:
     network, held = AdvertNetwork(HOMES[:3]), set[int]()
-    for what, number in history:
-        if what == "hold":
+    for action, number in history:
+        if action == "hold":
             network.ann.advertise(holding(number))
             held.add(number)
-        elif what == "withdraw":
+        elif action == "withdraw":
             network.ann.withdraw(holding(number).key)
             held.discard(number)
-        elif what == "views":
+        elif action == "views":
             network.view.set_view(View(frozenset(HOMES[: number % 5 + 1])))
             network.ann.directors_changed()
-        elif what == "forget":
+        elif action == "forget":
             network.homes[HOMES[number % 5]].clear()
         else:
-            network.step(0.2, lose=what.removeprefix("lose "))
+            network.step(0.2, lose=action.removeprefix("lose "))
     for number in range(8, 60):  # a new advert makes a home that lost its log notice that
         network.ann.advertise(holding(number))
     network.run_until_idle()
@@ -293,18 +293,18 @@ def test_homes_converge_on_the_advertised_files(history: list[tuple[str, int]]) 
 
 def test_callback_reports_a_home_that_responds_again() -> None:
     network = AdvertNetwork(HOMES[:1])
-    back: list[str] = []
-    network.ann.on_home_recovered = back.append
+    recovered: list[str] = []
+    network.ann.on_home_recovered = recovered.append
     network.ann.advertise(holding(1))
     network.run_until_idle()
-    assert back == []
+    assert recovered == []
     network.ann.advertise(holding(2))
-    network.step(lose="question")
+    network.step(lose="request")
     network.run_until_idle()
-    assert back == HOMES[:1]
+    assert recovered == HOMES[:1]
     network.ann.advertise(holding(3))
     network.run_until_idle()
-    assert back == HOMES[:1]
+    assert recovered == HOMES[:1]
 
 
 def test_director_change_is_processed_in_batches():

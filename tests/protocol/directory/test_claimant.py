@@ -64,7 +64,7 @@ class ClaimDriver:
         at: float = 10,
         started: float = 0,
     ) -> None:
-        self.view = Rendezvous(one.id for one in directors)
+        self.view = Rendezvous(node.id for node in directors)
         self.relay_only: frozenset[str] = frozenset()
         self.home_bans, self.provider_bans = BanList(ANN.id, lambda: self.relay_only), BanList(ANN.id)
         self.receive_rate = ReceiveRate(LIMITS)
@@ -117,26 +117,26 @@ class ClaimDriver:
         return self._do(self.claim.lost(now=self.now))
 
 
-def waiting_for(who: ClusterMember, token: bytes = bytes(16), *, limited: bool = False, has: int = 0) -> Wait:
-    return Wait(ActiveDownload(who.id, token, has), limited, who.record)
+def waiting_for(node: ClusterMember, token: bytes = bytes(16), *, limited: bool = False, has: int = 0) -> Wait:
+    return Wait(ActiveDownload(node.id, token, has), limited, node.record)
 
 
-def answer_limited(ann: ClaimDriver, who: ClusterMember, seconds: float, **known: Any) -> list[Any]:
-    """Answer each of Ann's questions with a limited Wait for `who`. Return her first other actions, if any."""
+def answer_limited(ann: ClaimDriver, node: ClusterMember, seconds: float, **known: Any) -> list[Any]:
+    """Answer each of Ann's claims with a limited Wait for `node`. Return her first other actions, if any."""
     end, actions = ann.now + seconds, []
     while ann.now < end and not actions:
         actions = [action for action in ann.wait(0.5) if not isinstance(action, Ask) or action.message.urgent]
         if ann.claim.is_asking and not actions:
-            actions = ann.answer(waiting_for(who, limited=True, **known))
+            actions = ann.answer(waiting_for(node, limited=True, **known))
     return actions
 
 
-def terms(home: ClusterMember = FIRST, who: ClusterMember = ANN) -> SignedLease:
-    return sign_lease(home.key, KEY, who.id, b"t" * 16)
+def terms(home: ClusterMember = FIRST, node: ClusterMember = ANN) -> SignedLease:
+    return sign_lease(home.key, KEY, node.id, b"t" * 16)
 
 
-def provided_by(*who: ClusterMember) -> Providers:
-    return Providers(tuple(Holder(one.id, bytes(32), 9, 0) for one in who), ())
+def provided_by(*nodes: ClusterMember) -> Providers:
+    return Providers(tuple(Holder(node.id, bytes(32), 9, 0) for node in nodes), ())
 
 
 def upstream(actions: list[Any]) -> list[bool]:
@@ -536,7 +536,7 @@ def test_every_claim_is_decided_by_its_deadline(seed: int) -> None:
 
 
 def providers(*members: ClusterMember, size: int = 1000) -> Providers:
-    return Providers(tuple(Holder(one.id, bytes(32), size, 0) for one in members), ())
+    return Providers(tuple(Holder(node.id, bytes(32), size, 0) for node in members), ())
 
 
 @pytest.mark.parametrize(("provider", "banned"), [(BOB, set()), (EVE, {FIRST.id})])

@@ -57,9 +57,9 @@ CROWDED = changed(CAN_VERIFY, flags=CAN_VERIFY.flags | CROWD_MODE)
 
 
 class Node:
-    def __init__(self, one, limits):
-        self.id, self.view, self.providers = one.id, Rendezvous(), ProviderRecords(Random(1), limits)
-        self.advertiser = Advertiser(b"session1", one.record, self.view, limits)
+    def __init__(self, node, limits):
+        self.id, self.view, self.providers = node.id, Rendezvous(), ProviderRecords(Random(1), limits)
+        self.advertiser = Advertiser(b"session1", node.record, self.view, limits)
         self.leaves = LeafIndex(self.advertiser, self.providers.book, Random(1), limits)
 
 
@@ -72,17 +72,17 @@ class CrowdNetwork:
         for number in range(10, 16):
             self.set_view(self.add(member(number)), None)
 
-    def add(self, one):
-        self.nodes[one.id] = Node(one, self.limits)
-        return self.nodes[one.id]
+    def add(self, node):
+        self.nodes[node.id] = Node(node, self.limits)
+        return self.nodes[node.id]
 
-    def set_view(self, node, through):
-        node.view.set_view(View(frozenset(DIRECTORS), self.legacy, is_crowded=True, via_directors=through))
+    def set_view(self, node, via_directors):
+        node.view.set_view(View(frozenset(DIRECTORS), self.legacy, is_crowded=True, via_directors=via_directors))
         node.advertiser.directors_changed()
 
-    def leaf(self, one, *numbers, through=tuple(DIRECTORS[:3])):
-        node = self.add(one)
-        self.set_view(node, through)
+    def leaf(self, peer, *numbers, via_directors=tuple(DIRECTORS[:3])):
+        node = self.add(peer)
+        self.set_view(node, via_directors)
         for number in numbers:
             node.advertiser.advertise(holding(number))
         return node
@@ -103,7 +103,7 @@ class CrowdNetwork:
         self.run_until_idle()
         key = holding(number).key
         tables = [self.nodes[home].providers.table for home in homes(key, DIRECTORS)]
-        [found] = {frozenset(one.node for one in table.holders(key, None, now=self.now)) for table in tables}
+        [found] = {frozenset(holder.node for holder in table.holders(key, None, now=self.now)) for table in tables}
         return found
 
 
@@ -120,7 +120,7 @@ def test_leaf_advertises_to_two_directors_and_all_homes_learn_of_it():
 
 def test_another_leaf_is_advertised_when_one_leaves():
     network = CrowdNetwork()
-    both = {network.leaf(one, 1).id for one in LEAVES[:2]}
+    both = {network.leaf(node, 1).id for node in LEAVES[:2]}
     [first] = network.providers(1)
     for director in DIRECTORS:
         network.nodes[director].leaves.forget(first, now=network.now)
@@ -129,7 +129,7 @@ def test_another_leaf_is_advertised_when_one_leaves():
 
 def test_director_advertises_itself_while_it_has_the_file():
     network = CrowdNetwork()
-    leo, director = network.leaf(LEAVES[0], 1, through=(DIRECTORS[0],)), network.nodes[DIRECTORS[0]]
+    leo, director = network.leaf(LEAVES[0], 1, via_directors=(DIRECTORS[0],)), network.nodes[DIRECTORS[0]]
     director.advertiser.advertise(holding(1))
     assert network.providers(1) == {director.id}
     director.advertiser.withdraw(holding(1).key)
@@ -138,7 +138,7 @@ def test_director_advertises_itself_while_it_has_the_file():
 
 def test_forgotten_leaf_readvertises_over_a_new_link():
     network = CrowdNetwork()
-    leo = network.leaf(LEAVES[0], 1, through=(DIRECTORS[0],))
+    leo = network.leaf(LEAVES[0], 1, via_directors=(DIRECTORS[0],))
     network.run_until_idle()
     network.nodes[DIRECTORS[0]].leaves.forget(leo.id, now=network.now)
     assert network.providers(1) == set()
@@ -148,7 +148,7 @@ def test_forgotten_leaf_readvertises_over_a_new_link():
 
 def test_leaf_advertises_to_its_first_director_and_to_each_new_one():
     network = CrowdNetwork()
-    leo = network.leaf(LEAVES[0], 1, through=None)
+    leo = network.leaf(LEAVES[0], 1, via_directors=None)
     for director in DIRECTORS[:2]:
         network.set_view(leo, (director,))
         network.run_until_idle()
@@ -164,17 +164,17 @@ def test_leaf_advertises_directly_to_legacy_homes():
 def test_many_leaves_fit_into_adverts():
     network = CrowdNetwork()
     assert len(LEAVES) > 2 * MAX_LEAVES
-    for number, one in enumerate(LEAVES):
-        network.leaf(one, *range(4 * number, 4 * number + 4), through=(DIRECTORS[0],))
-    assert all(network.providers(4 * number) == {one.id} for number, one in enumerate(LEAVES))
+    for number, node in enumerate(LEAVES):
+        network.leaf(node, *range(4 * number, 4 * number + 4), via_directors=(DIRECTORS[0],))
+    assert all(network.providers(4 * number) == {node.id} for number, node in enumerate(LEAVES))
 
 
 def test_director_limits_keys_per_leaf_and_in_total():
     network = CrowdNetwork(max_keys_per_leaf=10, max_leaf_keys=25)
     director = network.nodes[DIRECTORS[0]]
-    for number, (one, kept) in enumerate(zip(LEAVES, (10, 20, 25), strict=False)):
+    for number, (node, kept) in enumerate(zip(LEAVES, (10, 20, 25), strict=False)):
         added = tuple(holding(100 * number + more) for more in range(50))
-        director.leaves.receive(one.id, LeafAdvert(bytes(8), 0, True, one.record, added, ()), now=0)
+        director.leaves.receive(node.id, LeafAdvert(bytes(8), 0, True, node.record, added, ()), now=0)
         assert len(director.leaves) == kept
 
 
@@ -183,7 +183,7 @@ def test_director_cannot_withdraw_another_directors_entry_for_a_leaf():
     for director in (FIRST, SECOND):
         home.receiver.receive(director.id, DirectorAdvert(bytes(8), 0, True, director.record, (), (), held), now=0)
     home.receiver.receive(SECOND.id, Advert(bytes(8), 1, False, SECOND.record, (), (KEY,)), now=0)
-    assert [one.node for one in home.table.holders(KEY, None, now=0)] == [LEAVES[0].id]
+    assert [holder.node for holder in home.table.holders(KEY, None, now=0)] == [LEAVES[0].id]
 
 
 def test_leaf_with_an_invalid_record_is_not_listed():
@@ -195,7 +195,7 @@ def test_leaf_with_an_invalid_record_is_not_listed():
 
 
 def answers(home, claimants, now, capabilities=CROWDED):
-    return [replies(home.claim(1, one.id, make_claim(one, capabilities), now=now))[1] for one in claimants]
+    return [replies(home.claim(1, node.id, make_claim(node, capabilities), now=now))[1] for node in claimants]
 
 
 def kinds(found):
@@ -220,8 +220,8 @@ def test_few_claimants_are_referred_to_a_fetcher_and_the_rest_retry_in_turn():
 
 def test_referral_rate_grows_with_the_number_of_providers():
     home = make_home(FIRST)
-    for second, one in enumerate(LEAVES[:3], 1):
-        home._providers.table.add(one.id, holding_for(KEY), now=second)
+    for second, node in enumerate(LEAVES[:3], 1):
+        home._providers.table.add(node.id, holding_for(KEY), now=second)
         assert kinds(answers(home, LEAVES[3:], second)).count(Providers) == second * CLAIMANTS_PER_PROVIDER
 
 
@@ -309,7 +309,7 @@ def test_busy_providers_do_not_send_a_crowd_upstream_before_the_deadline(is_crow
 @pytest.mark.parametrize(("before", "answer"), [(RANKED[1:], RetryAfter), (RANKED[:2], Grant)])
 def test_new_home_grants_no_lease_until_adverts_can_have_arrived(before, answer):
     home = make_home(FIRST)
-    home.directors_changed(frozenset(one.id for one in before), now=0)
+    home.directors_changed(frozenset(node.id for node in before), now=0)
     assert kinds(answers(home, [ANN], 1)) == [answer]
     assert kinds(answers(home, [ANN], 2 * RENEW_INTERVAL)) == [Grant]
 

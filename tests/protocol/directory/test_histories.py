@@ -122,8 +122,8 @@ class History:
     def burst(self) -> None:
         module = self.rng.choice(MODULES)
         free = [name for name in self.cluster.up() if self.cluster.key_of(module) not in self.cluster[name].downloads]
-        who = self.rng.sample(free, self.rng.randint(0, len(free)))
-        self.cluster.want(who, module)
+        nodes = self.rng.sample(free, self.rng.randint(0, len(free)))
+        self.cluster.want(nodes, module)
 
     def inject_fault(self) -> None:
         cluster, now = self.cluster, self.cluster.network.now

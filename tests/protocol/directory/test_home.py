@@ -56,27 +56,27 @@ if TYPE_CHECKING:
     from simulations.virtual.directory_node import ClusterMember
 
 
-def granted(home: LeaseHome, who: ClusterMember = ANN, *, now: float = 0.0, call: int = 1) -> SignedLease:
-    """Have `who` claim the zip, and return the lease that it is granted."""
-    answer = replies(home.claim(call, who.id, make_claim(who), now=now))[call]
+def granted(home: LeaseHome, node: ClusterMember = ANN, *, now: float = 0.0, call: int = 1) -> SignedLease:
+    """Have `node` claim the zip, and return the lease that it is granted."""
+    answer = replies(home.claim(call, node.id, make_claim(node), now=now))[call]
     assert isinstance(answer, Grant)
     return answer.terms
 
 
-def renew(terms: SignedLease, who: ClusterMember = ANN, *, received: int = 0, limited: bool = False) -> Renew:
-    return Renew(KEY, terms, received, limited, who.record)
+def renew(terms: SignedLease, node: ClusterMember = ANN, *, received: int = 0, limited: bool = False) -> Renew:
+    return Renew(KEY, terms, received, limited, node.record)
 
 
-def running(home: LeaseHome, who: ClusterMember = ANN, *, now: float = 0.0, received: int = 0) -> SignedLease:
-    """Return a lease that was granted to `who` and has been renewed once."""
-    terms = granted(home, who, now=now)
-    assert home.renew(who.id, renew(terms, who, received=received), now=now) == []
+def running(home: LeaseHome, node: ClusterMember = ANN, *, now: float = 0.0, received: int = 0) -> SignedLease:
+    """Return a lease that was granted to `node` and has been renewed once."""
+    terms = granted(home, node, now=now)
+    assert home.renew(node.id, renew(terms, node, received=received), now=now) == []
     return terms
 
 
-def terms_by(home: ClusterMember, who: ClusterMember = ANN) -> SignedLease:
-    """Return a lease that `home` signed for `who`."""
-    return sign_lease(home.key, KEY, who.id, home.id[:16].encode())
+def terms_by(home: ClusterMember, node: ClusterMember = ANN) -> SignedLease:
+    """Return a lease that `home` signed for `node`."""
+    return sign_lease(home.key, KEY, node.id, home.id[:16].encode())
 
 
 def notices(actions: Iterable[object]) -> dict[str, object]:
@@ -109,8 +109,8 @@ def test_unbanned_fetcher_may_get_leases_for_other_zips() -> None:
 
 def test_after_an_outage_failed_fetchers_may_fetch_again() -> None:
     home = make_home(FIRST, [FIRST], fetcher_bans=(fetcher_bans := BanList(duration=SHORT_BAN_DURATION)))
-    for at, who in ((0, ANN), (20, BOB)):
-        running(home, who, now=at)
+    for at, node in ((0, ANN), (20, BOB)):
+        running(home, node, now=at)
         home.handle_timer(now=at + 10)
     assert isinstance(replies(home.claim(2, ANN.id, make_claim(ANN), now=31))[2], FetchYourself)
     fetcher_bans.unban_all(now=31)
@@ -203,13 +203,15 @@ def test_a_failed_fetcher_that_comes_back_is_stopped() -> None:
 
 
 @pytest.mark.parametrize(
-    ("anns", "bobs", "loser"), [(10, 20, ANN), (20, 10, BOB), (10, 10, max(ANN, BOB, key=lambda m: m.id))]
+    ("ann_bytes", "bob_bytes", "loser"), [(10, 20, ANN), (20, 10, BOB), (10, 10, max(ANN, BOB, key=lambda m: m.id))]
 )
-def test_of_two_fetchers_the_one_with_fewer_bytes_is_stopped(anns: int, bobs: int, loser: ClusterMember) -> None:
+def test_of_two_fetchers_the_one_with_fewer_bytes_is_stopped(
+    ann_bytes: int, bob_bytes: int, loser: ClusterMember
+) -> None:
     home = make_home(FIRST)
-    running(home, ANN, received=anns)
-    theirs = terms_by(SECOND, BOB)
-    stop = notices(home.renew(BOB.id, renew(theirs, BOB, received=bobs), now=1))
+    running(home, ANN, received=ann_bytes)
+    bob_lease = terms_by(SECOND, BOB)
+    stop = notices(home.renew(BOB.id, renew(bob_lease, BOB, received=bob_bytes), now=1))
     winner = BOB if loser is ANN else ANN
     message = stop[loser.id]
     assert isinstance(message, Stop)
@@ -222,73 +224,75 @@ def test_of_two_fetchers_the_one_with_fewer_bytes_is_stopped(anns: int, bobs: in
 def two_fetchers(*, at: float) -> tuple[LeaseHome, SignedLease, SignedLease]:
     """Return a home with two leases: Ann has more bytes and renewed at 0, and Bob renews his at `at`."""
     home = make_home(FIRST)
-    anns, bobs = running(home, ANN, received=20), terms_by(SECOND, BOB)
-    assert home.renew(BOB.id, renew(bobs, BOB, received=10), now=at) == []
-    return home, anns, bobs
+    ann_lease, bob_lease = running(home, ANN, received=20), terms_by(SECOND, BOB)
+    assert home.renew(BOB.id, renew(bob_lease, BOB, received=10), now=at) == []
+    return home, ann_lease, bob_lease
 
 
 def test_fetcher_is_not_stopped_in_favor_of_one_that_may_be_dead() -> None:
-    home, anns, bobs = two_fetchers(at=1.5)
-    assert replies(home.claim(9, EVE.id, make_claim(EVE), now=1.5))[9].download.token == anns.token
-    assert notices(home.renew(ANN.id, renew(anns, received=30), now=2)).keys() == {BOB.id}
-    assert home.renew(ANN.id, renew(anns, received=40), now=4) == []
-    assert home.renew(BOB.id, renew(bobs, BOB, received=10), now=5.5) == []
+    home, ann_lease, bob_lease = two_fetchers(at=1.5)
+    assert replies(home.claim(9, EVE.id, make_claim(EVE), now=1.5))[9].download.token == ann_lease.token
+    assert notices(home.renew(ANN.id, renew(ann_lease, received=30), now=2)).keys() == {BOB.id}
+    assert home.renew(ANN.id, renew(ann_lease, received=40), now=4) == []
+    assert home.renew(BOB.id, renew(bob_lease, BOB, received=10), now=5.5) == []
 
 
 def test_a_fetcher_that_stops_renewing_leaves_the_lease_to_the_rival() -> None:
-    home, _, bobs = two_fetchers(at=1.5)
-    assert home.renew(BOB.id, renew(bobs, BOB, received=15), now=3.5) == []
-    assert home.renew(BOB.id, renew(bobs, BOB, received=16), now=5.5) == []
-    assert replies(home.claim(9, EVE.id, make_claim(EVE), now=3.5))[9].download.token == bobs.token
+    home, _, bob_lease = two_fetchers(at=1.5)
+    assert home.renew(BOB.id, renew(bob_lease, BOB, received=15), now=3.5) == []
+    assert home.renew(BOB.id, renew(bob_lease, BOB, received=16), now=5.5) == []
+    assert replies(home.claim(9, EVE.id, make_claim(EVE), now=3.5))[9].download.token == bob_lease.token
 
 
 def test_released_rival_lease_is_forgotten() -> None:
-    home, anns, bobs = two_fetchers(at=1.5)
-    home.release(BOB.id, Release(KEY, bobs.token, FAILED), now=1.6)
-    assert home.renew(ANN.id, renew(anns, received=30), now=2) == []
+    home, ann_lease, bob_lease = two_fetchers(at=1.5)
+    home.release(BOB.id, Release(KEY, bob_lease.token, FAILED), now=1.6)
+    assert home.renew(ANN.id, renew(ann_lease, received=30), now=2) == []
 
 
 @pytest.mark.parametrize("ending", ["released", "complained about"])
 def test_when_a_lease_ends_the_rival_takes_over(ending: str) -> None:
-    home, anns, bobs = two_fetchers(at=1.5)
+    home, ann_lease, bob_lease = two_fetchers(at=1.5)
     if ending == "released":
-        home.release(ANN.id, Release(KEY, anns.token, LEFT), now=2)
+        home.release(ANN.id, Release(KEY, ann_lease.token, LEFT), now=2)
         answers = replies(home.claim(9, EVE.id, make_claim(EVE), now=2))
     else:
-        answers = replies(home.claim(9, EVE.id, make_claim(EVE, stalled=anns.token), now=3))
-    assert answers[9].download.token == bobs.token
+        answers = replies(home.claim(9, EVE.id, make_claim(EVE, stalled=ann_lease.token), now=3))
+    assert answers[9].download.token == bob_lease.token
 
 
 def test_only_the_first_home_stops_fetchers() -> None:
     home = make_home(SECOND)
     home.renew(ANN.id, renew(granted(make_home(FIRST))), now=0)
-    theirs = terms_by(THIRD, BOB)
-    assert home.renew(BOB.id, renew(theirs, BOB, received=999), now=1) == []
+    bob_lease = terms_by(THIRD, BOB)
+    assert home.renew(BOB.id, renew(bob_lease, BOB, received=999), now=1) == []
     lease = home.find_lease(KEY)
     assert lease is not None
     assert lease.terms.fetcher == ANN.id
 
 
 def test_other_homes_track_both_fetchers_until_one_is_stopped() -> None:
-    home, anns, bobs = make_home(SECOND), terms_by(FIRST), terms_by(SECOND, BOB)
-    home.renew(BOB.id, renew(bobs, BOB), now=0)
-    home.renew(ANN.id, renew(anns), now=0)
-    avoiding = make_claim(EVE, avoid=(FIRST.id,), stalled=bobs.token, urgent=True)
-    assert replies(home.claim(8, EVE.id, avoiding, now=1))[8].download.token == anns.token
-    home.release(BOB.id, Release(KEY, bobs.token, STOPPED), now=1)
-    assert replies(home.claim(9, DAN.id, make_claim(DAN, avoid=(FIRST.id,)), now=1))[9].download.token == anns.token
+    home, ann_lease, bob_lease = make_home(SECOND), terms_by(FIRST), terms_by(SECOND, BOB)
+    home.renew(BOB.id, renew(bob_lease, BOB), now=0)
+    home.renew(ANN.id, renew(ann_lease), now=0)
+    avoiding = make_claim(EVE, avoid=(FIRST.id,), stalled=bob_lease.token, urgent=True)
+    assert replies(home.claim(8, EVE.id, avoiding, now=1))[8].download.token == ann_lease.token
+    home.release(BOB.id, Release(KEY, bob_lease.token, STOPPED), now=1)
+    assert (
+        replies(home.claim(9, DAN.id, make_claim(DAN, avoid=(FIRST.id,)), now=1))[9].download.token == ann_lease.token
+    )
 
 
 def test_claimant_is_not_referred_to_a_dead_rival_or_to_itself() -> None:
-    home, anns, bobs = make_home(SECOND), terms_by(FIRST), terms_by(SECOND, BOB)
-    home.renew(ANN.id, renew(anns), now=0)
-    home.renew(BOB.id, renew(bobs, BOB), now=0)
-    itself = make_claim(BOB, avoid=(FIRST.id,), stalled=anns.token)
-    assert replies(home.claim(7, BOB.id, itself, now=1))[7].download.token == anns.token
-    home.renew(ANN.id, renew(anns), now=2)
-    complaint = make_claim(EVE, avoid=(FIRST.id,), stalled=anns.token)
-    assert replies(home.claim(8, EVE.id, complaint, now=2))[8].download.token == bobs.token
-    assert replies(home.claim(9, EVE.id, complaint, now=4))[9].download.token == anns.token
+    home, ann_lease, bob_lease = make_home(SECOND), terms_by(FIRST), terms_by(SECOND, BOB)
+    home.renew(ANN.id, renew(ann_lease), now=0)
+    home.renew(BOB.id, renew(bob_lease, BOB), now=0)
+    own_claim = make_claim(BOB, avoid=(FIRST.id,), stalled=ann_lease.token)
+    assert replies(home.claim(7, BOB.id, own_claim, now=1))[7].download.token == ann_lease.token
+    home.renew(ANN.id, renew(ann_lease), now=2)
+    complaint = make_claim(EVE, avoid=(FIRST.id,), stalled=ann_lease.token)
+    assert replies(home.claim(8, EVE.id, complaint, now=2))[8].download.token == bob_lease.token
+    assert replies(home.claim(9, EVE.id, complaint, now=4))[9].download.token == ann_lease.token
 
 
 def test_the_same_fetcher_under_two_tokens_is_one_fetcher() -> None:
@@ -324,8 +328,8 @@ def test_home_decides_a_claim_itself_if_forwarding_fails(answer: object) -> None
 def advancing(home: LeaseHome, *, now: float) -> SignedLease:
     """Return the lease of Ann, who has two waiters and has just reported progress."""
     terms = running(home, now=now - 2)
-    for call, who in ((2, BOB), (3, EVE)):
-        home.claim(call, who.id, make_claim(who), now=now - 2)
+    for call, node in ((2, BOB), (3, EVE)):
+        home.claim(call, node.id, make_claim(node), now=now - 2)
     home.renew(ANN.id, renew(terms, received=9000), now=now)
     return terms
 
@@ -333,8 +337,8 @@ def advancing(home: LeaseHome, *, now: float) -> SignedLease:
 def complain(home: LeaseHome, terms: SignedLease, *, now: float) -> dict[int, Any]:
     """Have both waiters complain, and return the responses."""
     actions = []
-    for call, who in ((4, BOB), (5, EVE)):
-        actions += home.claim(call, who.id, make_claim(who, stalled=terms.token, urgent=True), now=now)
+    for call, node in ((4, BOB), (5, EVE)):
+        actions += home.claim(call, node.id, make_claim(node, stalled=terms.token, urgent=True), now=now)
     return replies(actions)
 
 
@@ -351,8 +355,8 @@ def test_a_second_fetcher_as_slow_as_the_first_is_kept() -> None:
     answers = complain(home, advancing(home, now=2), now=3)
     granted = [answer.terms for answer in answers.values() if isinstance(answer, Grant)]
     (terms,) = granted
-    who, other = (BOB, EVE) if terms.fetcher == BOB.id else (EVE, BOB)
-    home.renew(who.id, renew(terms, who, received=1), now=4)
+    node, other = (BOB, EVE) if terms.fetcher == BOB.id else (EVE, BOB)
+    home.renew(node.id, renew(terms, node, received=1), now=4)
     again = home.claim(6, other.id, make_claim(other, stalled=terms.token, urgent=True), now=5)
     assert replies(again)[6].limited
 
@@ -376,8 +380,8 @@ def test_with_too_many_keys_claimants_fetch_alone() -> None:
         kinds.append(type(replies(home.claim(n, ANN.id, claim, now=0))[n]))
     assert kinds == [Grant] * 3 + [FetchYourself] * 2
     assert len(home._key_states) == 3
-    strange = sign_lease(FIRST.key, b"z" * 16, ANN.id, bytes(16))
-    assert home.renew(ANN.id, Renew(b"z" * 16, strange, 0, False, ANN.record), now=0) == []
+    other_key_lease = sign_lease(FIRST.key, b"z" * 16, ANN.id, bytes(16))
+    assert home.renew(ANN.id, Renew(b"z" * 16, other_key_lease, 0, False, ANN.record), now=0) == []
     home.release(ANN.id, Release(b"z" * 16, bytes(16), DONE), now=0)
     assert len(home._key_states) == 3
 
@@ -420,9 +424,9 @@ def test_sleep_refuses_forwarded_claims() -> None:
 def test_avoided_home_is_still_listed_as_a_provider_unless_the_claim_is_urgent() -> None:
     home = make_home(SECOND)
     home._providers.table.add(FIRST.id, holding_for(KEY), now=0)
-    question = make_claim(ANN, avoid=(FIRST.id,), stalled=bytes(16))
-    assert isinstance(replies(home.claim(1, ANN.id, question, now=0))[1], Providers)
-    assert isinstance(replies(home.claim(2, ANN.id, changed(question, urgent=True), now=0))[2], Grant)
+    status_claim = make_claim(ANN, avoid=(FIRST.id,), stalled=bytes(16))
+    assert isinstance(replies(home.claim(1, ANN.id, status_claim, now=0))[1], Providers)
+    assert isinstance(replies(home.claim(2, ANN.id, changed(status_claim, urgent=True), now=0))[2], Grant)
 
 
 def test_home_that_is_avoided_as_a_provider_lists_the_other_providers() -> None:
@@ -430,15 +434,15 @@ def test_home_that_is_avoided_as_a_provider_lists_the_other_providers() -> None:
     for provider in (THIRD, BOB):
         home._providers.table.add(provider.id, holding_for(KEY), now=0)
     claim = make_claim(ANN, avoid=(FIRST.id, SECOND.id, THIRD.id), urgent=True)
-    assert [one.node for one in replies(home.claim(1, ANN.id, claim, now=0))[1].holders] == [BOB.id]
+    assert [holder.node for holder in replies(home.claim(1, ANN.id, claim, now=0))[1].holders] == [BOB.id]
 
 
 def test_claimant_that_asks_about_the_second_fetcher_is_not_referred_to_the_first() -> None:
     home, second = make_home(THIRD), terms_by(SECOND, BOB)
     home.renew(ANN.id, renew(terms_by(FIRST)), now=0)
     home.renew(BOB.id, renew(second, BOB), now=1)
-    question = make_claim(EVE, avoid=(FIRST.id, SECOND.id), stalled=second.token)
-    assert replies(home.claim(1, EVE.id, question, now=2))[1].download.fetcher == BOB.id
+    status_claim = make_claim(EVE, avoid=(FIRST.id, SECOND.id), stalled=second.token)
+    assert replies(home.claim(1, EVE.id, status_claim, now=2))[1].download.fetcher == BOB.id
 
 
 def test_fetcher_that_just_stepped_down_is_listed_when_it_finishes() -> None:

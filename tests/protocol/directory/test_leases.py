@@ -61,31 +61,31 @@ TOKEN = b"t" * 16
 @pytest.fixture
 def cluster() -> DirectoryCluster:
     cluster = DirectoryCluster(8)
-    cluster.upstream_duration, cluster.directors = UPSTREAM_DURATION, frozenset(one.id for one in HOMES)
+    cluster.upstream_duration, cluster.directors = UPSTREAM_DURATION, frozenset(node.id for node in HOMES)
     cluster.publish_views()
     return cluster
 
 
-def get(cluster: DirectoryCluster, *who: ClusterMember, module: str = MODULE) -> float:
+def get(cluster: DirectoryCluster, *nodes: ClusterMember, module: str = MODULE) -> float:
     """Have the nodes claim the zip in quick succession, and return the seconds until all have it."""
     started = cluster.network.now
-    begin(cluster, *who, module=module)
-    cluster.network.run_until(lambda: all(has(cluster, one, module) for one in who), within=200)
+    begin(cluster, *nodes, module=module)
+    cluster.network.run_until(lambda: all(has(cluster, node, module) for node in nodes), within=200)
     return cluster.network.now - started
 
 
-def begin(cluster: DirectoryCluster, *who: ClusterMember, module: str = MODULE) -> None:
-    for one in who:
-        cluster.want([one.id], module)
+def begin(cluster: DirectoryCluster, *nodes: ClusterMember, module: str = MODULE) -> None:
+    for node in nodes:
+        cluster.want([node.id], module)
         cluster.network.run(0.02)
 
 
-def has(cluster: DirectoryCluster, one: ClusterMember, module: str = MODULE) -> bool:
-    return cluster.downloads(module)[one.id].got == cluster.size
+def has(cluster: DirectoryCluster, node: ClusterMember, module: str = MODULE) -> bool:
+    return cluster.downloads(module)[node.id].got == cluster.size
 
 
-def lease_of(cluster: DirectoryCluster, one: ClusterMember) -> SignedLease:
-    held = cluster.downloads()[one.id].claimant.owned_lease
+def lease_of(cluster: DirectoryCluster, node: ClusterMember) -> SignedLease:
+    held = cluster.downloads()[node.id].claimant.owned_lease
     assert held is not None
     return held.terms
 
@@ -96,9 +96,9 @@ def tell_homes(cluster: DirectoryCluster, sender: ClusterMember, message: object
     cluster.network.run(0.01)
 
 
-def make_unresponsive(cluster: DirectoryCluster, one: ClusterMember) -> None:
+def make_unresponsive(cluster: DirectoryCluster, node: ClusterMember) -> None:
     cluster.link_breaks_after = 60
-    cluster.network.crash(one.id)
+    cluster.network.crash(node.id)
 
 
 def other_module_with_same_home(cluster: DirectoryCluster) -> str:
@@ -180,10 +180,10 @@ def test_a_fetcher_that_was_only_slow_may_fetch_other_zips(cluster: DirectoryClu
 def test_after_two_failures_all_fetch_alone_for_ten_seconds(
     cluster: DirectoryCluster, later: int, copies: int
 ) -> None:
-    for one in (ANN, BOB):
-        begin(cluster, one)
-        tell_homes(cluster, one, Release(KEY, lease_of(cluster, one).token, FAILED))
-        cluster.kill(one.id)
+    for node in (ANN, BOB):
+        begin(cluster, node)
+        tell_homes(cluster, node, Release(KEY, lease_of(cluster, node).token, FAILED))
+        cluster.kill(node.id)
     cluster.network.run(later)
     assert copies_for_two(cluster, EVE) == copies
 
@@ -219,14 +219,14 @@ FORGED = {
 @pytest.mark.parametrize("how", FORGED)
 def test_nobody_waits_for_a_forged_lease(cluster: DirectoryCluster, how: str) -> None:
     tell_homes(cluster, EVE, Renew(KEY, FORGED[how], 5, False, EVE.record))
-    for one in (EVE, DAN):
-        make_unresponsive(cluster, one)
+    for node in (EVE, DAN):
+        make_unresponsive(cluster, node)
     assert get(cluster, ANN, BOB) == NO_DELAY
     assert cluster.copies() == 1
 
 
 @pytest.mark.parametrize("how", [DONE, FAILED])
-@pytest.mark.parametrize("sender", [EVE, ANN], ids=["by another", "with another token"])
+@pytest.mark.parametrize("sender", [EVE, ANN], ids=["from another node", "with another token"])
 def test_only_its_fetcher_ends_a_lease(cluster: DirectoryCluster, sender: ClusterMember, how: int) -> None:
     begin(cluster, ANN)
     tell_homes(
@@ -258,7 +258,7 @@ def test_late_renewal_does_not_revive_a_released_lease(cluster: DirectoryCluster
 @pytest.mark.parametrize(
     "claim",
     [make_claim(DAN, claimant=DAN.id), make_claim(DAN), changed(make_claim(EVE), module="example.com")],
-    ids=["for another", "with another's record", "of no module"],
+    ids=["for another node", "with another node's record", "invalid module"],
 )
 def test_invalid_claim_delays_nobody(cluster: DirectoryCluster, claim: object) -> None:
     cluster.network.crash(DAN.id)
@@ -268,7 +268,7 @@ def test_invalid_claim_delays_nobody(cluster: DirectoryCluster, claim: object) -
     assert get(cluster, ANN, BOB) == NO_DELAY
 
 
-@pytest.mark.parametrize("sender", [EVE, FIRST], ids=["no home", "of another lease"])
+@pytest.mark.parametrize("sender", [EVE, FIRST], ids=["not from a home", "of another lease"])
 def test_only_a_home_stops_a_fetcher(cluster: DirectoryCluster, sender: ClusterMember) -> None:
     begin(cluster, ANN)
     cluster.network.run(5)
@@ -298,9 +298,9 @@ def test_a_few_false_complaints_do_not_end_a_lease(waiters: int, malicious_count
 # Homes that do not help.
 
 INVALID_RESPONSES = {
-    "no answer to a claim": LookupReply((), ()),
+    "wrong response type": LookupReply((), ()),
     "nobody": Providers((), ()),
-    "wait for yourself": Wait(ActiveDownload(ANN.id, TOKEN, 0), False, None),
+    "names the claimant as fetcher": Wait(ActiveDownload(ANN.id, TOKEN, 0), False, None),
     "another's lease": Grant(sign_lease(FIRST.key, KEY, DAN.id, TOKEN)),
     "a forged lease": Grant(changed(sign_lease(FIRST.key, KEY, ANN.id, TOKEN), signature=bytes(64))),
     "a lease of another key": Grant(sign_lease(FIRST.key, bytes(16), ANN.id, TOKEN)),

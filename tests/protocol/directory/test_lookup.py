@@ -33,7 +33,7 @@ class Search:
     ) -> None:
         self.bans = BanList(ANN.id)
         wanted = {key_for(module): module for module in modules}
-        view = Rendezvous(one.id for one in directors)
+        view = Rendezvous(node.id for node in directors)
         self.round = LookupRound(wanted, view, self.bans, timeout_scale, now=0)
         self.asks = self.round.start()
 

@@ -98,7 +98,7 @@ def test_every_message_of_the_directory_is_tested_here() -> None:
 
 
 REFUSED: list[tuple[str, list[Any]]] = [
-    ("a holder that is no node", [41, [["x" * 52, bytes(32), 1, 1]], []]),
+    ("a holder with an invalid ID", [41, [["x" * 52, bytes(32), 1, 1]], []]),
     ("a long hash", [41, [[NODE, bytes(33), 1, 1]], []]),
     ("a size above the largest zip", [41, [[NODE, bytes(32), MAX_SIZE + 1, 1]], []]),
     ("a negative size", [41, [[NODE, bytes(32), -1, 1]], []]),
@@ -108,23 +108,23 @@ REFUSED: list[tuple[str, list[Any]]] = [
     ("a record too long", [41, [], [bytes(MAX_RECORD + 1)]]),
     ("a short token", [42, [NODE, bytes(15), 0], False, None]),
     ("a flag that is a number", [42, [NODE, bytes(16), 0], 1, None]),
-    ("terms without proof", [43, [NODE, bytes(16), NODE, b""]]),
-    ("a turn that is too late", [58, MAX_RETRY_AFTER + 1]),
-    ("a turn at once", [58, 0]),
+    ("a lease without a signature", [43, [NODE, bytes(16), NODE, b""]]),
+    ("a retry delay that is too long", [58, MAX_RETRY_AFTER + 1]),
+    ("a retry delay of zero", [58, 0]),
     ("too many leaves", [57, bytes(8), 0, True, b"", [], [], [[b"", []]] * (MAX_LEAVES + 1)]),
-    ("a home that is no node", [59, "ann", b""]),
+    ("a home with an invalid ID", [59, "ann", b""]),
     ("a long delay", [44, 2001]),
     ("a delay that is a float", [44, 1.0]),
     ("a module name too long", [40, "x" * (MAX_NAME + 1), [2, 3, 10], b"", [], None, False, None]),
     ("an upstream of an unknown class", [40, "a@v", [3, 3, 10], b"", [], None, False, None]),
     ("too many to avoid", [40, "a@v", [2, 3, 10], b"", [NODE] * 9, None, False, None]),
-    ("avoiding what is no node", [40, "a@v", [2, 3, 10], b"", ["ann"], None, False, None]),
-    ("a claimant that is no node", [40, "a@v", [2, 3, 10], b"", [], None, False, "ann"]),
+    ("an invalid ID to avoid", [40, "a@v", [2, 3, 10], b"", ["ann"], None, False, None]),
+    ("a claimant with an invalid ID", [40, "a@v", [2, 3, 10], b"", [], None, False, "ann"]),
     ("a stalled token too long", [40, "a@v", [2, 3, 10], b"", [], bytes(17), False, None]),
     ("a field too many", [44, 1, 1]),
     ("a field too few", [45, KEY]),
     ("a short key", [48, KEY[1:], bytes(16), 0, None]),
-    ("an unknown end", [48, KEY, bytes(16), 4, None]),
+    ("an unknown release reason", [48, KEY, bytes(16), 4, None]),
     ("65 modules", [50, ["a@v"] * 65]),
     ("a module too long in a lookup", [50, ["x" * (MAX_NAME + 1)]]),
     ("six holders in a location", [51, [[[[NODE, bytes(32), 1, 1]] * 6, None]], []]),
@@ -133,12 +133,12 @@ REFUSED: list[tuple[str, list[Any]]] = [
     ("257 additions", [52, bytes(8), 0, True, b"", [[KEY, bytes(32), 1]] * 257, []]),
     ("257 removals", [52, bytes(8), 0, True, b"", [], [KEY] * 257]),
     ("a removed key too long", [52, bytes(8), 0, True, b"", [], [bytes(17)]]),
-    ("the last number there is", [52, bytes(8), MAX_INT, True, b"", [], []]),
+    ("a sequence number that would overflow", [52, bytes(8), MAX_INT, True, b"", [], []]),
     ("a short session", [53, bytes(7), 1]),
 ]
 
 
-@pytest.mark.parametrize("fields", [fields for _, fields in REFUSED], ids=[what for what, _ in REFUSED])
+@pytest.mark.parametrize("fields", [fields for _, fields in REFUSED], ids=[label for label, _ in REFUSED])
 def test_an_invalid_message_is_refused(fields: list[Any]) -> None:
     with pytest.raises(MalformedData):
         decode(msgpack.packb(fields))

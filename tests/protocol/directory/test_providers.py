@@ -13,7 +13,7 @@ from p2pmods.protocol.directory.providers import ProviderTable
 from p2pmods.protocol.identity.key import id_from_public_key
 from tests.protocol.directory.parts import MEMBERS, holding
 
-ANN, BOB, EVE = (one.id for one in MEMBERS[:3])
+ANN, BOB, EVE = (node.id for node in MEMBERS[:3])
 
 
 @pytest.fixture

@@ -32,9 +32,9 @@ def burst(cluster: DirectoryCluster, module: str = MODULE) -> None:
     cluster.want(cluster.up(), module)
 
 
-def make_malicious(cluster: DirectoryCluster, who: tuple[str, ...], behavior: Misbehavior) -> None:
+def make_malicious(cluster: DirectoryCluster, nodes: tuple[str, ...], behavior: Misbehavior) -> None:
     for member in cluster.members:
-        if member.id in who:
+        if member.id in nodes:
             member.misbehavior = behavior
 
 
@@ -227,7 +227,7 @@ def test_a_killed_fetcher_that_returns_is_served_like_any_node() -> None:
 # Fetchers that cannot share a zip until it is complete, because their upstream needs a password or is internal.
 
 
-def behind_a_password(nodes: int, *, duration: float) -> DirectoryCluster:
+def cluster_with_password(nodes: int, *, duration: float) -> DirectoryCluster:
     cluster = DirectoryCluster(nodes)
     cluster.only_whole, cluster.upstream_duration = True, duration
     burst(cluster)
@@ -237,7 +237,7 @@ def behind_a_password(nodes: int, *, duration: float) -> DirectoryCluster:
 @pytest.mark.parametrize("duration", [20, 280])
 @pytest.mark.parametrize("nodes", [2, 8])
 def test_waiting_for_a_zip_that_cannot_be_streamed_causes_no_second_download(nodes: int, duration: float) -> None:
-    cluster = behind_a_password(nodes, duration=duration)
+    cluster = cluster_with_password(nodes, duration=duration)
     elapsed = cluster.run_until_all_have_it(within=400)
     assert elapsed is not None
     assert elapsed < duration + 1
@@ -246,7 +246,7 @@ def test_waiting_for_a_zip_that_cannot_be_streamed_causes_no_second_download(nod
 
 @pytest.mark.parametrize("loses_power", [True, False])
 def test_non_streaming_fetcher_that_dies_gets_one_replacement(*, loses_power: bool) -> None:
-    cluster = behind_a_password(8, duration=60)
+    cluster = cluster_with_password(8, duration=60)
     cluster.network.run(30)
     cluster.link_breaks_after = 1000 if loses_power else 0.3
     cluster.kill(cluster.fetchers()[0])
@@ -256,7 +256,7 @@ def test_non_streaming_fetcher_that_dies_gets_one_replacement(*, loses_power: bo
 
 
 def test_non_streaming_fetcher_that_stalls_gets_one_replacement() -> None:
-    cluster = behind_a_password(8, duration=60)
+    cluster = cluster_with_password(8, duration=60)
     cluster.network.run(30)
     (first,) = cluster.fetchers()
     cluster.member(first).download.rate = 0
@@ -267,7 +267,7 @@ def test_non_streaming_fetcher_that_stalls_gets_one_replacement() -> None:
 
 @pytest.mark.parametrize("nodes", [2, 8])
 def test_fetcher_that_falsely_reports_progress_cannot_block_waiters_forever(nodes: int) -> None:
-    cluster = behind_a_password(nodes, duration=10)
+    cluster = cluster_with_password(nodes, duration=10)
     cluster.network.run_until(lambda: bool(cluster.fetchers()), within=1)
     (malicious,) = cluster.fetchers()
     make_malicious(cluster, (malicious,), Misbehavior.FAKES_PROGRESS)
@@ -343,12 +343,12 @@ def test_each_side_of_a_partition_has_one_lease_until_it_heals() -> None:
     cluster = DirectoryCluster(12)
     cluster.upstream_duration = 40
     names = cluster.up()
-    one, other = set(names[:6]), set(names[6:])
-    cluster.partition(one, other)
+    node, other = set(names[:6]), set(names[6:])
+    cluster.partition(node, other)
     cluster.network.run(4)
     burst(cluster)
     cluster.network.run(8)
-    assert sorted(len(side & set(cluster.fetchers())) for side in (one, other)) == [1, 1]
+    assert sorted(len(side & set(cluster.fetchers())) for side in (node, other)) == [1, 1]
     cluster.heal()
     cluster.network.run(8)
     assert len(cluster.fetchers()) == 1

@@ -166,11 +166,11 @@ def test_fast_start_earns_a_trickling_peer_at_most_one_full_budget() -> None:
 
 
 def test_limited_fetcher_that_trickles_cannot_exceed_the_maximum_extension() -> None:
-    story = SlowPeerScenario(nodes=2, size=SMALL, impair_first=downloads_at(100, Misbehavior.FAKES_PROGRESS))
+    scenario = SlowPeerScenario(nodes=2, size=SMALL, impair_first=downloads_at(100, Misbehavior.FAKES_PROGRESS))
     _, seconds = play(
-        replace(story, slow_peer_limits=SlowPeerLimits(claim_budget=20, max_claim_extension=60)), seed=0
+        replace(scenario, slow_peer_limits=SlowPeerLimits(claim_budget=20, max_claim_extension=60)), seed=0
     )
-    assert seconds == pytest.approx(20 + 60 + story.upstream_duration, abs=1)
+    assert seconds == pytest.approx(20 + 60 + scenario.upstream_duration, abs=1)
 
 
 def make_cluster(

@@ -286,17 +286,17 @@ def test_node_that_needs_a_relay_is_avoided_without_a_ban() -> None:
 
 @pytest.mark.parametrize("flag", [METERED, CAPTIVE, FAILING])
 def test_metered_captive_or_failing_node_is_not_capable(flag: int) -> None:
-    able = HAS_SUMDB | UPLOADS
-    assert Capabilities(ORIGIN, able, None).is_capable
-    assert not Capabilities(ORIGIN, able | flag, None).is_capable
+    capable_flags = HAS_SUMDB | UPLOADS
+    assert Capabilities(ORIGIN, capable_flags, None).is_capable
+    assert not Capabilities(ORIGIN, capable_flags | flag, None).is_capable
 
 
 def test_only_a_node_that_has_delivered_may_recover() -> None:
-    able = HAS_SUMDB | UPLOADS
-    assert Capabilities(PROXY, able | FAILING, 9).may_recover
-    assert not Capabilities(PROXY, able | FAILING, None).may_recover
-    assert not Capabilities(PROXY, able | FAILING | METERED, 9).may_recover
-    assert not Capabilities(0, able | FAILING, 9).may_recover
+    capable_flags = HAS_SUMDB | UPLOADS
+    assert Capabilities(PROXY, capable_flags | FAILING, 9).may_recover
+    assert not Capabilities(PROXY, capable_flags | FAILING, None).may_recover
+    assert not Capabilities(PROXY, capable_flags | FAILING | METERED, 9).may_recover
+    assert not Capabilities(0, capable_flags | FAILING, 9).may_recover
 
 
 def test_a_capable_node_fetches_verifies_and_shares() -> None:
@@ -306,7 +306,9 @@ def test_a_capable_node_fetches_verifies_and_shares() -> None:
 
 
 def test_a_proxy_ranks_above_version_control_and_success_above_none() -> None:
-    ranks = [Capabilities(*one).rank for one in ((ORIGIN, 0, 0), (PROXY, 0, None), (PROXY, 0, 50), (PROXY, 0, 1))]
+    ranks = [
+        Capabilities(*fields).rank for fields in ((ORIGIN, 0, 0), (PROXY, 0, None), (PROXY, 0, 50), (PROXY, 0, 1))
+    ]
     assert ranks == sorted(ranks)
 
 
@@ -332,12 +334,12 @@ def test_address_book_accepts_only_a_nodes_own_record() -> None:
 def test_the_address_book_is_bounded() -> None:
     book = AddressBook(DirectoryLimits())
     members = [member(number) for number in range(3)]
-    for one in members:
-        book.add(one.id, one.record)
+    for node in members:
+        book.add(node.id, node.record)
     book.add(members[0].id, members[0].record)
     for number in range(3, DirectoryLimits().max_nodes + 1):
-        one = member(number)
-        book.add(one.id, one.record)
+        node = member(number)
+        book.add(node.id, node.record)
     assert len(book) == DirectoryLimits().max_nodes
     assert book.get(members[0].id) is not None
     assert book.get(members[1].id) is None

@@ -11,11 +11,11 @@ from simulations.virtual.directory_cluster import DirectoryCluster
 from simulations.virtual.directory_node import Misbehavior
 
 NETWORKS = {
-    "a good one": Conditions(),
+    "reliable": Conditions(),
     "tasks in any order": Conditions(jumble=0.02),
-    "a slow one": Conditions(max_delay=0.03, jumble=0.01),
-    "a very slow one": Conditions(max_delay=0.1, jumble=0.1),
-    "one that loses": Conditions(loss=0.02, jumble=0.01),
+    "slow": Conditions(max_delay=0.03, jumble=0.01),
+    "very slow": Conditions(max_delay=0.1, jumble=0.1),
+    "lossy": Conditions(loss=0.02, jumble=0.01),
 }
 
 
@@ -58,16 +58,18 @@ class TakeOver:
 
     def fail_fetcher(self, fetcher: str) -> None:
         cluster, rng = self.cluster, self.rng
-        how = rng.choice(["is killed", "stops", "stalls and is killed", "stalls and stops", "dies with a home"])
-        if how.startswith("stalls"):
-            next(one for one in cluster.members if one.id == fetcher).misbehavior = Misbehavior.SENDS_NOTHING
+        failure = rng.choice(["is killed", "stops", "stalls and is killed", "stalls and stops", "dies with a home"])
+        if failure.startswith("stalls"):
+            next(node for node in cluster.members if node.id == fetcher).misbehavior = Misbehavior.SENDS_NOTHING
             cluster.network.run(rng.uniform(0, 5.5))
         self.failures = 1
-        (cluster.stop if how.endswith("stops") else cluster.kill)(fetcher)
-        if how == "dies with a home" and not self.banned_home:
+        (cluster.stop if failure.endswith("stops") else cluster.kill)(fetcher)
+        if failure == "dies with a home" and not self.banned_home:
             cluster.network.run(rng.uniform(0, 0.5))
             cluster.kill(
-                rng.choice([one for one in cluster.homes() if cluster.is_up(one) and one not in cluster.fetchers()])
+                rng.choice(
+                    [node for node in cluster.homes() if cluster.is_up(node) and node not in cluster.fetchers()]
+                )
             )
 
 

@@ -54,7 +54,9 @@ def test_dialing_slows_down_with_enough_links():
 
 
 def test_leaf_in_crowd_mode_stops_mdns_unless_it_is_needed_or_has_no_director():
-    settled, lost = (View(VIEW.directors, is_crowded=True, via_directors=through) for through in (tuple(IDS[:3]), ()))
+    settled, lost = (
+        View(VIEW.directors, is_crowded=True, via_directors=via_directors) for via_directors in (tuple(IDS[:3]), ())
+    )
     assert policy_after_hearing("leaf", IDS[:2]).effort(settled, 3) == DiscoveryEffort(
         announces=False, listens=False, dial_interval=math.inf
     )

@@ -52,8 +52,8 @@ def download(distribution: PieceDistribution, node: str, *pieces: int, now: floa
 def test_each_piece_is_shown_to_one_follower() -> None:
     distribution = make_distribution(6, "ann", "bob", "eve")
     assigned = [shown(distribution, node) for node in ("ann", "bob", "eve")]
-    assert sorted(piece for hand in assigned for piece in hand) == list(range(6))
-    assert [len(hand) for hand in assigned] == [2, 2, 2]
+    assert sorted(piece for pieces in assigned for piece in pieces) == list(range(6))
+    assert [len(pieces) for pieces in assigned] == [2, 2, 2]
 
 
 def test_non_follower_is_shown_no_assigned_piece() -> None:
@@ -268,14 +268,14 @@ def test_pieces_of_a_late_follower_are_not_assigned_a_third_time() -> None:
 
 def test_piece_that_a_late_follower_downloads_is_not_reassigned() -> None:
     distribution = make_distribution(2 * MAX_ASSIGNED, "ann", "bob")
-    mine, others = shown(distribution, "ann"), shown(distribution, "bob")
+    ann_pieces, others = shown(distribution, "ann"), shown(distribution, "bob")
     distribution.grew(3 * MAX_ASSIGNED, now=1)
     download(distribution, "bob", *others, now=1)
     distribution.advance(now=LATE_TIMEOUT)
-    taken = min(mine)
+    taken = min(ann_pieces)
     download(distribution, "ann", taken, now=LATE_TIMEOUT)
     download(distribution, "bob", *shown(distribution, "bob"), now=LATE_TIMEOUT)
-    assert mine - {taken} <= shown(distribution, "bob")
+    assert ann_pieces - {taken} <= shown(distribution, "bob")
     assert taken not in shown(distribution, "bob")
 
 

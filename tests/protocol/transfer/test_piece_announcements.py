@@ -41,7 +41,9 @@ def test_everything_is_announced_to_a_follower_only_once():
     assert (part.start, len(part.hashes), rest) == (0, 64, [Have(b"\x03"), OtherFollowers((b"bob",))])
     assert offer.announcements("ann", now=0) == []
     offer.pieces.finish(2 * PIECE_SIZE)
-    assert [(type(one), one.length) for one in offer.announcements("ann", now=0)] == [(PieceHashes, 2 * PIECE_SIZE)]
+    assert [(type(announcement), announcement.length) for announcement in offer.announcements("ann", now=0)] == [
+        (PieceHashes, 2 * PIECE_SIZE)
+    ]
     assert offer.announcements("ann", now=0) == []
 
 

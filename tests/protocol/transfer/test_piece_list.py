@@ -110,8 +110,8 @@ def test_only_the_fetcher_can_sign_the_list_of_a_download_in_progress() -> None:
 def test_any_node_can_sign_the_list_of_a_complete_zip() -> None:
     pieces = PieceList(WHOLE)
     assert pieces.extend(get_part(make_list(3, name=WHOLE)))
-    theirs = make_list(4, name=WHOLE, key=OTHER, complete=True)
-    assert pieces.extend(get_part(theirs, 0, OTHER))
+    other_list = make_list(4, name=WHOLE, key=OTHER, complete=True)
+    assert pieces.extend(get_part(other_list, 0, OTHER))
     assert pieces.length == 4 * PIECE_SIZE
     assert PieceList(WHOLE).extend(get_part(pieces, 0, None))  # its latest signature is the other node's
 

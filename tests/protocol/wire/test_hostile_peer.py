@@ -111,8 +111,8 @@ def test_unexpected_frame_ends_the_link(kind: FrameKind, request_id: int, payloa
     peer = ScriptedPeer()
     peer.send(kind, request_id, payload)
     assert reason in peer.close_reason
-    (goodbye,) = (frame for frame in peer.receive() if frame.kind is FrameKind.GOAWAY)
-    assert reason in goodbye.payload.decode()
+    (goaway,) = (frame for frame in peer.receive() if frame.kind is FrameKind.GOAWAY)
+    assert reason in goaway.payload.decode()
 
 
 def test_an_id_is_never_used_again() -> None:

@@ -55,14 +55,14 @@ def test_a_request_is_answered() -> None:
 def test_both_sides_ask_at_once_and_answers_come_in_any_order() -> None:
     pair = opened()
     first, second = pair.ask(b"1"), pair.ask(b"2")
-    theirs = pair.bob.request(b"3", now=pair.now, deadline=200)
+    bob_request = pair.bob.request(b"3", now=pair.now, deadline=200)
     pair.flush()
     pair.bob.answer(second, b"two", now=pair.now)
     pair.bob.answer(first, b"one", now=pair.now)
-    pair.ann.answer(theirs, b"three", now=pair.now)
+    pair.ann.answer(bob_request, b"three", now=pair.now)
     pair.flush()
     assert pair.at_ann[-2:] == [AnswerArrived(second, b"two"), AnswerArrived(first, b"one")]
-    assert pair.at_bob[-1] == AnswerArrived(theirs, b"three")
+    assert pair.at_bob[-1] == AnswerArrived(bob_request, b"three")
 
 
 def stream(pair: Pair, body: bytes, *, length: int | None) -> int:
@@ -239,9 +239,9 @@ def test_go_away_finishes_requests_and_the_rest_can_go_elsewhere() -> None:
 
 def test_requests_in_flight_fail_when_the_link_is_lost() -> None:
     pair = opened()
-    request, theirs = pair.ask(), pair.bob.request(b"?", now=pair.now, deadline=200)
+    request, bob_request = pair.ask(), pair.bob.request(b"?", now=pair.now, deadline=200)
     pair.flush()
-    assert pair.ann.lost("reset") == [RequestFailed(request, Code.LOST, "reset"), RequestCanceled(theirs)]
+    assert pair.ann.lost("reset") == [RequestFailed(request, Code.LOST, "reset"), RequestCanceled(bob_request)]
     assert pair.reserved() == 0
     assert pair.ann.lost("again") == []
     assert pair.ann.receive_data(b"anything", now=pair.now) == []
@@ -290,8 +290,8 @@ def test_the_events_do_not_depend_on_how_bytes_are_split(
     pair = opened()
     pair.ann.handle_timer(pair.now)
     asked: list[int] = []
-    for step, (what, number) in enumerate(todo):
-        _act(pair, what, number, asked)
+    for step, (action, number) in enumerate(todo):
+        _act(pair, action, number, asked)
         if step % 3 == 2:
             pair.flush()
     pair.flush()
@@ -306,8 +306,8 @@ def _replay(todo: list[tuple[str, int]], chunk_sizes: list[int], limit: int, fir
     _flush_in_chunks(again, chunk_sizes, limit)
     again.ann.handle_timer(again.now)
     asked: list[int] = []
-    for step, (what, number) in enumerate(todo):
-        _act(again, what, number, asked)
+    for step, (action, number) in enumerate(todo):
+        _act(again, action, number, asked)
         if step % 3 == 2:
             _flush_in_chunks(again, chunk_sizes, limit)
     _flush_in_chunks(again, chunk_sizes, limit)
@@ -316,19 +316,19 @@ def _replay(todo: list[tuple[str, int]], chunk_sizes: list[int], limit: int, fir
     assert again.reserved() == first.reserved()
 
 
-def _act(pair: Pair, what: str, number: int, asked: list[int]) -> None:
+def _act(pair: Pair, action: str, number: int, asked: list[int]) -> None:
     request = asked[number % len(asked)] if asked else 1
-    if what == "ask":
+    if action == "ask":
         asked.append(pair.ask(b"q" * (number % 500 + 1)))
-    elif what == "notify":
+    elif action == "notify":
         pair.ann.notify(b"n" * (number % 500 + 1))
-    elif what == "cancel":
+    elif action == "cancel":
         pair.ann.cancel(request, now=pair.now)
-    elif what == "answer":
+    elif action == "answer":
         pair.bob.answer(request, b"a" * (number % 500 + 1), now=pair.now)
-    elif what == "refuse":
+    elif action == "refuse":
         pair.bob.refuse(request, 64, "no")
-    elif what == "stream" and pair.bob._incoming.get_open(request):
+    elif action == "stream" and pair.bob._incoming.get_open(request):
         pair.bob.answer_stream(request, b"s", number, now=pair.now)
         pair.bob.send(request, b"b" * number)
         pair.bob.end(request)
