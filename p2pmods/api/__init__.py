@@ -4,10 +4,13 @@ Start with `app.py`, which checks each request and dispatches it:
 
 - `module_proxy.py` and `sumdb.py` serve the `go` command. `routes.py` parses its request paths, and `responses.py`
   and `response_cache.py` build the responses.
-- `control.py` and `endpoints/` serve the `p2pmods` commands and the dashboard (`dashboard.py`, `static/`). What the
-  commands do is implemented, without HTTP, in `p2pmods.control`.
-- `publishing.py`, `metrics.py` and `share.py` serve uploads, Prometheus and the guests of `p2pmods share`.
+- `control.py` and `endpoints/` serve the `p2pmods` commands and the dashboard (`dashboard.py`, `static/`).
+  `bulk_fetch.py` downloads for `p2pmods get`. What the commands do is implemented, without HTTP, in
+  `p2pmods.control`.
+- `publishing.py` accepts uploads, `metrics.py` serves Prometheus, and `share.py` and `share_page.py` serve the guests
+  of `p2pmods share`.
 
-A session holds what the node knows about one command (`sessions.py`). `go_sessions.py` opens one for each local `go`
-process that connects, and `build_watcher.py` finds the builds that never connect.
+A session holds what the node knows about one command (`sessions.py`, `session_stats.py`). `go_sessions.py` opens one
+for each local `go` process that connects, using `client_process.py`, `project_reader.py` and `prefix_searches.py`.
+`build_watcher.py` finds the builds that never connect, using `build_processes.py` and `go_work_dirs.py`.
 """

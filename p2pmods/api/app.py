@@ -49,7 +49,10 @@ class App:
         *,
         note_requested: Callable[[str], None],
     ) -> None:
-        """`note_requested` is called with each requested module path, before any source is contacted."""
+        """`record_request` is called with each requested module path, before any source is contacted.
+
+        It is not called for a cached file that is served before its client has been identified.
+        """
         self._sessions = sessions
         self._go_sessions = go_sessions
         self._module_proxy = module_proxy
@@ -104,10 +107,10 @@ class App:
         if not is_read(request.method):
             return text(405, "method not allowed: the module proxy supports only GET and HEAD", [_ALLOW])
         try:
-            route, only_held = parse_route(decode_path(path))
+            route, cached_only = parse_route(decode_path(path))
         except (BadRoute, MalformedData) as error:
             return text(404, str(error), [CACHE_ONE_MINUTE])
-        only_held = only_held or request.headers.get("disable-module-fetch", "").lower() == "true"
+        cached_only = cached_only or request.headers.get("disable-module-fetch", "").lower() == "true"
         access = await self._go_sessions.identify(
             request.endpoints, access, lambda: self._module_proxy.is_final(route)
         )
@@ -117,7 +120,7 @@ class App:
             ),
             access.pending_request(describe_route(route)),
         ):
-            return await self._dispatch(route, request, access, path, only_held=only_held)
+            return await self._dispatch(route, request, access, path, only_held=cached_only)
 
     async def _dispatch(
         self, route: Route, request: Request, access: Access, path: str, *, only_held: bool

@@ -54,7 +54,11 @@ class RunningBuild:
     earliest_start: int
 
     def is_ordinary(self) -> bool:
-        """Report whether its archives can be trusted. They cannot if its environment or its files are hidden."""
+        """Report whether the packages that it compiles can be trusted.
+
+        That requires an unmodified toolchain, no flag or setting that `untrusted_reason` objects to, and an
+        environment and files that the node can see.
+        """
         tools = find_tools(self.program, self.command.settings)
         return (
             self.cache is not None and untrusted_reason(self.command) is None and any(map(is_stock_toolchain, tools))
@@ -75,9 +79,8 @@ class RunningBuild:
                 # The linker's arguments contain that path too.
                 if (is_built and "-importcfg" not in arguments) or [program.stem] == tool:
                     return True
-                if GO_PROGRAM_NAME.fullmatch(program.name) and self._has_started_program(
-                    child
-                ):  # Windows has no exec.
+                # Windows has no exec, so another toolchain runs as a child of the original `go`.
+                if GO_PROGRAM_NAME.fullmatch(program.name) and self._has_started_program(child):
                     return True
         return False
 
@@ -164,7 +167,11 @@ def _go_processes(pids: list[int], *, include_tool_parents: bool) -> Iterator[ps
 
 
 def _inspect(process: psutil.Process, program: Path, environ: Mapping[str, str]) -> RunningBuild | None:
-    """Return None for a command that compiles nothing, and for one of another user or of the node itself."""
+    """Describe a `go` process as a build.
+
+    Return None if it compiles nothing, has exited, only launches the real `go`, or belongs to another user or to the
+    node itself.
+    """
     if not _is_same_user(process):
         return None
     is_local, earliest_start = is_same_user_and_namespace(process), int((process.create_time() - _CLOCK_ERROR) * 1e9)

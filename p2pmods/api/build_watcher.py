@@ -131,7 +131,7 @@ class BuildWatcher:
     async def download_packages(self, go: Path, directory: Path, environ: Mapping[str, str]) -> CompiledCounts:
         """Download the compiled packages that building and testing the project in `directory` needs.
 
-        Raises UserError or StoreError.
+        The counts are zero if this build cannot use the shared build cache. Raises UserError or StoreError.
         """
         command = await trio.to_thread.run_sync(GoCommand, directory, ["test", "./..."], environ)
         try:
@@ -142,6 +142,7 @@ class BuildWatcher:
         return await self._cache.fetch_for_build(build)
 
     async def _follow(self, running: RunningBuild, finished: trio.Event) -> None:
+        """Let the shared build cache download and offer this build's packages while it runs."""
         build = None
         while build is None:
             try:
@@ -164,10 +165,10 @@ class BuildWatcher:
 
 
 def _scan(scanner: BuildScanner, created: Sequence[Path]) -> tuple[list[tuple[RunningBuild, bool]], bool]:
-    """Return the new builds, whether each is ordinary, and whether one may have been missed.
+    """Return the new builds, each with the result of `is_ordinary`, and whether a build may have been missed.
 
-    `created` are the new work directories. Usually each belongs to a new process, so that no full scan is needed.
-    If a directory still exists after a full scan, its command ran during the whole scan and was examined.
+    `created` are the new work directories. Usually each belongs to a new process, so that no full scan is needed. If
+    a directory still exists after a full scan, its command ran during the whole scan and was examined.
     """
     builds = scanner.scan(is_full=False)
     if len(builds) < len(created):

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
     from p2pmods.httpd.message import Headers, Request
 
 API: Final = "/-/api/v1/"
-# The only endpoints that a dashboard key may use, and only with GET.
+# The only endpoints that a dashboard key may use, and only with GET. `live` returns the current transfers, `held`
+# searches the cache, `refused` lists blocked versions and rejected downloads, and `why` explains one version.
 DASHBOARD_ENDPOINTS: Final = ("live", "status", "projects", "held", "refused", "why", "alarms", "config")
 _UNAUTHORIZED: Final = "missing or invalid control token\nhint: send the token from node.json as a Bearer token"
 
@@ -37,9 +38,10 @@ _UNAUTHORIZED: Final = "missing or invalid control token\nhint: send the token f
 class ControlApi:
     """The dispatcher for `/-/…`.
 
-    The health check and the metrics are open to every client. The `endpoints` require `secret`, the control token in
-    node.json, even from this machine. The dashboard instead exchanges a one-time link for a key that can read
-    DASHBOARD_ENDPOINTS. `url` is the node's own URL, and `metrics` returns the body of `/-/metrics`.
+    The health check and the metrics are open to every client. The handlers in `endpoints` require `control_token`,
+    which commands read from node.json, even from this machine. The dashboard instead exchanges a one-time link for a
+    key that can read DASHBOARD_ENDPOINTS. `url` is the node's own URL, and `metrics` returns the body of
+    `/-/metrics`.
     """
 
     def __init__(

@@ -74,10 +74,11 @@ class DashboardKeys:
         return token
 
     def redeem(self, token: str, user: int | None = None) -> str | None:
-        """Exchange a link's token for a key, or return None. `user` is the client's user ID, if known.
+        """Exchange a link's token for a key. `user` is the client's user ID, if known.
 
-        A second attempt revokes the key, because the first client may have been an attacker who saw the link and was
-        faster than its owner.
+        Return None if the link is unknown, has expired, is for another user or was already used. A second attempt
+        also revokes the key, because the first client may have been an attacker who saw the link and was faster than
+        its owner.
         """
         link = self._links.get(token)
         if link is None or self._monotonic() > link.expires or (None not in (user, link.user) and user != link.user):

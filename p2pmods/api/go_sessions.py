@@ -123,7 +123,7 @@ class GoSessions:
     def identified_access(self, endpoints: SocketEndpoints | None, token_access: Access) -> Access | None:
         """Return the client's access, or None if the client still has to be identified.
 
-        The result is `token_access`, with the client's session if the client is a `go` command.
+        The result is `token_access`, with the client's session if the client is a local `go` command.
         """
         client = None if endpoints is None else self._clients.get(endpoints)
         if client is not None and client.token_access is token_access:
@@ -178,7 +178,10 @@ class GoSessions:
             client.identified.set()
 
     async def _open(self, process: Process, run_session: Session | None) -> Session | None:
-        """Open the session of a `go` process. `run_session` belongs to the `p2pmods run` that started it, if any."""
+        """Open the session of a `go` process. `run_session` belongs to the `p2pmods run` that started it, if any.
+
+        Return None if the process has exited or the node itself started it.
+        """
         found = await trio.to_thread.run_sync(
             self._read_process, process, run_session, limiter=self._read_limiter, abandon_on_cancel=True
         )
@@ -219,9 +222,10 @@ class GoSessions:
     def _read_process(
         self, process: Process, run_session: Session | None
     ) -> tuple[Session, GoCommand, str | None] | None:
-        """Read the command's environment, which has its private patterns. Blocks.
+        """Return a new session, the command, and the editor that started it, if any. Blocks.
 
-        Return None for `go` commands that the node itself has started.
+        The session gets its private patterns and credentials from the command's environment. Return None if the
+        process has exited or the node itself started it.
         """
         parent_environ = (
             run_session.client_env.environ
@@ -256,10 +260,10 @@ class GoSessions:
         return session, command, parent_editor(process)
 
     def _required_files(self, files: GoFiles | None) -> list[FileKey]:
-        """Return the files that the project needs. Blocks.
+        """Return the files that the project needs, and add it to the recent projects. Blocks.
 
-        Return none unless its go.mod files could be read completely, because they may replace modules with private
-        ones.
+        Return an empty list unless its go.mod files could be read completely, because they may replace modules with
+        private ones.
         """
         with suppress(P2pmodsError, OSError):
             project = None if files is None else files.read(MAX_GO_MOD_BYTES)
@@ -319,7 +323,7 @@ class GoSessions:
 
 
 def _read_go_sum(command: GoCommand) -> tuple[GoFiles | None, GoSum | None]:
-    """Find the command's project files and read their go.sum. This may block indefinitely."""
+    """Return the command's project files and their go.sum, each None if missing. This may block indefinitely."""
     files = None
     with suppress(P2pmodsError, OSError):  # `go` reports any problem with these files itself.
         files = command.find_files()

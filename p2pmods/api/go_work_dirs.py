@@ -46,13 +46,13 @@ class PollingWatcher:
         self._watched: BoundedDict[Path, tuple[int, set[str]]] = BoundedDict(MAX_WATCHED)
 
     def watch(self, directory: Path) -> None:
-        """Watch a temporary directory. Beyond MAX_WATCHED, the least recently passed directory is dropped."""
+        """Watch a temporary directory. Beyond MAX_WATCHED, drop the one that was passed here least recently."""
         self._watched[directory] = self._watched.get(directory, (0, set()))
 
     async def wait(self, timeout: float, *, is_precise: bool = False) -> NewWorkDirs:
-        """Return the work directories created since the last call, or none after about `timeout` seconds.
+        """Return the work directories created since the last call, or an empty list after about `timeout` seconds.
 
-        With `is_precise`, a watcher that can do so cheaply narrows down the time of their creation.
+        With `is_precise`, `InotifyWatcher` narrows down the time of their creation. This class ignores it.
         """
         deadline = trio.current_time() + timeout
         while True:

@@ -18,9 +18,8 @@ class ApiLimits:
 
     # Sessions with a token. Every request is compared with each token. Opening one more closes the oldest.
     max_sessions: int = 256
-    session_idle_timeout: float = (
-        3600.0  # A session that is not tied to a process ends after this long without a request.
-    )
+    # A session that is not tied to a process ends after this long without a request.
+    session_idle_timeout: float = 3600.0
     # Time between checks for commands that have exited. Their credentials stay in memory up to this long.
     session_poll_interval: float = 0.5
     # How long a request for a verified file waits for its client to be identified. Then it is served without the

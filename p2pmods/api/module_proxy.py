@@ -62,16 +62,18 @@ class ModuleProxyApi:
 
     def cached_response(self, target: str, session: Session | None) -> bytes | None:
         """Return the cached response for a metadata file, or None if `respond` has to handle the request."""
-        ready = self._response_cache.get(target)
-        if ready is None:
+        cached = self._response_cache.get(target)
+        if cached is None:
             return None
-        if session is not None and not session.accept(ready.result):
+        if session is not None and not session.accept(cached.result):
             return None
-        self._store.count(SourceKind.STORE, ready.result.size)
-        return ready.data
+        self._store.count(SourceKind.STORE, cached.result.size)
+        return cached.data
 
     def is_final(self, route: object) -> bool:
-        """Report whether the route names a cached file that is final: no client's go.sum could select another."""
+        """Report whether the route names a cached file that needs no verification, and so is the same for all
+        clients.
+        """
         return isinstance(route, FileRoute) and final_file(self._store, route.key) is not None
 
     async def respond(

@@ -1,4 +1,8 @@
-"""Assigns each request to the prefix search of its client. See `p2pmods.upstream.prefix_search` for why."""
+"""Assigns each request to the prefix search of its client.
+
+To find a package's module, `go` requests every prefix of its import path. `p2pmods.upstream.prefix_search` explains
+why the node treats those requests as one search.
+"""
 
 from __future__ import annotations
 

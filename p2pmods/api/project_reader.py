@@ -53,7 +53,9 @@ class ProjectReader:
                 state.is_stuck = False
 
     async def wait_briefly(self, directory: Path, done: trio.Event) -> None:
-        """Wait until `done` is set, for as long as the reads in `directory` make progress."""
+        """Wait until `done` is set, or mark `directory` as stuck if no read finishes within
+        `project_read_timeout`.
+        """
         state = self._directories.setdefault(directory, _Directory())
         while not (done.is_set() or state.is_stuck):
             before = state.reads_finished

@@ -64,7 +64,7 @@ class ZipUpload:
 class PublishApi:
     """The handler for uploads.
 
-    A client authenticates with the token in DATA/publish.json, or with `secret`, the control token in node.json.
+    A client authenticates with the token in DATA/publish.json, or with `control_token` from node.json.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class PublishApi:
         data: Path,
         secret: str,
     ) -> None:
-        """`shared_in` returns the names of the swarms that share a private path."""
+        """`teams_sharing` returns the names of the teams that share a private path."""
         self._publisher = publisher
         self._store = store
         self._shared_in = shared_in

@@ -44,9 +44,11 @@ def listing_response(listing: VersionResponse, content_type: str) -> Response:
 def failure_response(failure: FetchFailed, *, strict: bool, is_reported: bool = False) -> Response:
     """Return the error response for `failure`. The status tells the `go` command whether to try the next proxy.
 
-    With `strict`, no other proxy follows this one, so a temporary failure is a 503, which stops the client, and not a
-    404. With `is_reported`, the user learns the reason in another way, so the body is empty. Otherwise the body is
-    short enough for `go` to print.
+    A temporary failure is normally a 404, which makes `go` try the next proxy. With `strict` there is no next proxy,
+    and `go` would take a 404 to mean that the module does not exist, so the status is 503.
+
+    With `is_reported`, the user learns the reason in another way, so the body is empty. Otherwise the body is short
+    enough for `go` to print.
     """
     reason = "" if is_reported else failure.text()
     match failure.verdict:

@@ -79,14 +79,14 @@ def parse_route(path: str) -> tuple[Route, bool]:
     rest = path.removeprefix("/")
     if rest == "-" or rest.startswith("-/"):
         return NodeRoute(rest[2:]), False
-    only_held = rest.startswith(CACHED_ONLY + "/")
-    if only_held:
+    cached_only = rest.startswith(CACHED_ONLY + "/")
+    if cached_only:
         rest = rest[len(CACHED_ONLY) + 1 :]
     if rest.startswith("sumdb/"):
         name, _, endpoint = rest[len("sumdb/") :].partition("/")
-        return SumdbRoute(name, endpoint), only_held
+        return SumdbRoute(name, endpoint), cached_only
     try:
-        return _module_route(rest), only_held
+        return _module_route(rest), cached_only
     except (InvalidPath, InvalidVersion) as error:
         raise BadRoute(f"not found: {error}") from error
 

@@ -66,6 +66,7 @@ class SessionStats:
         other._files, other._cached_report, self.parent = self._files | other._files, None, other
 
     def record(self, result: FetchResult, *, pinned: bool) -> None:
+        """Record a file that was served. `pinned` means that the command's go.sum lists its hash."""
         proven = result.proven or pinned or result.key.kind is FileKind.INFO
         for stats in self._invalidate():
             stats.requests += 1

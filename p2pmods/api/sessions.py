@@ -39,17 +39,17 @@ class Session:
     """The state of one command that uses the node."""
 
     stats: SessionStats = field(default_factory=SessionStats)
-    # the command's go.sum
+    # The hashes in the command's go.sum, or None if it has none or it has not been read yet.
     pins: GoSum | None = None
     origin: str = ""  # the file name of `pins`, for messages and evidence
     private: tuple[PrivateLists, ...] = ()  # the private patterns in the command's environment
     is_offline: bool = False  # treat the node as offline for this command
-    uses_reserve: bool = False  # cache its files even when the disk is low on space
+    uses_reserve: bool = False  # its files may use the disk space that the node otherwise leaves free
     client_env: ClientEnvironment | None = None  # has credentials, so this is the only lasting reference to it
     prefetch_plan: PrefetchPlan | None = None
     is_running: Callable[[], bool] | None = None  # reports whether the command is still running; blocks
     reports_failures: bool = False  # the command prints failures when it ends, so responses omit the reason
-    is_launcher: bool = False  # `go` commands that use this session's token get child sessions
+    is_launcher: bool = False  # a `p2pmods run`: each `go` command that uses its token gets a child session
     token: str = ""
     started_at: float = 0.0  # monotonic seconds
     last_used_at: float = 0.0
@@ -170,9 +170,8 @@ class SessionRegistry:
             for session, is_running in await trio.to_thread.run_sync(
                 lambda: [check for check in checks if not check[1]()]
             ):
-                if (
-                    session.is_running is is_running
-                ):  # Otherwise the session was extended to descendants in the meantime.
+                # Skip a session that was extended to its descendants in the meantime.
+                if session.is_running is is_running:
                     self._end(session)
 
     def _end_abandoned(self) -> None:

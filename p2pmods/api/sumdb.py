@@ -58,7 +58,8 @@ class SumdbApi:
         """Respond to a checksum database request.
 
         If `supported` returns 404, `go` tries the next proxy or the database itself. If it returns 200, `go` uses
-        only this node. With `only_held`, no source is contacted, and anything that is not cached is a 404 even then.
+        only this node, so a temporary failure of any other endpoint is a 503. With `cached_only`, no source is
+        contacted, and a cache miss is a 404 unless `access` is strict.
         """
         sumdb = self._sumdb
         if sumdb is None or route.name not in self._names:

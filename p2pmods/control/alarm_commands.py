@@ -1,6 +1,7 @@
 """Implements `p2pmods alarms`: listing, showing and clearing alarms.
 
-In each function, `frozen` is the name of the checksum database if the running node has frozen it.
+In each function, `frozen` is the name of the checksum database if the running node has frozen it, which means that it
+stopped trusting the database after seeing conflicting tree heads. Otherwise it is None.
 """
 
 from __future__ import annotations

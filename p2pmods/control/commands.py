@@ -47,7 +47,7 @@ class SwarmControl(Protocol):
         """Return the private patterns that all these swarms share, separated by commas."""
 
     def notes(self, name: str) -> list[str]:
-        """Return the reasons why some patterns of the swarm `name` share nothing."""
+        """Return a warning for each reason why some patterns of the team `name` are not shared with it."""
 
     async def join(self, swarm: PrivateSwarm) -> list[str]:
         """Join the swarm, and return the addresses at which teammates can reach this node. Raises UserError."""
@@ -56,13 +56,13 @@ class SwarmControl(Protocol):
         """Leave the swarm. Return False if the node was not in it. Raises UserError."""
 
     def find(self, name: str) -> PrivateSwarm | None:
-        """Return the swarm as it appears in an invite, or None if the node is not in it."""
+        """Return the team's secret and addresses for an invite, or None if the node is not in that team."""
 
     async def rotate(self, name: str, without: str | None) -> tuple[str | None, dict[str, str | None]]:
-        """Change the swarm's secret, and revoke the member whose ID starts with `without`.
+        """Change the swarm's secret, and revoke the member whose ID starts with `revoke_prefix`, if that is given.
 
-        Return the revoked member, and for each other member None or the reason why it did not receive the new secret.
-        Raises UserError.
+        Return the revoked member's ID or None, and for each other member None or the reason why it did not receive
+        the new secret. Raises UserError.
         """
 
 
@@ -239,7 +239,10 @@ def parse_body(content: bytes) -> dict[str, Any]:
 
 
 async def parse_modules(body: dict[str, Any], name: str = "modules") -> list[ModuleVersion]:
-    """Parse the list of MODULE@VERSION strings in `body[name]`. Raises BadRequest."""
+    """Parse the list of MODULE@VERSION strings in `body[name]`. Raises BadRequest.
+
+    Only the lists `build` and `selected` may be missing.
+    """
     names = body.get(name, [] if name in ("build", "selected") else None)
     if not isinstance(names, list) or len(names) > MAX_MODULES:
         raise BadRequest(f'invalid request: "{name}" must be a list of MODULE@VERSION')

@@ -1,6 +1,7 @@
-"""The commands on lists of files that need a running node: verifying, locating and serving them in bulk.
+"""The node's side of `p2pmods get` and `check`: verifies lists of files, locates them, and counts cache hits.
 
-A request names a file as `[path, version, kind]`.
+A request names a file as `[path, version, kind]`. A file is `proven` once it has been verified against the checksum
+database.
 """
 
 from __future__ import annotations
@@ -80,10 +81,10 @@ class FileCommands:
     async def serve_cached(
         self, files: Sequence[Any], accept: Callable[[FetchResult], bool]
     ) -> tuple[list[FileKey], list[tuple[Any, FileKey | None]]]:
-        """Count the cached and verified `files` as served, which saves the client a request for each.
+        """Count the cached and verified `files` as served, without sending them. This saves a request for each.
 
-        Return their keys, and the remaining files, including those that `accept` rejects. Each remaining file is
-        paired with its key, or with None if its name is invalid.
+        Return their keys, and the remaining files, including those that `accept` rejects or that need a policy check.
+        Each remaining file is paired with its key, or with None if its name is invalid.
         """
         remaining, cached = await trio.to_thread.run_sync(self._serve_cached, files, accept)
         for stored in cached:
@@ -111,10 +112,10 @@ class FileCommands:
     async def check(
         self, keys: Sequence[Any], toolchain: str | None, listed_h1: Callable[[FileKey], str | None]
     ) -> LocationsReport:
-        """Sort the files in `keys` by who has them: this node (`here`), a `peer`, or nobody (`nowhere`).
+        """Group the files in `items` by who has them: this node (`here`), a `peer`, or nobody (`nowhere`).
 
         Each element of `peer` has the IDs of the nodes that have the file appended to its name. `listed_h1` returns a
-        file's hash in the client's go.sum.
+        file's hash in the client's go.sum. `toolchain` is only copied into the report.
         """
         here, missing = await trio.to_thread.run_sync(split_by_cached, self._local_files, keys)
         wanted = [key for _, key in missing if key is not None]
@@ -168,7 +169,10 @@ def parse_file_key(item: object) -> FileKey | None:
 
 
 def is_now_cached(local_files: LocalFiles, name: str) -> bool:
-    """Report whether a file that failed has since been cached, for example from a peer or by `go` it"""
+    """Report whether the file of the failed request `name` has since been cached, by this node or by `go` itself.
+
+    An `.info` file counts as cached if it can be synthesized. Return False if the store cannot be read.
+    """
     module, _, kind = name.rpartition(".")
     key = parse_file_key([*module.rsplit("@", 1), kind])
     try:

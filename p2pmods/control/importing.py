@@ -1,8 +1,8 @@
 """Implements `p2pmods import`: ingests module files from an untrusted directory, such as a USB stick.
 
 The directory is laid out like a module proxy, and its copy of the checksum database verifies most files. A private
-version is accepted if its manifest was signed by nodes in the `signers` setting. Any other file is stored as pinned:
-it is served only to commands whose go.sum lists its hash.
+version is accepted if its manifest was signed by nodes in the `signers` setting. Any other file is stored as
+*pinned*: it is served only to commands whose go.sum lists its hash. Pinning does not protect a file from eviction.
 """
 
 from __future__ import annotations
@@ -46,10 +46,12 @@ _IMPORT_ORDER: Final = (FileKind.MOD, FileKind.ZIP, FileKind.INFO)
 
 
 class ImportOutcome(StrEnum):
-    """What happened to a file. PINNED means that it is served only to commands whose go.sum lists its hash."""
+    """What happened to a file. The values are part of the control API and must not change."""
 
     IMPORTED = "taken"
+    # it was already cached
     HELD = "held"
+    # it is served only to commands whose go.sum lists its hash
     PINNED = "pinned"
     REFUSED = "refused"
 
@@ -126,7 +128,8 @@ class Importer:
             return [ImportResult(key, ImportOutcome.REFUSED, reason=str(error)) for key in keys]
         missing = [key for key in keys if not self._is_held(key)]
         if any(map(self._prover.needs_proof, missing)):
-            with suppress(SourceError, SumdbError):  # The upstream may still have the record.
+            # Ignore errors: if the directory lacks the record, `_ingest` looks it up upstream.
+            with suppress(SourceError, SumdbError):
                 await self._sumdb.prove_from(module, log)
         held = [ImportResult(key, ImportOutcome.HELD) for key in keys if key not in missing]
         return held + [
@@ -190,7 +193,7 @@ class Importer:
         return ImportOutcome.PINNED
 
     async def _signed_hash(self, directory: Path, key: FileKey) -> ExpectedHash | None:
-        """Return the hash in the manifest next to the file, if that manifest is trusted."""
+        """Return the hash in the manifest next to the file, or None if there is no trusted manifest."""
         signed = await trio.to_thread.run_sync(read_manifest, directory, key.module)
         h1 = None if signed is None else signed.manifest.h1(key.kind)
         if signed is None or h1 is None or not await self._manifests.import_manifest(signed):

@@ -1,4 +1,7 @@
-"""Implements `p2pmods peers`, `offered`, `pause` and `resume`, and finds the peers that have a file."""
+"""Implements `p2pmods peers`, `offered`, `pause` and `resume`, and finds the peers that have a file.
+
+The first swarm is the one that the `swarm` setting names; see `p2pmods.node.swarms`.
+"""
 
 from __future__ import annotations
 
@@ -114,7 +117,10 @@ class MeshCommands:
         return {"mesh": self.mesh()}
 
     async def locate(self, keys: Iterable[FileKey]) -> dict[FileKey, list[str]]:
-        """Return the peers that have each of these zips and go.mod files. Private paths are not looked up."""
+        """Return the IDs of the peers that have each of these zips and go.mod files.
+
+        Files that no peer has are left out. Private paths are not looked up.
+        """
         mesh = self._first()
         if mesh is None or mesh.lookups.is_alone:
             return {}

@@ -115,24 +115,31 @@ class Publisher:
         nothing is stored, and a removed version stays blocked.
         """
         at = at or time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-        parts = await trio.to_thread.run_sync(_check, content, at, mod_h1, limiter=self._single_thread)
-        module = parts.zip.key.module
-        if self._prover.needs_proof(parts.zip.key):
+        checked_files = await trio.to_thread.run_sync(_check, content, at, mod_h1, limiter=self._single_thread)
+        module = checked_files.zip.key.module
+        if self._prover.needs_proof(checked_files.zip.key):
             await self._fetch_record(module, may_look_up=is_public)
         source = Source(SourceKind.PUBLISHED, publisher, time.time())
-        files = [self._admit(checked, source) for checked in (parts.zip, parts.mod, parts.info)]
+        files = [
+            self._admit(checked, source) for checked in (checked_files.zip, checked_files.mod, checked_files.info)
+        ]
         is_new = not all([await self._is_held(verified) for verified in files[:2]])
         mesh = None if self._private_modules is None else self._private_modules.mesh_for(module.path)
-        assert parts.mod.h1 is not None
-        if is_new and await self._manifests.has_conflict(mesh, Manifest(module, parts.mod.h1, parts.zip.h1)):
+        assert checked_files.mod.h1 is not None
+        if is_new and await self._manifests.has_conflict(
+            mesh, Manifest(module, checked_files.mod.h1, checked_files.zip.h1)
+        ):
             raise _conflict(module, "in your team")
-        contents: list[Content] = [content, parts.mod_text, parts.info_text]
+        contents: list[Content] = [content, checked_files.mod_text, checked_files.info_text]
         await trio.to_thread.run_sync(self._commit, files, contents, limiter=self._single_thread)
-        assert parts.zip.h1 is not None
-        return Published(module, parts.zip.h1, is_new, files[0].proven)
+        assert checked_files.zip.h1 is not None
+        return Published(module, checked_files.zip.h1, is_new, files[0].proven)
 
     async def _fetch_record(self, module: ModuleVersion, *, may_look_up: bool) -> None:
-        """Fetch the record of a public version. Without one, `go` would reject the version, so publishing fails."""
+        """Fetch the checksum record of a public version, without which `go` would reject it.
+
+        Raises NotPublishable if there is no record or it may not be looked up, and Unavailable if the lookup fails.
+        """
         if self._prover.cached_hashes(FileKey(module, FileKind.ZIP)):
             return
         advice = "hint: if the module is private, add its path to GOPRIVATE"
@@ -214,7 +221,10 @@ def _conflict(module: ModuleVersion, location: str) -> VersionConflict:
 
 
 def _check(content: TempFile, at: str, mod_h1: str | None) -> _VersionFiles:
-    """Check the zip and derive its metadata files. Blocks while it reads the whole zip."""
+    """Check the zip and derive its metadata files. Blocks while it reads the whole zip.
+
+    Raises ZipRefused, MalformedData or NotPublishable.
+    """
     module = module_of_zip(content.size, content.pread)
     key = FileKey(module, FileKind.ZIP)
     if module.version.endswith("+incompatible"):

@@ -72,7 +72,7 @@ class StoreCommands:
         return status_report(statistics, self.unproven(), disk_limit, usage, self.store.zip_counts())
 
     def frozen(self) -> str | None:
-        """Return the name of the checksum database if a running node has frozen it."""
+        """Return the name of the checksum database if the node has frozen it. For a stopped node this is None."""
         return None
 
     def _in_module_cache(self) -> Usage | None:
@@ -83,7 +83,7 @@ class StoreCommands:
             return None
 
     def unproven(self) -> int | None:
-        """Return the number of unverified public files, or None if that is not known yet."""
+        """Return the number of unverified public files, or None if it is not known yet or the store is unreadable."""
         counted, self._counted = self._counted, None
         return self._count_unproven() if counted is None else counted[0]
 

@@ -19,14 +19,21 @@ if TYPE_CHECKING:
 
 
 class LocalFiles:
-    """A combined view of the store and Go's module cache. A file is "held" if either of them has it."""
+    """A combined view of the store and Go's module cache.
+
+    A file is `held` (cached) if either of them has it, unless the store has marked it as removed, poisoned or
+    withdrawn.
+    """
 
     def __init__(self, store: Store, module_cache: ModuleCache | None) -> None:
         self._store = store
         self._module_cache = module_cache
 
     def kinds(self, path: str) -> dict[str, set[FileKind]]:
-        """Return the cached versions of the module `path`, with the kinds of file cached for each. Blocks."""
+        """Return the cached versions of the module `path`, with the kinds of file cached for each. Blocks.
+
+        Versions that the store has marked as removed, poisoned or withdrawn are left out.
+        """
         found: dict[str, set[FileKind]] = {}
         cached = [] if self._module_cache is None else self._module_cache.versions(path)
         for held in (*self._store.versions(path), *cached):
@@ -69,7 +76,10 @@ class LocalFiles:
 
 
 def final_file(store: Store, key: FileKey) -> StoredFile | None:
-    """Return the file if it is in the store, needs no further verification and can be looked up without blocking."""
+    """Return the stored file if it is final, meaning that it needs no further verification.
+
+    Return None if it is missing, unverified or blocked, or if looking it up would block.
+    """
     try:
         stored = store.get_nowait(key)
     except (trio.WouldBlock, Poisoned, Tombstoned):
@@ -83,5 +93,5 @@ def required_kinds(path: str) -> set[FileKind]:
 
 
 def deliverable(path: str, kinds: Mapping[str, set[FileKind]]) -> list[str]:
-    """Return the versions that have all `required_kinds`, given the result of `LocalFiles.kinds`."""
+    """Return the versions that have all `required_kinds`, given the result of `LocalFiles.kinds_by_version`."""
     return [version for version, held in kinds.items() if held >= required_kinds(path)]

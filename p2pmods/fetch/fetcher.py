@@ -9,7 +9,7 @@ when the previous one has failed, has nothing to offer or has used up its head s
 1. `local_sources` come first, because they need no network.
 2. A private module that a team shares then uses `team_sources`: teammates, then the module's origin.
 3. Any other module uses `default_sources`: the version's home, so that the LAN downloads each file only once, then
-   the upstream, then any peer that has the file.
+   the upstream, then any peer that has the file. (A home is a node that indexes the version; see `sources.py`.)
 
 The first pass through `default_sources` is fail-fast: it gives up on an unresponsive upstream early, so that peers
 can help during an outage. If no peer has the file, the connection may only be slow, so a second pass waits for the
@@ -177,7 +177,8 @@ class Fetcher:
     async def _bypass_withdrawal(self, key: FileKey) -> FetchResult | None:
         """Handle a client's request for a withdrawn version as `go` alone would, by asking the upstream again.
 
-        Returns an `.info` or `.mod` file if the upstream still serves it. For a zip, this may reinstate the version.
+        Returns an `.info` or `.mod` file if the upstream still serves it, and None in every other case. For a zip,
+        this may reinstate the version, so that the normal search finds it.
         """
         if not any(mark.state in UPSTREAM_STATES for mark in self._store.marks(key)) or not has_waiting_client():
             return None
@@ -215,9 +216,8 @@ class Fetcher:
             pending = self._pending(key)
             if pending is not None:  # if its prefetch is just finishing, join it to learn the file's source
                 return await self._join_fetch(key, cached_only, h1) if key in self._prefetching else pending
-            with error_boundary(
-                "a cache read", expected=P2pmodsError, file=str(key)
-            ):  # an internal error is a cache miss
+            # An internal error counts as a cache miss.
+            with error_boundary("a cache read", expected=P2pmodsError, file=str(key)):
                 stored = await self._store.get(key)
                 if stored is not None and self._store.is_still_trusted(stored):
                     if stored.source.kind is SourceKind.PEER and not cached_only:
@@ -232,9 +232,9 @@ class Fetcher:
         return await self._singleflight.get(key.module.path, flight_key, partial(self._fetch, key, cached_only, h1))
 
     async def _fetch_by_hash(self, other: FetchResult, h1: str, cached_only: bool) -> FetchResult:
-        """Return the file with the hash `h1` from any source, or else `other`, the local file with a different hash.
+        """Return the file with the hash `h1` from any source, or else `local`, the local file with a different hash.
 
-        The result is only for commands whose go.sum has that hash, so it is not cacheable.
+        A file that is found by hash is only for commands whose go.sum has that hash, so it is not cacheable.
         """
         key, found = other.key, None
         if not any(proof.h1 != h1 for proof in self._prover.cached_hashes(key)):

@@ -1,4 +1,7 @@
-"""The timeouts and limits for finding files and for the policy check. Times are in seconds."""
+"""The timeouts and limits for finding files and for the policy check. Times are in seconds.
+
+`p2pmods.fetch.sources` explains homes, leases and providers, and `p2pmods.fetch.policy_check` verdicts and probes.
+"""
 
 from __future__ import annotations
 
@@ -9,28 +12,24 @@ from dataclasses import dataclass
 class SearchLimits:
     """How long a search waits for each source. Longer waits save upstream traffic; shorter ones speed up builds."""
 
-    min_home_timeout: float = (
-        0.05  # The timeout for a home's first response is the upstream's usual latency, but at least this.
-    )
+    # The timeout for a home's first response is the upstream's usual latency, but at least this.
+    min_home_timeout: float = 0.05
     # The upper bound of the home timeout. A dead home adds this delay to each metadata file until it is banned.
     max_home_timeout: float = 0.3
     # The home timeout when no client is waiting. It is long, so that a busy uplink carries each file only once.
     prefetch_home_timeout: float = 2.0
-    upstream_head_start: float = (
-        10.0  # The upstream's head start for a metadata file, before providers are asked too.
-    )
+    # The upstream's head start for a metadata file, before providers are asked too.
+    upstream_head_start: float = 10.0
     # How long to wait for a peer to start downloading a zip that this node's upstream failed to deliver. A failing
     # build fails this much later.
     peer_download_wait: float = 5.0
     outage_duration: float = 30.0  # How long the outcome of one search during an outage influences later searches.
     # The timeout for verifying a zip that was downloaded under a lease. An unverified zip is not advertised.
     lease_proof_timeout: float = 20.0
-    version_list_timeout: float = (
-        5.0  # The timeout for checking a version list from peers against checksum records or manifests.
-    )
-    max_listed_versions: int = (
-        32  # How many of the highest versions in a list from peers are checked. Each costs a lookup.
-    )
+    # The timeout for checking a version list from peers against checksum records or manifests.
+    version_list_timeout: float = 5.0
+    # How many of the highest versions in a list from peers are checked. Each costs a lookup.
+    max_listed_versions: int = 32
     # The timeout for finding the age of one version for the cooldown. The checksum database may have to fetch it
     # first.
     age_timeout: float = 10.0
@@ -47,9 +46,8 @@ class PolicyLimits:
     # answers no probes must not delay every zip.
     max_timeouts: int = 3
     short_wait: float = 0.1  # How long a zip waits for a verdict while the upstream is unresponsive.
-    unresponsive_duration: float = (
-        30.0  # How long the upstream counts as unresponsive, unless it answers a probe sooner.
-    )
+    # How long the upstream counts as unresponsive, unless it answers a probe sooner.
+    unresponsive_duration: float = 30.0
     # The rate limit for withdrawal reports from one peer: reports per second, and burst size.
     report_rate_per_peer: tuple[float, float] = (1 / 10, 20)
     # The rate limit for withdrawal reports from all peers together: reports per second, and burst size.

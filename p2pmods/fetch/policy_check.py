@@ -100,7 +100,11 @@ class PolicyCheck:
         await self._wait(key.module)
 
     async def enforce(self, result: FetchResult) -> None:
-        """Wait for the verdict on a zip that is about to be served. Raises Poisoned (Withdrawn) and Tombstoned."""
+        """Wait for the verdict on a zip that is about to be served.
+
+        Raises Poisoned or Tombstoned if the version may not be served, and their subclass Withdrawn if the upstream
+        is the reason.
+        """
         key = result.key
         if key.kind is FileKind.ZIP and result.source not in (SourceKind.UPSTREAM, SourceKind.VCS):
             is_probed = key.module in self._probes  # a private module from a peer is probed without being due
@@ -143,7 +147,7 @@ class PolicyCheck:
     def _probe(self, module: ModuleVersion) -> _Probe:
         """Return the current probe for `module`, or start one.
 
-        An inconclusive probe is kept until a client has used it.
+        An inconclusive probe is reused until a client has waited for it, or until it is older than `probe_timeout`.
         """
         probe, now = self._probes.get(module), trio.current_time()
         if probe is None or now > probe.started + self._limits.probe_timeout:

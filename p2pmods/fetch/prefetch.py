@@ -159,16 +159,16 @@ class PrefetchPlan:
         """Update the budgets and predictions after the command has requested `key`."""
         self._likely[key.kind].budget += BUDGET_PER_REQUEST[key.kind]
         module = key.module
-        info, mod, file = (FileKey(module, kind) for kind in FileKind)
-        if key == file:
+        info, mod, zip_key = (FileKey(module, kind) for kind in FileKind)
+        if key == zip_key:
             self._guessed.budget += BUDGET_PER_GUESS * (self._planned.get(key) is self._guessed)
             self._add(mod, self._certain)
             self._add(info, self._certain)
         elif key == mod:
             before = self._newest.get(module.path, module)
             self._newest[module.path] = max(before, module, key=lambda version: sort_key(version.version))
-        elif mod in self.requested and file not in self.requested:
-            self._add(file, self._guessed)
+        elif mod in self.requested and zip_key not in self.requested:
+            self._add(zip_key, self._guessed)
             if key not in self._planned:
                 newest, self._newest = self._newest, {}
                 self.expect(FileKey(version, FileKind.INFO) for _, version in sorted(newest.items()))

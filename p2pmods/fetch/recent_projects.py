@@ -75,7 +75,8 @@ class Projects:
     def record(self, directory: str, pins: GoSum, selected: Iterable[ModuleVersion]) -> None:
         """Record that a command is building the project in `directory` with the module versions `selected`.
 
-        Blocks if the project is new or has changed.
+        `pins` is its go.sum. A project with more than `max_files_per_project` files is ignored. Blocks if the project
+        is new or has changed.
         """
         keys = [FileKey(module, kind) for module in selected for kind in (FileKind.MOD, FileKind.ZIP)]
         needs = tuple(key for key in keys if pins.h1(key) is not None)

@@ -1,4 +1,13 @@
-"""The sources of a file that is not in the store, as methods of `Search`. `fetcher.py` defines their order."""
+"""The sources of a file that is not in the store, as methods of `Search`. `fetcher.py` defines their order.
+
+These terms come from `p2pmods.protocol.directory`, the swarm's distributed index of who has which file:
+
+- A version's *home* is one of the three nodes that index that version.
+- A *claim* is this node's request to a home for a zip, and the attempts that follow until the zip has arrived.
+- A *lease* is the right, granted by a home, to download a zip from the upstream on behalf of the whole swarm.
+- A *provider* is a peer that has the file.
+- *Neighbors* are the few peers that this node asks directly, without the index.
+"""
 
 from __future__ import annotations
 
@@ -259,7 +268,7 @@ class Search:
         """Download the file from the GOPROXY list, unless that has already failed in this search."""
         if self._upstream_error is not None:
             return None
-        # this search is the leader, so `finish` will clean up
+        # Register only a leading search, because `finish` is not called for one that skipped `running_search`.
         if self._sources.searches.get(self._shared_key) is self._result:
             self._sources.downloads[self._key] = self._result
         return await self._download()

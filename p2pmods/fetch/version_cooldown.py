@@ -6,8 +6,8 @@ time in `.info` instead, although the publisher can choose that time. A version 
 counts as too young.
 
 A list may have 20,000 versions, so the node looks up only those that `go` could choose: from the newest down to the
-first that is old enough, and the newest patches of a few earlier minor versions, which may have been released
-recently.
+first that is old enough, and the newest patches of a few earlier minor versions, because a patch to an old
+minor version may be recent.
 """
 
 from __future__ import annotations
@@ -40,12 +40,10 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.interface import SumdbClient
     from p2pmods.upstream.goproxy_list import Upstream
 
-MAX_EARLIER_MINORS: Final = (
-    3  # How many minor versions below the newest visible one are also checked for recent patches.
-)
-MAX_LINEAR_SEARCH: Final = (
-    255  # How many young versions are checked individually before switching to a binary search.
-)
+# How many minor versions below the newest visible one are also checked for recent patches.
+MAX_EARLIER_MINORS: Final = 3
+# How many young versions are checked individually before switching to a binary search.
+MAX_LINEAR_SEARCH: Final = 255
 MAX_CACHED_DATES: Final = 10_000  # The maximum number of `.info` dates to remember.
 
 
@@ -156,9 +154,9 @@ class Cooldown:
     async def refusal(self, name: str, newest: ModuleVersion) -> AllTooYoung:
         """Return the error for the request `name` when all versions, up to `newest`, are hidden."""
         hidden = f"the newest, {newest}, is hidden {await self._describe_duration(newest)}"
-        hint = f"the cooldown setting ({self._days}d) hides all versions; {hidden}"
+        reason = f"the cooldown setting ({self._days}d) hides all versions; {hidden}"
         advice = f"to use it now, request the exact version with `go get {newest}`"
-        return AllTooYoung(name, FailureVerdict.NOT_FOUND, [], hint, advice)
+        return AllTooYoung(name, FailureVerdict.NOT_FOUND, [], reason, advice)
 
     async def read_mod(self, module: ModuleVersion) -> bytes:
         """Return the version's go.mod. Raises FetchFailed and StoreError."""
@@ -170,8 +168,8 @@ class Cooldown:
         releases = [version for version in newest_first if not semver.prerelease(version)]
         young: set[str] = set()
         for is_incompatible in (False, True):
-            kind = [version for version in releases if version.endswith(INCOMPATIBLE) is is_incompatible]
-            young |= await self._young_releases(path, kind)
+            group = [version for version in releases if version.endswith(INCOMPATIBLE) is is_incompatible]
+            young |= await self._young_releases(path, group)
         # `go` chooses a pre-release only if no release is left.
         highest = {_minor(version): version for version in reversed(releases) if version not in young}
         candidates = [
@@ -185,8 +183,8 @@ class Cooldown:
         young = await self._leading_young(path, newest_first)
         remaining = [version for version in newest_first if version not in young]
         minors = [list(patches) for _, patches in groupby(remaining, _minor)][1 : MAX_EARLIER_MINORS + 1]
-        late = await gather({patches[0]: partial(self._leading_young, path, patches) for patches in minors})
-        return young.union(*late.values())
+        young_patches = await gather({patches[0]: partial(self._leading_young, path, patches) for patches in minors})
+        return young.union(*young_patches.values())
 
     async def _leading_young(self, path: str, versions: Sequence[str]) -> set[str]:
         """Return the young versions at the start of `versions`, up to the first one that is old enough.

@@ -4,9 +4,9 @@ These responses can change, so the node requests them from the upstream every ti
 just pushed shows up at once. If the request fails while the upstream still counts as online, the node uses the last
 response.
 
-Offline, the node builds a list from the versions that it or its neighbors can deliver. If the highest version that it
-has ever seen is not among them, the request fails with an error that names both that version and the newest available
-one. With a shortened list, `go get x@latest` would silently downgrade.
+Offline, the node builds a list from the versions that it or its neighbors (the peers that it asks directly) can
+deliver. If the highest version that it has ever seen is not among them, the request fails with an error that names
+both that version and the newest available one. With a shortened list, `go get x@latest` would silently downgrade.
 
 Lists and `@latest` include only the versions that are old enough for the `cooldown` setting.
 """
@@ -193,7 +193,7 @@ class VersionLists:
             with fail_fast(timeout):
                 body, source = await request()
             checked, newest = await _parse(path, query_key, body)
-            answer = SavedResponse(checked, source)
+            response = SavedResponse(checked, source)
         except MalformedData as error:
             return await self._fall_back(path, query_key, [Unavailable("upstream", str(error))])
         except SourceError as error:
@@ -211,7 +211,7 @@ class VersionLists:
             if highest != newest:
                 withheld = await self._cooldown.describe(ModuleVersion(path, highest[0]))
         try:
-            await trio.to_thread.run_sync(self._save, path, query_key, answer, newest)
+            await trio.to_thread.run_sync(self._save, path, query_key, response, newest)
         except StoreError as error:
             log.warning(
                 "served a version query but failed to cache the response", of=_name(path, query_key), error=str(error)
@@ -219,7 +219,7 @@ class VersionLists:
         return VersionResponse(shown, source.kind, withheld)
 
     def _save(self, path: str, query_key: str, answer: SavedResponse, newest: list[str]) -> None:
-        """Save a response. Blocks, and for long if the module has many versions and its file:// list is rewritten."""
+        """Save a response. Blocks, for a long time if the module has many versions and its list file is rewritten."""
         self._store.save_response(path, query_key, answer)
         self._store.record_versions(path, newest)
 
@@ -231,14 +231,15 @@ class VersionLists:
             return None
 
     async def _fall_back(self, path: str, query_key: str, tried: list[SourceError]) -> VersionResponse:
-        """Answer after the upstream has failed.
+        """Answer after the upstream has failed. Raises FetchFailed.
 
-        Uses the upstream's last response if it still counts as online, and otherwise the cached versions.
+        Uses the upstream's last response if the failure is temporary and the upstream still counts as online.
+        Otherwise uses the versions that this node and its neighbors have cached.
         """
-        known = self._recall(path, query_key)
+        saved = self._recall(path, query_key)
         is_transient = isinstance(tried[-1], Unavailable) and self._upstream.statistics().state == "online"
-        if known is not None and is_transient:
-            return VersionResponse(await self._apply_cooldown(path, query_key, known.body), SourceKind.STORE)
+        if saved is not None and is_transient:
+            return VersionResponse(await self._apply_cooldown(path, query_key, saved.body), SourceKind.STORE)
         try:
             peer_versions = await self._peer_versions(path, tried[-1])
             return await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
@@ -347,14 +348,14 @@ class VersionLists:
         self, path: str, query_key: str, held: Collection[str], tried: list[SourceError]
     ) -> VersionResponse:
         """Answer a query with the version that it last resolved to, if that version can be delivered."""
-        known = self._store.load_response(path, query_key)
-        if known is None:
+        saved = self._store.load_response(path, query_key)
+        if saved is None:
             raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
-        version = parse_info(known.body).version
+        version = parse_info(saved.body).version
         if version not in held:
             hint = f"{_strip_prefix(query_key)} last resolved to {version}, which is not cached"
             raise FetchFailed(_name(path, query_key), _missing_newest_verdict(tried), tried, hint)
-        return VersionResponse(known.body, SourceKind.STORE)
+        return VersionResponse(saved.body, SourceKind.STORE)
 
 
 def _has_directory(result: FetchResult, path: str) -> bool:

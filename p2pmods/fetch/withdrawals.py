@@ -1,4 +1,7 @@
-"""Stops serving a version when the upstream refuses it, and resumes when the upstream allows it again."""
+"""Stops serving a version when the upstream refuses it, and resumes when the upstream allows it again.
+
+A *mark* is the store's record that a version must not be served, and why.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,11 @@
 """Builds a node from its settings and runs it.
 
-Open `run.py` first: `run_node` owns a node from start to stop. `assembly.py` calls the `build_*.py` modules,
-which construct the objects of one package each, and starts their tasks. `swarms.py` manages the swarms that the node
-belongs to, with one `swarm_runner.py` for each. `limits.py` collects the limits of all components.
+Open `run.py` first: `run_node` owns a node from start to stop, and gives its caller the `Node` in `handle.py`.
+`assembly.py` calls the `build_*.py` modules, which construct the objects of one package each, and starts their tasks.
+
+- `swarms.py` manages the swarms that the node belongs to, with one runner (`swarm_runner.py`) for each.
+- `status.py` and `health.py` assemble the status report, and `node_file.py` tells commands where the node listens.
+- `limits.py` collects the limits of all components, and `open_files.py` budgets the file descriptors.
 """
 
 from p2pmods.config.secret_files import NODE_FILE

@@ -57,10 +57,10 @@ def build_api(
 ) -> ApiParts:
     """Build the HTTP server. It accepts no connections until it is run."""
     own_addresses = SelfAddresses(context.config.listen, context.url)
-    go_builds = BuildWatcher(sharing.build_cache, core.privacy, own_addresses, context.environ)
+    build_watcher = BuildWatcher(sharing.build_cache, core.privacy, own_addresses, context.environ)
     module_proxy = _build_module_proxy(context, core, ingest, fetch)
     control_api = ControlApi(
-        _build_endpoints(context, core, fetch, sharing, control, module_proxy, go_builds),
+        _build_endpoints(context, core, fetch, sharing, control, module_proxy, build_watcher),
         control.commands,
         secret=context.control_token,
         url=context.url,
@@ -79,7 +79,7 @@ def build_api(
         fetch.failures,
         lambda: ingest.write_behind.unstored,
     )
-    return ApiParts(server=server, go_builds=go_builds)
+    return ApiParts(server=server, go_builds=build_watcher)
 
 
 def _build_endpoints(

@@ -67,7 +67,10 @@ class CoreParts:
 
 
 def effective_config(config: Config) -> Config:
-    """Return `config`, with a team as its first swarm if the node may not join the public swarm."""
+    """Return `config`, with a team as its first swarm if the node may not join the public swarm.
+
+    See `p2pmods.node.swarms` for what the first swarm is. A damaged list of teams is logged and ignored.
+    """
     try:
         return with_fallback_swarm(config)
     except UserError as error:

@@ -36,7 +36,7 @@ def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts) 
 
     on_alarm = partial(core.alarms.database_forked, setting.name)
     files = SumdbFiles(config.data, setting.name, clock=upstream.clock.latest)
-    fetched = MemorySumdbCache(files.root, context.limits.for_peers.max_cache_bytes)
+    memory_cache = MemorySumdbCache(files.root, context.limits.for_peers.max_cache_bytes)
     client = CachingSumdbClient(
         setting.verifier_key,
         data=config.data,
@@ -49,7 +49,7 @@ def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts) 
         peers=core.swarms.sumdb_peers,
         may_share_path=is_public,
         files=files,
-        memory_cache=fetched,
+        memory_cache=memory_cache,
         source_for_heads=AnonymousUpstream(upstream.client) if config.swarm.secret is None else None,
         track_growth=config.cooldown > 0,
         limits=context.limits.sumdb,
@@ -57,7 +57,7 @@ def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts) 
     for_peers = PeerSumdbClient(
         client,
         setting.verifier_key,
-        fetched,
+        memory_cache,
         data=config.data,
         upstream=upstream.client,
         url=setting.url,

@@ -17,9 +17,7 @@ if TYPE_CHECKING:
 
 
 def clock_error(upstream: UpstreamStatistics) -> float | None:
-    """Return the seconds by which the local clock is ahead of the upstream's, or None if no host has sent the
-    time.
-    """
+    """Return how many seconds the local clock is ahead of the upstream's, or None if no host has sent the time."""
     errors = [host.clock_error for host in upstream.hosts if host.clock_error is not None]
     return min(errors, key=abs, default=None)  # Take the smallest, because one host's clock may be wrong.
 

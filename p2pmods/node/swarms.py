@@ -1,8 +1,8 @@
 """Manages the swarms that a node belongs to: joining, leaving and rotating a team's secret.
 
-The first swarm comes from the `swarm` setting. Only it has a directory, replicates to seeds and uses port 3071, and
-the node stays in it until it stops. The others are teams that `p2pmods swarm` created or joined. They are saved in
-DATA/swarms.json, and each has its own port and its own subdirectory of DATA/swarms.
+The *first swarm* comes from the `swarm` setting. Only its mesh advertises the store, replicates to seeds and uses
+port 3071, and the node stays in it until it stops. The others are teams (`PrivateSwarm`) that `p2pmods swarm` created
+or joined. They are saved in DATA/swarms.json, and each has its own port and its own subdirectory of DATA/swarms.
 
 To the mesh, a team with a new secret is a different swarm. During a rotation the node therefore runs two meshes for
 the team:
@@ -66,14 +66,12 @@ if TYPE_CHECKING:
     from p2pmods.reports.mesh import SwarmReport
     from p2pmods.sharing.replicator import Replicator
 
-SWARMS_DIRECTORY: Final = (
-    "swarms"  # The subdirectory of the data directory that contains one directory for each team.
-)
+# The subdirectory of the data directory that contains one directory for each team.
+SWARMS_DIRECTORY: Final = "swarms"
 # The ports for teams. The range is fixed so that a firewall rule can allow it.
 TEAM_PORTS: Final = range(PEER_PORT + 1, PEER_PORT + 1 + MAX_SWARMS)
-ROTATION_POLL_INTERVAL: Final = (
-    0.05  # Seconds between checks of whether the members have connected with the new secret.
-)
+# Seconds between checks of whether the members have connected with the new secret.
+ROTATION_POLL_INTERVAL: Final = 0.05
 ROTATED_REASON: Final = "the team's secret was rotated"
 SHORT_ID_LENGTH: Final = 8  # The number of characters of a node ID to show in error messages.
 
@@ -220,7 +218,7 @@ class Swarms:
         return self._privacy.shared.patterns()
 
     def notes(self, name: str) -> list[str]:
-        """Return the reasons why some patterns of the team `name` share nothing. See SharedPaths."""
+        """Return a warning for each reason why some patterns of the team `name` are not shared with it."""
         return self._privacy.shared.notes(name)
 
     async def start(self) -> None:
@@ -269,7 +267,9 @@ class Swarms:
             return True
 
     def find(self, name: str) -> PrivateSwarm | None:
-        """Return the team as in an invite, with this node's addresses, or None if the node is not in it."""
+        """Return the team's secret and this node's addresses for an invite, or None if the node is not in that
+        team.
+        """
         found = self._saved.get(name)
         if found is None and name == self._config.swarm.name and self._config.swarm.secret is not None:
             found = PrivateSwarm(name, self._config.swarm.secret)
@@ -289,8 +289,8 @@ class Swarms:
     async def rotate(self, name: str, without: str | None) -> tuple[str | None, dict[str, str | None]]:
         """Switch a team to a new secret, and send it to the connected members. Raises UserError.
 
-        The member whose ID starts with `without` is revoked: it does not get the secret. Returns that member's full
-        ID, and for each other member None or the reason why it did not accept the secret.
+        The member whose ID starts with `revoke_prefix` is revoked: it does not get the secret. Returns that member's
+        full ID or None, and for each other member None or the reason why it did not accept the secret.
         """
         async with self._lock:
             saved = await self._load()
@@ -347,7 +347,10 @@ class Swarms:
     async def _forward_secret(
         self, mesh: Mesh, new_mesh: Mesh, old: PrivateSwarm, new: PrivateSwarm, revoked: str | None
     ) -> None:
-        """Forward the new secret to the leaves, which only directors are connected to, and then stop the old mesh."""
+        """Forward the new secret to the leaves connected to this node, and then stop the old mesh.
+
+        A leaf accepts no connections and is linked only to directors, so the rotating member may not reach it itself.
+        """
         await distribute_secret(
             mesh, new_mesh, mesh.links.linked() - mesh.lookups.other_directors, revoked, self._nursery
         )
@@ -437,7 +440,9 @@ class Swarms:
         self._promote_first()
 
     def _promote_first(self) -> None:
-        """Give the first mesh its extra duties, unless the mesh that had them is still running."""
+        """Let the first mesh advertise the store and serve a seed's replication, unless its predecessor still
+        does.
+        """
         if self.first is not None and not any(mesh.is_first.is_set() for mesh in self.meshes()):
             self.first.is_first.set()
             if self.commands.replicator is not None:
@@ -447,7 +452,7 @@ class Swarms:
     async def _stop_meshes(self, name: str, secret: bytes | None = None) -> None:
         """Stop the team's mesh for `secret`, or all of its meshes.
 
-        The team stays saved, and the first mesh is never stopped.
+        The team stays saved, and the mesh that is currently first is never stopped.
         """
         for runner in self._runners[1:]:
             if runner.setting.name == name and secret in (None, runner.setting.secret):
@@ -458,7 +463,8 @@ class Swarms:
     async def withdraw_private(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Update the first mesh's advertisements whenever the private patterns change. Runs until canceled.
 
-        Files whose paths became private are withdrawn, and those whose paths became public are advertised again.
+        Files whose paths became private are no longer advertised, and those whose paths became public are advertised
+        again.
         """
         task_status.started()
         before = self._privacy.state
@@ -469,7 +475,7 @@ class Swarms:
                 before = now
 
     def unban_all(self) -> None:
-        """Lift the bans on peers that failed to deliver files, in all meshes."""
+        """Lift all bans except those for bad data, in all meshes."""
         for mesh in self.meshes():
             mesh.unban_all()
 

@@ -40,36 +40,36 @@ class BuildResult(TypedDict):
     """One node's result of compiling a package."""
 
     sha256: str
-    by: str
+    by: str  # the ID of the node that compiled it
 
 
 class AlarmFacts(TypedDict, total=False):
     """The details in an alarm's evidence. The kind of alarm decides which keys are present."""
 
-    # "hash" and "poisoned"
+    # For alarms of the kinds "hash" and "poisoned".
     file: str
     stated: str  # the hash in the checksum database
-    found: str
+    found: str  # the hash of the file that was received
     database: str  # also for "sumdb"
     record: int
     tree: int
     source: SourceReport
     served_to: list[Delivery]
 
-    # "sumdb"
+    # For "sumdb" alarms.
     frozen: bool
-    ours: TreeHead | None
-    theirs: TreeHead | None
+    ours: TreeHead | None  # the tree head that this node had accepted
+    theirs: TreeHead | None  # the tree head that conflicts with it
 
-    # "signed"
+    # For "signed" alarms.
     signed: list[SignedContent]
 
-    # "compiled"
+    # For "compiled" alarms.
     package: str
     module: str  # also for "malware" and "blocked"
     results: list[BuildResult]
 
-    # "malware" and "blocked"
+    # For "malware" and "blocked" alarms.
     reason: str  # the upstream's response
     at: float
     projects: list[str]  # the directories of local projects that use the version

@@ -18,9 +18,9 @@ class LiveUpstream(TypedDict):
     """The upstream's state and current downloads."""
 
     state: str
-    asked: bool
+    asked: bool  # False until the first request, when "online" is only an assumption
     received: int  # bytes since the node started
-    fetching: list[str]
+    fetching: list[str]  # the first few files that are being downloaded
 
 
 class LiveReport(TypedDict):

@@ -13,14 +13,14 @@ class ToolchainReport(TypedDict):
 class CheckReport(TypedDict):
     """`check --json`."""
 
-    root: str
-    needed: int
-    here: list[str]
-    peer: list[str]
-    nowhere: list[str]
+    root: str  # the project's directory
+    needed: int  # the number of files that it needs
+    here: list[str]  # the files that are cached on this machine
+    peer: list[str]  # the files that only a peer has
+    nowhere: list[str]  # the files that nobody has
     holders: dict[str, list[str]] | None  # the peers that have each file in `peer`; None if no node is running
     toolchain: ToolchainReport | None
-    builds: bool
+    builds: bool  # whether the project can build offline
     complaints: list[str]  # errors from `go` that are not caused by a missing file
     decided_by: str  # "go" or "go.sum"
 
@@ -72,6 +72,6 @@ class SetupReport(TypedDict):
     goproxy: str  # the effective value
     in_go_env_file: str | None  # the value set with `go env -w`
     set_up: bool
-    would_be: str
+    would_be: str  # the value of GOPROXY after `p2pmods setup`
     command: list[str]
     undo: list[str]

@@ -43,13 +43,13 @@ class SeedReport(TypedDict):
 
 
 class MeshReport(TypedDict):
-    """The node's first swarm. If `state` is "off", the optional keys are missing."""
+    """The node's first swarm, which the `swarm` setting names. If `state` is "off", the optional keys are missing."""
 
     state: str  # "on", "paused" or "off"
     problem: str | None  # why the mesh is off
     swarm: NotRequired[str]
     database: NotRequired[str]
-    role: NotRequired[str]  # "director" or "leaf"
+    role: NotRequired[str]  # "director" (accepts connections and keeps part of the index) or "leaf"
     mdns: NotRequired[bool]
     unreached: NotRequired[list[UnreachedPeer]]
     reluctance: NotRequired[str | None]  # why the node is not uploading although it is not paused
@@ -59,7 +59,7 @@ class MeshReport(TypedDict):
     given_now: NotRequired[int]  # uploads in progress
     received: NotRequired[TrafficReport]
     claims: NotRequired[dict[str, int]]  # zips requested from the swarm, by outcome
-    crowded: NotRequired[bool]  # present only in a large swarm
+    crowded: NotRequired[bool]  # present only in a swarm so large that not every reachable node is a director
     seed: NotRequired[SeedReport | None]
 
 

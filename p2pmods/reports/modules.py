@@ -7,7 +7,7 @@ from p2pmods.reports.common import SourceReport
 
 
 class EvidenceReport(TypedDict, total=False):
-    """One reason to trust a file. The other keys are the fields of the `Evidence` class with this `kind`."""
+    """One reason to trust a file. The comment on each optional key names the `kind` that has it."""
 
     kind: Required[str]
     database: str  # "sumdb"
@@ -99,10 +99,10 @@ class WhyReport(TypedDict):
     files: list[FileReport]
     pinned: NotRequired[list[PinnedFileReport]]
     refused: NotRequired[list[RefusalReport]]
-    marks: NotRequired[list[MarkReport]]
+    marks: NotRequired[list[MarkReport]]  # why the version is blocked
     alarms: list[AlarmSummary]
     cooldown: NotRequired[CooldownReport | None]
-    given: NotRequired[list[UploadReport]]
+    given: NotRequired[list[UploadReport]]  # uploads to teammates
     private: NotRequired[bool]  # whether the path is exempt from the checksum database
     compiled: NotRequired[list[CompiledPackage]]
 

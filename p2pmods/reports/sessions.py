@@ -79,9 +79,9 @@ class DownloadSummary(DownloadTotals):
     """What one command has downloaded, from whom, and which of its requests failed."""
 
     private: NotRequired[int]  # versions that the checksum database cannot verify
-    missing: list[FailedDownload]
+    missing: list[FailedDownload]  # the requests that failed
     waited_s: NotRequired[float]  # time during which at least one request was pending
-    givers: NotRequired[ProviderCounts | None]
+    givers: NotRequired[ProviderCounts | None]  # the peers that sent files
 
 
 class PrefetchReport(TypedDict):
@@ -89,7 +89,7 @@ class PrefetchReport(TypedDict):
 
     files: int
     bytes: int
-    vain_files: int  # those that the command never requested
+    vain_files: int  # prefetched files that the command never requested
     vain_bytes: int
 
 
@@ -99,7 +99,7 @@ class SessionCounts(DownloadSummary):
     requests: int
     unproven: int  # unverified public files
     held_back: NotRequired[list[str]]  # versions that the cooldown withheld
-    ahead: NotRequired[PrefetchReport]
+    ahead: NotRequired[PrefetchReport]  # what was prefetched
     trouble: NotRequired[str | None]  # why files could not be cached; only for a session that uses the disk reserve
 
 

@@ -44,7 +44,7 @@ class SumdbReport(TypedDict):
     """The state of the checksum database client."""
 
     name: str
-    state: str  # "ok", "unreached", "frozen" or "off"
+    state: str  # "ok", "unreached" (not contacted yet), "frozen" (after conflicting tree heads) or "off"
     tree: int | None  # the size of the latest verified tree
     records: int
     problem: str | None
@@ -84,7 +84,8 @@ class HealthReport(TypedDict):
     captive: bool  # whether a captive portal responds instead of the upstream
     mdns: NotRequired[str | None]  # why mDNS is not working although it is enabled
     silent: NotRequired[int]  # nodes that mDNS discovered but that do not respond
-    vpn: NotRequired[str | None]  # "beside" another network, or "alone"
+    # "alone" if a VPN is the only network, "beside" if there is another, None without a VPN
+    vpn: NotRequired[str | None]
     outdated: NotRequired[list[str]]  # the IDs of peers that did not support a request
 
 
@@ -128,7 +129,7 @@ class StatusReport(TypedDict):
     api: str | None  # the URL of the module proxy
     peer: str | None  # the address on which the node listens for peers
     uptime_s: float | None
-    held: CacheReport
+    held: CacheReport  # the contents of the cache
     quarantined: int
     traffic: dict[str, TrafficReport]  # files served to clients, by source kind, over all runs
     given: TrafficReport  # files uploaded to peers, over all runs

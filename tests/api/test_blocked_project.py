@@ -11,7 +11,7 @@ from p2pmods.api import go_sessions
 from p2pmods.api.limits import ApiLimits
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.gocmd.project import GoFiles
-from tests.api.test_go_sessions import WRONG_GO_SUM, ask, commands, on_linux, project
+from tests.api.test_go_sessions import WRONG_GO_SUM, commands, on_linux, project, request_as_process
 from tests.polling import wait_until
 from tests.world import WIDGET
 
@@ -43,16 +43,16 @@ async def test_a_blocked_project_takes_one_thread_and_delays_no_request(world, m
         try:
             with trio.fail_after(60):
                 for _ in range(3):
-                    assert await ask(node, documents) == 200
+                    assert await request_as_process(node, documents) == 200
                     await wait_until(lambda: blocked)
                 assert len(blocked) == 1
                 assert len(await commands(node)) == 3, "The commands still get their sessions."
-                assert await ask(node, other) == 403, "The go.sum of another project is still read."
+                assert await request_as_process(node, other) == 403, "The go.sum of another project is still read."
         finally:
             released.set()
         (documents / "go.sum").write_text(WRONG_GO_SUM)
 
         async def is_rejected():
-            return await ask(node, documents) == 403
+            return await request_as_process(node, documents) == 403
 
         await wait_until(is_rejected, timeout=60)

@@ -41,7 +41,7 @@ async def test_each_file_is_reported_once_it_is_cached_or_has_failed(world: Worl
         assert set(results.values()) == {None}
         for kind in FileKind:
             assert (await node.file(WIDGET, kind, **{"Disable-Module-Fetch": "true"})).status_code == 200
-        assert set((await fetch(node, FILES)).values()) == {None}, "also when all is held"
+        assert set((await fetch(node, FILES)).values()) == {None}, "files that are already cached are reported too"
 
 
 async def test_go_sum_mismatch_fails_only_that_file(world: World) -> None:

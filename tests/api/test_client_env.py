@@ -43,7 +43,7 @@ async def test_command_with_access_does_not_share_another_commands_failure(world
     environ = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TOKEN": "t0ken", **host.extra_env}
     statuses: dict[str, int] = {}
 
-    async def ask(node: Client, token: str, what: str) -> None:
+    async def request_file(node: Client, token: str, what: str) -> None:
         response = await node.get(f"/{token}/{SECRET.path}/@v/{what}")
         statuses[f"{token} {what}"] = response.status_code
 
@@ -53,9 +53,9 @@ async def test_command_with_access_does_not_share_another_commands_failure(world
         async with trio.open_nursery() as nursery:
             for token in (denied, allowed):
                 for what in ("list", "v1.0.0.mod"):
-                    nursery.start_soon(ask, node, token, what)
+                    nursery.start_soon(request_file, node, token, what)
         assert {statuses[f"{allowed} {what}"] for what in ("list", "v1.0.0.mod")} == {200}
-        await ask(node, denied, "v1.0.0.mod")
+        await request_file(node, denied, "v1.0.0.mod")
         assert statuses[f"{denied} v1.0.0.mod"] == 200  # It is cached now.
         reports = [await node.status(), await node.control("GET", f"sessions/{allowed}"), await node.why(SECRET)]
         assert "t0ken" not in json.dumps(reports)
@@ -85,7 +85,7 @@ async def test_the_environment_of_a_killed_command_is_forgotten(world: World) ->
         await node.control("POST", "sessions", {**body, "process": command.pid})
         for _ in range(10):
             await trio.sleep(0.02)
-            assert environments_in_memory() == 1, "the command runs"
+            assert environments_in_memory() == 1, "the environment is kept while the command runs"
         command.kill()
         await command.wait()
         await wait_until(lambda: not environments_in_memory())
@@ -120,4 +120,4 @@ def test_environment_of_a_command_without_a_lease_expires_after_an_idle_hour() -
     now += 2
     sessions.open(None, "")
     assert session.client_env is None
-    assert sessions.find(session.token), "what it started may go on"
+    assert sessions.find(session.token), "the token stays valid for programs that the command started"

@@ -123,7 +123,7 @@ def test_link_works_once_and_expires() -> None:
     now = ApiLimits().link_ttl + 1
     assert keys.redeem(second) is None
     assert keys.redeem(first) is None
-    assert keys.is_valid(key), "an old link, found in a browser's history, does no harm"
+    assert keys.is_valid(key), "an old link, found in a browser's history, does not revoke the key"
 
 
 def test_reusing_a_link_revokes_its_key() -> None:
@@ -261,9 +261,9 @@ async def test_only_the_newest_projects_are_remembered(world: World, tmp_path: P
     assert [entry["directory"] for entry in shown] == [str(tmp_path / name) for name in reversed(names[1:])]
 
 
-@pytest.mark.parametrize("kept", [b"", b"{}", b"[{}]", b'[{"directory": 1, "at": 0, "needs": [["x"]]}]'])
-async def test_damaged_project_list_is_reset(world: World, tmp_path: Path, kept: bytes) -> None:
+@pytest.mark.parametrize("content", [b"", b"{}", b"[{}]", b'[{"directory": 1, "at": 0, "needs": [["x"]]}]'])
+async def test_damaged_project_list_is_reset(world: World, tmp_path: Path, content: bytes) -> None:
     (tmp_path / "node").mkdir()
-    (tmp_path / "node" / recent_projects.FILE_NAME).write_bytes(kept)
+    (tmp_path / "node" / recent_projects.FILE_NAME).write_bytes(content)
     async with world.node() as node:
         assert (await node.control("GET", "projects"))["projects"] == []

@@ -73,7 +73,7 @@ def always_identify_clients(monkeypatch):
     monkeypatch.setattr("p2pmods.api.module_proxy.ModuleProxyApi.is_final", lambda _self, _route: False)
 
 
-@pytest.mark.parametrize("has_sock_diag", [True, False], ids=["as on Linux", "as elsewhere"])
+@pytest.mark.parametrize("has_sock_diag", [True, False], ids=["with sock_diag", "without sock_diag"])
 async def test_projects_files_are_prefetched_and_the_command_is_listed(world, monkeypatch, has_sock_diag):
     if not has_sock_diag:
         monkeypatch.setattr(client_process, "client_socket", lambda _: (None, None))
@@ -169,7 +169,7 @@ async def test_environment_is_never_shown_and_is_dropped_when_the_process_exits(
         await go(node, project(world, [world.publish()]), "list -ldflags=-X=a.b=s3cret .", TOKEN="s3cret", **large)
         assert during == {1}
         await wait_until(lambda: not environments_in_memory("s3cret"))
-        assert [one["running"] for one in await commands(node)] == [False]
+        assert [command["running"] for command in await commands(node)] == [False]
         assert "s3cret" not in json.dumps(await node.status())
 
 
@@ -204,24 +204,24 @@ CLIENT = """
 import os, socket, sys
 name, port, path, how = sys.argv[1:]
 open("/proc/self/comm", "w").write(name)
-with socket.socket() as one:
-    one.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, bytes([1, 0, 0, 0, 0, 0, 0, 0]))
-    one.bind(("127.0.0.9", int(port)))
-    one.connect(("127.0.0.1", int(os.environ["GOPROXY"].rpartition(":")[2])))
+with socket.socket() as sock:
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, bytes([1, 0, 0, 0, 0, 0, 0, 0]))
+    sock.bind(("127.0.0.9", int(port)))
+    sock.connect(("127.0.0.1", int(os.environ["GOPROXY"].rpartition(":")[2])))
     if how == "nobody":
         os.setuid(65534)
     if how == "container":
         os.chroot(".")
-    one.sendall(b"GET /%s HTTP/1.1\\r\\nHost: 127.0.0.1\\r\\n\\r\\n" % path.encode())
+    sock.sendall(b"GET /%s HTTP/1.1\\r\\nHost: 127.0.0.1\\r\\n\\r\\n" % path.encode())
     if how != "gone":
-        print(one.recv(12).split()[1].decode())
+        print(sock.recv(12).split()[1].decode())
 """
 WRONG_GO_SUM = f"{WIDGET.path} {WIDGET.version}/go.mod h1:{'A' * 43}=\n"
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="/proc")
 as_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs another user")
 
 
-async def ask(node, directory, name="go", how="plain", port=0):
+async def request_as_process(node, directory, name="go", how="plain", port=0):
     """Request WIDGET's go.mod from a fake client, and return the status."""
     line = f"{name} {port} {FileKey(WIDGET, FileKind.MOD).url_path} {how}"
     return int((await go(node, directory, line, program=(sys.executable, "-ISc", CLIENT))).stdout or 0)
@@ -240,7 +240,10 @@ async def ask(node, directory, name="go", how="plain", port=0):
 )
 async def test_only_the_go_sum_of_this_users_go_counts(world, name, how, status):
     async with world.node() as node:
-        assert await ask(node, project(world, [world.publish()], go_sum=WRONG_GO_SUM), name, how) == status
+        assert (
+            await request_as_process(node, project(world, [world.publish()], go_sum=WRONG_GO_SUM), name, how)
+            == status
+        )
         assert len(await commands(node)) == (status == 403)
 
 
@@ -251,8 +254,10 @@ async def test_reused_port_is_attributed_to_the_new_command(world):
     with socket.create_server(("127.0.0.9", 0)) as free:
         port = free.getsockname()[1]
     async with world.node() as node:
-        await ask(node, mismatching, how="gone", port=port)
-        assert [await ask(node, directory, port=port) for directory in (matching, mismatching) * 3] == [200, 403] * 3
+        await request_as_process(node, mismatching, how="gone", port=port)
+        assert [
+            await request_as_process(node, directory, port=port) for directory in (matching, mismatching) * 3
+        ] == [200, 403] * 3
 
 
 @on_linux
@@ -260,7 +265,7 @@ async def test_reused_port_is_attributed_to_the_new_command(world):
 @pytest.mark.limits(api=ApiLimits(identify_timeout=600))
 async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
     async def expect(directory, status):
-        assert await ask(node, directory) == status
+        assert await request_as_process(node, directory) == status
 
     matching, mismatching = project(world, [world.publish()]), project(world, [WIDGET], "lying", go_sum=WRONG_GO_SUM)
     async with world.node() as node:
@@ -280,13 +285,13 @@ async def test_of_200_commands_at_once_each_has_its_own_go_sum(world):
         ("go.sum", b"\xff\x00 no go.sum at all\n"),
         ("go.work", b'use "\\x00"\n'),
     ],
-    ids=["10 MB", "emptied", "half written", "noise", "no name"],
+    ids=["10 MB", "empty", "truncated", "garbage", "invalid path"],
 )
 async def test_unreadable_project_is_served_and_none_of_its_modules_is_prefetched(world, name, text):
     directory = project(world, [world.publish(), world.publish(MODULES[0])])
     (directory / name).write_bytes(text)
     async with world.node() as node:
-        assert await ask(node, directory) == 200
+        assert await request_as_process(node, directory) == 200
         await node.wait_proven()
     assert not world.asked("/m000")
 
@@ -294,7 +299,10 @@ async def test_unreadable_project_is_served_and_none_of_its_modules_is_prefetche
 @on_linux
 async def test_truncated_go_sum_line_rejects_nothing(world):
     async with world.node() as node:
-        assert await ask(node, project(world, [world.publish()], go_sum=sums(world, [WIDGET])[:-9])) == 200
+        assert (
+            await request_as_process(node, project(world, [world.publish()], go_sum=sums(world, [WIDGET])[:-9]))
+            == 200
+        )
 
 
 @on_linux

@@ -27,8 +27,10 @@ async def open_pair(world: World, **settings: Any) -> AsyncIterator[tuple[Client
             assert (await ann.file(WIDGET, kind)).status_code == 200
         await ann.wait_proven()
         async with world.node("bob", **world.meshed(ann), **settings) as bob:
-            for one in (ann, bob):
-                await wait_for_response(lambda one=one: one.control("GET", "peers"), lambda r: state_of(r) == "alive")
+            for client in (ann, bob):
+                await wait_for_response(
+                    lambda client=client: client.control("GET", "peers"), lambda r: state_of(r) == "alive"
+                )
             yield ann, bob
 
 
@@ -60,7 +62,7 @@ async def test_check_finds_uncached_files_on_a_peer(world: World) -> None:
     async with open_pair(world) as (ann, bob):
         report = await wait_for_response(lambda: check(bob), lambda report: report["peer"])
         assert [*KEYS[2], [ann.node.node_id]] in report["peer"]
-        assert KEYS[0] not in [item[:3] for item in report["peer"]], "the directory knows no .info"
+        assert KEYS[0] not in [item[:3] for item in report["peer"]], "the directory does not index .info files"
         assert (await check(ann))["here"] == KEYS
 
 

@@ -47,13 +47,13 @@ async def test_offline_command_is_not_sent_to_another_database(world: World) -> 
 
 async def test_offline_command_gets_files_from_peers(world: World) -> None:
     world.publish()
-    async with world.node("one", **world.meshed()) as one, world.node("two", **world.meshed(one)) as two:
-        await wait_met(one, two)
-        assert await statuses(one, offline=False) == [200] * 6
-        await one.wait_proven()
-        await wait_offered(two)
+    async with world.node("ann", **world.meshed()) as ann, world.node("bob", **world.meshed(ann)) as bob:
+        await wait_met(ann, bob)
+        assert await statuses(ann, offline=False) == [200] * 6
+        await ann.wait_proven()
+        await wait_offered(bob)
         request_count = len(world.upstream.requests)
-        assert await statuses(two, offline=True) == [200] * 6
+        assert await statuses(bob, offline=True) == [200] * 6
         assert len(world.upstream.requests) == request_count
 
 
@@ -63,9 +63,9 @@ async def test_offline_and_online_commands_do_not_share_a_fetch(nursery: trio.Nu
     async def make() -> bool:
         return is_command_offline()
 
-    works = []
+    flights = []
     for offline in (True, False, True):
         with offline_command(offline):
-            works.append(singleflight.start("key", make))
-    assert works[0] is works[2]
-    assert [await work.wait() for work in works] == [True, False, True]
+            flights.append(singleflight.start("key", make))
+    assert flights[0] is flights[2]
+    assert [await flight.wait() for flight in flights] == [True, False, True]

@@ -12,7 +12,7 @@ from p2pmods.upstream.errors import NotOnAnyProxy, Unreachable
 
 
 @pytest.mark.parametrize(
-    ("last", "followed", "alone"),
+    ("last", "status", "strict_status"),
     [
         (NotFound, 404, 404),
         (Refused, 403, 403),
@@ -22,12 +22,12 @@ from p2pmods.upstream.errors import NotOnAnyProxy, Unreachable
     ],
 )
 def test_503_is_used_only_for_temporary_failures_when_no_proxy_follows(
-    last: type[SourceError], followed: int, alone: int
+    last: type[SourceError], status: int, strict_status: int
 ) -> None:
-    tried = [Unavailable("peers", "none is there"), last("upstream", "why")]
+    tried = [Unavailable("peers", "none online"), last("upstream", "why")]
     failure = FetchFailed("example.org/widget@latest", failure_verdict(tried), tried)
-    assert failure_response(failure, strict=False).status == followed
-    assert failure_response(failure, strict=True).status == alone
+    assert failure_response(failure, strict=False).status == status
+    assert failure_response(failure, strict=True).status == strict_status
 
 
 def test_repeated_reason_is_shown_once() -> None:

@@ -26,18 +26,18 @@ def session(
     files: tuple[FileKind, ...] = (),
     verdict: FailureVerdict = FailureVerdict.NOT_FOUND,
 ) -> SessionStats:
-    tally = SessionStats()
+    stats = SessionStats()
     for name in missing:
-        tally.record_failure(FetchFailed(name, verdict, []))
+        stats.record_failure(FetchFailed(name, verdict, []))
     for kind in files:
-        tally.record(served(SUB, kind), pinned=False)
+        stats.record(served(SUB, kind), pinned=False)
     for name in listings:
-        tally.record_listing(name)
-    return tally
+        stats.record_listing(name)
+    return stats
 
 
-def missing(tally: SessionStats) -> list[str]:
-    return [item["name"] for item in tally.report()["missing"]]
+def missing(stats: SessionStats) -> list[str]:
+    return [item["name"] for item in stats.report()["missing"]]
 
 
 @pytest.mark.parametrize("ending", ["@v1.0.0.info", "/@v/list", "@latest", "@main"])
@@ -79,11 +79,11 @@ def test_unavailable_prefixes_of_a_found_or_known_module_are_not_missing() -> No
     lists = ["go.example/@v/list", "go.example/x/@v/list"]
     found = ("go.example/x/text/@v/list",)
     assert missing(session(lists, listings=found, verdict=FailureVerdict.UNAVAILABLE)) == []
-    tally = session(lists, verdict=FailureVerdict.UNAVAILABLE)
-    assert missing(tally) == lists[1:]
+    stats = session(lists, verdict=FailureVerdict.UNAVAILABLE)
+    assert missing(stats) == lists[1:]
     hint = "the latest version, v1.1.0, is not cached"
-    tally.record_failure(FetchFailed(found[0], FailureVerdict.UNAVAILABLE, [], hint))
-    assert missing(tally) == [found[0]]
+    stats.record_failure(FetchFailed(found[0], FailureVerdict.UNAVAILABLE, [], hint))
+    assert missing(stats) == [found[0]]
 
 
 def test_failed_lookup_is_never_treated_as_a_prefix_probe() -> None:
@@ -112,15 +112,15 @@ def test_prefixes_of_a_target_that_go_already_has_are_not_missing(verdict: Failu
 
 def test_only_requested_zips_count_as_downloads() -> None:
     bare, prefetched, probed = (ModuleVersion(f"go.example/{name}", "v1.0.0") for name in "abc")
-    tally = SessionStats()
+    stats = SessionStats()
     for kind in FileKind:
-        tally.record(replace(served(SUB, kind), source=SourceKind.PEER, provider=f"sender of {kind}"), pinned=False)
-    tally.record(served(bare, FileKind.MOD), pinned=False)
-    tally.record(served(probed, FileKind.INFO), pinned=False)
-    tally.record_prefetch(served(prefetched, FileKind.ZIP))
-    report = tally.report()
+        stats.record(replace(served(SUB, kind), source=SourceKind.PEER, provider=f"sender of {kind}"), pinned=False)
+    stats.record(served(bare, FileKind.MOD), pinned=False)
+    stats.record(served(probed, FileKind.INFO), pinned=False)
+    stats.record_prefetch(served(prefetched, FileKind.ZIP))
+    report = stats.report()
     assert report["modules"] == 3
     assert report["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1, "private": 0, "unproven": 0}
     assert report["go_mods"] == {"count": 1, "sources": {"store": 1}, "peers": 0, "private": 0, "unproven": 0}
-    assert tally.summary()["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1}
-    assert tally.progress()["zip_count"] == 1
+    assert stats.summary()["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1}
+    assert stats.progress()["zip_count"] == 1

@@ -182,15 +182,15 @@ def test_only_an_outage_gets_the_default_hint() -> None:
     assert "hint:" not in text(FailureVerdict.UNAVAILABLE, CACHED_ONLY_MISS)
 
 
-@pytest.mark.parametrize("ask", ["header", "prefix"])
-async def test_cached_only_request_does_not_reach_the_upstream(world: World, ask: str) -> None:
+@pytest.mark.parametrize("mechanism", ["header", "prefix"])
+async def test_cached_only_request_does_not_reach_the_upstream(world: World, mechanism: str) -> None:
     world.publish()
     path = f"/{FileKey(WIDGET, FileKind.MOD).url_path}"
 
     async with world.node() as node:
 
         async def get() -> int:
-            if ask == "header":
+            if mechanism == "header":
                 return (await node.get(path, **{"Disable-Module-Fetch": "true"})).status_code
             return (await node.get(f"/cached-only{path}")).status_code
 

@@ -394,12 +394,12 @@ async def test_only_zips_are_probed_and_each_once(world, lan):
     assert sorted(probed) == [f"/{module.path}/@v/v1.0.0.zip" for module in modules]
 
 
-@pytest.mark.parametrize("why", ["private", "offline"])
-async def test_no_probe_is_sent_for_a_private_module_or_offline(world, why):
+@pytest.mark.parametrize("reason", ["private", "offline"])
+async def test_no_probe_is_sent_for_a_private_module_or_offline(world, reason):
     world.publish()
     async with world.node() as node:
         await download(node)
-    settings = {"private": {"private": WIDGET.path, "no_proxy": ""}, "offline": {"offline": True}}[why]
+    settings = {"private": {"private": WIDGET.path, "no_proxy": ""}, "offline": {"offline": True}}[reason]
     async with world.node(**settings) as node:
         let_a_day_pass(node)
         assert (await node.file(WIDGET, "zip")).status_code == 200

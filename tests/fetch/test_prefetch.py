@@ -82,7 +82,7 @@ async def test_first_request_starts_prefetching_files_of_the_same_kind(world: Wo
         assert world.upstream.requests == []
         assert await command.get(modules[0], "mod") == 200
         await command.wait_prefetched(9)
-        assert not any(path.endswith(".zip") for path in world.upstream.requests), "go may want none"
+        assert not any(path.endswith(".zip") for path in world.upstream.requests), "the command may need no zip"
         assert await command.get(modules[0], "zip") == 200
         await command.wait_prefetched(18)
         world.upstream.fault("", faults.status(404))

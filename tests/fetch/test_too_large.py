@@ -38,7 +38,7 @@ async def test_zip_size_limit_is_exact(world: World, monkeypatch: pytest.MonkeyP
     world.publish()
     size = len(world.zips[WIDGET])
     monkeypatch.setattr(
-        ResourceKind, "max_size", property(lambda want: size - missing if want is ResourceKind.ZIP else want.value[1])
+        ResourceKind, "max_size", property(lambda kind: size - missing if kind is ResourceKind.ZIP else kind.value[1])
     )
     await check_limit(world, size, size - missing)
 

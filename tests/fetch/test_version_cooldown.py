@@ -145,16 +145,16 @@ async def test_slow_local_clock_does_not_backdate_tree_heads(world: World) -> No
     assert growth["sizes"] == {(datetime.now(UTC) + timedelta(days=5)).date().isoformat(): 1}
 
 
-@pytest.mark.parametrize("trouble", [faults.status(500), faults.hang()])
+@pytest.mark.parametrize("fault", [faults.status(500), faults.hang()])
 @pytest.mark.limits(search=SearchLimits(age_timeout=0.5))
-async def test_failing_checksum_database_does_not_reveal_young_versions(world: World, trouble: faults.Fault) -> None:
+async def test_failing_checksum_database_does_not_reveal_young_versions(world: World, fault: faults.Fault) -> None:
     publish(world, "v1.0.0", "v1.1.0")
     backdate_log(world, days=8)
     publish(world, "v1.2.0")
     async with world.node(cooldown="7d") as node:
         assert await listed(node) == "v1.0.0 v1.1.0"
         publish(world, "v1.3.0")
-        world.upstream.fault("/lookup/", trouble)
+        world.upstream.fault("/lookup/", fault)
         assert await listed(node) == "v1.0.0 v1.1.0"
 
 

@@ -84,7 +84,7 @@ class FileEndpoints:
         return await self._file_commands.check(keys, toolchain, session.listed_h1 if session else lambda _: None)
 
     async def _take(self, request: Request, _rest: str) -> object:
-        """Count the cached files as served, and return the others for the client to request."""
+        """Count the cached files as served, and return the others as `left`, for the client to request."""
         _, _, remaining = await self._serve_cached(request)
         return {"left": [item for item, _ in remaining]}
 
@@ -98,7 +98,7 @@ class FileEndpoints:
     async def _serve_cached(
         self, request: Request
     ) -> tuple[Session, list[FileKey], list[tuple[Any, FileKey | None]]]:
-        """Return the request's session, and the result of `FileCommands.serve_cached` for its files."""
+        """Return the request's session, and the result of `FileCommands.count_cached_as_served` for its files."""
         body = parse_body(request.body)
         files, session = body.get("files"), self._sessions.session(str(body.get("session")))
         if not isinstance(files, list) or len(files) > MAX_MODULES or session is None:

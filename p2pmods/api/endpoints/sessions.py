@@ -125,7 +125,10 @@ class SessionEndpoints:
         return {"files": files, "private": sorted({path for path, *_ in files if self._privacy.is_private(path)})}
 
     async def _close(self, request: Request, token: str) -> SessionReport:
-        """Close the session, unless the query is `pass_on` and programs that the command started still use it."""
+        """Close the session and return its final report.
+
+        If the query string is `pass_on`, the session stays open while programs that the command started still use it.
+        """
         session = self._find(token)
         ended_at = time.monotonic()
         if request.query != "pass_on" or not await self._go_sessions.extend_to_descendants(session):
@@ -140,7 +143,8 @@ class SessionEndpoints:
 
     async def _report(self, session: Session, now: float, providers: ProviderCounts | None = None) -> SessionReport:
         counts = await trio.to_thread.run_sync(session.stats.report, self._commands.is_public)
-        if session.uses_reserve:  # The command needs to know if its files could not be stored even in the reserve.
+        # The command needs to know if its files could not be stored even in the reserved disk space.
+        if session.uses_reserve:
             with using_reserve():
                 counts["trouble"] = await trio.to_thread.run_sync(self._commands.disk_trouble)
         return {**counts, "givers": providers, "elapsed_s": round(now - session.started_at, 3)}
@@ -152,7 +156,7 @@ def _parse_private_lists(body: dict[str, Any]) -> tuple[PrivateLists, ...]:
         raise BadRequest('invalid request: "private" must be a list of pattern lists')
     try:
         lists = tuple(map(PrivateLists.from_json, items))
-        if explicit:  # the patterns in the command's own `private` setting
+        if explicit:  # "closed" has the patterns in the command's own `private` setting
             lists += (replace(PrivateLists.from_json({"private": explicit}), is_explicit=True),)
     except ValueError as error:
         raise BadRequest(str(error)) from error

@@ -1,4 +1,7 @@
-"""Finds a file by its `h1:` hash: on this machine, on a peer or at the upstream."""
+"""Finds a file by its `h1:` hash: on this machine, on a peer or at the upstream.
+
+A *pinned* file is one that is stored under its hash and served only to commands whose go.sum lists that hash.
+"""
 
 from __future__ import annotations
 
@@ -118,10 +121,12 @@ async def receive_by_hash(
     *,
     allow_relay: bool = True,
 ) -> FetchResult | None:
-    """Download the file with this hash from a peer. Return the result of `accept`, or None if no peer has it.
+    """Download the file with this hash from a peer, and return the result of `accept`.
 
-    A peer whose file is refused is banned, and the next one is tried. `accept` takes ownership of the spool unless it
-    raises. With `allow_relay`, directors in a team may fetch the file from nodes that this one cannot reach.
+    Return None if no peer delivers it or it cannot be stored. A peer whose file is refused is banned, and the next
+    one is tried, up to MAX_WRONG_RESPONSES. `accept` takes ownership of the spool unless it raises. With
+    `allow_relay`, a team's directors (the nodes that accept connections) may fetch the file from nodes that this one
+    cannot reach.
     """
     digest = h1_digest(h1)
     rejected_peers: list[str] = []

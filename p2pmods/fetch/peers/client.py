@@ -3,6 +3,9 @@
 A peer's data is stored and served only if it matches a record in the checksum database. The peer sends that record
 along, or the node gets it from any source that can reach the database. The one exception is a teammate's file that
 matches the hash in the client's go.sum.
+
+`p2pmods.fetch.sources` explains homes, claims, leases and neighbors. A *gate* decides how much of a zip peers may
+read before it is verified; see `p2pmods.ingest.stream_prover`.
 """
 
 from __future__ import annotations
@@ -160,13 +163,13 @@ class PeerFetcher:
 
     @property
     def mesh(self) -> Mesh:
-        """The mesh of the first swarm, which has the directory."""
+        """The mesh of the first swarm, the only one in whose directory nodes advertise their files."""
         return self._meshes()[0]
 
     def may_ask(self, key: FileKey) -> bool:
         """Return whether there are peers, and the module path may be sent to the directory.
 
-        A private path never may, even if the mesh's own members share it.
+        A private path is never sent there, even if the swarm is a team that shares it.
         """
         return not self.mesh.lookups.is_alone and self.mesh.policy.may_look_up(key.module.path)
 
@@ -184,7 +187,7 @@ class PeerFetcher:
         return any(_may_ask(mesh, path) for mesh in self.meshes())
 
     def has_only_public_peers(self, key: FileKey) -> bool:
-        """Return whether the node is in no team, but has public peers that could be asked for `key` in one."""
+        """Return whether the node is in no team, but has public peers that may see the module path of `key`."""
         meshes = self.meshes()
         return all(mesh.policy.is_public for mesh in meshes) and any(
             _may_ask(mesh, key.module.path) for mesh in meshes
@@ -346,10 +349,10 @@ class PeerFetcher:
             record.on_transfer_started()
 
     async def _ingest_zip(self, key: FileKey, buffer: PieceBuffer, providers: list[str]) -> FetchResult:
-        """Verify and store a downloaded zip.
+        """Verify and store a downloaded zip. Raises PeerError.
 
-        On a mismatch, the first of several providers is banned. Otherwise a peer could get another one banned by
-        sending bad data and then disconnecting.
+        On a mismatch, the first of several providers is banned. If it were the last, a peer could get another one
+        banned by sending bad data and then disconnecting.
         """
         content, at = buffer.storage.content(), self._clock()
         try:

@@ -1,6 +1,7 @@
-"""An in-memory cache of the `.info` and `.mod` files that this node, as their home, fetches on behalf of peers.
+"""An in-memory cache of the `.info` and `.mod` files that this node fetches on behalf of peers.
 
-Peers choose what is fetched here, and there are millions of versions. So none of these files reaches the store, its
+Peers ask this node for a version's metadata if it is the version's home (see `p2pmods.fetch.sources`). So peers
+choose what is fetched here, and there are millions of versions. None of these files therefore reaches the store, its
 index or its logs until a client of this node requests it too.
 """
 
