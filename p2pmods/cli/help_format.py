@@ -102,7 +102,10 @@ class CommandGroup(DocumentedCommand, click.Group):
 
 
 class AppGroup(CommandGroup):
-    """The `p2pmods` command. Its help lists the commands in sections, and it redirects those in _COMMAND_HINTS."""
+    """The `p2pmods` command. Its help lists the commands in sections.
+
+    For a name in _COMMAND_HINTS, it fails with a hint that names the right command.
+    """
 
     def __init__(self, *args: Any, sections: Mapping[str, tuple[str, ...]], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)

@@ -58,7 +58,10 @@ def ensure_free_port(flags: Mapping[str, object]) -> None:
 
 
 def replacement_port(flags: Mapping[str, object]) -> int | None:
-    """Return the port that the node should move to, or None if it should stay. This changes nothing."""
+    """Return the port that the node should move to, or None if it should stay or no port is free.
+
+    This changes nothing.
+    """
     data = data_directory_from_flags(flags)
     current = _current_port(data)
     if "listen" in collect(flags, os.environ)[0] or is_free(current):
@@ -72,7 +75,7 @@ def replacement_port(flags: Mapping[str, object]) -> int | None:
             return None
         if not is_leased(data):  # The user started the node with --listen.
             return running
-    # Each data directory starts at its own offset, so that users rarely take the port of a stopped node.
+    # Each data directory starts at its own offset, so that one user rarely takes the port of another's stopped node.
     start = zlib.crc32(os.fsencode(data)) % len(SPARE_PORTS)
     return next(filter(is_free, (*SPARE_PORTS[start:], *SPARE_PORTS[:start])), None)
 

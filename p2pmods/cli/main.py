@@ -35,7 +35,8 @@ def main() -> NoReturn:
 def run(arguments: list[str]) -> int:
     """Run one command line and return its exit status.
 
-    It runs in a copy of the context, so that its choice of node for hints does not affect later calls.
+    It runs in a copy of the `contextvars` context, so that the data directory that its hints name does not affect
+    later calls.
     """
     return copy_context().run(_run, arguments)
 

@@ -47,15 +47,15 @@ def run(tmp_path: Path) -> Callable[..., str]:
     return run
 
 
-def processor_time() -> float:
+def cpu_time() -> float:
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_utime + used.ru_stime
 
 
 def test_binary_starts_quickly(run: Callable[..., str]) -> None:
-    before = processor_time()
+    before = cpu_time()
     assert run("--version").startswith("p2pmods ")
-    assert processor_time() - before < MAX_STARTUP_CPU_TIME
+    assert cpu_time() - before < MAX_STARTUP_CPU_TIME
 
 
 def test_child_program_gets_a_node_but_not_the_bundled_libraries(run: Callable[..., str]) -> None:

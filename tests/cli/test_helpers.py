@@ -355,7 +355,7 @@ def write_node(data: Path, url: str, pid: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "facts",
+    "overrides",
     [
         {"pid": 1 << 64},
         {"pid": -1},
@@ -370,11 +370,11 @@ def write_node(data: Path, url: str, pid: int) -> None:
     ],
     ids=str,
 )
-def test_node_json_with_impossible_values_is_ignored(tmp_path: Path, facts: dict[str, Any]) -> None:
+def test_node_json_with_impossible_values_is_ignored(tmp_path: Path, overrides: dict[str, Any]) -> None:
     valid = {"pid": os.getpid(), "api": "http://127.0.0.1:1", "peer": None, "node_id": "n", "token": "t"}
     (tmp_path / NODE_FILE).write_text(json.dumps(valid))
     assert read_node_file(tmp_path) is not None
-    (tmp_path / NODE_FILE).write_text(json.dumps({**valid, **facts}))
+    (tmp_path / NODE_FILE).write_text(json.dumps({**valid, **overrides}))
     assert read_node_file(tmp_path) is None
     assert find_node(tmp_path) is None
 

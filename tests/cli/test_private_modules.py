@@ -70,9 +70,9 @@ async def test_module_that_a_team_shares_goes_through_the_node_without_setup(off
     bypassed = await office.run(*download)
     assert (bypassed.status, bypassed.err.splitlines()[-1]) == (0, "p2pmods: no modules downloaded"), bypassed
     await office.create_team(SECRET.path)
-    through = await office.run(*download)
-    assert through.status == 0, through.err
-    assert "1 module from version control" in through.err.splitlines()[-1]
+    via_node = await office.run(*download)
+    assert via_node.status == 0, via_node.err
+    assert "1 module from version control" in via_node.err.splitlines()[-1]
     cached = await office.run(*download, GIT_CONFIG_COUNT="0", GIT_ALLOW_PROTOCOL="none")
     assert "1 module from the local cache" in cached.err.splitlines()[-1]
 
@@ -159,7 +159,9 @@ async def set_up(office: Office, *flags: str) -> str:
 
 @pytest.mark.go
 @pytest.mark.skipif(sys.platform == "darwin", reason="macOS may hide the environment of `go`")
-@pytest.mark.parametrize("shared", [SECRET.path, "corp.example"], ids=["of the swarm", "of the shell alone"])
+@pytest.mark.parametrize(
+    "shared", [SECRET.path, "corp.example"], ids=["shared by the team", "private only in the shell"]
+)
 @pytest.mark.parametrize("flags", [["--strict"], []])
 async def test_plain_go_gets_private_modules_through_the_node_only_in_strict_mode(
     office: Office, flags: list[str], shared: str

@@ -55,7 +55,7 @@ def _own_settings(home: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch)
         yield
 
 
-def shown_by(*command: str, **env: str) -> str:
+def secret_free_output(*command: str, **env: str) -> str:
     result = p2pmods_in_process(*command, env=env)
     output = result.out + result.err
     assert "hunter2" not in output, command
@@ -68,17 +68,17 @@ def shown_by(*command: str, **env: str) -> str:
 def test_no_command_shows_a_password_from_go_settings(url: str, go_command: Path) -> None:
     go_env(go_command, "-w", f"GOPROXY={url}", f"GOSUMDB={MIRROR}")
     for command in COMMANDS:
-        shown_by(*command)
+        secret_free_output(*command)
     assert go_env(go_command, "GOPROXY") == url
-    shown_by("setup", GOPROXY=url.replace("corp", "other"))
+    secret_free_output("setup", GOPROXY=url.replace("corp", "other"))
 
 
 @pytest.mark.go
 def test_password_is_preserved_in_go_settings(go_command: Path) -> None:
     go_env(go_command, "-w", f"GOPROXY={URLS[0]}")
-    assert "replace … with the credentials" in shown_by("setup")
+    assert "replace … with the credentials" in secret_free_output("setup")
     assert go_env(go_command, "GOPROXY") == f"http://{os.environ['P2PMODS_LISTEN']}|{URLS[0]}"
-    commands = json.loads(shown_by("setup", "--print", "--json"))
+    commands = json.loads(secret_free_output("setup", "--print", "--json"))
     assert commands["undo"][:3] == ["p2pmods", "setup", "--undo"]
     assert p2pmods_in_process(*commands["undo"][1:]).status == 0
     assert go_env(go_command, "GOPROXY") == URLS[0]
@@ -95,12 +95,12 @@ def test_no_command_shows_the_api_token(go_command: Path) -> None:
         ("setup", "--print", "--json"),
         ("setup", "--undo"),
     ):
-        shown_by(*command, P2PMODS_API_TOKEN="a-hunter2-b")
+        secret_free_output(*command, P2PMODS_API_TOKEN="a-hunter2-b")
 
 
 @pytest.mark.parametrize("value", [*URLS, *REFUSED])
 def test_a_refused_setting_is_quoted_without_its_password(value: str) -> None:
-    assert "invalid value" in shown_by("config", "--upstream", f"ftp://x.example,{value}")
+    assert "invalid value" in secret_free_output("config", "--upstream", f"ftp://x.example,{value}")
 
 
 async def test_node_neither_prints_nor_stores_the_secrets_of_its_upstream(home: Path) -> None:

@@ -60,7 +60,10 @@ class RunningNode(TypedClient):
         return self._call("POST", path, json.dumps(body).encode(), timeout)
 
     def post_streaming(self, path: str, body: object) -> Iterator[Any]:
-        """POST `body` as JSON and yield each JSON line of the response as it arrives. There is no timeout."""
+        """POST `body` as JSON and yield each JSON line of the response as it arrives. There is no timeout.
+
+        Raises NodeRefused if the node responds with an error, and UserError if the connection is lost.
+        """
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
         data = json.dumps(body).encode()
         try:
@@ -76,7 +79,10 @@ class RunningNode(TypedClient):
         return self._call("DELETE", path, None)
 
     def upload(self, session: str, target: str, user: str, file: IO[bytes]) -> PublishReport:
-        """PUT all of `file` to `target` under the URL of a session, as `user`. Returns and raises like `get`."""
+        """Publish a module zip by sending all of `file` to `target` under `session`, which is a session's URL.
+
+        `user` is recorded as the publisher. Returns and raises like `get`.
+        """
         credentials = b64encode(f"{user}:{self.token}".encode()).decode()
         size = os.fstat(file.fileno()).st_size
         headers = {"Authorization": f"Basic {credentials}", "Content-Length": str(size)}
@@ -126,7 +132,7 @@ def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
     A node.json alone proves nothing. A dead node may have left it behind, or a CI cache may have restored it from
     another machine, in which case its process ID and port belong to unrelated programs.
 
-    Raises UserError if a node is running but does not respond.
+    Raises UserError if a node is running but does not respond, or belongs to another user.
     """
     node = read_node_file(data)
     if node is None or not _is_alive(node.pid):
@@ -170,7 +176,10 @@ def _accepts_token(node: RunningNode, timeout: float) -> bool:
 
 
 def read_node_file(data: Path) -> RunningNode | None:
-    """Read node.json without checking that its node is still running. Return None if it is missing or invalid."""
+    """Read node.json without checking that its node is still running.
+
+    Return None if the file is missing or invalid. Raises UserError if it belongs to another user.
+    """
     fallback = fallback_directory(data)  # A node writes the file there when its disk is full.
     directory = fallback if is_private_directory(fallback) and (fallback / NODE_FILE).is_file() else data
     try:

@@ -1,4 +1,4 @@
-"""Timeouts for a command's dealings with its node."""
+"""Timeouts for starting, calling and stopping a node."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ class CommandLimits:
     Larger values tolerate a slower machine, but keep the user waiting longer when a node hangs.
     """
 
-    probe_timeout: float = 0.2  # First health check. After it, the lock file shows whether a node is running.
+    probe_timeout: float = 0.2  # First health check. If it times out, the lock file shows whether a node is running.
     health_timeout: float = 5.0  # Second health check, once a node is known to be running.
     response_timeout: float = 60.0  # Longest silence during an ordinary request.
-    upload_timeout: float = 600.0  # Longest silence while the node reads a large zip and looks up its checksum.
+    upload_timeout: float = 600.0  # Longest silence while the node publishes, imports or downloads a large zip.
     verify_timeout: float = 24 * 3600.0  # Longest silence while the node checks its store: hours on a slow disk.
     start_timeout: float = (
         60.0  # A new node, which may have to rebuild a large index, is killed if not ready by then.

@@ -23,7 +23,10 @@ version_check_pending: ContextVar[bool] = ContextVar("version_check_pending", de
 
 
 def load_settings(flags: Mapping[str, object], *, show_notices: bool = True) -> Config:
-    """Return the effective settings for `flags` and this process's environment, and print any warnings on stderr."""
+    """Return the effective settings for `flags` and this process's environment.
+
+    Warnings about the settings are printed on stderr unless `show_notices` is false.
+    """
     from p2pmods.config.load import GO_KEYS, load_config
     from p2pmods.gocmd.env import go_env_reader
 
@@ -40,7 +43,10 @@ def data_directory(data: Path | None) -> Path:
 
 
 def data_directory_from_flags(flags: Mapping[str, object]) -> Path:
-    """Return the data directory for the settings in `flags`, and make later hints refer to its node."""
+    """Return the data directory for the settings in `flags`, and make later hints refer to its node.
+
+    This also runs the version check if one is pending (see `version_check_pending`).
+    """
     from p2pmods.config.sources import find_data_directory
 
     data = find_data_directory({"data": flags.get("data")}, os.environ)

@@ -81,7 +81,8 @@ def _warn_of_ignored_flags(flags: Mapping[str, object]) -> None:
 def _start_or_find(data: Path, flags: Mapping[str, object]) -> tuple[RunningNode, subprocess.Popen[bytes] | None]:
     """Start a node and return it with its process.
 
-    If another command starts a node at the same moment, return that node and None instead.
+    If another command starts a node at the same moment, return that node and None instead. Raises UserError if the
+    node fails to start.
     """
     deadline = time.monotonic() + LIMITS.busy_timeout
     while True:
@@ -210,6 +211,6 @@ def _kill(process: subprocess.Popen[bytes]) -> None:
     if sys.platform == "win32":
         process.kill()
     else:
-        # It has already exited. macOS reports that as PermissionError.
+        # Ignore the error if the group has already exited. macOS reports that as PermissionError.
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)

@@ -57,7 +57,7 @@ class ProxySession:
         return {"GONOPROXY": "none", "GONOSUMDB": ",".join(filter(None, (no_sumdb, self.patterns)))}
 
     def fetch(self, files: Sequence[FileKey]) -> Iterator[tuple[FileKey, str | None]]:
-        """Make the node download `files`. Yield each as it finishes, with None if it is cached or else the error."""
+        """Make the node download `files`. Yield each as it finishes, with its error message or None on success."""
         for start in range(0, len(files), FILES_PER_REQUEST):
             batch = {
                 (key.module.path, key.module.version, key.kind.value): key
@@ -96,7 +96,8 @@ class ProxySession:
     def end(self, *, pass_on: bool = False) -> SessionReport:
         """Close the session and return its report.
 
-        With `pass_on`, programs that still have the session's URL can continue to use it.
+        With `keep_for_descendants`, the session stays open while programs that the command started are still using
+        it.
         """
         report: SessionReport = self.node.delete(f"sessions/{self.token}{'?pass_on' * pass_on}")
         return report
@@ -117,15 +118,19 @@ def open_session(
 ) -> ProxySession:
     """Open a session on `node`.
 
-    - `go_sum` has the hashes to pin the session to, if any, and `origin` names the file that they came from.
+    - `go_sum` has the hashes that the session's files must match, if any, and `origin` names the file that they came
+      from.
     - `private` lists patterns of module paths that the node must not reveal to anyone from now on.
     - `is_offline` forbids upstream requests for this session.
     - `environ` is the environment in which the node downloads private modules.
     - `project` is the project that the dashboard lists.
     - `is_launcher` means that this command starts `go` commands, which get sessions of their own. For those that the
       node cannot identify, it prefetches `project`.
-    - `tells_why` means that this command's summary explains failures, so the node reports only that a request failed.
+    - `reports_failures` means that this command's summary explains failures, so the node tells `go` only that a
+      request failed.
     - `uses_reserve` makes the node cache the session's files even when disk space is low.
+
+    Raises UserError if the request fails, or if the node is too old to honor `is_offline`.
     """
     private = tuple(private)
     response = node.post(
@@ -135,10 +140,12 @@ def open_session(
             "origin": origin,
             "strict": True,
             "private": [lists.to_json() for lists in private],
+            # The patterns in this command's own `private` setting.
             "closed": ",".join(str(lists.private) for lists in private if lists.is_explicit),
             "offline": is_offline,
             "environ": None if environ is None else dict(environ),
-            "process": None if environ is None else os.getpid(),  # The node keeps it as long as this process's lease.
+            # The node keeps `environ` while this process holds a node lease.
+            "process": None if environ is None else os.getpid(),
             "build": list(map(str, project.required)) if project and is_launcher else [],
             "launcher": is_launcher,
             "tells_why": tells_why,

@@ -83,7 +83,7 @@ class _DirectoryState:
 
     @cached_property
     def commands(self) -> StoreCommands:
-        """The state of the store. If the settings cannot be read, the parts that depend on them are unknown."""
+        """The operations on the store. If the settings cannot be read, results that depend on them are omitted."""
         store, config = self.opened.enter_context(opened_store(self.data)), None
         with suppress(UserError):
             config = load_settings({"data": str(self.data)}, show_notices=False)

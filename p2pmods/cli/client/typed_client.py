@@ -1,4 +1,4 @@
-"""Gives the response of each control API endpoint its type, so that mypy checks the keys that commands read."""
+"""Declare the response type of each control API endpoint, so that mypy checks the keys that commands read."""
 
 from __future__ import annotations
 

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 
 def warn_if_node_differs(data: Path) -> None:
     """Print a warning if a node of another version is running on `data`. No request is sent if the versions match."""
-    with suppress(OSError, ValueError, AttributeError, RecursionError, UserError):  # The command reports these.
+    # The command reports these errors itself.
+    with suppress(OSError, ValueError, AttributeError, RecursionError, UserError):
         if not (data / NODE_FILE).is_file():
             return
         with open_for_reading(data / NODE_FILE) as file:

@@ -37,9 +37,10 @@ TRIMPATH_NOTICE: Final = (
 
 
 def on(data: Path | None, *, trimpath: bool | None, is_sure: bool = False) -> None:
-    """Enable sharing. On a terminal, ask for consent first unless `is_sure`.
+    """Enable sharing. On a terminal, ask for consent first unless `skip_confirmation` is set.
 
-    `trimpath` is whether to add -trimpath to Go's env file. If it is None, the user is asked that too.
+    `trimpath` is whether to add -trimpath to Go's env file. If it is None, the user is asked that too, or the flag is
+    not added if no questions are asked.
     """
     directory, may_ask = data_directory(data), sys.stdin.isatty() and not is_sure
     echo(f"{DOWNLOAD_NOTICE}\n\n{UPLOAD_NOTICE}\n")

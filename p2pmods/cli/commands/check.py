@@ -50,7 +50,7 @@ _UNTIDY_ERRORS: Final = (
     "updates to go.",
     "no required module provides",
     "cannot find module",
-    '" invalid: reading ',  # A branch or commit hash is given instead of a version.
+    '" invalid: reading ',  # go.mod has a branch or commit hash instead of a version.
 )
 
 

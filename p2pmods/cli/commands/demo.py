@@ -83,8 +83,8 @@ async def _run_story(root: Path) -> None:
             return DemoNode(name, node, running, stop)
 
         client = "`go mod download`" if go else "a built-in client (Go is not installed)"
-        story = Story(world, downloader(go, world.log, root), client, start, stop_upstream)
-        await story.run(has_go=go is not None)
+        script = Story(world, downloader(go, world.log, root), client, start, stop_upstream)
+        await script.run(has_go=go is not None)
         nursery.cancel_scope.cancel()
 
 

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.reports.local import DoctorReport
 
-# The labels of the checks. Those that are missing here are shown under their JSON names.
+# The label of each check, keyed by its name in the JSON output. A check that is not listed is shown by that name.
 _LABELS: Final = {
     "node": "Node",
     "settings": "Settings",
@@ -134,7 +134,7 @@ def _go_env() -> Mapping[str, str] | None:
 
 
 def check_notices(notices: tuple[str, ...]) -> Finding:
-    """Report the first warning about the settings that `up` would print."""
+    """Report the first warning that `up` would print about the settings, or pass if there is none."""
     others = [text for text in notices if "can never match a module path" not in text]  # check_private reports those.
     if others:
         return failed("settings", others[0], f"run `{hint('config')}` to see where each setting comes from")

@@ -1,8 +1,8 @@
 """`p2pmods export DIR [TARGET…]`: write a project's dependencies to a directory that `go` can use without p2pmods.
 
-Every file comes from the node exactly as `go` would get it, so it is verified.
+Every file comes from the node exactly as `go` would get it, so it has passed the same checks.
 
-The export includes enough of the checksum database to verify the modules offline. All records that are written
+The export includes enough of the checksum database to verify the public modules offline. All records that are written
 together carry the same tree head. The tiles prove those records, and also prove that the new head is consistent with
 the one that the directory had before, so a `go` command that saw the older head accepts the new one.
 """
@@ -181,7 +181,7 @@ def _write_records(
     failed: dict[str, str] = {}
     records: dict[ModuleVersion, Record] = {}
     old_size = 0
-    with suppress(MalformedData):  # The directory has no tree head, or an invalid one.
+    with suppress(MalformedData):  # Ignore a missing or invalid tree head in the directory.
         old_size = open_head(tree.read(f"{database}/latest", MAX_NOTE), verifier).size
     try:
         if old_size:  # Make the node catch up with the directory's tree if its own is older.

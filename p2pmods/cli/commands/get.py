@@ -199,7 +199,7 @@ def get(flags: Mapping[str, object], targets: list[str], *, build: bool = False,
 
 
 def _json_report(session: SessionReport, failed: Mapping[str, str], compiled: CompiledCounts | None) -> GetReport:
-    """Return `get --json`."""
+    """Return the output of `get --json`."""
     totals: DownloadTotals = {"modules": session["modules"], "bytes": session["bytes"], "sources": session["sources"]}
     if "zips" in session:  # An older node reports neither of these.
         totals["zips"], totals["go_mods"] = session["zips"], session["go_mods"]
@@ -237,8 +237,8 @@ def fetch_targets(
 ) -> Iterator[GetOutcome]:
     """Download `targets` and their dependencies, and yield the outcome while the session is still open.
 
-    This waits for the files to be verified. Unless `must_prove` is set, a node that outlives this command is left to
-    verify the files in go.sum later.
+    This waits for the files to be verified against the checksum database. If the node outlives this command, it does
+    not wait for the files that go.sum lists, unless `must_prove` is set.
     """
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
@@ -271,7 +271,10 @@ def fetch_targets(
 
 
 def _pins(plan: GetPlan) -> tuple[GoSum | None, str | None]:
-    """Return the plan's go.sum files merged into one, and a name for it. Both are None if the files conflict."""
+    """Return the plan's go.sum files merged into one, and the path of the first.
+
+    Both are None if there is no go.sum, or if the files conflict, which prints a warning.
+    """
     origin = next(map(str, plan.sums), None)
     try:
         return load_go_sum(b"".join(map(bytes, plan.sums.values())), origin) if origin else None, origin

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from p2pmods.reports.common import TrafficReport
     from p2pmods.reports.mesh import OfferedReport, PeerReport, PeersReport
 
+# The displayed form of each peer state. A leaf is a node that keeps no part of the swarm's directory.
 _STATES: Final = {
     "alive": "online",
     "leaf": "online",

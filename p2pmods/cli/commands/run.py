@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 PROGRESS_DELAY: Final = 1.5  # Seconds before the progress line appears below the command's output.
 _ERRORS_AS_DATA: Final = frozenset({"-e", "-json"})  # With these flags, `go` prints the node's errors and continues.
-_RUNS_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})  # `go` commands that run other programs.
+_RUNS_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})  # Subcommands of `go`.
 
 
 def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
@@ -53,21 +53,21 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
             environ=os.environ,
             is_launcher=True,
             project=project,
-            # Otherwise `go` would print the explanation first, once for each file.
+            # Otherwise `go` would print the same explanation before the summary, once for each file.
             tells_why=is_go and not _ERRORS_AS_DATA.intersection(command),
         )
         changes |= session.go_variables(os.environ)
         if is_offline:  # Otherwise `go` would bypass the node for private modules and contact version control.
             changes["GONOPROXY"] = "none"
-        is_quiet = is_go and go.name not in _RUNS_PROGRAMS
+        is_go_only = is_go and go.name not in _RUNS_PROGRAMS
         interrupts: list[int] = []
-        progress_text = SessionProgressText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_quiet)
+        progress_text = SessionProgressText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_go_only)
         with reporting_outage(session), live_text(progress_text, BottomRow, delay=PROGRESS_DELAY):
             environ = {**os.environ, **changes, "GOPROXY": session.url}
             status = execute(program, command, environ, on_signal=interrupts.append)
         was_interrupted = status != 0 and interrupts  # `go` exits with 1 when it is interrupted.
         outcome = 128 + interrupts[0] if was_interrupted else status
-        lines = _end_session(session, outcome, fresh=fresh, is_offline=is_offline, pass_on=not is_quiet)
+        lines = _end_session(session, outcome, fresh=fresh, is_offline=is_offline, pass_on=not is_go_only)
         if flags.get("peers"):
             _warn_of_unreachable_peers(node)
         for line in lines:
@@ -95,7 +95,7 @@ def _warn_of_unreachable_peers(node: RunningNode) -> None:
 def _project(go: GoCommand) -> Project | None:
     """Return the project that `go` will build, for a node that cannot inspect the `go` process itself.
 
-    Return None if it has no go.sum or cannot be read, which `go` will report.
+    Return None if there is no project with a go.sum, or if it cannot be read, which prints a warning.
     """
     try:
         files = go.find_files()

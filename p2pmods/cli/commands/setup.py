@@ -164,7 +164,7 @@ def _restore_record(data: Path, setting: GoProxySetting, record: SetupRecord | N
 def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
     """Remove the node from GOPROXY, and the teams' private paths from GOPRIVATE, GONOPROXY and GONOSUMDB.
 
-    Paths that were there before the setup stay, unless `everything` is set.
+    Paths that p2pmods had already added for a team before `setup` ran stay, unless `everything` is set.
     """
     config = load_settings(flags, show_notices=False)
     kept = NO_PATTERNS
@@ -277,12 +277,13 @@ def _is_done(setting: GoProxySetting, record: SetupRecord | None, wanted: SetupR
 
 
 def _plan(config: Config, setting: GoProxySetting, record: SetupRecord | None, *, strict: bool) -> SetupRecord:
+    """Return the setup record that `setup` would save, which includes the new GOPROXY."""
     url = node_url(config)
-    shared = f"{url}/{config.api_token}" if config.api_token else url
+    url_with_token = f"{url}/{config.api_token}" if config.api_token else url
     team_patterns = (
         record.team_patterns if record else ",".join(dict.fromkeys(chain(*read_added(config.data).values())))
     )
-    wanted = plan_setup(setting, record, (url, shared), _own_addresses(config, record), strict=strict)
+    wanted = plan_setup(setting, record, (url, url_with_token), _own_addresses(config, record), strict=strict)
     return replace(wanted, team_patterns=team_patterns)
 
 

@@ -49,7 +49,7 @@ def share(flags: Mapping[str, object], wanted: list[str], systems: str, address:
         except KeyboardInterrupt:
             echo()
         finally:
-            with suppress(UserError):  # The node has exited.
+            with suppress(UserError):  # Ignore the error if the node has exited.
                 report = node.delete("share") or report
             _print_client_summary(report)
     return 0

@@ -185,7 +185,7 @@ def _traffic_rows(report: StatusReport) -> list[tuple[str, str]]:
 
 
 def _today_rows(today: dict[str, TrafficReport] | None) -> list[tuple[str, str]]:
-    """Return a row with the downloads that were saved since midnight. Older nodes send None."""
+    """Return a row with the bytes that peers and the cache supplied since midnight. Older nodes send None."""
     if not today:
         return []
     peers, local = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]

@@ -116,7 +116,10 @@ def invite(name: str, data: Path | None) -> None:
 
 
 def _find(directory: Path, name: str) -> tuple[PrivateSwarm | None, str | None]:
-    """Return the team with this node's addresses, and a message if the node is not currently connected to it."""
+    """Return the team with this node's addresses, or None if the node is not in it.
+
+    The second result is a message if the node is not currently connected to the team.
+    """
     with connect_to_node(directory) as node:
         response: InviteReport = node.get(f"swarms/{quote(name, safe='')}")
         if "swarm" not in response:

@@ -172,7 +172,7 @@ def _stop(directory: Path) -> None:
 
 def _delete_config(file: Path) -> None:
     file.unlink()
-    with suppress(OSError):  # The directory is not empty.
+    with suppress(OSError):  # Keep the directory if it is not empty.
         file.parent.rmdir()
 
 

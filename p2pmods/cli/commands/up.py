@@ -129,7 +129,7 @@ async def _stop_with_parent(config: Config, scope: trio.CancelScope) -> None:
 
 
 async def _wait_unused(config: Config) -> None:
-    """Wait until no command holds a lease on the node, and remove node.json.
+    """Wait until no command holds a lease on the node (see `client/node_lease.py`), and remove node.json.
 
     To avoid a race, this hides node.json and then checks the leases again. A new command either finds no node and
     starts its own, or has its lease seen here, in which case the node keeps running.

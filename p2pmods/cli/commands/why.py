@@ -1,4 +1,8 @@
-"""`p2pmods why MODULE@VERSION`: show where a module's files came from and how they were verified."""
+"""`p2pmods why MODULE@VERSION`: show where a module's files came from and how they were verified.
+
+In the report, a pinned file is one that the node trusts only because it matches a hash in a go.sum, and a mark is a
+recorded reason why the node does not serve a version.
+"""
 
 from __future__ import annotations
 

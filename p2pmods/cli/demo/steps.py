@@ -104,7 +104,7 @@ class Story:
                 await trio.sleep(POLL_INTERVAL)
 
     async def _wait_advertised(self, machine: DemoNode) -> None:
-        """Wait until `machine` finds a provider of every zip in the directory, which takes a moment."""
+        """Wait until `machine` can find a peer for every zip. Peers take a moment to advertise their downloads."""
         zips = [FileKey(module, FileKind.ZIP) for module in GOOD_MODULES]
         while len(await machine.node.commands.mesh_commands.locate(zips)) < len(zips):  # noqa: ASYNC110 - no event for this
             await trio.sleep(POLL_INTERVAL)
@@ -116,7 +116,8 @@ class Story:
         if problem:
             raise UserError(f"demo failed: cannot download through {machine.name}: {problem}")
         report = await trio.to_thread.run_sync(session.end)
-        await machine.node.commands.wait_written()  # Responses do not wait for the disk, but `why` reads it.
+        # The node responds before it writes a file, but `why` reads the disk.
+        await machine.node.commands.wait_written()
         for line in table([await self._row(machine, module) for module in GOOD_MODULES]):
             echo(f"     {line}")
         echo(f"   {summary(report)}")

@@ -1,4 +1,8 @@
-"""Checks on a running node's status report: the upstream, the clock, the network and the peers."""
+"""Checks on a running node's status report: the upstream, the clock, the network and the peers.
+
+The first argument of `passed` and `failed` is the check's name in the JSON output. `cli/commands/doctor.py` maps it
+to the label that users see, such as "Uploads" for `metered`.
+"""
 
 from __future__ import annotations
 
@@ -113,6 +117,7 @@ def sumdb_disabled(config: Config) -> Finding:
 
 
 def check_clock(error: float | None) -> Finding:
+    """Check the system clock. `error` is the number of seconds that it is ahead of the upstream's, if known."""
     if error is None:
         return passed("clock", "not checked (the upstream has not reported the time yet)")
     if abs(error) > MAX_CLOCK_ERROR:
@@ -137,6 +142,7 @@ def check_peers(mesh: MeshReport, online: list[PeerSummary]) -> Finding:
 
 
 def check_firewall(report: StatusReport, online: list[PeerSummary]) -> Finding:
+    """Check that peers can connect to this node. Only a reachable node gets the role `director`."""
     address = printable(report["peer"] or "")
     if report["mesh"]["role"] == "director":
         return passed("firewall", f"peers can connect to {address}")
@@ -150,6 +156,7 @@ def check_firewall(report: StatusReport, online: list[PeerSummary]) -> Finding:
 
 
 def check_client_isolation(health: HealthReport) -> Finding:
+    """Check that every peer discovered by mDNS responds. `silent` in the report counts those that do not."""
     if count := health["silent"]:
         text = f"cannot connect to {plural(count, 'peer')} discovered by mDNS; the network may isolate its clients"
         if health["vpn"]:
@@ -169,6 +176,7 @@ def check_mdns(mesh: MeshReport, problem: str | None) -> Finding:
 
 
 def check_vpn(vpn: str | None) -> Finding:
+    """Check that a VPN is not the only network, which the node reports as `alone`."""
     if vpn == "alone":
         advice = "to share over the VPN, restart the node with `--peer-listen VPN_ADDRESS:3071`"
         return failed("VPN", "the only network is a VPN, which is not used for peers by default", advice)
@@ -176,7 +184,7 @@ def check_vpn(vpn: str | None) -> Finding:
 
 
 def check_uploads(mesh: MeshReport, config: Config) -> Finding:
-    """Check that uploads are not suspended unexpectedly.
+    """Check that uploads are not suspended unexpectedly. `reluctance` in the report is the reason for a suspension.
 
     Only a connection that was detected as metered is a problem. The `metered` setting and a low battery are not.
     """

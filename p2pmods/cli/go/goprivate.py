@@ -95,7 +95,7 @@ def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> lis
 def remove_from_go(data: Path, keep: Patterns, environ: Mapping[str, str]) -> list[str]:
     """Remove the patterns that `add_to_go` added, and return the messages to show to the user.
 
-    Patterns that match `keep`, those of the remaining teams, are left in place.
+    Patterns that `keep` matches, such as those of the remaining teams, are left in place.
     """
     added = read_added(data)
     kept = {name: [pattern for pattern in patterns if keep.matches(pattern)] for name, patterns in added.items()}
@@ -163,7 +163,9 @@ def _saved_values(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def is_strict(data: Path, environ: Mapping[str, str]) -> bool:
-    """Return whether GOPROXY lists only this node, which knows by itself which paths are private."""
+    """Return whether the GOPROXY that `setup --strict` wrote, which lists only this node, is still in Go's
+    settings.
+    """
     record = read_setup_record(data)
     return record is not None and record.strict and _saved_values(environ)["GOPROXY"] == record.written
 

@@ -102,7 +102,7 @@ def plan_setup(
 def _without_node(value: str | None, own_addresses: SelfAddresses) -> str | None:
     """Return `value` without this node's URLs, or None if nothing else is left.
 
-    A value that does not contain the node is returned unchanged.
+    A value that does not contain the node is returned unchanged. Raises UserError if it is malformed.
     """
     if value is None or value == "":
         return value

@@ -61,6 +61,7 @@ class LoadResult:
 
     @property
     def is_complete(self) -> bool:
+        """Whether `go` loaded the packages without an error."""
         return not self.go_errors
 
 

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 class RequiredFiles:
     """The files that a build needs.
 
-    `files` are those in go.sum. `toolchain` is the name of a toolchain that `go` would have to download, if any, and
-    `toolchain_file` is its zip.
+    `files` are its go.mod files and zips. `toolchain` is the name of a toolchain that `go` would have to download, if
+    any, and `toolchain_file` is its zip.
     """
 
     files: tuple[FileKey, ...]
@@ -80,7 +80,7 @@ def listed_files(sums: GoSum) -> list[FileKey]:
 def required_toolchain(
     files: GoFiles, mods: list[ModFile], environ: Mapping[str, str]
 ) -> tuple[str | None, FileKey | None]:
-    """Return the name and zip of the toolchain that `go` would download for these main modules, if any."""
+    """Return the name and zip of the toolchain that `go` would download for these main modules, or two Nones."""
     if files.work is not None:  # In a workspace, only the toolchain line of go.work counts.
         mods = [load_go_mod(files.work), *(replace(mod, toolchain=None) for mod in mods)]
     local = installed_go(environ)

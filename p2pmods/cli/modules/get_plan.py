@@ -70,7 +70,8 @@ class GetPlan:
     - `dropped` has the files of named modules that turned out to be packages.
     - `optional` has the files that a build may not need: the lines of a project's go.sum, and the requirements in a
       module's go.mod.
-    - `projects` maps each directory that `go` should load to whether its go.sum lists all required modules.
+    - `projects` maps each project directory to whether its go.sum lists all required modules. If so, `go` does not
+      need to load it unless a download fails.
     - `sums` has the contents of each project's go.sum files, keyed by the path of the first.
     """
 

@@ -54,7 +54,7 @@ def prefetch_with_go(
     if all(result.is_complete and result.packages for result in loaded.values()):
         failed = {name: reason for name, reason in failed.items() if name not in optional}
     else:
-        # If no file is missing, then `go` failed for lack of a version list or a query.
+        # If no go.mod or zip is missing but a request failed, then `go` lacked a version list or a query result.
         is_refused = any(session.url in line for result in loaded.values() for line in result.go_errors)
         needed = _missing(session, _REQUIRED_SUFFIXES) or (_missing(session, ("",)) if is_refused else {})
         missing = {name: reason for name, reason in needed.items() if name not in plan.dropped}

@@ -142,7 +142,7 @@ class ProxyTree:
         return sorted(found)
 
     def is_readable(self) -> bool:
-        """Return whether the disk can still be read."""
+        """Return whether the directory can be listed and has entries. An unplugged drive may leave an empty one."""
         with suppress(OSError), os.scandir(self.root) as entries:
             return next(entries, None) is not None
         return False
@@ -189,8 +189,8 @@ class ProxyTree:
         self._unsynced, self._unsynced_bytes = [], 0
 
     def _create(self, part: Path) -> int:
-        """Create a world-readable file, since the user may have another user ID on the other machine."""
-        fs.remove(part)  # Left by an interrupted export.
+        """Create a world-readable file and return its descriptor. The user's ID may differ on the other machine."""
+        fs.remove(part)  # An interrupted export may have left it behind.
         descriptor = fs.create(part)
         with suppress(OSError):  # FAT has no file modes.
             part.chmod(0o644)

@@ -49,7 +49,7 @@ class ModuleTree(Protocol):
     time: str
 
     def read_go_mod(self) -> bytes:
-        """Return go.mod as it will be served next to the zip. Raises UserError."""
+        """Return go.mod as it will be served next to the zip. Raises UserError and OSError."""
 
     def contents(self) -> Iterator[Content]:
         """Yield every regular file, which can be read only until the next is requested.

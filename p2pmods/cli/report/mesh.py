@@ -1,4 +1,8 @@
-"""Descriptions of peers, swarms and uploads that several commands print."""
+"""Descriptions of peers, swarms and uploads that several commands print.
+
+In the reports, a director is a node that peers can connect to and that keeps part of the swarm's index of modules.
+Every other node is a leaf.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +74,7 @@ def echo_with_names(lines: Iterable[str], data: Path) -> None:
 
 
 def peer_names_text(peers: Sequence[PeerSummary]) -> str:
-    """Return the first few peer names, as in `ada-laptop, build-server and 3 more`, or "" if none has one."""
+    """Return the first few peer names, as in `ada-laptop, build-server and 3 more`, or "" if no peer has a name."""
     named = [printable(name) for peer in peers if (name := peer.get("name"))][:MAX_PEERS_NAMED]
     more = len(peers) - len(named)
     return ", ".join(named) + f" and {more:,} more" * bool(more) if named else ""

@@ -25,7 +25,7 @@ def reporting_outage(session: ProxySession) -> Iterator[None]:
     ended = threading.Event()
 
     def poll() -> None:
-        with contextlib.suppress(UserError):  # The node has exited.
+        with contextlib.suppress(UserError):  # Stop polling if the node has exited.
             while not ended.wait(PROGRESS_INTERVAL):
                 if text := session.progress().get("outage"):  # Older nodes omit this key.
                     if may_rewrite_lines():

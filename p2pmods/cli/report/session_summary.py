@@ -107,7 +107,8 @@ def _counted(report: DownloadSummary) -> tuple[FileCounts, str]:
 def _providers_text(providers: ProviderCounts | None, count: int | None) -> str:
     """Describe the peers that sent files: `2 teammates and 1 peer`.
 
-    Only `count` of the `providers` sent a file that the summary counts. Older nodes may omit either value.
+    In `providers`, `colleagues` counts teammates and peers in the same subnet, and `strangers` counts remote peers.
+    Only `count` of them sent a file that the summary counts. Older nodes may omit either argument.
     """
     providers = providers or {"colleagues": 0, "strangers": 0}
     teammates = providers.get("teammates", 0)

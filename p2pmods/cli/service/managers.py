@@ -124,7 +124,7 @@ class Systemd:
         for directory in wants_directories:
             (directory / self._unit.name).unlink(missing_ok=True)
         for directory in (*wants_directories, self._unit.parent, self._unit.parents[1]):
-            with suppress(OSError):  # The directory is not empty.
+            with suppress(OSError):  # Keep the directory if it is not empty.
                 directory.rmdir()
         if is_running:
             _run_checked("systemctl", "--user", "daemon-reload")

@@ -70,7 +70,7 @@ def write_settings(settings: ServiceSettings) -> None:
 def remove_settings() -> None:
     """Delete service.json, and its directory if that is then empty. Raises OSError."""
     settings_file().unlink(missing_ok=True)
-    with suppress(OSError):  # The directory is not empty.
+    with suppress(OSError):  # Keep the directory if it is not empty.
         settings_file().parent.rmdir()
 
 
@@ -105,7 +105,7 @@ def enter_service(path: Path) -> dict[str, Any]:
 
 
 def open_log(log: Path) -> TextIO:
-    """Open `log` for appending lines. It stays near MAX_LOG_SIZE at most, however long the process runs."""
+    """Open `log` for appending lines. Its older half is discarded whenever it exceeds MAX_LOG_SIZE."""
     return _BoundedLog(log)
 
 

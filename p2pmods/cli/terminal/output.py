@@ -54,7 +54,7 @@ def warn(text: str) -> None:
 
 
 def split_hint(text: str, limit: int = 500) -> tuple[str, str]:
-    """Split a message into the problem and its advice ("" without any), and make both safe to print."""
+    """Split a message into the problem and its advice, which is "" if there is none. Both are made safe to print."""
     problem, _, advice = text.partition(HINT)
     return printable(problem, limit), printable(advice, limit)
 

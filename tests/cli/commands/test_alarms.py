@@ -112,9 +112,9 @@ def test_control_characters_in_untrusted_text_are_escaped(data: Path) -> None:
     result = [alarms(), alarms("--json"), alarms("show", HOSTILE), alarms("show", f"x{HOSTILE}"), alarms(HOSTILE)]
     result += [alarms("show", alarm["short"]) for alarm in listed()]
     result.append(alarms("clear", *(alarm["short"] for alarm in listed())))
-    for each in result:
-        assert each.out + each.err
-        assert not {"\x1b", "\u202e"} & set(each.out + each.err)
+    for invocation in result:
+        assert invocation.out + invocation.err
+        assert not {"\x1b", "\u202e"} & set(invocation.out + invocation.err)
 
 
 def test_damaged_evidence_does_not_hide_the_alarm(data: Path) -> None:

@@ -237,7 +237,7 @@ async def test_get_reports_failed_downloads_and_invalid_targets(world: World, up
     got = await world.p2pmods("get", str(GREET), "example.com/greet@v1.9.9", "example.com/none@latest")
     assert got.status == 1
     assert "1 module" in got.out
-    assert got.err.count("cannot download example.com/greet@v1.9.9") == 1, "once, and not for each file"
+    assert got.err.count("cannot download example.com/greet@v1.9.9") == 1, "reported once, not for each file"
     assert "\\n" not in got.err
     assert "example.com/none@latest" in got.err
     failure = row((await world.p2pmods("status")).out.replace("ago  ", "ago\n"), "example.com/greet@v1.9.9")
@@ -336,7 +336,7 @@ async def test_run_uses_the_running_node(world: World, up: subprocess.Popen[str]
 @pytest.mark.parametrize(
     ("flags", "env", "is_up"),
     [(["--offline"], {}, True), ([], {"P2PMODS_OFFLINE": "yes"}, True), (["--offline"], {}, False)],
-    ids=["a flag, to a node that runs", "the environment, to a node that runs", "a flag, to a node of its own"],
+    ids=["flag, running node", "environment, running node", "flag, temporary node"],
 )
 async def test_offline_command_gets_only_cached_modules(
     world: World, flags: list[str], env: dict[str, str], is_up: bool
