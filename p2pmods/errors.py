@@ -158,7 +158,10 @@ class SumdbError(P2pmodsError):
 
 
 class SumdbSecurityError(SumdbError):
-    """Two signed tree heads are inconsistent, which means a fork or rollback. The database is then frozen."""
+    """Two signed tree heads are inconsistent, which means a fork or rollback. The database is then frozen.
+
+    `ours` is the signed note of the head that this node already had, and `theirs` that of the conflicting one.
+    """
 
     def __init__(self, database: str, ours: bytes, theirs: bytes, reason: str) -> None:
         super().__init__(f"{database}: SECURITY ERROR: {reason}")

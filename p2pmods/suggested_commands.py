@@ -7,7 +7,7 @@ import shlex
 from contextvars import ContextVar
 from typing import Final
 
-_NODE_SELECTOR: Final[ContextVar[tuple[str, str]]] = ContextVar("before_and_after", default=("", ""))
+_NODE_SELECTOR: Final[ContextVar[tuple[str, str]]] = ContextVar("node_selector", default=("", ""))
 
 
 def hint(command: str) -> str:
@@ -18,7 +18,10 @@ def hint(command: str) -> str:
 
 
 def set_node_selector(before: str, after: str) -> None:
-    """Put `before` in front of every hint and `after` behind its flags, in this task and the tasks it starts."""
+    """Make suggested commands start with `before` and have `after` behind their flags.
+
+    This applies to the current task and the tasks that it starts. `config.sources.node_selector` computes the values.
+    """
     _NODE_SELECTOR.set((before, after))
 
 

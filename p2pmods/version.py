@@ -48,7 +48,10 @@ def find_version(package: Path) -> str:
 
 
 def is_older(version: str, other: str) -> bool:
-    """Report whether `version` is known to be older than `other`. Versions without a commit time may be unordered."""
+    """Return whether `version` is known to be older than `other`.
+
+    Returns False if either is malformed or is a `+src` version, which has no commit time.
+    """
     first, second = _RELEASE.match(version), _RELEASE.match(other)
     if first is None or second is None or "+src" in version + other:
         return False

@@ -5,8 +5,10 @@ and config.toml, in that order of precedence. `values.py` parses them, and `load
 and defaults to build the `Config`.
 
 `privacy.py` decides which module paths are private. It builds on `private_lists.py` and `private_patterns.py`, and
-for paths shared within a team on `team_paths.py` and `team_patterns.py`. Most other modules each read and write
-one file in the data directory.
+for paths shared within a team on `team_paths.py` and `team_patterns.py`.
+
+`data_directory.py` creates the data directory, and `secret_files.py` writes files that only their owner can read.
+Most other modules each read or write one file in that directory.
 """
 
 from p2pmods.config.load import default_data, load_config

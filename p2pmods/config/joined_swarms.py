@@ -49,12 +49,8 @@ _ADDRESS_SIZES: Final = (6, 18)  # bytes in an IPv4 and an IPv6 address, includi
 _COMMAND_PREFIX: Final = re.compile(r".*\bswarm\s+join\s+", re.DOTALL)  # People often copy the whole command.
 # Characters that pasting adds: spaces, quotes, email quoting, emphasis and final punctuation.
 _PASTE_NOISE: Final = re.compile(r"""[\s"'`<>*_]|[.,;!?]+$""")
-_IGNORED_CATEGORIES: Final = (
-    "Cf",
-    "Pi",
-    "Pf",
-    "Ps",
-)  # Unicode categories of quotation marks and zero-width characters
+# Unicode categories of quotation marks and zero-width characters.
+_IGNORED_CATEGORIES: Final = ("Cf", "Pi", "Pf", "Ps")
 INVALID_INVITE_MESSAGE: Final = (
     "invalid invite: it is incomplete or mistyped\nhint: copy it again, from the team name to the end"
 )

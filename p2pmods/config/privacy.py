@@ -47,9 +47,9 @@ MAX_FILE_SIZE: Final = 64 << 20  # bytes
 MAX_REMEMBERED_LISTS: Final = 1000  # distinct saved lists; beyond this, every path is treated as private
 MAX_REQUESTED_PATHS: Final = 100_000  # paths remembered as public again; beyond this, all are forgotten
 
-# Whether a path belongs to a list whose own patterns do not match it. None means that the clients' environments
-# decide. The entry "set" applies to a list that the user set explicitly, which then also decides which private paths
-# may be sent, for example to a corporate proxy.
+# Whether a path counts as being in a list when that list's patterns in the node's settings do not match it. None
+# means that the clients' environments decide. The column "set" replaces the list's own column if the user set the
+# list explicitly. The user has then chosen which private paths may be sent, for example to a corporate proxy.
 _IS_LISTED: Final[Mapping[tuple[bool, bool], Mapping[str, bool | None]]] = {
     # Key: (private according to the settings, shared by a team).
     (False, False): {"private": None, "no_proxy": None, "no_sumdb": None, "set": None},
@@ -100,7 +100,10 @@ class Privacy:
         )
 
     def is_private_to(self, path: str, client_lists: Iterable[PrivateLists]) -> bool:
-        """Return whether the settings or `client_lists` make `path` private, so that a local user chose it."""
+        """Return whether `path` is private for a client whose environment has `client_lists`.
+
+        Unlike `is_private`, this ignores the lists of other commands, whether they are running or have exited.
+        """
         return self.shared.matches(path) or any(
             lists.hides(path) for lists in (*self._current_node_lists(), *client_lists)
         )

@@ -28,13 +28,11 @@ _ASSIGNMENT: Final = re.compile(
 _ARRAY: Final = re.compile(r"""\[(?=["'])|(?<=["'])\]""")  # the brackets of a JSON or TOML list
 _SCHEME: Final = re.compile(r"(?:[a-z][a-z0-9+.-]*:)?//", re.IGNORECASE)
 _VERSION: Final = re.compile(r"@(?:v[0-9][^/]*|latest)$")
-_WEB_PAGE_SUFFIX: Final = re.compile(
-    r"/(?:-|_git|tree|blob)/.*"
-)  # the part of a code host's web URL after the repository
+# The part of a code host's web URL after the repository.
+_WEB_PAGE_SUFFIX: Final = re.compile(r"/(?:-|_git|tree|blob)/.*")
 _ESCAPED: Final = re.compile(r"\\([.*?\[\]])")  # escapes for a shell or a regular expression
-_INVALID_CHARACTERS: Final = re.compile(
-    r"[^A-Za-z0-9*?/._~-]"
-)  # characters that neither module paths nor patterns use
+# Characters that neither module paths nor patterns use.
+_INVALID_CHARACTERS: Final = re.compile(r"[^A-Za-z0-9*?/._~-]")
 _HOST_PREFIXES: Final = ("www.", "ssh.", "altssh.")  # host name prefixes that code hosts use for web pages and SSH
 
 

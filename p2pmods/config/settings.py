@@ -1,7 +1,7 @@
 """Declare every setting, once, as a field of `Config`.
 
-A setting's key in config.toml, its environment variable, its flag and its row in the reference manual are all derived
-from that field. Run `python -m tests.settings_table` to regenerate the rows.
+A setting's key in config.toml, its environment variable, its flag and its entry in the reference manual are all
+derived from that field. Run `python -m tests.settings_section` to regenerate the entries.
 """
 
 from __future__ import annotations

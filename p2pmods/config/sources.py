@@ -1,5 +1,7 @@
-"""Collect raw setting values and their origins from flags, environment variables and one config.toml, in that
-order.
+"""Collect raw setting values and their origins from flags, environment variables and config.toml.
+
+That is also the order of precedence. The config.toml in the data directory is used if it exists, and otherwise the
+one in the user's config directory. Only the latter can set `data`.
 """
 
 from __future__ import annotations
@@ -149,7 +151,8 @@ def _syntax_hint(data: bytes, error: Exception) -> str:
 def collect(flags: Mapping[str, object], environ: Mapping[str, str]) -> tuple[dict[str, RawValue], list[str]]:
     """Return all given settings, and notices for the user.
 
-    The first source that has a key wins. The key `data` is always present.
+    The first source that has a key wins. The key `data` is always present. Raises UserError if a config.toml is
+    unreadable or invalid, or if the data directory cannot be determined.
     """
     overrides, notices = from_environment(environ)
     overrides.update(from_flags(flags))

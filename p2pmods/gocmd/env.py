@@ -107,7 +107,7 @@ def read_go_env(go: Path, names: Iterable[str], environ: Mapping[str, str]) -> d
     """Return the output of `go env` for `names`, which combines the environment, Go's env file and its defaults.
 
     If `go` fails, as a version manager's does outside a project, the newest Go that a version manager installed is
-    tried instead.
+    tried instead. Raises UserError if there is none, if that fails too, or if the output is invalid.
     """
     arguments = ["env", "-json", *names]
     try:

@@ -28,9 +28,8 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import ModuleVersion
 
-_MAX_HEADER_LENGTH: Final = (
-    512  # bytes read from the first line of modules.txt, as in modload.modulesTextIsForWorkspace
-)
+# Bytes read from the first line of modules.txt, as in modload.modulesTextIsForWorkspace.
+_MAX_HEADER_LENGTH: Final = 512
 MAX_USES: Final = 1000  # modules in one go.work
 
 
@@ -38,7 +37,8 @@ MAX_USES: Final = 1000  # modules in one go.work
 class GoFiles:
     """The paths of a project's go.work, go.mod and go.sum files.
 
-    `work` is None outside a workspace. `mods` and `sums` contain only files that exist, with the main module's first.
+    `work` is None outside a workspace. `mods` and `sums` contain only files that exist. In a workspace they follow
+    the order of its `use` directives, and `sums` starts with go.work.sum.
     """
 
     work: Path | None
@@ -129,7 +129,7 @@ def find_go_files(directory: Path, environ: Mapping[str, str]) -> GoFiles | None
     """Find the project in `directory` or above as the `go` command does, or return None.
 
     A go.work takes precedence over a go.mod, unless GOWORK says otherwise. A go.sum without a go.mod is also
-    accepted, because it is enough for `p2pmods check`.
+    accepted, because it is enough for `p2pmods check`. Raises UserError if the go.work cannot be read.
     """
     # Normalize first, because `a` is not a parent of `a/..`.
     directory = Path(os.path.normpath(directory.absolute()))

@@ -24,9 +24,8 @@ if TYPE_CHECKING:
 
 MAX_ENV_FILE_SIZE: Final = 1 << 20  # bytes; `go` typically writes a few hundred
 CHANGE_GRACE_DURATION: Final = 2.0  # seconds after a change during which the old values also apply
-CHECK_INTERVAL: Final = (
-    0.0005  # seconds between checks of the files; a command that follows `go env -w` takes longer to start
-)
+# Seconds between checks of the files; a command that follows `go env -w` takes longer to start.
+CHECK_INTERVAL: Final = 0.0005
 _STANDARD_GOROOTS: Final = ("/usr/local/go", "/usr/lib/go", "/opt/homebrew/opt/go/libexec", r"C:\Program Files\Go")
 
 
@@ -75,7 +74,9 @@ class GoSettings:
         return self._current
 
     def get(self, name: str) -> str:
-        """Return one setting. As in cfg.Getenv, an empty value counts as unset."""
+        """Return one setting, or "" if it is unset. As in cfg.Getenv, an empty environment variable counts as
+        unset.
+        """
         return self.current()[0].get(name, "")
 
     def emulate_go_env(self) -> dict[str, str]:

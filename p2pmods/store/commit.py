@@ -173,9 +173,7 @@ class Committer:
             self._install_temp(verified, temp, target)
 
     def _install_external(self, verified: VerifiedFile, source: Path, target: Path) -> None:
-        """Link or copy `source` to `target`, hashing it again in case it was replaced after the caller verified
-        it.
-        """
+        """Link or copy `source` to `target`, and hash it again, since it may have changed after it was verified."""
         temporary = self._core.layout.tmp / f"{uuid.uuid4().hex}.adopted"
         try:
             link_or_copy(source, temporary)
@@ -200,7 +198,9 @@ def _has_same_content(row: StoredFile, existing: StoredFile) -> bool:
 
 def _check_hash(verified: VerifiedFile, actual_sha256: str) -> None:
     if actual_sha256 != verified.file.sha256:
-        raise HashMismatch(str(verified.key), verified.file.sha256, actual_sha256, "the earlier verification")
+        raise HashMismatch(
+            str(verified.key), want=verified.file.sha256, got=actual_sha256, authority="the earlier verification"
+        )
 
 
 def merge_evidence(old: tuple[Evidence, ...], new: tuple[Evidence, ...]) -> tuple[Evidence, ...]:

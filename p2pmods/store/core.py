@@ -1,4 +1,7 @@
-"""State and operations that the parts of the store share: index tables, audit log, locks and quarantine."""
+"""State and operations that the parts of the store share: index tables, audit log, locks and quarantine.
+
+A mark is a record that a version must not be served; see `index/side_tables.py`.
+"""
 
 from __future__ import annotations
 
@@ -132,10 +135,10 @@ class StoreCore:
         self.rows.delete([row for row in rows if row is not None])
 
     def refresh_cached_fingerprint(self, cached: Path, row: StoredFile) -> None:
-        """Update the fingerprint of `cached`, the module cache's copy of `row`, after a hard link was added or
-        removed.
+        """Update the fingerprint of `cached`, the module cache's copy of `row`.
 
-        Either operation changes the file's ctime. If the update fails, the next read verifies the file again.
+        Call this after adding or removing a hard link, which changes the file's ctime. If the update fails, the next
+        read verifies the file again.
         """
         with suppress(OSError, StoreError):
             fingerprint = fs.fingerprint(os.lstat(cached))
@@ -171,7 +174,11 @@ class StoreCore:
             self.disk_error = str(error)
 
     def forget(self, stored: Iterable[StoredFile]) -> None:
-        """Drop the rows of deleted files, if the index is writable. The caller must hold the module path's lock."""
+        """Drop the rows of deleted files, which must all belong to one module path.
+
+        The rows stay if the index is not writable or `modules/` is not intact. The caller must hold the module path's
+        lock.
+        """
         gone = list(stored)
         if not gone or not self.is_modules_dir_intact():
             return

@@ -59,8 +59,9 @@ class FileVerifier:
     def verify(self, key: FileKey, *, force: bool = False) -> StoredFile | None:
         """Return the file if it still has the committed contents.
 
-        Returns None if it is missing, or if it is corrupt and has been quarantined. With `force`, the file is read
-        even if its status is unchanged. Raises StoreError if a disk or index failure prevents the check.
+        Returns None if it is missing, is a synthesized `.info`, or is corrupt and has been quarantined. With `force`,
+        the file is read even if its status is unchanged. Raises StoreError if a disk or index failure prevents the
+        check.
         """
         with self._core.path_lock(key.module.path):
             row = self._core.rows.get(key)
@@ -87,7 +88,8 @@ class FileVerifier:
     def find_damaged(self, rows: Iterable[StoredFile]) -> dict[FileKey, str]:
         """Read stored files in full, quarantine the corrupt ones, and return their keys with the reasons.
 
-        A file that was removed from the store after `rows` was read does not count as corrupt.
+        A file that could not be checked because of a StoreError is also returned. One that was removed from the store
+        after `rows` was read is not.
         """
         damaged: dict[FileKey, str] = {}
         refreshed: list[tuple[StoredFile, StoredFile]] = []
@@ -107,7 +109,10 @@ class FileVerifier:
         return damaged
 
     def _damage_reason(self, key: FileKey) -> str | None:
-        """Check the file again under its path's lock, so that it cannot be replaced, and return why it is corrupt."""
+        """Check the file again under its path's lock, and return why it is corrupt or cannot be checked.
+
+        Returns None if it is intact or synthesized, has a mark, or no longer has a row.
+        """
         try:
             row = None if self._core.marks.lookup(key) else self._core.rows.get(key)
             if row is None or row.synthesized or self.verify(key, force=True) is not None:
@@ -117,7 +122,9 @@ class FileVerifier:
         return "corrupt; it was quarantined and will be downloaded again when needed"
 
     def _compare(self, row: StoredFile, descriptor: int) -> StoredFile | None:
-        """Check that a file still has its recorded hash, and store its new fingerprint."""
+        """Check that a file still has its recorded hash, and store its new fingerprint. Return the same as
+        `verify`.
+        """
         before = os.fstat(descriptor)
         try:
             actual_sha256 = hash_file(descriptor)
@@ -143,7 +150,10 @@ class FileVerifier:
         return None if fresh is None or fresh.synthesized else fresh
 
     def _check_unknown(self, placeholder: StoredFile, descriptor: int, status: os.stat_result) -> StoredFile | None:
-        """Run all checks on a file that has no recorded hash, as if it came from the module cache."""
+        """Check and index a file that has no recorded hash, as if it came from the module cache.
+
+        Returns None if it is a synthesized `.info`, or if it fails the checks and is quarantined.
+        """
         key, core = placeholder.key, self._core
         source = Source(SourceKind.MODULE_CACHE, str(core.layout.modules), core.clock())
         try:

@@ -1,11 +1,11 @@
 """Remove files from the store: evict zips to free space, and withdraw versions that must not be served.
 
-When the store grows past the high-water mark, zips are evicted in the order of `eviction_order` until it is down to
-the low-water mark. A zip that is in use is never evicted: an overfull store only costs disk space, but removing a zip
-that a build needs can fail the build. An evicted zip leaves no mark, and is downloaded again like any cache miss.
+When the store grows past HIGH_WATER, zips are evicted in the order of `eviction_order` until it is down to LOW_WATER.
+A zip that is in use is never evicted: an overfull store only costs disk space, but removing a zip that a build needs
+can fail the build. An evicted zip is downloaded again like any cache miss.
 
-A version that is removed, poisoned, blocked or withdrawn as malware does get a mark, which keeps it from being served
-or stored again until the mark is lifted.
+A version that is removed, poisoned, blocked or withdrawn as malware gets a *mark*: a record that keeps it from being
+served or stored again until the mark is lifted.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def eviction_order(zips: Iterable[StoredZip], *, now: float, in_use_duration: fl
 
 
 def defer_last_copies(ordered: Iterable[StoredZip], elsewhere: Collection[FileKey]) -> list[StoredZip]:
-    """Move zips that are in neither the module cache nor `elsewhere` to the end: they cannot be downloaded again."""
+    """Move the zips that may be the last copy to the end: those in neither the module cache nor `elsewhere`."""
     return sorted(ordered, key=lambda candidate: not (candidate.in_module_cache or candidate.key in elsewhere))
 
 

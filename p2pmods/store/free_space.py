@@ -43,7 +43,10 @@ def is_low_on_space(directory: Path) -> bool:
 
 
 def low_space_message(data: Path) -> str | None:
-    """Return a message for the user if the disk of the data directory is low on space, else None."""
+    """Return a message for the user if the disk of the data directory is low on space, else None.
+
+    Always returns None inside `using_reserved_space`.
+    """
     if current_context().uses_reserve or not is_low_on_space(data):
         return None
     return f"the disk that holds {data} is low on space, so new files are not cached"

@@ -12,15 +12,15 @@ class StoreLimits:
     The `disk_limit` setting bounds the module files themselves.
     """
 
-    # When one of these limits is exceeded, the oldest entries are dropped.
+    # When one of these limits is exceeded, the oldest entries are dropped, unless the comment says otherwise.
     max_quarantine_files: int = 100  # corrupt files kept for inspection
     max_quarantine_bytes: int = 1 << 30  # fits two zips of the maximum size; the newest file is always kept
     max_pinned_bytes: int = 4 << 30  # total size of pinned files; a dropped one is requested from peers again
     max_refusals: int = 10_000  # refused files that `p2pmods why` can report
     max_receipts: int = 100_000  # applies separately to sources of pinned files and uploads of private files
     max_saved_responses: int = 50_000  # upstream responses to version queries, for use during an outage
-    max_unsaved_verdicts: int = 100_000  # verdicts waiting to be written; only reached while the index is read-only
-    # projects beyond `max_projects` whose zips are remembered, so that an alarm can name them
+    max_unsaved_verdicts: int = 100_000  # verdicts waiting to be written; new ones are dropped beyond this
+    # projects that are no longer on the dashboard, but whose zips are remembered so that an alarm can name them
     max_older_projects: int = 200
     max_projects: int = 8  # projects shown on the dashboard
     # Files per project, which are all looked up for each report. A larger project is not recorded.

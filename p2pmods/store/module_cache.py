@@ -57,7 +57,7 @@ class ModuleCache:
     def read_h1(self, key: FileKey) -> str | None:
         """Return the `h1:` hash of a `.mod` file, or the hash that the `go` command recorded for a zip.
 
-        Returns None for a missing file or an `.info`.
+        Returns None for an `.info`, or if the file or the zip's `.ziphash` is missing or unreadable.
         """
         path = self.find(key)
         if path is None or key.kind is FileKind.INFO:
@@ -70,9 +70,7 @@ class ModuleCache:
         return hash_go_mod(data) if key.kind is FileKind.MOD else data.decode("ascii", "replace").strip()
 
     def scan(self) -> Iterator[tuple[FileKey, Path]]:
-        """Yield every module file in the cache, in no particular order. This is slow, but the caller may stop
-        early.
-        """
+        """Yield every module file in the cache, in no particular order. A full scan is slow."""
         for key, name in walk(self.download):
             with suppress(OSError):
                 if stat.S_ISREG(os.lstat(name).st_mode):
@@ -197,9 +195,7 @@ class ModuleCacheScanner:
             self._core.rows.put(after)
 
     def _evidence(self, row: StoredFile) -> tuple[Evidence, ...]:
-        """Return the evidence for `row`: `FromModuleCache`, plus the proofs of the stored copy if it has the
-        same h1.
-        """
+        """Return `FromModuleCache`, plus the proofs of the stored copy of `row` if it has the same h1."""
         stored = self._core.rows.get(row.key)
         same = stored is not None and stored.h1 is not None and stored.h1 == row.h1
         proofs = tuple(item for item in stored.evidence if item.proven) if stored is not None and same else ()

@@ -1,8 +1,10 @@
 """Store pinned files: files that match a go.sum hash but have no checksum database proof.
 
 A pinned file may be served only to a client that asks for the same hash. It is therefore kept outside `modules/`,
-which any `go` command may read. Each file is named after its hash, so it needs no index row, and is verified when
-this process first uses it.
+which any `go` command may read. Each file is named after its hash, so it can be found without the index, which
+records only its source. It is verified when this process first uses it.
+
+A pinned file is not protected from eviction: the oldest are removed when the directory exceeds its limit.
 """
 
 from __future__ import annotations
@@ -62,9 +64,7 @@ class PinnedFiles:
         return None if path is None else self.verify(key, h1, path)
 
     def verify(self, key: FileKey, h1: str, path: Path) -> StoredFile | None:
-        """Return the file at `path`, which is pinned or in the module cache, if it has this hash. Else return
-        None.
-        """
+        """Return the file at `path`, which is pinned or in the module cache, or None unless it has this hash."""
         try:
             checked, fingerprint = self.check(key, path)
             at = path.lstat().st_mtime
@@ -76,8 +76,7 @@ class PinnedFiles:
         return StoredFile(key, path, checked.size, checked.sha256, h1, source, (Pin("go.sum"),), fingerprint)
 
     def check(self, key: FileKey, path: Path) -> tuple[CheckedFile, str]:
-        """Check the file at `path`, which is pinned or in the module cache, and return the result and its
-        fingerprint.
+        """Check the file at `path`, which is pinned or in the module cache. Return the result and its fingerprint.
 
         Results and rejections are cached, so an unchanged file is read only once however often it is requested.
         Raises MalformedData, ZipRefused or OSError.

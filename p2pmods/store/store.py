@@ -1,8 +1,8 @@
 """`Store`, the interface to the node's cached module files and to its records about them.
 
 Files are stored in the layout of Go's module cache, and a SQLite index records the hashes, source and evidence of
-each. The store also keeps marks on versions that must not be served, upstream responses for use in an outage, alarms,
-the queue of files that need a proof, and traffic counters.
+each. The store also keeps marks (records that a version must not be served), upstream responses for use in an outage,
+alarms, the queue of files that need a proof, and traffic counters. The package docstring defines these terms.
 
 Every method may be called from any thread. Methods documented as blocking read or sync files, so call them in a
 worker thread; the others are quick. When the disk is full or failing, commits raise StoreError but reads continue to
@@ -185,10 +185,11 @@ class Store:
     # Reading
 
     def get_nowait(self, key: FileKey) -> StoredFile | None:
-        """Return the file if its status is unchanged since it was last verified, or None if it is not in the store.
+        """Return the file if its status is unchanged since it was last verified.
 
-        Raises trio.WouldBlock if the file must be verified first, in which case the caller should use `get`. Raises
-        Poisoned or Tombstoned if it must not be served.
+        Returns None if it is not in the store, is a synthesized `.info`, or the index cannot be read. Raises
+        trio.WouldBlock if the file must be verified first, in which case the caller should use `get`. Raises Poisoned
+        or Tombstoned if it must not be served.
         """
         self._core.marks.check(key)
         try:
@@ -212,8 +213,9 @@ class Store:
     async def get(self, key: FileKey) -> StoredFile | None:
         """Return the file, verifying it again in a worker thread if its status has changed.
 
-        Returns None if the file is not in the store (without a trio checkpoint), or if it was corrupt and has been
-        quarantined. Raises Poisoned or Tombstoned if it must not be served.
+        Returns None, without a trio checkpoint, when `get_nowait` would. Also returns None if the file turns out to
+        be gone or corrupt, or if a disk failure prevents the check. Raises Poisoned or Tombstoned if it must not be
+        served.
         """
         try:
             stored = self.get_nowait(key)
@@ -353,7 +355,7 @@ class Store:
 
         If the store already has the same file, the new evidence is added to it. If it has different contents with
         evidence that is at least as strong, that file is kept and returned. To republish a removed version, commit
-        all of its files and then call `allow`.
+        all of its files and then call `lift_tombstone`.
 
         Raises StoreError (for example if the disk is full, leaving nothing behind), HashMismatch if `content` is not
         what was verified, Poisoned or Tombstoned.
@@ -361,9 +363,10 @@ class Store:
         return self._committer.commit(verified, content)
 
     def promote_pinned(self, pinned_file: StoredFile, expected: ExpectedHash) -> None:
-        """Move a pinned file into the store, now that `expected` makes it valid for every client.
+        """Move a pinned file into the store, now that `expected` makes it valid for every client. Blocks.
 
-        A corrupt file is deleted instead. Blocks. Raises the same errors as `commit`.
+        A file that is corrupt or does not match `expected` is recorded as refused and deleted instead. Raises
+        StoreError, Poisoned or Tombstoned.
         """
         try:
             checked, _ = self.pinned.check(pinned_file.key, pinned_file.path)
@@ -506,6 +509,7 @@ class Store:
         self._core.marks.check(subject)
 
     def marks(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
+        """Return the marks that stop a version, or one of its files, from being served. Usually there are none."""
         return self._core.marks.lookup(subject)
 
     def all_marks(self) -> list[Mark]:
@@ -514,8 +518,9 @@ class Store:
     # Saved upstream responses
 
     def save_response(self, path: str, query: str, response: SavedResponse) -> None:
-        """Save an upstream's response to `query` (such as "list", "@latest" or "main") for `path`. Raises
-        StoreError.
+        """Save an upstream's response to `query` (such as "list", "@latest" or "main") for `path`.
+
+        Raises StoreError.
         """
         self._core.upstream_lists.save_response(path, query, response)
 
@@ -524,7 +529,10 @@ class Store:
         return self._core.upstream_lists.load_response(path, query)
 
     def record_versions(self, path: str, versions: Iterable[str]) -> None:
-        """Record the canonical versions that an upstream listed for `path`; see `highest`. Raises StoreError."""
+        """Record the canonical versions that an upstream listed for `path`, for `highest_version`.
+
+        Raises StoreError.
+        """
         if self._core.upstream_lists.record_versions(path, versions):
             with self._core.path_lock(path):
                 self._core.update_file_proxy(path)
@@ -580,9 +588,7 @@ class Store:
         return sorted(by_id.values(), key=lambda alarm: (alarm.since, alarm.id))
 
     def is_frozen(self, database: str) -> bool:
-        """Return whether this checksum database has signed conflicting logs, so that no new data from it is
-        trusted.
-        """
+        """Return whether this checksum database has signed conflicting logs, so that its new data is not trusted."""
         return (self._core.layout.sumdb / database / FROZEN_FILE).exists()
 
     # The proof queue, which consists of the rows of `files` that have no proof
@@ -610,7 +616,7 @@ class Store:
         return self._unproven[1]
 
     def refresh_counts(self) -> None:
-        """Count the files now, so that the next calls to `statistics` and `in_module_cache` are quick.
+        """Count the files now, so that the next calls to `statistics` and `module_cache_usage` are quick.
 
         Blocks in proportion to the size of the store. Never raises.
         """
@@ -622,7 +628,7 @@ class Store:
     def zip_counts(self) -> tuple[int, int]:
         """Return the number of zips in the store, and the number that only Go's module cache has.
 
-        This does not query the index: the numbers are as of the last `statistics` and `in_module_cache`.
+        This does not query the index: the numbers are as of the last `statistics` and `module_cache_usage`.
         """
         return self._stored_zips, self._module_cache_zips
 
@@ -665,9 +671,8 @@ class Store:
         return len(requested) == self._core.limits.flush_batch_size
 
     def _flush_if_due(self) -> None:
-        if (
-            abs(self._core.clock() - self._flushed_at) <= self._core.limits.flush_interval
-        ):  # The clock may have been set back.
+        # Use the absolute value, because the clock may have been set back.
+        if abs(self._core.clock() - self._flushed_at) <= self._core.limits.flush_interval:
             return
         try:
             if self._flush_batch():
@@ -721,8 +726,6 @@ class Store:
         return self._in_module_cache[1]
 
     def traffic_since_start(self) -> dict[str, FileTraffic]:
-        """Return the traffic since the store was opened. Unlike `statistics`, this does not count the stored
-        files.
-        """
+        """Return the traffic since the store was opened. This is quicker than `statistics`, which counts files."""
         now = self._core.counters.since_start()
         return {name: now.get(name, FileTraffic()) for name in sorted(_SOURCES)}

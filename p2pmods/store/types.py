@@ -86,8 +86,9 @@ class StoredFile:
 
     @classmethod
     def from_row(cls, key: FileKey, row: Mapping[str, Any], layout: Layout) -> StoredFile:
-        """Build a StoredFile from an index row that has FILE_COLUMNS. Raises TypeError, ValueError or
-        MalformedData.
+        """Build a StoredFile from an index row that has FILE_COLUMNS.
+
+        Raises TypeError, ValueError or MalformedData.
         """
         return cls(
             key=key,
@@ -222,7 +223,7 @@ class Usage:
 
 @dataclass(frozen=True, slots=True)
 class RemoveReport:
-    """The files and bytes that `Store.remove` deleted. `module` is not downloaded again until `Store.allow`."""
+    """The files and bytes that `Store.remove` deleted. `module` stays blocked until `Store.lift_tombstone`."""
 
     module: ModuleVersion
     files: int

@@ -19,9 +19,8 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-FILE_IN_USE_TIMEOUT: Final = (
-    2.0  # seconds to wait for a virus scanner or indexer to release a file, as in Go's robustio
-)
+# Seconds to wait for a virus scanner or indexer to release a file, as in Go's robustio.
+FILE_IN_USE_TIMEOUT: Final = 2.0
 _FILE_IN_USE_ERRORS: Final = (5, 32)  # ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION
 _NETWORK_FILE_SYSTEMS: Final = re.compile(
     r"nfs\d*|cifs|smb\w*|9p|afs|afpfs|webdav|ceph|lustre|beegfs|fuse\.(sshfs|s3fs|rclone|glusterfs)"

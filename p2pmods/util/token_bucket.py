@@ -32,7 +32,7 @@ class TokenBucket:
         return self._tokens >= 1
 
     def take(self, *, now: float, share: float = 1.0) -> bool:
-        """Consume `share` of a token and return True, or return False if no whole token is available."""
+        """Consume `cost` tokens and return True, or return False if no whole token is available."""
         if not self.has_token(now=now):
             return False
         self._tokens -= share

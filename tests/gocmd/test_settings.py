@@ -62,7 +62,7 @@ TEXT = "# GOPRIVATE=no.example\nGOPRIVATE=old.example\nnonsense\n=x\n gopath=x\n
         TEXT.replace("\n", "\r\n").encode("utf-16"),
         TEXT.encode() + b"\xff\xfe=\x00\n",
     ],
-    ids=["plain", "no last newline", "mark", "UTF-16", "CRLF", "PowerShell", "damaged"],
+    ids=["plain", "no last newline", "byte order mark", "UTF-16", "CRLF", "PowerShell", "damaged"],
 )
 def test_env_file_is_parsed_in_any_encoding_and_line_ending(data):
     assert parse_env_file(data) == {"GOPRIVATE": "a.example", "GOFLAGS": "-a=b"}

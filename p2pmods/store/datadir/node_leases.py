@@ -1,7 +1,7 @@
 """Track which commands are using the node of a data directory.
 
 Each command holds a lease: its own locked file in DATA/leases. The operating system releases the lock however the
-command exits.
+command exits. These leases are unrelated to the download leases that peers grant each other.
 """
 
 from __future__ import annotations

@@ -71,7 +71,7 @@ def acquire_lock(data: Path) -> Lock:
 
 
 def is_locked(data: Path) -> bool:
-    """Return whether a process has the store in `data` open.
+    """Return whether a process has the store in `data` open. An error while checking counts as yes.
 
     This creates no file, but it briefly takes the lock, so a concurrent attempt to open the store fails.
     """

@@ -2,13 +2,12 @@
 
 `DATA/modules/sumdb/<name>/` is public, and is also read through `GOPROXY=file://DATA/modules`. It contains
 `supported`, `latest`, `lookup/` and `tile/`. A lookup file includes the tree head that was newest when it was
-written, and is never rewritten. The set of known tree heads therefore only grows, and the right-edge tiles of every
-known head must stay available. A partial tile is removed once its full tile is on disk, because the `go` command then
-uses a prefix of the full tile.
+written, and is never rewritten. The right-edge tiles of every head ever stored must therefore stay available. A
+partial tile is removed once its full tile is on disk, because the `go` command then uses a prefix of the full tile.
 
 `DATA/sumdb/<name>/` is private to the node:
 
-- `heads.json` lists the known heads, and is the commit point of every update.
+- `heads.json` lists the newest MAX_HEADS heads, and is the commit point of every update.
 - `growth.json` records the size of the newest head on each day.
 - `frozen.json` exists once the database has been caught signing two different logs. No code removes it: the user
   deletes it after reading the evidence, while no node is running.
@@ -51,9 +50,8 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
 
 
-_TYPICAL_FILE_SIZE: Final = (
-    16 << 10
-)  # bytes; few files are larger, and allocating `limit` for every read would be slower
+# Bytes to read first. Few files are larger, and allocating `limit` bytes for every read would be slower.
+_TYPICAL_FILE_SIZE: Final = 16 << 10
 
 
 class SumdbDirectory:
@@ -176,7 +174,8 @@ class DatabaseAlarm:
 class SumdbFiles(SumdbDirectory):
     """Read and write access to the files of the checksum database `name` in the data directory `data`.
 
-    Methods that write block, and may be called in a worker thread.
+    The methods that write are blocking, and may be called in a worker thread. If the disk is not writable, they set
+    `write_error`, and raise StoreError once the unsaved files exceed MAX_UNSAVED_BYTES.
     """
 
     def __init__(self, data: Path, name: str, *, clock: Callable[[], float] = time.time) -> None:
@@ -336,7 +335,10 @@ class SumdbFiles(SumdbDirectory):
                 raise StoreError(f"failed to save checksum database files: {self.write_error}") from error
 
     def _defer(self, files: Mapping[Path, bytes]) -> bool:
-        """Keep `files` in memory if the disk is low on space and they fit. Evidence is never deferred."""
+        """Keep `files` in memory if the disk is low on space and they fit, and return whether they were kept.
+
+        Evidence and `frozen.json` are never deferred.
+        """
         if any(path.parent == self._evidence or path.name == FROZEN_FILE for path in files):
             return False
         if not is_low_on_space(self._data):

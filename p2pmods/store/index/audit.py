@@ -1,7 +1,17 @@
-"""The audit log, DATA/audit.jsonl: one JSON line for each file admitted or refused, each mark and each alarm.
+"""The audit log, DATA/audit.jsonl, which has one JSON line for each event.
 
-An index rebuild takes evidence, marks and alarms from this log, and everything else from the files on disk. Readers
-skip a line that a crash left incomplete.
+The `event` field has one of these values, which must not change:
+
+- `entered`: a file was committed to the store.
+- `evidence`: a stored file gained evidence.
+- `refused`, `quarantined` or `evicted`: a file was rejected or left the store.
+- `given`: a private file was uploaded to a teammate.
+- `alarm` or `acknowledged`: an alarm was raised, or the user acknowledged it.
+- A value of `MarkState` or `recovery.LIFT_EVENTS`: a mark, which stops a version from being served, was set or
+  lifted.
+
+An index rebuild takes hashes, evidence, refusals, marks and alarms from this log, and the list of files from the
+disk. Readers skip a line that a crash left incomplete.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ _UPSERT: Final = (
 
 
 class TrafficCounters:
-    """Counts files and bytes by name, such as "store", "upstream", "given" or "quarantined".
+    """Counts files and bytes by name: a `SourceKind` value, "given" (uploaded to peers) or "quarantined".
 
     The constructor raises StoreError if the index cannot be read.
     """

@@ -9,13 +9,15 @@ log, and the query is retried once.
 If the disk is read-only or full, or another process has locked the file, the index is opened read-only. If even that
 fails, it is rebuilt in memory. In both cases there is no writer, and each write first tries to reopen the file.
 
-The table `files` has one row for each file in the store (`place` 0) or in Go's module cache (`place` 1).
+The table `files` has one row for each file in the store (`place` 0) or in Go's module cache (`place` 1). `marks`
+lists the versions that must not be served, `answers` has saved upstream responses, and `highest` has the highest
+version seen of each module.
 
 SQLite does not notice a flipped bit inside a value. One such bit could poison a good version (through the `h1` of a
-file with a proof), release a poisoned one (`marks`) or give the `go` command the wrong version (`answers`). These
-rows therefore carry a CRC-32 in the column `seal`, and a mismatch triggers a rebuild. The CRC does not cover three
-Unix times in `files`: `proof_next` (when to retry getting a proof), `last_requested`, and `last_read` (when the whole
-file was last read to verify it).
+file with a proof), release a poisoned one, or give the `go` command the wrong version. The rows of these four tables
+therefore carry a CRC-32 in the column `seal`, and a mismatch triggers a rebuild. The CRC does not cover three Unix
+times in `files`: `proof_next` (when to retry getting a proof), `last_requested`, and `last_read` (when the whole file
+was last read to verify it).
 """
 
 from __future__ import annotations
@@ -47,9 +49,8 @@ def application_id(version: int) -> int:
     return 0x70320000 ^ version
 
 
-# SQL indexes that are added to older databases on open. They quickly find the files of a small module cache next to a
-# large store, the modules published on this node, and the files that need a proof next to a large unverified module
-# cache.
+# SQL indexes that are added to older databases on open. Each avoids a scan of a large `files` table to find a few
+# rows: the files in the module cache, those published on this node, and those that need a proof.
 ADDED_INDEXES: Final = (
     "CREATE INDEX IF NOT EXISTS files_in_module_cache ON files (path, version, kind) WHERE place = 1",
     "CREATE INDEX IF NOT EXISTS files_published ON files (path) WHERE source_kind = 'published'",

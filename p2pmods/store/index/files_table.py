@@ -104,9 +104,7 @@ class FileRows:
         return {key for key, rows in zip(keys, self._database.read_many(sql, names), strict=True) if rows}
 
     def filter_unproven(self, modules: Sequence[ModuleVersion]) -> set[FileKey]:
-        """Return the `.mod` files and zips of `modules` that are in the store or the module cache without any
-        proof.
-        """
+        """Return the `.mod` files and zips of `modules` that are in the store or module cache but have no proof."""
         sql = (
             "SELECT kind = 'zip' FROM files WHERE path = ? AND version = ? AND kind IN ('mod', 'zip')"
             " GROUP BY kind HAVING MAX(proven) = 0"

@@ -44,7 +44,7 @@ UPSTREAM_STATES: Final = (WithdrawnState.MALWARE, WithdrawnState.BLOCKED)
 class Mark:
     """A record that `module` must not be served, in effect since the Unix time `at`.
 
-    `kind` is the kind of file that caused the mark, or "" for a removed version.
+    `kind` is the FileKind value of the file that caused the mark, or "" for a removed version.
     """
 
     module: ModuleVersion

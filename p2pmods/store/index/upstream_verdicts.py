@@ -41,10 +41,12 @@ class Verdicts:
         )
 
     def record(self, module: ModuleVersion, upstream: str) -> None:
+        """Record that `upstream` allows the zip. The verdict is dropped if too many are waiting to be written."""
         if len(self._unsaved) < self._limits.max_unsaved_verdicts:
             self._unsaved[module] = upstream, self._clock()
 
     def expire(self, module: ModuleVersion) -> None:
+        """Invalidate the verdict for `module`, so that the upstream is probed again."""
         self._unsaved[module] = "", 0.0
 
     def flush(self) -> None:
