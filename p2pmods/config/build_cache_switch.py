@@ -7,7 +7,8 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.secret_files import make_data_directory, write_private_json
+from p2pmods.config.data_directory import make_data_directory
+from p2pmods.config.secret_files import write_private_json
 from p2pmods.gocmd.settings import MAX_ENV_FILE_SIZE
 from p2pmods.system.files import open_for_reading
 

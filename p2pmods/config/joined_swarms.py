@@ -22,7 +22,8 @@ import unicodedata
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.secret_files import make_data_directory, write_private_json
+from p2pmods.config.data_directory import make_data_directory
+from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
 from p2pmods.config.values import Address, SwarmSetting, parse_peers, parse_swarm
 from p2pmods.errors import UserError

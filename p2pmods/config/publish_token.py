@@ -6,7 +6,8 @@ import json
 import secrets
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.config.secret_files import make_data_directory, write_private_json
+from p2pmods.config.data_directory import make_data_directory
+from p2pmods.config.secret_files import write_private_json
 from p2pmods.errors import UserError
 from p2pmods.system.files import open_for_reading
 

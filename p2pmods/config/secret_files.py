@@ -2,62 +2,21 @@
 
 from __future__ import annotations
 
-import contextlib
-import errno
 import json
 import os
 import shlex
 import stat
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from p2pmods.errors import StoreError
+from p2pmods.config.data_directory import MAX_NODE_FILE_SIZE as MAX_NODE_FILE_SIZE
+from p2pmods.config.data_directory import NODE_FILE as NODE_FILE
+from p2pmods.config.data_directory import ensure_directory as ensure_directory
+from p2pmods.config.data_directory import hide_from_git as hide_from_git
+from p2pmods.config.data_directory import make_data_directory as make_data_directory
 from p2pmods.system.files import write_atomic
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-NODE_FILE: Final = "node.json"
-MAX_NODE_FILE_SIZE: Final = 64 << 10  # bytes
-
-
-def make_data_directory(data: Path) -> None:
-    """Create the data directory if needed, accessible only to its owner. Raises OSError or StoreError."""
-    ensure_directory(data)
-    with contextlib.suppress(OSError):
-        if next(data.iterdir(), None) is None:
-            hide_from_git(data)
-
-
-def ensure_directory(data: Path) -> None:
-    """Check the path of the data directory and create it if it is missing. Raises OSError and StoreError."""
-    check_link(data)
-    try:
-        data.mkdir(mode=0o700, parents=True, exist_ok=True)
-    except FileExistsError as error:  # With `exist_ok`, this means that something else has the name.
-        raise NotADirectoryError(errno.ENOTDIR, "not a directory", error.filename) from error
-
-
-def check_link(data: Path) -> None:
-    """Refuse a data directory that is a dangling link, or a link that another user could redirect."""
-    if not data.is_symlink():
-        return
-    if hasattr(os, "geteuid") and (owner := data.lstat().st_uid) not in (os.geteuid(), 0):
-        raise StoreError(
-            f"{data} is a symbolic link that belongs to user {owner}"
-            "\nhint: create the link yourself, or choose another directory with --data"
-        )
-    if not data.exists():
-        raise StoreError(
-            f"{data} is a symbolic link to {data.readlink()}, which does not exist"
-            "\nhint: mount the disk or create that directory"
-        )
-
-
-def hide_from_git(data: Path) -> None:
-    """Keep Git from committing a data directory inside a repository, since it has secrets and private modules."""
-    # The file already exists, or the disk is full.
-    with contextlib.suppress(OSError), (data / ".gitignore").open("x") as file:
-        file.write("*\n")
 
 
 def write_private_json(path: Path, value: object) -> None:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import filelock
 
-from p2pmods.config.secret_files import MAX_NODE_FILE_SIZE, NODE_FILE, ensure_directory, hide_from_git
+from p2pmods.config.data_directory import MAX_NODE_FILE_SIZE, NODE_FILE, ensure_directory, hide_from_git
 from p2pmods.errors import StoreError, StoreInUse, printable
 from p2pmods.store.datadir import fs
 from p2pmods.store.datadir.layout import Layout

@@ -1,0 +1,62 @@
+"""Create the data directory safely, and name the file in it through which commands find the running node.
+
+Commands use this without opening the store. `store/datadir/prepare.py` adds the subdirectories and the lock.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.errors import StoreError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+NODE_FILE: Final = "node.json"  # A running node writes it, so that commands can find the node.
+MAX_NODE_FILE_SIZE: Final = 64 << 10  # bytes
+
+
+def make_data_directory(data: Path) -> None:
+    """Like `ensure_directory`, but also hide the directory from Git if it is empty."""
+    ensure_directory(data)
+    with contextlib.suppress(OSError):
+        if next(data.iterdir(), None) is None:
+            hide_from_git(data)
+
+
+def ensure_directory(data: Path) -> None:
+    """Create the data directory if it is missing, accessible only to its owner.
+
+    Raises StoreError if `data` is an unsafe symbolic link, or OSError.
+    """
+    _check_symlink(data)
+    try:
+        data.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except FileExistsError as error:  # With `exist_ok`, this means that something else has the name.
+        raise NotADirectoryError(errno.ENOTDIR, "not a directory", error.filename) from error
+
+
+def _check_symlink(data: Path) -> None:
+    """Raise StoreError if `data` is a dangling link, or a link that another user could redirect."""
+    if not data.is_symlink():
+        return
+    if hasattr(os, "geteuid") and (owner := data.lstat().st_uid) not in (os.geteuid(), 0):
+        raise StoreError(
+            f"{data} is a symbolic link that belongs to user {owner}"
+            "\nhint: create the link yourself, or choose another directory with --data"
+        )
+    if not data.exists():
+        raise StoreError(
+            f"{data} is a symbolic link to {data.readlink()}, which does not exist"
+            "\nhint: mount the disk or create that directory"
+        )
+
+
+def hide_from_git(data: Path) -> None:
+    """Keep Git from committing a data directory inside a repository, since it has secrets and private modules."""
+    # Ignore errors: the file may already exist, or the disk may be full.
+    with contextlib.suppress(OSError), (data / ".gitignore").open("x") as file:
+        file.write("*\n")
