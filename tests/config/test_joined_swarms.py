@@ -161,8 +161,25 @@ def invite_with_body(body: bytes) -> str:
         b"\x02" + bytes(32) + b"\xff\xffa.b",
     ],
     ids=[
-        *("empty", "no secret", "short secret", "cut address", "port 0", "odd address", "five addresses"),
-        *("no size", "no host", "empty pattern", "escape", "space", "umlaut", "2001 characters", "longer than it is"),
+        *(
+            "empty",
+            "no secret",
+            "short secret",
+            "truncated address",
+            "port 0",
+            "bad address length",
+            "five addresses",
+        ),
+        *(
+            "no size",
+            "no host",
+            "empty pattern",
+            "escape",
+            "space",
+            "umlaut",
+            "2001 characters",
+            "truncated patterns",
+        ),
     ],
 )
 def test_crafted_invite_is_rejected(body: bytes) -> None:

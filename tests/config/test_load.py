@@ -340,7 +340,7 @@ def test_peer_without_a_port_gets_the_default_port(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "why"),
+    ("text", "reason"),
     [
         ("http://10.1.2.3:3070", "not a URL"),
         ("10.1.2.3:", "invalid port"),
@@ -348,8 +348,8 @@ def test_peer_without_a_port_gets_the_default_port(tmp_path: Path) -> None:
         ("a b", "value 'a b' .*invalid host"),
     ],
 )
-def test_invalid_peer_error_gives_the_reason(tmp_path: Path, text: str, why: str) -> None:
-    with pytest.raises(UsageError, match=why):
+def test_invalid_peer_error_gives_the_reason(tmp_path: Path, text: str, reason: str) -> None:
+    with pytest.raises(UsageError, match=reason):
         load({"data": str(tmp_path), "peers": [text]})
 
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from p2pmods.store.store import Store
 
 SIGNED = Signed(("ann",))
-OF_EACH_KIND = (
+EVIDENCE_OF_EACH_KIND = (
     SumdbProof("x", 1, 2),
     Pin("go.sum"),
     SIGNED,
@@ -41,9 +41,9 @@ OF_EACH_KIND = (
 def test_evidence_strength_matches_the_manual() -> None:
     manual = (Path(__file__).parents[2] / "docs" / "SECURITY.md").read_text()
     table = manual.partition("\n## Evidence\n")[2].partition("\n## ")[0]
-    ranks = {item.kind: evidence_strength((item,)) for item in OF_EACH_KIND}
+    ranks = {item.kind: evidence_strength((item,)) for item in EVIDENCE_OF_EACH_KIND}
     order = [ranks[kind] for kind in re.findall(r"^\| `(\S+)` \|", table, re.MULTILINE)]
-    assert len(order) == len(OF_EACH_KIND)
+    assert len(order) == len(EVIDENCE_OF_EACH_KIND)
     assert all(stronger > weaker for stronger, weaker in pairwise([*order, evidence_strength(())]))
 
 

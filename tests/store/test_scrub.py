@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from tests.store.conftest import Clock
 
 
-def rot(store: Store, file: FileKey) -> None:
+def flip_bit(store: Store, file: FileKey) -> None:
     """Flip one bit without changing the recorded fingerprint, as bit rot would."""
     row = store._core.rows.get(file)
     assert row is not None
@@ -34,7 +34,7 @@ def rot(store: Store, file: FileKey) -> None:
 
 async def test_bit_rot_is_detected_and_the_file_removed(store: Store, clock: Clock, autojump_clock: object) -> None:
     put_all(store)
-    rot(store, key("zip"))
+    flip_bit(store, key("zip"))
     report = await store.scrub()
     assert (report.files, report.damaged) == (3, 1)
     assert store.get_nowait(key("zip")) is None
@@ -86,7 +86,7 @@ async def test_corrupt_synthesized_info_is_regenerated(store: Store, clock: Cloc
     put(store, key("mod", module))
     put(store, key("zip", module))
     before = (store.modules / key("info", module).url_path).read_bytes()
-    rot(store, key("info", module))
+    flip_bit(store, key("info", module))
     clock.now += store.limits.scrub_interval + 1
     await store.scrub()
     assert (store.modules / key("info", module).url_path).read_bytes() == before

@@ -115,19 +115,19 @@ def test_file_in_use_by_a_virus_scanner_is_retried_until_a_timeout(path: Path, m
 
 
 @pytest.mark.parametrize(
-    ("answer", "calls"), [(0, ["full"]), (errno.ENOTSUP, ["full", "plain"]), (errno.EIO, ["full"])]
+    ("error_number", "expected_calls"), [(0, ["full"]), (errno.ENOTSUP, ["full", "plain"]), (errno.EIO, ["full"])]
 )
-def test_sync_uses_full_fsync_on_macos(monkeypatch, answer, calls) -> None:
-    made = []
+def test_sync_uses_full_fsync_on_macos(monkeypatch, error_number, expected_calls) -> None:
+    calls = []
 
     def fcntl(_descriptor, command):
-        made.append(command)
-        if answer:
-            raise OSError(answer, "no")
+        calls.append(command)
+        if error_number:
+            raise OSError(error_number, "no")
 
     monkeypatch.setattr(files, "sys", SimpleNamespace(platform="darwin"))
     monkeypatch.setitem(sys.modules, "fcntl", SimpleNamespace(fcntl=fcntl, F_FULLFSYNC="full"))
-    monkeypatch.setattr(os, "fsync", lambda _: made.append("plain"))
-    with pytest.raises(OSError) if answer == errno.EIO else nullcontext():
+    monkeypatch.setattr(os, "fsync", lambda _: calls.append("plain"))
+    with pytest.raises(OSError) if error_number == errno.EIO else nullcontext():
         files.sync(3)
-    assert made == calls
+    assert calls == expected_calls
