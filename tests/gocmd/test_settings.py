@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 from pathlib import Path
@@ -121,13 +122,17 @@ def test_a_second_change_with_the_same_time_and_size_is_seen(tmp_path):
 def test_temporarily_unreadable_file_keeps_its_last_values(tmp_path, monkeypatch):
     file = tmp_path / "env"
     file.write_text("GOPRIVATE=a.example\n")
-    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=Clock())
+    settings = GoSettings({"GOENV": str(file), "PATH": ""}, monotonic=(clock := Clock()))
+    attempts = []
 
-    def refuse(*_arguments, **_more):
-        raise OSError(24, "Too many open files")
+    def fail_to_open(path):
+        attempts.append(path)
+        raise OSError(errno.EMFILE, "Too many open files")
 
-    monkeypatch.setattr(Path, "open", refuse)
+    monkeypatch.setattr(gosettings, "open_for_reading", fail_to_open)
+    clock.now += CHANGE_GRACE_DURATION + 1
     assert values(settings) == ["a.example"]
+    assert file in attempts
 
 
 def test_fifo_as_env_file_is_not_read(tmp_path):
