@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gocmd.env import find_go
+from p2pmods.gocmd.env import find_go, guess_goroot
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
@@ -172,7 +172,7 @@ def _goroot_env_file(environ: Mapping[str, str], user_file: Path | None) -> Path
         with contextlib.suppress(OSError):
             goroot = _read_env_file(user_file).get("GOROOT") or goroot
     go = find_go(environ)
-    candidates = [goroot] if goroot else [go.resolve().parents[1]] if go is not None else _STANDARD_GOROOTS
+    candidates = [goroot] if goroot else [guess_goroot(go)] if go is not None else _STANDARD_GOROOTS
     return next((Path(root, "go.env") for root in candidates if Path(root, "go.env").is_file()), None)
 
 
