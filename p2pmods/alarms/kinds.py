@@ -97,7 +97,8 @@ class ChecksumMismatchAlarm(AlarmKind):
 class PoisonedVersionAlarm(AlarmKind):
     """`poisoned:MODULE@VERSION`: the database lists two hashes for the version, so it is not served.
 
-    The store derives this alarm from the version's mark. Clearing the alarm removes the mark.
+    The store derives this alarm from the version's *mark*, the index entry that blocks it. Clearing the alarm removes
+    the mark.
     """
 
     def evidence(self, alarm: Alarm, context: AlarmContext) -> str | None:
@@ -120,6 +121,7 @@ class ForkedDatabaseAlarm(AlarmKind):
 
     def facts(self, alarm: Alarm, context: AlarmContext) -> AlarmFacts:
         """Return the two conflicting trees. A tree is None if its note cannot be read."""
+        # "ours" is the smaller tree, or the stored one if their sizes are equal. "theirs" is the other.
         trees: dict[str, TreeHead | None] = {"ours": None, "theirs": None}
         for name in (alarm.evidence or "").split(", "):
             side = name.removesuffix(".note").rpartition("-")[2]
@@ -242,6 +244,7 @@ def build_conflict_id(node: str, other_node: str) -> str:
 
 
 def mark_alarm_id(mark: Mark) -> str:
+    """Return the ID of the alarm for a mark, the index entry that blocks a withdrawn version."""
     return f"{mark.state.value}:{mark.module}"
 
 

@@ -109,6 +109,7 @@ class Alarms:
         )
         log.error("file does not match the checksum database", file=str(mismatch.key), served_to=deliveries)
         self._store.refuse(mismatch.key, mismatch.source, text)
+        # In the saved evidence, "stated" is the database's hash, "found" the file's, and "by" the proof.
         facts = {
             "stated": mismatch.want,
             "found": mismatch.got,
@@ -132,22 +133,23 @@ class Alarms:
     def manifest_conflict(self, first: SignedManifest, second: SignedManifest) -> bool:
         """Raise an alarm for two conflicting manifests. Return False if an alarm already lists both hashes."""
         kind = FileKind.MOD if first.manifest.mod_h1 != second.manifest.mod_h1 else FileKind.ZIP
-        claims = [(str(signed.manifest.h1(kind)), list(signed.signatures)) for signed in (first, second)]
+        hashes = [(str(signed.manifest.h1(kind)), list(signed.signatures)) for signed in (first, second)]
         notes = {"first.manifest": first.note, "second.manifest": second.note}
-        return self._conflicting_hashes(FileKey(first.manifest.module, kind), claims, notes)
+        return self._conflicting_hashes(FileKey(first.manifest.module, kind), hashes, notes)
 
     def manifest_mismatch(self, signed: SignedManifest, key: FileKey, h1: str, source: str) -> bool:
         """Raise an alarm because `source` sent `key` with a different hash than teammates signed.
 
         Returns False if an alarm already lists both hashes.
         """
-        claims = [(str(signed.manifest.h1(key.kind)), list(signed.signatures)), (h1, [source])]
-        return self._conflicting_hashes(key, claims, {"first.manifest": signed.note})
+        hashes = [(str(signed.manifest.h1(key.kind)), list(signed.signatures)), (h1, [source])]
+        return self._conflicting_hashes(key, hashes, {"first.manifest": signed.note})
 
     def _conflicting_hashes(self, key: FileKey, claims: list[tuple[str, list[str]]], notes: dict[str, bytes]) -> bool:
-        """Raise or extend the alarm for a private version with conflicting hashes.
+        """Raise or extend the alarm for a private version with conflicting hashes. Return whether it changed.
 
-        New hashes are added to an existing alarm, so that a forged hash cannot keep the genuine one out of it.
+        `hashes` pairs each hash with the nodes that signed or sent it. New hashes are added to an existing alarm, so
+        that a forged hash cannot keep the genuine one out of it.
         """
         module, contents, evidence = key.module, dict(claims), None
         alarm_id = f"signed:{module}"
@@ -180,6 +182,7 @@ class Alarms:
             "action": compiled.action.hex(),
             "results": results,
         }
+        # The evidence file "words" holds the two signed attestations.
         blobs = {"words": encode(conflict), **{f"{name.hex()}.a": content for name, content in files.items()}}
         try:
             evidence = self._store.save_conflict(compiled.package, facts, blobs)

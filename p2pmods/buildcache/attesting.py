@@ -47,15 +47,17 @@ class Attester:
     def __init__(self, index: BuildCacheIndex, history: BuildHistory, limits: BuildCacheLimits) -> None:
         self._index = index
         self._history = history
-        self._is_reproducible: BoundedDict[bytes, bool] = BoundedDict(
-            limits.max_compiled_packages
-        )  # Keyed by the archive's hash.
+        # Keyed by the archive's hash.
+        self._is_reproducible: BoundedDict[bytes, bool] = BoundedDict(limits.max_compiled_packages)
         self._recompiling = trio.Lock()
 
     async def select(
         self, build: Build, listing: PackageListing, *, may_recompile: bool, in_background: bool
     ) -> list[Package]:
-        """Return the packages that may be signed. Raises StoreError."""
+        """Return the packages that may be signed. Raises StoreError.
+
+        With `may_recompile`, packages whose compilation the node did not observe are first recompiled to check them.
+        """
         rows = await trio.to_thread.run_sync(
             self._index.compiled_by_action, [package.compiled.action for package in listing.packages]
         )
@@ -71,10 +73,10 @@ class Attester:
         )
         # A cgo package is never signed, so it is recompiled only if an importer needs it.
         needed = listing.with_dependencies([package for package in new if not package.uses_cgo])
-        doubtful = [package for package in needed if package.name in unobserved]
-        if doubtful and may_recompile:
+        candidates = [package for package in needed if package.name in unobserved]
+        if candidates and may_recompile:
             async with self._recompiling:
-                await self._reproduce(build, listing, doubtful, in_background=in_background)
+                await self._reproduce(build, listing, candidates, in_background=in_background)
         unknown = {
             package.name
             for package in new
@@ -85,14 +87,16 @@ class Attester:
     async def _reproduce(
         self, build: Build, listing: PackageListing, doubtful: Sequence[Package], *, in_background: bool
     ) -> None:
-        """Recompile the `doubtful` packages in a private cache, and record whether each archive is identical."""
-        packages = [one for one in doubtful if one.entry.output not in self._is_reproducible]
+        """Recompile `candidates` in a private cache, and record whether each archive is identical."""
+        packages = [package for package in doubtful if package.entry.output not in self._is_reproducible]
         if not packages:
             return
         log.info("recompiling packages that the node did not see being compiled", count=len(packages))
         try:
             async with build.recompiled(listing, packages, in_background=in_background) as cache:
-                entries = await trio.to_thread.run_sync(lambda: [cache.entry(one.entry.action) for one in packages])
+                entries = await trio.to_thread.run_sync(
+                    lambda: [cache.entry(package.entry.action) for package in packages]
+                )
         except UserError as error:
             log.warning("failed to recompile packages; they will not be shared", reason=str(error))
             return
@@ -103,7 +107,10 @@ class Attester:
 def _eligible(
     build: Build, listing: PackageListing, signed: Collection[bytes], unknown: Collection[str]
 ) -> list[Package]:
-    """Return the packages that are already `signed`, and those that qualify now. Blocks."""
+    """Return the packages whose output is already in `signed`, and those that qualify now. Blocks.
+
+    `unknown` names the packages of unknown origin. They are excluded, along with everything that imports them.
+    """
     checker, excluded, eligible = SourceChecker(build, build.cache), {*unknown, *listing.missing}, []
     for package in listing.packages:
         if package.is_downloaded:

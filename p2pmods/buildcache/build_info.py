@@ -134,9 +134,10 @@ class PackageListing:
 class Build:
     """The configuration of one build, with methods that run `go` in that configuration.
 
-    `modules` are the versions that the build selects. The set is empty without -trimpath, because action IDs then
-    depend on local directories. `hashes` has the go.sum hashes of their zips. The node keeps its temporary files in
-    `scratch`.
+    `variant` is a short hash of the Go version, platform and compiler flags; only builds of the same variant exchange
+    packages. `modules` are the versions that the build selects. The set is empty without -trimpath, because action
+    IDs then depend on local directories. `hashes` has the go.sum hashes of their zips. The node keeps its temporary
+    files in `scratch`.
     """
 
     go: Path
@@ -281,8 +282,7 @@ class Build:
         return listing
 
     def _shareable_module(self, package: Mapping[str, Any]) -> str | None:
-        """Return the package's module as PATH@VERSION, STANDARD for the standard library, or None if it is not
-        shared.
+        """Return the package's module as PATH@VERSION, STDLIB for the standard library, or None if it is unshared.
 
         A package is not shared if it comes from the project itself, a `replace` directive or vendor/, or if it was
         compiled for a test.

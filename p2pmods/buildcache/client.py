@@ -46,13 +46,13 @@ class BuildCacheClient:
         tags = [*map(make_tag, modules), *source_tags][:MAX_MODULES]
         body = await self._request(ListCompiled(build.variant, b"".join(tags)), self.limits.max_attestation_bytes)
         try:
-            words = await trio.to_thread.run_sync(unpack_attestations, body, abandon_on_cancel=True)
+            attestations = await trio.to_thread.run_sync(unpack_attestations, body, abandon_on_cancel=True)
         except MalformedData as error:
             raise PeerError(self.node, str(error)) from error
         requested = {(self.node, build.variant, module) for module in modules}
         return [
             attestation
-            for attestation in words
+            for attestation in attestations
             if (attestation.node, attestation.compiled.variant, attestation.compiled.module) in requested
         ]
 

@@ -45,7 +45,7 @@ class BuildHistory:
         """Record a period. The caller may go on updating its end."""
         self._periods.append(period)
         if len(self._periods) > MAX_PERIODS:
-            oldest = min(self._periods, key=lambda one: one.end)
+            oldest = min(self._periods, key=lambda candidate: candidate.end)
             self._periods.remove(oldest)
             self._forgotten_until = max(self._forgotten_until, oldest.end)
 

@@ -66,8 +66,10 @@ class Disputes:
             await self._active_alarms()
 
     async def _active_alarms(self) -> set[str]:
+        """Update `distrusted` from the active alarms, and return the IDs of those alarms."""
         active = await trio.to_thread.run_sync(self._alarms.active)
         nodes = {node for alarm in active for node in conflicting_builders(alarm)}
+        # Update the set in place, because callers keep a reference to it.
         self.distrusted &= nodes
         self.distrusted |= nodes
         return active
@@ -75,9 +77,10 @@ class Disputes:
     async def compare(
         self, attestations: Iterable[Attestation], checked: Iterable[CompiledPackage], cache: GoCache
     ) -> None:
-        """Compare teammates' attestations with the `checked` packages, which were compiled here and are in `cache`.
+        """Compare teammates' attestations with the packages that were `compiled_here` and are in `cache`.
 
-        A mismatch is signed and published, so `checked` may contain only packages that are eligible for sharing.
+        A mismatch is signed and published, so `compiled_here` may contain only packages that are eligible for
+        sharing.
         """
         by_action = {compiled.action: compiled for compiled in checked}
         for attestation in attestations:
@@ -87,9 +90,8 @@ class Disputes:
                 and compiled.output != attestation.compiled.output
                 and attestation.node not in self.distrusted
             ):
-                [local] = sign_attestations(
-                    self._key(), [evolve(compiled, variant=attestation.compiled.variant)]
-                )  # Sign for the variant that was requested.
+                # Sign for the variant that was requested.
+                [local] = sign_attestations(self._key(), [evolve(compiled, variant=attestation.compiled.variant)])
                 await self.report_conflict(AttestationConflict(local, attestation), cache)
 
     async def report_conflict(

@@ -41,7 +41,10 @@ class AttestedPackage:
 async def request_attestations(
     teammates: Collection[BuildCacheClient], build: Build, need: int
 ) -> dict[str, list[Attestation]]:
-    """Request attestations from all teammates. Return those that arrive in time, by node ID."""
+    """Request attestations from all teammates. Return those that arrive in time, by node ID.
+
+    Once `need` teammates have responded, the others get only `straggler_timeout` more.
+    """
     responses: dict[str, list[Attestation]] = {}
 
     async def ask(teammate: BuildCacheClient) -> None:
@@ -121,8 +124,8 @@ def choose_downloads(
 class BuildDownload:
     """The download of packages for one build. A teammate that fails or sends bad data is not asked again.
 
-    `attestations` lists everything that teammates attested. Nothing is written once `may_write` returns False. It is
-    called from worker threads.
+    `attestations` lists everything that teammates attested. `may_write` is called from worker threads, and nothing is
+    written while it returns False.
     """
 
     build: Build

@@ -81,9 +81,7 @@ class GoCache:
         return self.entry(action) is not None
 
     def has(self, compiled: CompiledPackage, *, is_downloaded: bool) -> bool:
-        """Return whether the cache has exactly this package, and whether it was downloaded matches
-        `is_downloaded`.
-        """
+        """Return whether the cache has exactly this package, downloaded if `is_downloaded` and else compiled here."""
         entry = self.entry(compiled.action)
         expected = compiled.output, compiled.size, is_downloaded
         return entry is not None and (entry.output, entry.size, entry.is_downloaded) == expected
@@ -130,7 +128,7 @@ class GoCache:
         """Add a downloaded package, and return whether the cache now has it.
 
         `may_write` is called right before each file is created. Raises MalformedData if the archive is invalid, and
-        OSError if writing fails or would leave fewer than `free` bytes on the disk.
+        OSError if writing fails or would leave less than `min_free_bytes` on the disk.
         """
         check_archive(compiled, content)
         if shutil.disk_usage(self.directory).free - len(content) < free:

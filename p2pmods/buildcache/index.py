@@ -103,9 +103,8 @@ class BuildCacheIndex:
             for package in packages
             if package.is_downloaded
         ]
-        self._execute(
-            "UPDATE packages SET module = ?, package = ? WHERE action = ?", names
-        )  # A malicious teammate may have given false names.
+        # A malicious teammate may have given false names.
+        self._execute("UPDATE packages SET module = ?, package = ? WHERE action = ?", names)
         oldest = f"SELECT rowid FROM packages WHERE {_COMPILED_HERE} ORDER BY at DESC LIMIT -1 OFFSET ?"  # noqa: S608
         self._execute(f"DELETE FROM packages WHERE rowid IN ({oldest})", [(max_rows,)])  # noqa: S608
 
@@ -114,7 +113,10 @@ class BuildCacheIndex:
         self._execute(_PUT, [_encode_row(agreeing[0].compiled, cache, (), agreeing, 0) for agreeing in attestations])
 
     def compiled_by_module(self, variant: bytes, tags: Collection[bytes]) -> list[IndexRow]:
-        """Return the packages compiled here for the modules in `tags`, in build order, standard library first."""
+        """Return the packages compiled here for some modules, in build order, standard library first.
+
+        `tags` identifies the modules by the short hashes that `make_tag` returns.
+        """
         found = self._execute(f"{_SELECT}variant = ? AND tag = ? AND {_OFFERED}", [(variant, tag) for tag in tags])
         return _cached_rows(sorted(found, key=lambda row: (row[1] != STDLIB, row[-1])))
 
@@ -123,9 +125,7 @@ class BuildCacheIndex:
         return _cached_rows(self._execute(f"{_SELECT}action = ? AND {_OFFERED}", [(action,) for action in actions]))
 
     def attestations_for(self, actions: Iterable[bytes]) -> list[Attestation]:
-        """Return the attestations recorded for downloads of these actions, even if the packages are not in the
-        cache.
-        """
+        """Return the attestations recorded for downloads of these actions, even if the cache lacks the packages."""
         found = self._execute(f"{_SELECT}action = ? AND {_DOWNLOADED}", [(action,) for action in actions])
         return [attestation for row in _decode_rows(found) for attestation in row.attestations]
 

@@ -20,25 +20,20 @@ class BuildCacheLimits:
     listing_ttl: float = 600.0  # How long teammates are not asked again about a build that lacked nothing.
     max_attestation_bytes: int = 8 << 20  # One teammate's attestations: about 30,000 packages.
     attestation_timeout: float = 3.0  # For getting attestations from as many teammates as are needed.
-    straggler_timeout: float = (
-        0.25  # Further wait for the remaining teammates. This is the cost of an unresponsive one.
-    )
+    # Further wait for the remaining teammates. This is the cost of an unresponsive one.
+    straggler_timeout: float = 0.25
     max_package_size: int = 128 << 20  # One package, which is held in memory twice. A larger one is compiled locally.
     max_in_flight: int = 4  # Concurrent packages. Fewer leave the network idle; more take CPU time from `go`.
-    package_timeout: float = (
-        300.0  # For one package, unless it arrives too slowly: the largest, compressed, at 1 Mbit/s.
-    )
-    max_downloaded_bytes: int = (
-        5 << 30
-    )  # All downloaded packages, about ten builds like Caddy's. The oldest are evicted first.
+    # For one package, unless it arrives too slowly: the largest, compressed, at 1 Mbit/s.
+    package_timeout: float = 300.0
+    # All downloaded packages, about ten builds like Caddy's. The oldest are evicted first.
+    max_downloaded_bytes: int = 5 << 30
     min_free_bytes: int = 1 << 30  # Space to leave free on the disk of Go's build cache.
     max_compiled_packages: int = 200_000  # Locally compiled packages in the index. The oldest are dropped first.
     spot_check_delay: float = 3600.0  # Time without a `go` command after which downloaded packages are spot-checked.
     spot_check_packages: int = 5  # Downloaded packages that are recompiled in each spot check.
     evidence_timeout: float = 10.0  # For collecting the two archives of an alarm.
-    report_rate_limit_per_peer: tuple[float, int] = (
-        1 / 600,
-        20,
-    )  # Alarms that one teammate can raise here: rate per second and burst.
+    # Alarms that one teammate can raise here: rate per second and burst.
+    report_rate_limit_per_peer: tuple[float, int] = (1 / 600, 20)
     # Alarms that all teammates together can raise here: rate per second and burst.
     report_rate_limit: tuple[float, int] = (1 / 60, 100)

@@ -104,7 +104,10 @@ class BuildCacheServer:
     def _allowed(
         self, mesh: Mesh, peer: str, rows: Iterable[IndexRow], tags: Collection[bytes] = ()
     ) -> list[IndexRow]:
-        """Return the rows that `peer` may get. `tags` are those of its request. This runs in a worker thread."""
+        """Return the rows that `peer` may get. This runs in a worker thread.
+
+        `tags` are the short hashes in its request, some of which may prove that it knows a zip's hash (`source_tag`).
+        """
         withdrawn = mesh.withdrawn_modules()
 
         @cache

@@ -47,9 +47,7 @@ class SumdbSetting:
 
     @property
     def is_public(self) -> bool:
-        """Whether this is the database built into the `go` command. Files that it lists may be shared with any
-        peer.
-        """
+        """Whether this is the database built into the `go` command. Any peer may get the files that it lists."""
         return self.verifier_key == PUBLIC_KEY
 
     @property

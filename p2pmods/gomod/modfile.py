@@ -192,10 +192,10 @@ def is_directory_path(path: str) -> bool:
 
 
 def parse_go_mod(data: bytes, *, is_main: bool = False) -> ModFile:
-    """Parse a go.mod. Raises MalformedData, with the line number, if the `go` command would reject it in a
-    dependency.
+    """Parse a go.mod.
 
-    Only a main module's file may contain `queries`, which people write before they run `go mod tidy`.
+    Raises MalformedData, with the line number, if the `go` command would reject the file in a dependency. Only a main
+    module's file (`is_main`) may contain `queries`, which people write before they run `go mod tidy`.
     """
     if len(data) > MAX_GO_MOD:
         raise MalformedData("go.mod", f"too large: {len(data)} bytes, more than {MAX_GO_MOD}")

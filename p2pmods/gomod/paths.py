@@ -20,7 +20,10 @@ TOOLCHAIN_PATH: Final = "golang.org/toolchain"
 
 
 class _PathRules(NamedTuple):
-    """The rules for the elements of one kind of path."""
+    """The rules for the elements of one kind of path. Each flag says whether something is allowed.
+
+    `short_names` are Windows 8.3 names such as `PROGRA~1`.
+    """
 
     name: str
     ascii_element: re.Pattern[str]

@@ -1,6 +1,6 @@
 r"""The comma-separated path patterns of GOPRIVATE, GONOPROXY and GONOSUMDB (module.MatchPrefixPatterns).
 
-Unlike in fnmatch, `*` and `?` do not match a `/`, `[^…]` negates, `\\` escapes, and spaces are significant. A pattern
+Unlike in fnmatch, `*` and `?` do not match a `/`, `[^…]` negates, `\` escapes, and spaces are significant. A pattern
 with N slashes is compared with the first N+1 elements of a path. As in path.Match, a `*` consumes the shortest text
 after which the next part matches, without backtracking.
 """

@@ -22,7 +22,10 @@ _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 
 
 class Url(NamedTuple):
-    """A URL's parts as written, still percent-encoded. Missing parts are "". `host` includes the port."""
+    """A URL's parts as written, still percent-encoded. Missing parts are "".
+
+    `user` includes the password, and `host` the port.
+    """
 
     scheme: str
     user: str

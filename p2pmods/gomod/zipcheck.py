@@ -94,9 +94,8 @@ class NameChecker:
         folded = name.lower() if name.isascii() else fold(name.decode()).encode()
         if folded in self._folded:
             raise ZipRefused(f"{printable(name)!r}: duplicate name (ignoring case), or both a file and a directory")
-        self._folded.add(
-            name if folded == name else folded
-        )  # Most names fold to themselves, so both sets can share one object.
+        # Most names fold to themselves, so both sets can share one object.
+        self._folded.add(name if folded == name else folded)
         self._cost += _NAME_COST + len(name)
         if self._cost > self._max_cost:
             raise ZipTooLarge("file and directory names exceed the memory limit of p2pmods")

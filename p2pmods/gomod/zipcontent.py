@@ -1,4 +1,7 @@
-"""Hashes the content of a zip's entries in one pass over the file, checking every header and descriptor."""
+"""Hashes the content of a zip's entries in one pass over the file, checking every header and descriptor.
+
+Throughout, `packed` is an entry's compressed size and `size` its uncompressed size.
+"""
 
 from __future__ import annotations
 

@@ -10,15 +10,14 @@ from typing import Final
 class ZipLimits:
     """Limits for the strict zip reader. Sizes are in bytes."""
 
-    # A zip that exceeds one of these is rejected. To reach them, a zip of Go's maximum size needs files of 2 kB on
-    # average, or names of 200 bytes.
+    # A zip that exceeds one of the next three limits is rejected. To reach them, a zip of Go's maximum size needs
+    # files of 2 kB on average, or names of 200 bytes.
     max_entries: int = 1 << 18
     max_directory_size: int = 64 << 20
-    max_name_memory: int = (
-        128 << 20
-    )  # Memory for all file and directory names. Deep paths imply very many directories.
+    # Memory for all file and directory names. Deep paths imply very many directories.
+    max_name_memory: int = 128 << 20
 
-    # These do not affect the result. Larger values need fewer calls, but more memory for each zip being checked.
+    # The buffer sizes below do not affect the result. Larger ones need fewer calls, but more memory per zip.
     directory_chunk: int = 8 << 20  # Central directory bytes per read.
     # Entry bytes per read. At least `output_chunk`, and 128 KiB for a name with an extra field.
     window: int = 1 << 18

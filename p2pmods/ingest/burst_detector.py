@@ -6,9 +6,8 @@ from collections import deque
 from typing import Final
 
 BURST_FETCHES: Final = 12  # Number of fetches that make a burst. More than a `go get` of three modules needs.
-BURST_WINDOW: Final = (
-    5.0  # Seconds within which those fetches must start. Long enough even if each waits for its proof.
-)
+# Seconds within which those fetches must start. Long enough even if each waits for its proof.
+BURST_WINDOW: Final = 5.0
 IDLE_TIMEOUT: Final = 2.0  # Seconds without a new fetch that end a burst. `go` may unpack a large zip between two.
 MAX_BACKGROUND_DELAY: Final = 20.0  # Seconds into a burst after which background work resumes anyway.
 

@@ -31,10 +31,11 @@ class FetchResult:
     # Where the bytes for this request were found.
     source: SourceKind
     size: int
-    # Hexadecimal.
+    # Hex-encoded SHA-256 of the content.
     sha256: str
-    # None for an `.info`.
+    # The `h1:` hash, or None for an `.info`.
     h1: str | None
+    # Whether the file matches a record of the checksum database.
     proven: bool
     # False if the next request may get another result, as after a synthesized `.info`.
     cacheable: bool
@@ -56,9 +57,9 @@ class FailureVerdict(StrEnum):
 class FetchFailed(P2pmodsError):
     """No source delivered the file `name`.
 
-    `tried` lists each source's error, in the order in which they were tried. `hint` is a summary that explains more
-    than those errors do. `advice` tells the user what to do: it is an imperative without the `hint: ` prefix, and
-    defaults to the first advice from a source.
+    `tried` lists each source's error, in the order in which they were tried. `summary`, if not empty, explains the
+    failure better than those errors do. `advice` tells the user what to do: it is an imperative without the `hint: `
+    prefix, and defaults to the first advice from a source.
     """
 
     def __init__(
@@ -73,7 +74,7 @@ class FetchFailed(P2pmodsError):
 
     @property
     def reasons(self) -> list[SourceError]:
-        """The sources' errors, without those that `hint` repeats."""
+        """The sources' errors, without those that `summary` repeats."""
         return [error for error in self.tried if error.reason != self.hint]
 
     def text(self) -> str:

@@ -5,17 +5,17 @@ source, a file therefore goes through the same steps:
 
 1. Check. Parse the metadata file or read the whole zip, and compute its hashes. The result is a `CheckedFile`.
 2. Look up. Get the expected hash from the checksum database (`prover.py`).
-3. Admit. Compare the hashes with `trust.files.admit`. The result is a `VerifiedFile`, the only type that the store
-   accepts. A file that has no expected hash must also agree with the version's stored manifest, if there is one
-   (`manifests.py`).
+3. Admit. Compare the hashes with `trust.verified_files.admit`. The result is a `VerifiedFile`, the only type that the
+   store accepts; its `proven` is false if the database's hash was not available. A file that has no expected hash
+   must also agree with the version's stored manifest, if there is one (`manifests.py`).
 4. Commit. Queue the file for the store (`write_behind.py`) and return it to the caller at once.
 
-`ingest_pinned` and `ingest_signed` skip step 2, because their caller supplies the expected hash from a go.sum or from
-a signed manifest.
+`ingest_pinned` and `ingest_signed` skip step 2, because their caller supplies the expected hash from a go.sum (a
+*pin*) or from a signed manifest.
 
 Invariants:
 
-- No client gets a byte of a zip before all of it has been hashed.
+- The `go` command gets no byte of a zip before all of it has been hashed. (Peers may: see `stream_prover.py`.)
 - A `.mod` or zip from a peer is never admitted without an expected hash, and a toolchain never without a proof. Any
   other file may be admitted unverified, because the `go` command checks it too. The prover verifies it later.
 - A mismatch with the checksum database raises an alarm unless the bytes came from a peer. Otherwise any peer could
@@ -99,10 +99,10 @@ class HashLookup(Protocol):
 
 
 class Ingester:
-    """Verifies downloaded files and queues them for the store. This is the only way into the store.
+    """Verifies downloaded files and queues them for the store.
 
-    Every `ingest_*` method raises a SourceError that explains why it rejected the file. If the content is a TempFile,
-    the method takes ownership of it when it returns. The caller still owns it when the method raises.
+    Every `ingest_*` method raises a SourceError if it rejects the file. If the content is a TempFile, the method
+    takes ownership of it when it returns. The caller still owns it when the method raises.
     """
 
     def __init__(
@@ -125,9 +125,7 @@ class Ingester:
         return Spool(self._store.temp)
 
     async def ingest_metadata(self, key: FileKey, data: bytes, source: Source, h1: str | None = None) -> FetchResult:
-        """Verify and store an `.info` or `.mod` file. `h1` is its hash in the requesting command's go.sum, if
-        known.
-        """
+        """Verify and store an `.info` or `.mod`. `h1` is its hash in the requesting command's go.sum, if known."""
         return await self._admit_and_commit(self._check_metadata(key, data, source), source, data, h1)
 
     async def ingest_zip(
@@ -157,9 +155,7 @@ class Ingester:
     async def ingest_signed(
         self, key: FileKey, content: TempFile | bytes, source: Source, expected: ExpectedHash
     ) -> FetchResult:
-        """Verify and store a private module's `.mod` or zip from a teammate, against the hash in a signed
-        manifest.
-        """
+        """Verify a private `.mod` or zip from a teammate against the hash in a signed manifest, and store it."""
         verified = await self._admit_with_hash(key, content, source, expected.h1, expected.evidence)
         return await self._commit(verified, content)
 
@@ -278,6 +274,7 @@ class Ingester:
         raise Unavailable(verified.source.id, "the file changed or could not be linked into the cache")
 
     def _record_rejection(self, key: FileKey, source: Source, error: MalformedData | ZipRefused) -> SourceError:
+        """Write the rejection to the audit log, and return the error for the caller to raise."""
         self._store.refuse(key, source, str(error))
         # A retry may fix a damaged response from the upstream, but not a zip that is too large.
         is_final = source.kind.is_untrusted or isinstance(error, ZipTooLarge)
@@ -351,8 +348,9 @@ async def ingest_peer_zip(
 ) -> FetchResult:
     """Ingest a zip that was received from `provider` at time `at`.
 
-    If the zip is invalid, bans `culprit` and raises PeerError. Raises SourceError if the zip cannot be verified now.
-    In both cases the caller still owns a TempFile.
+    Several peers may have contributed to the zip. If it is invalid, bans `culprit`, the one that the caller holds
+    responsible, and raises PeerError. Raises SourceError if the zip cannot be verified now. In both cases the caller
+    still owns a TempFile.
     """
     try:
         return await ingester.ingest_zip(key, content, Source(SourceKind.PEER, provider, at))

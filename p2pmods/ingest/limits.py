@@ -13,7 +13,7 @@ class ProofLimits:
     """
 
     client_wait: float = 0.25  # Longest time that a response to `go` waits for the file's proof.
-    home_timeout: float = 1.0  # Timeout for getting a record from the version's home.
+    home_timeout: float = 1.0  # Timeout for getting a record from the version's home (see `prover.py`).
     max_in_flight: int = 16  # Concurrent lookups. Verifying a build takes about (modules / this) round trips.
     batch_size: int = 256  # Module versions read from the queue at a time.
     poll_interval: float = 30.0  # Time between checks of the queue when nothing wakes the prover.
@@ -26,9 +26,8 @@ class ProofLimits:
 class PeerFetchLimits:
     """Limits for fetches on behalf of peers. Peers choose what is fetched, so the results stay in memory."""
 
-    max_cache_bytes: int = (
-        16 << 20
-    )  # Bytes of metadata, and separately of records and tiles. Enough for 1,500 versions.
+    # Bytes of metadata, and separately of records and tiles. Enough for 1,500 versions.
+    max_cache_bytes: int = 16 << 20
     # Concurrent fetches, and separately lookups. Most of them are queued; further ones fail at once.
     max_in_flight: int = 512
     max_tree_heads: int = 64  # Tree heads after which the checksum database client for peers is replaced.

@@ -189,7 +189,8 @@ class ManifestVerifier:
         """Store a manifest that did not come from a teammate, and return whether it was accepted.
 
         It must be trusted and must not contradict anything that was accepted earlier. Anyone can generate a key and
-        sign with it, so only the nodes listed in the `signers` setting count here.
+        sign with it, so only the nodes listed in the `signers` setting count here. If that setting is empty, nothing
+        is accepted.
         """
         module = manifest.manifest.module
         first = self._first_trusted(module)
@@ -288,9 +289,7 @@ class ManifestVerifier:
         manifests: dict[Manifest, SignedManifest] = {}
 
         def on_reply(node: str, reply: ManifestReply) -> bool:
-            """Record one reply and return whether to stop waiting. The first reply may be from an untrusted
-            signer.
-            """
+            """Record one reply, and return whether enough trusted nodes have signed to stop waiting."""
             try:
                 signed = open_manifest(reply.manifest, module)
             except MalformedData as error:

@@ -197,9 +197,9 @@ class PeerSumdbClient:
         return self.cached_proof(module) or await (await self._current_client()).receive(module, bundle, node_id)
 
     async def expected_hashes(self, key: FileKey, *, is_required: bool = False) -> list[ExpectedHash]:
-        """Return the expected hashes of a file that will be sent to a peer.
+        """Return the expected hashes of a file that will be sent to a peer, or an empty list if the lookup fails.
 
-        Unlike `Prover.expected_hashes`, this always waits for the proof.
+        Unlike `Prover.expected_hashes`, this always waits up to REQUIRED_PROOF_TIMEOUT, so `is_required` is ignored.
         """
         try:
             with trio.move_on_after(REQUIRED_PROOF_TIMEOUT):

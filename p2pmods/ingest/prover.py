@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.interface import Proof, SumdbClient
     from p2pmods.trust.verified_files import VerifiedFile
 
-# Seconds to wait for the proof of a toolchain or a peer's file, which cannot be served without.
+# Seconds to wait for the proof of a toolchain or a peer's file. Neither can be served without one.
 REQUIRED_PROOF_TIMEOUT: Final = 60.0
 MAX_TRACKED_FAILURES: Final = 10_000  # Module versions whose failed lookups are counted.
 _LOOKUP_ERRORS: Final = (SourceError, SumdbError)
@@ -86,7 +86,8 @@ class _Round:
 class Prover:
     """Looks up proofs in the checksum database and compares them with the cached files.
 
-    Concurrent lookups of the same module version are merged. `record_home` returns the nearby node to ask first for a
+    Concurrent lookups of the same module version are merged. `record_home` returns the version's *home*, the peer
+    that indexes that version for the swarm, or None unless that is a nearby peer. The home is asked first for a
     record that no client is waiting for, so that a LAN downloads most records only once.
     """
 
@@ -178,9 +179,7 @@ class Prover:
             self.start(key.module)
 
     def on_committed(self, verified: VerifiedFile) -> None:
-        """Wake the queue for a file that was committed unverified, or verify it now if its proof has since
-        arrived.
-        """
+        """Wake the queue for a file that was committed unverified. If its proof has arrived since, attach it now."""
         key = verified.key
         if verified.proven or not self.needs_proof(key):
             return
@@ -264,9 +263,10 @@ class Prover:
         return False
 
     def _verify_pinned(self, pinned: StoredFile, expected: ExpectedHash) -> bool:
-        """Compare a file that only a go.sum pins with its expected hash, and return whether it became verified.
+        """Compare a pinned file, which is trusted only because a go.sum lists its hash, with its expected hash.
 
-        A matching file moves into the store, where every client can get it. A mismatching file is deleted.
+        Returns whether it became verified. A matching file moves into the store, where every client can get it,
+        unless it is expendable. A mismatching file is deleted, and raises an alarm if it has been served.
         """
         assert isinstance(expected.evidence, SumdbProof)
         assert pinned.h1 is not None
@@ -286,9 +286,8 @@ class Prover:
         self._alarms.checksum_mismatch(mismatch, stored.path)
         if stored.proven:
             self._store.poison(stored.key, "the checksum database returned two different hashes for it")
-        elif (
-            not stored.in_module_cache
-        ):  # A file in Go's module cache is not ours to move, so each request rejects it.
+        elif not stored.in_module_cache:
+            # A file in Go's module cache is not ours to move, so each request rejects it.
             self._store.quarantine(stored.key, "does not match the checksum database")
 
     async def wait_idle(self) -> None:
@@ -307,8 +306,8 @@ class Prover:
                 problem = str(errors.exceptions[0])
             delay = self._limits.poll_interval
             if problem is not None:
-                # New files end the backoff early. A build adds hundreds of them, so they must not shorten its first
-                # part.
+                # The wakeup for a new file may end the backoff early, but only after `poll_interval`. Otherwise each
+                # of a build's hundreds of files would cause a retry.
                 delay = self._queue_retry.failed(problem) - self._limits.poll_interval
                 await trio.sleep(self._limits.poll_interval)
             with trio.move_on_after(max(delay, 0)):
@@ -323,7 +322,7 @@ class Prover:
         while not self._has_failed(state) and (modules := await trio.to_thread.run_sync(due)):
             state.delays = {}
             with_home = {module for module in modules if self.record_home(module) is not None}
-            # Start with the records that peers will request from us.
+            # Versions without a nearby home go first: this node may be their home, so peers may ask it for them.
             for group in (set(modules) - with_home, with_home):
                 await self._prove_each(group, state)
             await trio.to_thread.run_sync(self._store.postpone_proofs, state.delays)
@@ -339,7 +338,9 @@ class Prover:
     async def _prove_pinned(self, state: _Round) -> None:
         """Look up the files that only a go.sum pins. They are not in the store's queue."""
         modules, now = await trio.to_thread.run_sync(self._store.pinned.modules), trio.current_time()
-        due = [one for one in modules if self._is_public(one.path) and self._pinned_due.get(one, now) <= now]
+        due = [
+            module for module in modules if self._is_public(module.path) and self._pinned_due.get(module, now) <= now
+        ]
         for start in range(0, len(due), self._limits.batch_size):
             await self._prove_each(due[start : start + self._limits.batch_size], state)
         self._pinned_due.update({module: now + seconds for module, seconds in state.delays.items()})

@@ -1,4 +1,4 @@
-"""The write-behind queue, which serves a verified file at once and commits it to the store afterward.
+"""The write-behind queue, which serves an admitted file at once and commits it to the store afterward.
 
 A cold build downloads hundreds of files. Committing each one before the response would make the build wait for the
 disk, and committing in parallel would take processor and disk time from it. So `put` returns a result that is backed
@@ -9,8 +9,8 @@ waits for commits to finish (backpressure). `CommitLimits` sets the size of the 
 
 Invariants:
 
-- Only verified files are queued. If a commit fails or the node is killed, only the cached copy is lost: the client
-  has received verified bytes.
+- Only files that the ingester has admitted are queued, although their proof may still be missing. If a commit fails
+  or the node is killed, only the cached copy is lost.
 - `get` finds a file from the time it is queued until its commit has finished, so it is not downloaded twice.
 - Files of the same module path are committed one at a time, in order.
 
@@ -115,7 +115,10 @@ class WriteBehind:
             action()
 
     def pin(self, result: FetchResult, pin: Pin) -> bool:
-        """Add `pin` as evidence to a queued file's commit. Return False if the file is not queued."""
+        """Add `pin`, a go.sum that lists the file's hash, as evidence to a queued file's commit.
+
+        Returns False if no file with this key and hash is queued.
+        """
         pending = self._pending.get(result.key)
         if pending is None or pending.h1 != result.h1:
             return False
@@ -152,9 +155,7 @@ class WriteBehind:
         return result
 
     async def wait_empty(self) -> None:
-        """Wait until every file that is queued now has been committed or has failed. Later files are not waited
-        for.
-        """
+        """Wait until every file that is queued now has been committed or has failed, ignoring later files."""
         self._flush_requested.set()
         queued = set(self._pending)
         while not queued.isdisjoint(self._pending):
@@ -166,7 +167,7 @@ class WriteBehind:
         self._failure_log.failed(reason, file=str(key))
 
     def _check_space(self) -> str | None:
-        """Return the store's shortage of space, if any, and call `on_shortage` if it is new."""
+        """Return the store's low-space message, or None. Call `on_shortage` if the shortage has just begun."""
         shortage = self._store.low_space_message()
         if shortage is not None and not self._had_shortage:
             self._on_shortage()
@@ -190,9 +191,7 @@ class WriteBehind:
             self._queued_temp_files += sign
 
     async def _drain(self) -> None:
-        """Commit files until the queue is empty. Files of the same module path are committed in order, in one
-        thread.
-        """
+        """Commit files until the queue is empty. Those of one module path are committed in order, in one thread."""
         try:
             while self._queue:
                 await self._wait_idle()
@@ -219,9 +218,8 @@ class WriteBehind:
         errors: list[Exception | None] = []
         with error_boundary("a cache write") as boundary:
             errors = await trio.to_thread.run_sync(commit_each, limiter=self._writers)
-        if (
-            boundary.internal_error is not None
-        ):  # No thread was available. Fail the files so that nobody waits for them.
+        if boundary.internal_error is not None:
+            # No thread was available. Fail the files so that nobody waits for them.
             errors = [StoreError(describe_error(boundary.internal_error))] * len(items)
         for item, error in zip(items, errors, strict=True):
             self._update_usage(item.content, -1)
@@ -261,9 +259,8 @@ class WriteBehind:
         actions: list[Callable[[], object]] = []
         for item in items:
             key = item.verified.key
-            if (
-                self._pending.get(key) is item.result
-            ):  # Otherwise the file arrived twice, and the later copy is still queued.
+            # If the file arrived twice, `_pending` has the later copy, which is still queued.
+            if self._pending.get(key) is item.result:
                 del self._pending[key]
                 actions += self._actions.pop(key, [])
                 # The pin arrived while the file was being written.

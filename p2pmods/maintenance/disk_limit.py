@@ -99,7 +99,7 @@ class DiskLimiter:
         self._peer_only_zips: dict[FileKey, StoredZip] = {}
 
     def full_reason(self, extra_bytes: int = 0) -> str | None:
-        """Return why the store should not accept `extra_bytes` that no local client requested, or None if it may."""
+        """Return why the store has no room for `extra_bytes` that no local client requested, or None if it has."""
         if (shortage := self._store.low_space_message()) is not None:
             return shortage
         limit, used_bytes = self._limit(), self._store.statistics().bytes
@@ -132,7 +132,7 @@ class DiskLimiter:
             await trio.to_thread.run_sync(self._evict, [oldest], PEER_ONLY_REASON)
 
     def _peer_only_bytes(self) -> int:
-        """Return the total size of the zips that only peers have requested so far. Blocks briefly."""
+        """Return the size of the zips that only peers have requested, forgetting all others. Blocks briefly."""
         self._store.flush()
         for key, found in list(self._peer_only_zips.items()):
             if self._store.zip(key) != found:
@@ -252,7 +252,7 @@ class DiskLimiter:
         return found
 
     async def _find_on_peers(self, ordered: list[StoredZip], size: int) -> set[FileKey]:
-        """Return zips that peers also have, stopping once `size` bytes are found. Private paths are not sent."""
+        """Return those of the `ordered` zips that peers also have, stopping once `size` bytes are found."""
         found: set[FileKey] = set()
         size -= sum(entry.size for entry in ordered if entry.in_module_cache)
         rest = [entry for entry in ordered if not entry.in_module_cache]

@@ -12,21 +12,18 @@ class MaintenanceLimits:
     Shorter intervals notice changes sooner, but take processor and disk time from builds.
     """
 
-    # Fraction of time spent on Go's module cache: t seconds of work are followed by a pause of t / scan_duty_cycle -
-    # t.
+    # Fraction of the time that the scan of Go's module cache may work. It pauses for the rest.
     scan_duty_cycle: float = 0.1
-    unthrottled_duration: float = (
-        0.5  # Initial time without pauses. `p2pmods up` waits this long for the module count.
-    )
+    # Initial time without pauses. `p2pmods up` waits this long for the module count.
+    unthrottled_duration: float = 0.5
     scan_interval: float = 300.0  # Between scans of Go's module cache.
     first_scrub_delay: float = 60.0  # Before the first scrub, so that the build that started the node goes first.
     scrub_interval: float = 3600.0  # Between scrubs.
     first_check_delay: float = 10.0  # Before the first size check. Short, because many nodes live for only one build.
     check_interval: float = 60.0  # Between checks of the store's size, and of whether the disk is writable.
     unwritable_check_interval: float = 10.0  # Between disk checks while the disk is not writable.
-    stuck_check_interval: float = (
-        600.0  # Between size checks when the store stays too large because all of it is in use.
-    )
+    # Between size checks when the store stays too large because all of it is in use.
+    stuck_check_interval: float = 600.0
     locate_batch_size: int = 512  # Zips per directory query.
     locate_timeout: float = 30.0  # For all directory queries. A zip not located by then counts as the last copy.
     evict_batch_size: int = 16  # Zips evicted before yielding to a build.

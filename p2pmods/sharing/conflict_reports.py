@@ -50,9 +50,7 @@ class ConflictReports:
         self._seen: BoundedDict[frozenset[Manifest], None] = BoundedDict(_MAX_SEEN)
 
     async def on_report(self, peer: str, module: ModuleVersion, first: bytes, second: bytes) -> bool:
-        """Handle `peer`'s report that two manifests conflict. Return whether it is valid, new and may be
-        forwarded.
-        """
+        """Handle `peer`'s report of two conflicting manifests. Return whether to forward it to other teammates."""
         async with self._lock:
             now = trio.current_time()
             if not self._accept_limit.has_token(peer, now=now) or not self._parse_limit.allow(peer, now=now):

@@ -95,7 +95,7 @@ class ManifestSigner:
         return next(((stored.h1, stored.source.id) for stored in servable if stored.h1 is not None), None)
 
     async def _origin_hash(self, key: FileKey) -> str | None:
-        """Return the hash of a file that came from its origin, or None if it came from a teammate."""
+        """Return the hash of a cached file that came from its origin, or None if this node has no such copy."""
         pending = self._fetcher.get_uncommitted(key)
         if pending is not None:
             return pending.h1 if pending.source in ORIGIN_SOURCES else None
@@ -106,7 +106,7 @@ class ManifestSigner:
                 is_direct_download = stored.source.kind is SourceKind.MODULE_CACHE and self._is_from_origin(
                     key.module
                 )
-                # The `go` command may have downloaded different content.
+                # The store and Go's module cache may have different content. Sign only the hash of the first copy.
                 if stored.h1 == rows[0].h1 and (is_direct_download or stored.source.kind in ORIGIN_SOURCES):
                     return stored.h1
         return None

@@ -1,7 +1,8 @@
 """Replication on a seed: copies what other nodes have downloaded, so that it stays available when they leave.
 
-Copies come from peers, never from an upstream, and are verified like any other file from a peer. Two module versions
-are copied at a time. Copying waits while this node is serving many peers, and stops while it may not upload.
+Copies come from peers, never from an upstream, and are verified like any other file from a peer. Only a few module
+versions are copied at a time (`max_concurrent_copies`). Copying waits while this node is serving many peers, and
+stops while it may not upload, the connection is metered, or the disk or cache is full.
 """
 
 from __future__ import annotations

@@ -80,10 +80,10 @@ class PeerFiles:
         return _open_result(result)
 
     async def open_by_hash(self, key: FileKey, h1: str) -> OpenFile | None:
-        """Open the `.mod` or zip with this hash, wherever it is on this machine. The caller must close it.
+        """Open the `.mod` or zip with this hash, wherever it is on this machine, or return None.
 
-        A teammate gets the file even if it is unverified. A peer in the public swarm gets only files that are offered
-        to everyone, and no other file is read on its behalf.
+        The caller must close the file. A teammate gets it even if it is unverified. A peer in the public swarm gets
+        only files that are offered to everyone, and no other file is read on its behalf.
         """
         if not self._policy.may_ask(key.module.path):
             return None
@@ -115,7 +115,8 @@ class PeerFiles:
     async def reverify(self, module: ModuleVersion) -> bool:
         """Verify again any files of `module` that changed on disk, and return whether there were any.
 
-        Files change, for example, when the store is copied or restored from a backup.
+        Files change, for example, when the store is copied or restored from a backup. Does nothing and returns False
+        if the version's proof is not cached.
         """
         changed = [key for kind in (FileKind.MOD, FileKind.ZIP) if self._has_changed(key := FileKey(module, kind))]
         if self._sumdb.cached_proof(module) is None:
@@ -150,9 +151,7 @@ class PeerFiles:
         )
 
     def cached_metadata(self, request: GetMetadata) -> MetadataBody | None:
-        """Return the cached `.info` and `.mod` that may be uploaded, or None if the requested one is not among
-        them.
-        """
+        """Return the cached `.info` and `.mod` that may be uploaded, or None if the requested one is missing."""
         key = request.key
         metadata = self._collect(key.module, request)
         requested = metadata.files.info if key.kind is FileKind.INFO else metadata.files.mod

@@ -50,7 +50,8 @@ class WithdrawalReports:
         for index, mesh in enumerate(self._meshes()):
             if mesh.policy.may_ask(module.path) and not mesh.lookups.is_alone:
                 self._notify(mesh, module, senders)
-                if index == 0 and mesh.policy.may_look_up(module.path):  # Only the first mesh has a directory.
+                # Nodes advertise their stores only in their first swarm, so other directories list no holders.
+                if index == 0 and mesh.policy.may_look_up(module.path):
                     self._nursery.start_soon(self._notify_holders, mesh, module, senders)
 
     async def _notify_holders(self, mesh: Mesh, module: ModuleVersion, notified: set[str]) -> None:

@@ -1,6 +1,6 @@
 r"""Records of a checksum database, and the lookup responses that carry them.
 
-A record is the go.sum lines of one module version. A lookup response is `<id>\\n`, the record text, a blank line and
+A record is the go.sum lines of one module version. A lookup response is `<id>\n`, the record text, a blank line and
 the signed tree head.
 """
 

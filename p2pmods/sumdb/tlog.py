@@ -44,7 +44,7 @@ class TreeHead:
 
     def __post_init__(self) -> None:
         if self.seal is not _SEAL:
-            raise TypeError("a Head must be created by open_head")
+            raise TypeError("a TreeHead must be created by open_head")
 
     @property
     def size(self) -> int:

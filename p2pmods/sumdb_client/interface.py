@@ -75,9 +75,7 @@ class SumdbClient(Protocol):
         """Return the lookup response for `module`: its record, followed by the current head's signed note."""
 
     async def tile(self, path: str) -> bytes:
-        """Return the tile at `8/<level>/<index>[.p/<width>]`, at exactly that width, or the data tile at
-        `8/data/…`.
-        """
+        """Return the tile `8/<level>/<index>[.p/<width>]` at exactly that width, or the data tile `8/data/…`."""
 
     async def latest(self) -> bytes:
         """Return the current head as a signed note."""
@@ -103,7 +101,10 @@ class SumdbClient(Protocol):
         """Answer a peer's request from verified, cached data. Never waits."""
 
     def oldest_head(self, record: int) -> bytes:
-        """Return the signed note of the oldest stored head that contains `record`, or b"" if there is none."""
+        """Return the signed note of the oldest stored head that contains `record` and has all signatures.
+
+        Falls back to the current head, and returns b"" if there is no head at all.
+        """
 
     def tree_state(self) -> tuple[int, int]:
         """Return the current head's size and how many tile levels may be incomplete, for an AskRecord message."""
@@ -122,7 +123,7 @@ class SumdbClient(Protocol):
 
 
 class NoSumdb:
-    """The SumdbClient for GOSUMDB=off. Every request fails with an error that names the setting."""
+    """The SumdbClient for GOSUMDB=off. It has nothing cached, and every lookup fails with an error that says why."""
 
     name = "off"
     growth = LogGrowth()

@@ -13,16 +13,14 @@ class SumdbLimits:
     8 KiB.
     """
 
-    upstream_head_start: float = (
-        1.0  # Wait for the upstream before peers are asked too, or a record's head check is deferred.
-    )
+    # Wait for the upstream before peers are asked too, or a record's head check is deferred.
+    upstream_head_start: float = 1.0
     upstream_timeout: float = 60.0  # For a record and its proof from the upstream, if no client is waiting.
     peer_timeout: float = 15.0  # For a record and its proof from one peer.
     max_peers: int = 4  # Peers tried in turn. A lookup that none can answer fails within max_peers * peer_timeout.
     head_ttl: float = 5.0  # How long the newest head is assumed current when a client requests a tile beyond it.
-    retry_interval: float = (
-        60.0  # Before a head is retried: the `go` command's, a peer's, or one that lacks a signature.
-    )
+    # Before a head is retried: the `go` command's, a peer's, or one that lacks a signature.
+    retry_interval: float = 60.0
     growth_interval: float = 3600.0  # Between requests for the daily tree head.
     record_head_rate_limit: tuple[float, int] = (1 / 15, 32)  # For heads that arrive with records.
     older_head_rate_limit: tuple[float, int] = (1 / 900, 64)  # For peers' heads that are older than ours.

@@ -272,6 +272,7 @@ class VerifiedLog:
 
     async def _add_older_head(self, head: TreeHead, current: TreeHead, source: LogSource) -> None:
         """Verify and store a head that is not newer than `current`."""
+        # Called only to raise SumdbSecurityError if the stored tiles already show a fork.
         self.is_known_consistent(head)
         if head.size in self._heads or not head.size:
             return

@@ -90,6 +90,7 @@ class HeadChecker:
         self._newer_head_bucket = TokenBucket(*log.limits.newer_head_rate_limit)
         self._last_check_by_peer: BoundedDict[str, float] = BoundedDict(log.limits.max_tracked_peers)
         self._unchecked: OrderedDict[str | Tree, tuple[TreeHead, str | None]] = OrderedDict()
+        # After `check` has timed out, it does not wait again until this time.
         self._skip_wait_until = -math.inf
         self.refreshed_at = -math.inf  # When a source was last asked for its latest head.
 
@@ -245,6 +246,7 @@ class HeadChecker:
     async def _check_peer_head(self, head: TreeHead, node_id: str) -> PeerHeadResult:
         if self._log.head is None:
             return PeerHeadResult.LATER
+        # Called only to raise SumdbSecurityError if the stored tiles already show a fork.
         self._log.is_known_consistent(head)
         if self._is_known(head):
             return PeerHeadResult.KNOWN

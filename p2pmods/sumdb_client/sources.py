@@ -66,8 +66,8 @@ class LogSources:
         dead uplink can take a long time to fail. "Not found" from the upstream is final, and so is a database that
         contradicts itself.
 
-        If no peer succeeds either, the upstream's error is raised. If the upstream was only unresponsive and a client
-        is waiting, it is tried again without failing fast.
+        If no peer succeeds either, the upstream's error is raised, wrapped in Unavailable if any peer was tried. If
+        the upstream was only unresponsive and a client is waiting, it is instead tried again without failing fast.
         """
         tried_peers: list[str] = []
         final = (NotFound, SumdbSecurityError)

@@ -96,10 +96,10 @@ class TreeHeads:
                 raise MalformedData("lookup response", f"record {record} is outside its tree of size {head.size}")
 
     async def store_if_oldest(self, head: TreeHead, record: int) -> None:
-        """Store `head`, which arrived with `record`, unless an older stored head contains the record. Fetches
-        nothing.
+        """Store `head`, which arrived with `record`, unless an older stored head contains the record.
 
-        `p2pmods share` needs old heads; `p2pmods/api/share.py` explains why.
+        Fetches nothing, and does nothing once `max_stored_heads` is reached. `p2pmods share` needs old heads;
+        `p2pmods/api/share.py` explains why.
         """
         oldest = self._log.oldest_with(record)
         if (
@@ -130,7 +130,8 @@ class TreeHeads:
     async def sync_with_go(self, *, local_only: bool = False) -> None:
         """Store the local `go` command's head, and advance to it if it is newer.
 
-        With `local_only`, uses only tiles that are already on this machine.
+        With `local_only`, uses only tiles that are already on this machine. A failure sets `problem` instead of
+        raising.
         """
         head = self._go_state.latest()
         if head is None or self._is_known(head):
@@ -172,6 +173,7 @@ class TreeHeads:
         return any(head.tree == known.tree for known in self._log.heads)
 
     def _is_throttled(self, head: TreeHead, *, local_only: bool) -> bool:
+        """Return whether merging `head` was attempted within `head_ttl`. If not, record a non-local attempt."""
         note, at = self._last_attempt
         if note == head.note and trio.current_time() - at < self._log.limits.head_ttl:
             return True

@@ -47,9 +47,9 @@ def test_compiling_commands_and_their_targets_are_recognized(line, targets):
     assert (command.targets if compiles(command) else None) == targets
 
 
-@pytest.mark.parametrize("open_it", [open_watcher, PollingWatcher])
-async def test_a_new_work_directory_is_reported_once(tmp_path, open_it):
-    with closing(open_it(0.001)) as watcher:
+@pytest.mark.parametrize("make_watcher", [open_watcher, PollingWatcher])
+async def test_a_new_work_directory_is_reported_once(tmp_path, make_watcher):
+    with closing(make_watcher(0.001)) as watcher:
         watcher.watch(tmp_path)
         assert (await watcher.wait(0)).directories == []
         before = time.time_ns()

@@ -138,11 +138,11 @@ def replace_by_directory(machine, module):
     (machine.project / "own" / "own.go").write_text(SOURCES[module].replace("honest", "own secret"))
 
 
-@pytest.mark.parametrize("way", ["replace", "workspace", "vendor"])
-async def test_projects_own_code_is_not_shared_under_a_modules_path(team, way):
+@pytest.mark.parametrize("mechanism", ["replace", "workspace", "vendor"])
+async def test_projects_own_code_is_not_shared_under_a_modules_path(team, mechanism):
     """A module that imports the project's code is not shared either, because the compiler has inlined that code."""
     ann, bob = await team.machine("ann"), await team.machine("bob")
-    if way == "vendor":
+    if mechanism == "vendor":
         await ann.go("mod", "vendor")
         file = ann.project / "vendor" / LOW.path / "widget.go"
         file.write_text(file.read_text().replace("honest low", "own secret"))
@@ -150,7 +150,7 @@ async def test_projects_own_code_is_not_shared_under_a_modules_path(team, way):
         replace_by_directory(ann, LOW)
         await (
             ann.go("mod", "edit", f"-replace={LOW.path}=./own")
-            if way == "replace"
+            if mechanism == "replace"
             else ann.go("work", "init", ".", "own")
         )
     await ann.compile_and_offer()
@@ -290,18 +290,18 @@ async def test_nothing_is_downloaded_to_a_full_disk(team, ann):
     assert await bob.build() == SHARED
 
 
-@pytest.mark.parametrize("trouble", ["off", "program", "layout", "network"])
-async def test_nothing_is_written_to_an_unsupported_cache(team, ann, trouble, monkeypatch):
+@pytest.mark.parametrize("problem", ["off", "program", "layout", "network"])
+async def test_nothing_is_written_to_an_unsupported_cache(team, ann, problem, monkeypatch):
     bob = await team.machine("bob")
     await bob.go("list", "-deps", "./...")
-    env = {"off": {"GOCACHE": "off"}, "program": {"GOCACHEPROG": "cache-program"}}.get(trouble, {})
-    if trouble == "layout":
+    env = {"off": {"GOCACHE": "off"}, "program": {"GOCACHEPROG": "cache-program"}}.get(problem, {})
+    if problem == "layout":
         for path in ann.cache.directory.glob("*/*-a"):
             path.write_bytes(b"v2" + path.read_bytes()[2:])
-    if trouble == "network":
+    if problem == "network":
         monkeypatch.setattr(gocache, "network_file_system_type", lambda _directory: "nfs4")
     request = {"go": str(GO), "directory": str(bob.project), "environ": bob.env | env}
-    if trouble == "layout":
+    if problem == "layout":
         assert (await bob.client.control("POST", "compiled", request))["taken"] == 0
     else:
         with pytest.raises(AssertionError, match=r"no build cache directory|network file system"):

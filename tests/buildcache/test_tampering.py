@@ -124,12 +124,12 @@ def patch_attestations(monkeypatch, machine, change):
     monkeypatch.setattr(BuildCacheServer, "_read_package", package)
 
 
-async def download_from_patched(office, name="bob"):
+async def download_from_patched(team, name="bob"):
     """Restart Ann's node so that it binds the patched handlers, then let a new machine download from it."""
-    ann = office.machines[0]
-    await office.cluster.stop(ann.client)
-    ann.client = await office.cluster.start("ann")
-    bob = await office.machine(name)
+    ann = team.machines[0]
+    await team.cluster.stop(ann.client)
+    ann.client = await team.cluster.start("ann")
+    bob = await team.machine(name)
     return bob, (await bob.get_build())["taken"]
 
 
@@ -139,9 +139,11 @@ async def download_from_patched(office, name="bob"):
         pytest.param(lambda low, high: [low, high], 2, id="true"),
         pytest.param(lambda low, high: [attrs.evolve(low, action=high.action)], 0, id="under another action"),
         pytest.param(lambda low, _: [attrs.evolve(low, size=2 << 30)], 0, id="2 GB"),
-        pytest.param(lambda low, _: [attrs.evolve(low, size=low.size - 1)], 0, id="longer than said"),
-        pytest.param(lambda low, _: [attrs.evolve(low, module="example.org/other@v1.0.0")], 0, id="not asked for"),
-        pytest.param(lambda low, _: [attrs.evolve(low, variant=bytes(16))], 0, id="of another go"),
+        pytest.param(lambda low, _: [attrs.evolve(low, size=low.size - 1)], 0, id="longer than attested"),
+        pytest.param(
+            lambda low, _: [attrs.evolve(low, module="example.org/other@v1.0.0")], 0, id="unrequested module"
+        ),
+        pytest.param(lambda low, _: [attrs.evolve(low, variant=bytes(16))], 0, id="different build variant"),
     ],
 )
 async def test_attestations_that_do_not_match_are_ignored(team, ann, monkeypatch, change, taken):

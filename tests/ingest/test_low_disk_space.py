@@ -59,7 +59,7 @@ def deleted_files() -> Iterator[Callable[[], set[str]]]:
     if sys.platform != "linux":
         pytest.skip("needs /proc")
 
-    def open_now() -> set[str]:
+    def open_deleted_files() -> set[str]:
         found = set()
         for entry in Path("/proc/self/fd").iterdir():
             with suppress(OSError):
@@ -67,9 +67,9 @@ def deleted_files() -> Iterator[Callable[[], set[str]]]:
                     found.add(f"{entry.readlink()} {entry.stat().st_ino}")
         return found
 
-    before = open_now()
+    before = open_deleted_files()
     gc.disable()
-    yield lambda: open_now() - before
+    yield lambda: open_deleted_files() - before
     gc.enable()
 
 

@@ -372,7 +372,7 @@ async def test_node_over_its_limit_evicts_zips_and_fetches_them_again(world: Wor
     async with world.node(disk_limit=limit) as client:
         status = (await client.status())["held"]
         assert (status["bytes"], status["limit"], status["over"]) == (used_bytes, used_bytes, True)
-    usual, world.limits = world.limits, replace(world.limits, store=StoreLimits(in_use_duration=0.0))
+    original_limits, world.limits = world.limits, replace(world.limits, store=StoreLimits(in_use_duration=0.0))
     async with world.node(disk_limit=limit) as client:
 
         async def has_shrunk() -> bool:
@@ -382,7 +382,7 @@ async def test_node_over_its_limit_evicts_zips_and_fetches_them_again(world: Wor
         status = (await client.status())["held"]
         assert not status["over"]
         assert (status["modules"], status["files"]) == (5, 12)
-    zip_requests, world.limits = world.asked(".zip"), usual
+    zip_requests, world.limits = world.asked(".zip"), original_limits
     async with world.node(disk_limit=limit) as client:
         for module in MODULES:
             response = await client.get(FileKey(module, FileKind.MOD))
@@ -400,7 +400,7 @@ async def test_node_over_its_limit_evicts_zips_and_fetches_them_again(world: Wor
 async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_private_path(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    alone, shared, private = (
+    last_copy, shared, private = (
         world.publish(module, noise(100_000))
         for module in (MODULES[0], MODULES[1], ModuleVersion("private.example/plan", "v1.0.0"))
     )
@@ -411,7 +411,7 @@ async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_priva
         bob = await cluster.start("bob")
         ann = await cluster.start("ann", bob, private="private.example", no_proxy="")
         await wait_met(ann, bob)
-        for module in (private, alone, shared):
+        for module in (private, last_copy, shared):
             for kind in FileKind:
                 assert (await ann.get(FileKey(module, kind))).status_code == 200
         await wait_offered(bob, shared)
@@ -438,9 +438,11 @@ async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_priva
             return not (await ann.status())["held"]["over"]
 
         await wait_until(is_within_limit)
-        remaining = [module for module in (private, alone, shared) if ann.node.store.indexed_copies(zip_of(module))]
-        assert remaining == [private, alone]
-        assert zip_of(alone) in queried
+        remaining = [
+            module for module in (private, last_copy, shared) if ann.node.store.indexed_copies(zip_of(module))
+        ]
+        assert remaining == [private, last_copy]
+        assert zip_of(last_copy) in queried
         assert not any(key.module.path == private.path for key in queried)
 
 

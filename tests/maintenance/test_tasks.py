@@ -71,17 +71,17 @@ async def test_disabled_module_cache_is_removed_from_the_index(tmp_path: Path) -
     store.close()
 
 
-@pytest.mark.parametrize(("after", "rested"), [(0.0, 18.0), (99.0, 0.0)], ids=["later", "at once"])
+@pytest.mark.parametrize(("after", "expected_pause"), [(0.0, 18.0), (99.0, 0.0)], ids=["throttled", "unthrottled"])
 async def test_module_cache_scan_pauses_nine_tenths_of_the_time(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: object, after: float, rested: float
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: object, after: float, expected_pause: float
 ) -> None:
     monkeypatch.setattr(tasks, "time", SimpleNamespace(monotonic=lambda: 50.0))
-    worked = iter([1.0, 3.0, 3.0])  # Two seconds of work.
-    throttle = tasks._make_throttle(lambda: next(worked), MaintenanceLimits().scan_duty_cycle, after=after)
+    clock_readings = iter([1.0, 3.0, 3.0])  # Two seconds of work.
+    throttle = tasks._make_throttle(lambda: next(clock_readings), MaintenanceLimits().scan_duty_cycle, after=after)
     await trio.to_thread.run_sync(throttle)
     started_at = trio.current_time()
     await trio.to_thread.run_sync(throttle)
-    assert trio.current_time() - started_at == pytest.approx(rested)
+    assert trio.current_time() - started_at == pytest.approx(expected_pause)
 
 
 async def test_shutdown_does_not_wait_for_the_module_cache_scan(tmp_path: Path) -> None:

@@ -52,7 +52,7 @@ class Case:
             limits=PeerFetchLimits(),
             name="sum.example.org",
             cached_proof=lambda _module: self.proof,
-            reply=lambda _question: NotHeld(),
+            reply=lambda _request: NotHeld(),
             start=self.start,
         )
         fetcher: Any = SimpleNamespace(get_uncommitted=self.uncommitted.get, get_for_peer=self.fetch)

@@ -83,7 +83,7 @@ def test_record_with_any_other_content_is_rejected(what: str, text: str) -> None
 
 
 @pytest.mark.parametrize(
-    ("what", "answer"),
+    ("what", "response"),
     [
         ("empty", b""),
         ("no record", b"7\n"),
@@ -96,9 +96,9 @@ def test_record_with_any_other_content_is_rejected(what: str, text: str) -> None
         ("too long", format_lookup(Record(7, ZIP.encode()), b"x" * MAX_LOOKUP)),
     ],
 )
-def test_malformed_lookup_response_is_rejected(what: str, answer: bytes) -> None:
+def test_malformed_lookup_response_is_rejected(what: str, response: bytes) -> None:
     with pytest.raises(MalformedData):
-        parse_lookup(answer)
+        parse_lookup(response)
 
 
 @given(st.binary(max_size=200))

@@ -20,8 +20,8 @@ def setup_module() -> None:
 
 
 @given(SIZES, SIZES)
-def test_head_bundle_has_the_tiles_for_the_advance(one: int, other: int) -> None:
-    old, new = sorted((one, other))
+def test_head_bundle_has_the_tiles_for_the_advance(first: int, second: int) -> None:
+    old, new = sorted((first, second))
     heads = [open_head(long_log().head(size), VERIFIER) for size in (old, new)]
     bundled = {tile: long_log().tile(tile) for tile in tiles_for_head(new, old)}
     if old < new:
@@ -34,15 +34,15 @@ def test_head_bundle_has_the_tiles_for_the_advance(one: int, other: int) -> None
 
 
 @given(st.data(), SIZES, SIZES)
-def test_record_bundle_has_the_chain_at_the_receivers_widths(data: st.DataObject, size: int, asker: int) -> None:
+def test_record_bundle_has_the_chain_at_the_receivers_widths(data: st.DataObject, size: int, peer_size: int) -> None:
     record = data.draw(st.integers(0, size - 1))
-    bundled = tiles_for_record(record, size, asker)
-    if record >= asker:
-        assert set(bundled) >= {*chain(record, size), *chain(asker, size), *chain(size, size)}
-    elif asker <= size:
-        assert bundled == chain(record, asker)
+    bundled = tiles_for_record(record, size, peer_size)
+    if record >= peer_size:
+        assert set(bundled) >= {*chain(record, size), *chain(peer_size, size), *chain(size, size)}
+    elif peer_size <= size:
+        assert bundled == chain(record, peer_size)
     else:
-        wanted = chain(record, asker)
+        wanted = chain(record, peer_size)
         assert set(bundled) == {tile for tile in wanted if width_in(tile.position, size) >= tile.width}
     assert len(bundled) == len({tile.position for tile in bundled}) <= 3 * MAX_LEVELS
 

@@ -30,13 +30,13 @@ if TYPE_CHECKING:
 class Cluster:
     """Checksum database clients that use each other as peers.
 
-    `nodes` has the clients by node ID. `tampering` maps a node to a function that alters its replies. Nodes in `away`
-    are unreachable. `requests` and `banned` record what happened.
+    `nodes` has the clients by node ID. `tampering` maps a node to a function that alters its replies. Nodes in
+    `disconnected` are unreachable. `requests` and `banned` record what happened.
     """
 
     nodes: dict[str, CachingSumdbClient] = field(default_factory=dict)
     tampering: dict[str, Tamper] = field(default_factory=dict)
-    away: set[str] = field(default_factory=set)
+    disconnected: set[str] = field(default_factory=set)
     requests: list[object] = field(default_factory=list)
     banned: list[PeerError] = field(default_factory=list)
     alarms: list[DatabaseAlarm] = field(default_factory=list)
@@ -79,9 +79,11 @@ class ClusterPeers:
     node_id: str
 
     async def candidates(self, module: ModuleVersion | None) -> Sequence[str]:
-        if self.node_id in self.cluster.away:
+        if self.node_id in self.cluster.disconnected:
             return ()
-        return [other for other in self.cluster.nodes if other != self.node_id and other not in self.cluster.away]
+        return [
+            other for other in self.cluster.nodes if other != self.node_id and other not in self.cluster.disconnected
+        ]
 
     async def ask(self, node_id: str, request: SumdbRequest) -> object:
         await trio.lowlevel.checkpoint()

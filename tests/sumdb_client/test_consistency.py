@@ -196,16 +196,16 @@ def from_another_fork(log: ForkableLog) -> None:
     log.replace("tile/8/0/000", fork_of(log, 100, 300).respond("tile/8/0/000")[1])
 
 
-@pytest.mark.parametrize("trouble", [unreachable, broken, forged, from_another_fork])
+@pytest.mark.parametrize("fault", [unreachable, broken, forged, from_another_fork])
 @pytest.mark.parametrize("is_forked", [False, True])
 async def test_head_is_checked_once_its_tiles_become_available(
-    data: Path, source: LogSource, mock_clock: trio.testing.MockClock, trouble: object, *, is_forked: bool
+    data: Path, source: LogSource, mock_clock: trio.testing.MockClock, fault: object, *, is_forked: bool
 ) -> None:
     alarms = []
     async with open_node(data, source, alarms=alarms) as node, trio.open_nursery() as nursery:
         await node.prove(LAST)
         serve_head(source.log, (fork_of(source.log, 100, 200) if is_forked else source.log).head(200))
-        trouble(source.log)
+        fault(source.log)
         assert (await node.prove(TOML)).zip_h1 == H1  # Our own tree proves the record.
         statistics = node.statistics()
         assert (statistics.state, statistics.tree_size, statistics.heads) == ("ok", 601, 1)

@@ -68,8 +68,8 @@ class Go:
             "GOFLAGS": "-modcacherw",
             "GOTELEMETRY": "off",
         }
-        keep = {name: value for name, value in os.environ.items() if not name.startswith("GO")}
-        environ = keep | {name: str(value) for name, value in settings.items()}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("GO")}
+        environ = inherited | {name: str(value) for name, value in settings.items()}
         command = ["go", "mod", "download", str(module)]
         return subprocess.run(
             command, cwd=empty, env=environ, capture_output=True, text=True, timeout=120, check=False

@@ -134,12 +134,12 @@ class Scenario:
     async def switch_internet(self, name: str, number: int) -> None:
         self.machines[name].source.online = not self.machines[name].source.online
 
-    async def meet(self, name: str, number: int) -> None:
+    async def check_peer_head(self, name: str, number: int) -> None:
         other = NAMES[number % len(NAMES)]
         if self.cluster.nodes[other].statistics().tree_size is not None:
             await self.cluster.nodes[name].check_peer_head(await self.cluster.nodes[other].latest(), other)
 
-    async def hand_over(self, name: str, number: int) -> None:
+    async def send_record(self, name: str, number: int) -> None:
         """Send a record along with a file, tampering with it if the sender is malicious."""
         other, module = NAMES[number % len(NAMES)], self.pick(number // len(NAMES))
         node = self.cluster.nodes[name]
@@ -174,7 +174,7 @@ class Scenario:
         """Disconnect all nodes from the upstream and from each other, then check every client."""
         assert not self.cluster.alarms
         assert all(error.node_id in NAMES for error in self.cluster.banned)
-        self.cluster.away.update(NAMES)
+        self.cluster.disconnected.update(NAMES)
         for name, machine in self.machines.items():
             machine.source.online = False
             await self.check(self.cluster.nodes[name], machine)
@@ -198,7 +198,16 @@ class Scenario:
 
 STEPS = (
     *("grow", "prove", "prove", "look_up", "look_up", "look_up_elsewhere", "switch_internet", "switch_internet"),
-    *("meet", "meet", "hand_over", "hand_over", "toggle_tampering", "clean_module_cache", "new_process", "restart"),
+    *(
+        "check_peer_head",
+        "check_peer_head",
+        "send_record",
+        "send_record",
+        "toggle_tampering",
+        "clean_module_cache",
+        "new_process",
+        "restart",
+    ),
 )
 Step = tuple[str, str, int]
 
@@ -247,7 +256,7 @@ async def test_nodes_that_exchanged_heads_online_share_all_records_offline(
             scenario.modules += log.grow(growth)[-1:]
         for name in NAMES:
             for number in range(len(NAMES)):
-                await scenario.meet(name, number)
+                await scenario.check_peer_head(name, number)
         for machine in scenario.machines.values():
             machine.source.online = False
         for number, name in enumerate(NAMES):

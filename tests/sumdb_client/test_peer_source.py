@@ -96,7 +96,7 @@ async def test_offline_node_gets_a_proof_from_a_peer(pair: Pair) -> None:
     proof = await pair.requester.prove(TOML)
     assert (proof.zip_h1, proof.record_id, proof.tree) == (H1, 300, 601)
     assert not pair.offline.requests
-    pair.cluster.away.add("provider")
+    pair.cluster.disconnected.add("provider")
     client = go_client(pair.requester, pair.offline.log.verifier_key)
     assert await client.lookup(lookup_path(TOML))
     assert await file_client(pair.data, pair.offline.log).lookup(lookup_path(TOML))
@@ -245,7 +245,7 @@ async def test_nodes_that_exchanged_heads_online_can_advance_each_other_offline(
     assert not pair.cluster.banned
     assert await pair.provider.check_peer_head(await pair.requester.latest(), "requester") == PeerHeadResult.JOINED
     assert (await pair.requester.prove(newest)).tree == 1400
-    pair.cluster.away.add("provider")
+    pair.cluster.disconnected.add("provider")
     for head in (b"", log.head(850), log.head()):
         for module in (middle, newest):
             client = go_client(pair.requester, log.verifier_key)
@@ -342,7 +342,7 @@ async def test_bundle_received_with_a_file_is_verified_and_stored(pair: Pair) ->
     assert expected.evidence == SumdbProof(pair.provider.name, 300, 601)
     assert not pair.cluster.requests  # The bundle had everything.
     assert pair.requester.cached_proof(TOML) == proof
-    pair.cluster.away.add("provider")
+    pair.cluster.disconnected.add("provider")
     assert await go_client(pair.requester, pair.offline.log.verifier_key).lookup(lookup_path(TOML))
 
 
@@ -409,12 +409,12 @@ def other_log() -> ForkableLog:
     return log
 
 
-def signed_by_another(bundle: RecordBundle) -> RecordBundle:
+def signed_by_other_key(bundle: RecordBundle) -> RecordBundle:
     signer = make_signer("sum.example.org", b"\7" * 32)
     return evolve(bundle, note=signer.sign(bundle.note.partition(b"\n\n")[0] + b"\n"))
 
 
-def unsigned_giant(bundle: RecordBundle) -> RecordBundle:
+def huge_unsigned_tree(bundle: RecordBundle) -> RecordBundle:
     return evolve(bundle, id=(1 << 63) - 1, note=format_tree(Tree(10**17, b"\0" * 32)) + b"\n")
 
 
@@ -429,7 +429,7 @@ ATTACKS: dict[str, Tamper] = {
     "an id in another tile": in_bundles(lambda b: evolve(b, id=520)),
     "an id beyond the tree": in_bundles(lambda b: evolve(b, id=601)),
     "the largest id": in_bundles(lambda b: evolve(b, id=(1 << 63) - 1)),
-    "an unsigned giant tree": in_bundles(unsigned_giant),
+    "a huge unsigned tree": in_bundles(huge_unsigned_tree),
     "a forged tile at level 0": in_tiles(at(0, 1), flip),
     "a forged edge at level 0": in_tiles(at(0, 2), flip),
     "a forged tile at level 1": in_tiles(at(1, 0), flip),
@@ -437,7 +437,7 @@ ATTACKS: dict[str, Tamper] = {
     "tiles that are too wide": lambda _, reply: (
         TileBytes(reply.hashes[:-32] or reply.hashes * 2) if isinstance(reply, TileBytes) else _without_tiles(reply)
     ),
-    "a note by another key": in_bundles(signed_by_another),
+    "a note by another key": in_bundles(signed_by_other_key),
     "no note": in_bundles(lambda b: evolve(b, note=b"")),
     "a cut note": in_bundles(lambda b: evolve(b, note=b.note[:-9])),
     "another tree": another_tree,
@@ -480,7 +480,7 @@ async def test_malicious_peer_is_banned_and_leaves_no_trace(pair: Pair, attack: 
         in_tiles(at(0, 2), flip),
         in_tiles(at(0, 3), flip),
         in_tiles(at(1, 0), flip),
-        in_bundles(signed_by_another),
+        in_bundles(signed_by_other_key),
         in_bundles(lambda b: evolve(b, note=b.note[:-9])),
         in_bundles(lambda b: evolve(b, note=b.note.replace(b"901", b"902"))),
         lambda _, reply: (
@@ -568,8 +568,8 @@ async def test_honest_peer_is_not_blamed_for_a_concurrent_malicious_one(
 
 
 async def test_only_a_few_peers_are_asked_for_one_record(pair: Pair) -> None:
-    pair.cluster.nodes.update({f"ghost{number}": pair.provider for number in range(10)})
-    pair.cluster.tampering.update({f"ghost{number}": ATTACKS["an empty record"] for number in range(10)})
+    pair.cluster.nodes.update({f"unknown{number}": pair.provider for number in range(10)})
+    pair.cluster.tampering.update({f"unknown{number}": ATTACKS["an empty record"] for number in range(10)})
     pair.cluster.tampering["provider"] = ATTACKS["an empty record"]
     with pytest.raises(Unavailable):
         await pair.requester.prove(TOML)
@@ -577,12 +577,12 @@ async def test_only_a_few_peers_are_asked_for_one_record(pair: Pair) -> None:
 
 
 async def test_peer_that_disappears_is_a_peer_error(pair: Pair) -> None:
-    ghost = RecordBundle(300, b"", b"", ())
-    with pytest.raises(PeerError, match="ghost"):
-        await pair.requester.receive(TOML, ghost, "ghost")
+    unknown = RecordBundle(300, b"", b"", ())
+    with pytest.raises(PeerError, match="unknown"):
+        await pair.requester.receive(TOML, unknown, "unknown")
     bundle = evolve(toml_bundle(pair), tiles=())
     with pytest.raises(PeerError, match="is gone"):
-        await pair.requester.receive(TOML, bundle, "ghost")
+        await pair.requester.receive(TOML, bundle, "unknown")
 
 
 @pytest.mark.parametrize(
@@ -592,7 +592,7 @@ async def test_bundle_that_fails_verification_is_a_peer_error(pair: Pair, log: F
     request = AskRecord(log.name, TOML.path, TOML.version, 0, 8)
     bundle = ATTACKS[attack](request, pair.provider.reply(request))
     assert isinstance(bundle, RecordBundle)
-    pair.cluster.away.add("provider")
+    pair.cluster.disconnected.add("provider")
     with pytest.raises(PeerError, match="invalid proof") as caught:
         await pair.requester.receive(TOML, bundle, "provider")
     assert caught.value.node_id == "provider"
@@ -663,8 +663,8 @@ async def test_peer_on_a_fork_freezes_the_database_and_both_notes_are_saved(
             await pair.requester.prove(newest)
     assert not pair.cluster.banned
     (alarm,) = pair.cluster.alarms
-    kept = {path.read_bytes() for path in (pair.data / "evidence").iterdir()}
-    assert {log.head(), source.log.head()} <= kept
+    saved = {path.read_bytes() for path in (pair.data / "evidence").iterdir()}
+    assert {log.head(), source.log.head()} <= saved
     assert pair.requester.statistics().state == "frozen"
     assert alarm == pair.requester.statistics().alarm
     # Verified records are still served, to peers too, but nothing new is accepted.

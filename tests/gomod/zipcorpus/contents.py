@@ -60,8 +60,8 @@ def local_headers() -> Iterator[Case]:
         zipped = craft_zip([replace(A_GO, descriptor=data), GO_MOD])
         yield Case(f"descriptor-{name}", zipped, f"{descriptor}|leave a gap")
     signature = (zlib.crc32(LIKE_A_SIGNATURE), len(deflate(LIKE_A_SIGNATURE)), len(LIKE_A_SIGNATURE))
-    taken_for_one = replace(A_GO, content=LIKE_A_SIGNATURE, descriptor=pack("<3I", *signature))
-    yield Case("descriptor-whose-crc-is-taken-for-its-signature", craft_zip([taken_for_one, GO_MOD]), descriptor)
+    ambiguous_crc = replace(A_GO, content=LIKE_A_SIGNATURE, descriptor=pack("<3I", *signature))
+    yield Case("descriptor-whose-crc-is-taken-for-its-signature", craft_zip([ambiguous_crc, GO_MOD]), descriptor)
 
 
 def contents() -> Iterator[Case]:
