@@ -18,7 +18,8 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.maintenance import disk_limit as disk_limiter
 from p2pmods.maintenance.disk_limit import DiskLimiter, is_offline, limit_in_bytes
 from p2pmods.maintenance.limits import MaintenanceLimits
-from p2pmods.node import build_control, build_ingest
+from p2pmods.node import build_ingest
+from p2pmods.node import status as node_status
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.upstream.goproxy_list import UpstreamStatistics
@@ -405,8 +406,8 @@ async def test_offline_node_first_evicts_zips_that_a_peer_has_and_leaks_no_priva
         for module in (MODULES[0], MODULES[1], ModuleVersion("private.example/plan", "v1.0.0"))
     )
     limits: list[int] = []
-    for builder in (build_ingest, build_control):
-        monkeypatch.setattr(builder, "limit_in_bytes", lambda _limit, _data: limits[0] if limits else None)
+    for importer in (build_ingest, node_status):
+        monkeypatch.setattr(importer, "limit_in_bytes", lambda _limit, _data: limits[0] if limits else None)
     async with open_cluster(world) as cluster:
         bob = await cluster.start("bob")
         ann = await cluster.start("ann", bob, private="private.example", no_proxy="")
