@@ -66,7 +66,7 @@ def tap(directory: Path) -> None:
         record(key, plain)
         return plain
 
-    _patch(pool, "contexts", tapped_contexts)
+    _patch(pool, "tls_contexts", tapped_contexts)
     _patch(sockets.SecureSocket, "encrypt", tapped_encrypt)
     _patch(sockets.SecureSocket, "receive", tapped_receive)
     _patch(shared_state, "seal", tapped_seal)
