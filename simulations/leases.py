@@ -1,5 +1,7 @@
 """Simulate how many copies of a zip the upstream sends when all nodes on a LAN request it in the same second.
 
+Ideally one node, the fetcher, downloads the zip under a lease from its homes, the nodes that coordinate that zip.
+
 For several swarm sizes and failures, the table shows how many upstream downloads were started, how many copies the
 upstream sent (the mean and the worst of SEEDS runs), and the time until 99% and 100% of the nodes had the zip.
 """
@@ -86,8 +88,9 @@ def hide_the_first_home(cluster: DirectoryCluster) -> None:
 
 @dataclass(frozen=True, slots=True)
 class LeaseScenario:
-    """One scenario. `before` is called first, all claims start within `spread` seconds, and `fault` follows at
-    2 s.
+    """One scenario.
+
+    `before` is called first. Then all nodes request the zip within `spread` seconds, and `fault` is called after 2 s.
     """
 
     name: str

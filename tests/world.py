@@ -56,7 +56,10 @@ def quick_zip(module: ModuleVersion, files: Mapping[str, bytes]) -> bytes:
 
 @dataclass
 class Client:
-    """An HTTP client that talks to one node the way `go` and the p2pmods commands do."""
+    """An HTTP client that talks to one node the way `go` and the p2pmods commands do.
+
+    `secret` is the node's control token.
+    """
 
     node: Node
     http: httpx.AsyncClient
@@ -176,10 +179,10 @@ class World:
             node: Node = await nursery.start(
                 lambda task_status: run_node(config, environ=environ, limits=self.limits, task_status=task_status)
             )
-            secret = (config.data / "node.json").read_text().split('"token": "')[1].split('"')[0]
+            token = (config.data / "node.json").read_text().split('"token": "')[1].split('"')[0]
             # Without verify=False, httpx would load all root certificates, even for plain HTTP.
             async with httpx.AsyncClient(base_url=node.url, trust_env=False, verify=False, timeout=30) as http:
-                yield Client(node, http, secret)
+                yield Client(node, http, token)
             nursery.cancel_scope.cancel()
 
 

@@ -1,5 +1,16 @@
 """Benchmarks of a node, as ratios against `file://`, direct downloads and Go's own file server.
 
-README.md explains the results. Start with `__main__.py`, which lists the parts. Each part is a module that returns
-rows for `table.py`, and runs its processes with `workspace.py`, `children.py` and `nodes.py`.
+README.md explains the results. Start with `__main__.py`, which lists the parts that `--only` selects:
+
+- `cold`, `warm`: `downloads.py`, with the projects in `graphs.py`.
+- `small`, `zip`, `huge`: `serving.py`, with the built-in upstream in `upstream.py`.
+- `hash`: `hashing.py`.
+- `start`: `startup.py`.
+- `link`: `link_throughput.py`, which runs `link_peer.py`.
+- `mesh`, `peer`: `mesh_overhead.py`.
+- `held`: `large_cache.py`, which runs `event_loop_pauses.py`.
+- `far`: `remote_downloads.py` and `remote_upstream.py`.
+
+`plan.py` sets the rounds and sizes, and `table.py` formats the results. `workspace.py`, `children.py`, `nodes.py` and
+`process_usage.py` run and measure the processes.
 """

@@ -36,7 +36,9 @@ if TYPE_CHECKING:
     from simulations.bench.workspace import Proxy
 
 PARTS: Final = ("cold", "warm", "small", "hash", "start", "mesh", "link", "peer", "zip", "huge", "held", "far")
+# The parts that download a project's dependencies.
 GRAPH_PARTS: Final = frozenset(PARTS[:6])
+# The parts that always use the built-in upstream.
 BUILT_IN_PARTS: Final = frozenset(PARTS[7:10])
 DEFAULT_PARTS: Final = PARTS[:-2]  # `held` takes minutes to set up, and `far` takes longer still.
 

@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class ColdRun:
-    """One download through a node with an empty cache."""
+    """One download through a node with an empty cache. The node's usage is None without Linux's /proc."""
 
     seconds: float
-    proven_after: float  # Seconds from the end of the download until all files were verified.
-    ready: ProcessUsage | None  # The node's usage before the download.
-    answered: ProcessUsage | None  # Its usage after the download.
-    proven: ProcessUsage | None  # Its usage once all files were verified.
+    proven_after: float  # Seconds from the end of the download until all files were verified, or infinity.
+    ready: ProcessUsage | None
+    answered: ProcessUsage | None
+    proven: ProcessUsage | None
 
 
 def full_store(workspace: Workspace) -> Path:
@@ -55,8 +55,8 @@ def _cpu(runs: list[ColdRun]) -> tuple[str, ...]:
     last = runs[-1]
     if last.ready is None or last.answered is None or last.proven is None:
         return ()
-    answering, proving = last.answered.cpu - last.ready.cpu, last.proven.cpu - last.answered.cpu
-    return (f"node CPU {answering:.1f} s, plus {proving:.1f} s for deferred verification",)
+    serving, verifying = last.answered.cpu - last.ready.cpu, last.proven.cpu - last.answered.cpu
+    return (f"node CPU {serving:.1f} s, plus {verifying:.1f} s for deferred verification",)
 
 
 def _proofs(workspace: Workspace, runs: list[ColdRun]) -> Row:

@@ -36,7 +36,8 @@ if TYPE_CHECKING:
 LOG: Final = ForkableLog("sum.example.org", "bench")
 # Every file is verified, so the node never needs an upstream.
 NO_UPSTREAM: Final = Proxy("off", f"{LOG.verifier_key} http://127.0.0.1:9")
-AGE: Final = 2 * 86400.0  # Age of all files in seconds. They are neither new nor due to be read again soon.
+# Age of all files in seconds: old enough not to count as new, but not yet due for periodic verification.
+AGE: Final = 2 * 86400.0
 MAX_VERSIONS_OF_LARGE_MODULE: Final = 3_000  # The most versions of the one large module. Every other module has one.
 CHECK_BATCH_SIZE: Final = 10_000  # Files per `check` request, as the command sends them.
 TIMEOUT: Final = 3600.0  # Seconds.

@@ -39,8 +39,8 @@ def cold_mesh_row(workspace: Workspace, graph: Graph, proxy: Proxy) -> Row:
     meshed: list[float] = []
     for number in range(workspace.plan.cold_rounds):
         for in_mesh in (False, True) if number % 2 == 0 else (True, False):
-            with _pair(workspace, proxy, in_mesh=in_mesh) as pair:
-                (meshed if in_mesh else alone).append(download(workspace, graph, Proxy(pair.url, proxy.gosumdb)))
+            with _pair(workspace, proxy, in_mesh=in_mesh) as node:
+                (meshed if in_mesh else alone).append(download(workspace, graph, Proxy(node.url, proxy.gosumdb)))
     notes = (graph.name, "one peer with an empty cache, on the same CPUs")
     return Row("cold download with a peer / alone", "s", tuple(meshed), tuple(alone), Target("≤", 1.2), notes)
 
@@ -51,9 +51,9 @@ def warm_mesh_row(workspace: Workspace, graph: Graph, proxy: Proxy) -> Row:
     meshed: list[float] = []
     for number in range(workspace.plan.warm_rounds):
         for in_mesh in (False, True) if number % 2 == 0 else (True, False):
-            with _pair(workspace, proxy, in_mesh=in_mesh, data=full_store(workspace)) as pair:
-                pair.wait_proven(workspace.plan.proof_deadline)
-                through_node = Proxy(pair.url, proxy.gosumdb)
+            with _pair(workspace, proxy, in_mesh=in_mesh, data=full_store(workspace)) as node:
+                node.wait_proven(workspace.plan.proof_deadline)
+                through_node = Proxy(node.url, proxy.gosumdb)
                 download(workspace, graph, through_node)  # Not counted: this fills the page cache.
                 (meshed if in_mesh else alone).append(download(workspace, graph, through_node))
     return Row("warm download with a peer / alone", "s", tuple(meshed), tuple(alone), Target("≤", 1.03))

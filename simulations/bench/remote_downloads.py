@@ -1,4 +1,8 @@
-"""Benchmarks of `go mod download` from distant upstreams: directly, through a new node, and through other proxies."""
+"""The `far` benchmark: `go mod download` from distant upstreams, directly, through a new node and through other
+proxies.
+
+Each of these ways to download is a "mode".
+"""
 
 from __future__ import annotations
 

@@ -91,6 +91,7 @@ def far_upstream(workspace: Workspace, modules: Path, distance: Distance) -> Ite
 
 @contextmanager
 def running_tool(workspace: Workspace, host: Host, tool: str, *arguments: str) -> Iterator[None]:
+    """Run one of the Go tools on `host` for the duration of the block, once it has printed `ready`."""
     command = host.command(workspace.tool(tool), *arguments)
     with Child(command, directory=ROOT, environ=workspace.environ(), deadline=TOOL_TIMEOUT) as child:
         child.read_line("ready")

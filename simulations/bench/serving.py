@@ -1,5 +1,6 @@
-"""Benchmarks of a node's request rate and throughput against Go's file server, on one processor and the same
-files.
+"""Benchmarks of a node's request rate and throughput against Go's file server.
+
+Both servers use the same files and one processor.
 """
 
 from __future__ import annotations

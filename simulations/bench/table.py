@@ -32,7 +32,7 @@ class Target:
 
     def __post_init__(self) -> None:
         if self.operator not in ("≤", "≥", "="):
-            raise ValueError(f"{self.operator!r} is none of ≤, ≥, =")
+            raise ValueError(f"{self.operator!r} is not one of ≤, ≥, =")
 
     def is_met(self, value: float) -> bool:
         return {"≤": value <= self.value, "≥": value >= self.value, "=": value == self.value}[self.operator]
@@ -58,7 +58,7 @@ class Row:
         if not self.failed and not self.node:
             raise ValueError(f"{self.name}: nothing was measured")
         if self.baseline and len(self.baseline) != len(self.node):
-            raise ValueError(f"{self.name}: not as many rounds of the one as of the other")
+            raise ValueError(f"{self.name}: the node and the baseline have different numbers of rounds")
 
     @property
     def ratio(self) -> float | None:

@@ -64,6 +64,7 @@ class Workspace:
         }
 
     def tool(self, name: str) -> str:
+        """Return the path of a Go tool's executable."""
         return str(self.disk / (f"{name}.exe" if os.name == "nt" else name))
 
     @contextmanager

@@ -1,8 +1,19 @@
 """The network lab: real nodes and real `go` commands on an emulated LAN of Linux network namespaces.
 
-Start with README.md, and then `__main__.py`, which maps each scenario's name to the module that runs it. `netns.py`
-builds the network, `machines.py` runs nodes and `go` on it, and `upstream.py`, `code_host.py` and `sumdb.py` are the
-servers behind the uplink. The `*_node.py` modules run p2pmods with one part patched.
+Start with README.md, and then `__main__.py`. The scenarios are:
+
+- `room`: `flash_crowd.py`, with the kinds of upstream in `mirrors.py`.
+- `faults`: `faults.py`, `fault_scenario.py` and `fault_runner.py`.
+- `neighbour`: `offline_peer.py` and `peer_loss.py`.
+- `breakages`: `origin_failures.py`.
+- `canary`: `privacy_canary.py` and `team_privacy.py`, with `capture.py` and `leak_search.py`.
+- `compiled`: `build_cache.py`.
+- `arrival`: `simultaneous_start.py`.
+- `quiet`: `idle.py`.
+- `sleeper`: `suspend_resume.py`.
+
+`netns.py` builds the network, and `machines.py` runs nodes and `go` on it. `upstream.py`, `code_host.py` and
+`sumdb.py` are the servers behind the uplink. The `*_node.py` modules run p2pmods with one part patched.
 
 A "storm" is a run in which all machines download the same project at the same time. The fields of the result classes
 are the keys of the `--json` output.

@@ -84,8 +84,8 @@ def _flash_crowd(options: argparse.Namespace, base: Path) -> int:
                     name = f"{case}-{mirror.name}-{swarm}"
                     print(f"lab: {name} …", file=sys.stderr, flush=True)
                     machines = _machines(lab, base / name, {**environ, **mirror.environ}, options.older)
-                    crowd = FlashCrowd(lab, machines, project, environ, mirror, swarm, options.slower)
-                    storms.append(getattr(crowd, case)())
+                    runner = FlashCrowd(lab, machines, project, environ, mirror, swarm, options.slower)
+                    storms.append(getattr(runner, case)())
     print(_table(storms))
     _write(options, [asdict(storm) for storm in storms])
     return 1 if any(storm.failures for storm in storms) else 0
@@ -95,17 +95,19 @@ def _offline_peer(options: argparse.Namespace, base: Path) -> int:
     options.project, options.machines = "caddy", 4
     with _open(options, base) as (lab, project, environ):
         machines = _machines(lab, base / "neighbour", environ)
-        found = build_from_offline_peer(lab, machines, project, environ, PACKAGE)
-    print(f"go filled its module cache in {found.filled:.0f} s; the node had verified it {found.proven:.0f} s later")
-    print(f"offline, the empty machine found its peer {found.met:.1f} s after its node started")
-    print(found.failure or f"built {PACKAGE} in {found.built:.0f} s, without a go.sum and with GOSUMDB on")
-    print("served from:", ", ".join(f"{name} {row['files']}" for name, row in found.traffic.items() if row["files"]))
-    for loss in found.losses:
+        result = build_from_offline_peer(lab, machines, project, environ, PACKAGE)
+    print(
+        f"go filled its module cache in {result.filled:.0f} s; the node had verified it {result.proven:.0f} s later"
+    )
+    print(f"offline, the empty machine found its peer {result.met:.1f} s after its node started")
+    print(result.failure or f"built {PACKAGE} in {result.built:.0f} s, without a go.sum and with GOSUMDB on")
+    print("served from:", ", ".join(f"{name} {row['files']}" for name, row in result.traffic.items() if row["files"]))
+    for loss in result.losses:
         ended = f"`p2pmods run` exited {loss.seconds:.1f} s later with status {loss.status}"
         print(f"peer {loss.way} after {loss.files} files: {ended}")
         print(f"  {loss.line}")
-    _write(options, asdict(found))
-    return 1 if found.failure or not all(loss.status for loss in found.losses) else 0
+    _write(options, asdict(result))
+    return 1 if result.failure or not all(loss.status for loss in result.losses) else 0
 
 
 def _faults(options: argparse.Namespace, base: Path) -> int:
@@ -143,16 +145,16 @@ def _canary(options: argparse.Namespace, base: Path) -> int:
     chosen = _chosen(
         options.only, {"alone": (privacy_canary, search_for_canaries), "team": (team_privacy, search_outside_team)}
     )
-    found, written = [], []
+    problems, written = [], []
     for scenario, search in chosen:
         with open_lab(scenario.MACHINES, uplink_mbit=options.uplink) as lab:
             rows = search(lab, base / scenario.__name__.rpartition(".")[2], _go(), base_environ(_go()))
         print(_aligned(privacy_canary.table(rows)))
         written += [asdict(row) for row in rows]
-        found.append(scenario.problem(rows))
-        print(found[-1] or scenario.ALL_IS_WELL, flush=True)
+        problems.append(scenario.problem(rows))
+        print(problems[-1] or scenario.ALL_IS_WELL, flush=True)
     _write(options, written)
-    return 1 if any(found) else 0
+    return 1 if any(problems) else 0
 
 
 def _suspend_resume(options: argparse.Namespace, base: Path) -> int:
@@ -166,9 +168,9 @@ def _suspend_resume(options: argparse.Namespace, base: Path) -> int:
 def _idle(options: argparse.Namespace, base: Path) -> int:
     options.project = "bigzip"
     with _open(options, base) as (lab, project, environ):
-        found = idle.measure_idle(_machines(lab, base / "quiet", environ), project, base, environ)
-    print(_aligned(idle.table(found)))
-    _write(options, asdict(found))
+        result = idle.measure_idle(_machines(lab, base / "quiet", environ), project, base, environ)
+    print(_aligned(idle.table(result)))
+    _write(options, asdict(result))
     return 0
 
 
@@ -189,9 +191,9 @@ def _simultaneous_start(options: argparse.Namespace, base: Path) -> int:
     options.project, options.uplink = "bigzip", math.inf
     with _open(options, base) as (lab, project, environ):
         alone, together = (_machines(lab, base / name, environ, options.older) for name in ("alone", "together"))
-        found = simultaneous_start.compare(lab, alone, together, project)
-    print(_aligned(simultaneous_start.table(*found)))
-    _write(options, [asdict(result) for result in found])
+        results = simultaneous_start.compare(lab, alone, together, project)
+    print(_aligned(simultaneous_start.table(*results)))
+    _write(options, [asdict(result) for result in results])
     return 0
 
 

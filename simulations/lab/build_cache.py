@@ -39,11 +39,11 @@ FAULT_DELAY: Final = 2.0  # Seconds into the build at which a fault is injected.
 
 @dataclass(frozen=True, slots=True)
 class BuildTiming:
-    """The timings of one case.
+    """The timings of the case named `way`.
 
     `against` has the times of the same build without p2pmods. `compiled` counts the packages that `go` compiled in
     the last round. `of_node` is the CPU time, in seconds per round, of the machine's node and the `go` commands that
-    the node ran.
+    the node ran, or None if it was not measured.
     """
 
     way: str
@@ -70,7 +70,11 @@ class Builder:
         enable(machine.data, trimpath=False)
 
     def build(self, goproxy: str, *, is_cold: bool = True, fault: Callable[[], None] = lambda: None) -> float:
-        """Build the package and return the elapsed seconds. A node sees only the builds whose `goproxy` it is."""
+        """Build the package and return the elapsed seconds.
+
+        The build uses the node only if `goproxy` is the node's URL. `fault` is called FAULT_DELAY seconds into the
+        build.
+        """
         time.sleep(SETTLE_DELAY)
         if is_cold:
             self._go("off", "clean", "-cache")
@@ -101,10 +105,10 @@ class Builder:
 @contextmanager
 def with_latency(lab: Lab, round_trip: float) -> Iterator[None]:
     """Delay the traffic between the first two machines, so that a round trip takes `round_trip` milliseconds."""
-    with open_workspace(FULL) as workshop:
-        build_tool(workshop, "gonetem")
+    with open_workspace(FULL) as workspace:
+        build_tool(workspace, "gonetem")
         wire = "-delay", f"{round_trip / 2}ms", "-mbit", str(lab.lan_mbit), "near", "far"
-        with running_tool(workshop, lab.router, "gonetem", *wire):
+        with running_tool(workspace, lab.router, "gonetem", *wire):
             lab.route_through(("near", "far"))
             yield
 

@@ -43,12 +43,13 @@ class FaultVerdict:
 
     @property
     def is_void(self) -> bool:
+        """Whether the run was CPU-bound, so that its timing is meaningless."""
         return self.outcome is not None and self.outcome.storm.cpu > MAX_CPU_UTILIZATION
 
 
 @dataclass(frozen=True, slots=True)
 class FaultRunner:
-    """Runs faults. `machines(lab, directory)` creates the machines, of which `count` are honest in every fault."""
+    """Runs faults. `machines(lab, directory)` creates the machines: `count` honest ones, plus any malicious peers."""
 
     material: FaultProjects
     environ: Mapping[str, str]

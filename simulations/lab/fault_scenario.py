@@ -1,4 +1,8 @@
-"""A LAN under a fault: nodes that may differ from each other, a storm of downloads, and events during the storm."""
+"""A LAN under a fault: nodes that may differ from each other, a storm of downloads, and events during the storm.
+
+In a storm, all machines download the same project at once. A zip's fetcher is the node that downloads it from the
+upstream for everyone, and its homes are the nodes that choose the fetcher (see `p2pmods/protocol/directory/home.py`).
+"""
 
 from __future__ import annotations
 
@@ -70,6 +74,7 @@ class StormReport:
 
     @property
     def expected(self) -> int:
+        """The number of machines that were not killed, and so should succeed."""
         return sum(download is not None for download in self.downloads)
 
     @property
@@ -85,7 +90,7 @@ class StormReport:
 class Scene:
     """A running LAN, with the operations that a fault can perform on it.
 
-    Machines are numbered from 0. "The large zip" is that of `material.large`.
+    Machines are numbered from 0. "The large zip" is that of `projects.large`.
     """
 
     lab: Lab
@@ -127,7 +132,7 @@ class Scene:
     # Events.
 
     def kill(self, i: int) -> None:
-        """Kill a machine's node and download at once, as with kill -9."""
+        """Kill a machine's node and its `go` command, as with kill -9."""
         self._killed.add(i)
         self.nodes[i].kill()
         self.machines[i].kill_download()

@@ -22,11 +22,11 @@ MAX_FAILURE_DELAY: Final = 60.0  # Seconds within which every `go` command that 
 class Outcome:
     """What was observed under one fault.
 
-    - `storm` is the main storm, and `second` the one that followed it, if any.
+    - `storm` is the main storm (all machines downloading at once), and `second` the one that followed it, if any.
     - `copies` is how many times the upstreams sent the zips, over both storms.
     - `undisturbed` is the same storm without any fault.
-    - `taken_over` is the seconds until another node resumed a killed fetcher's download.
-    - `wrong` names the files that a node cached, or `go` got, and that no upstream has.
+    - `taken_over` is the seconds from a kill until another node was downloading the large zip, or None if none did.
+    - `wrong` names the cached zips that no upstream has, and the zips that `go` got with the wrong hash.
     - `uplink` is in bytes per second.
     """
 
@@ -115,7 +115,7 @@ LABELS: Final = {  # For the table. The rules' own names are JSON keys.
 
 def copies_at_most(count: float) -> Rule:
     """Return a rule that limits the upstream copies of all zips together, over all storms."""
-    return Rule(f"copies ≤ {count:g}", lambda seen: _unless(seen.copies <= count, f"{seen.copies:.3f}"))
+    return Rule(f"copies ≤ {count:g}", lambda outcome: _unless(outcome.copies <= count, f"{outcome.copies:.3f}"))
 
 
 def within(factor: float = 1.0, plus: float = 0.0) -> Rule:

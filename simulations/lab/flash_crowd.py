@@ -42,9 +42,10 @@ SETTLE_DELAY: Final = 3.0  # Seconds of idle time before a storm.
 
 @dataclass(frozen=True, slots=True)
 class StormResult:
-    """The result of one case: how long each machine took, and what the upstream sent.
+    """The result of the case named `way`: how long each machine took, and what the upstream sent.
 
-    `bound` is the theoretical minimum, in seconds, for this many machines to get all zips.
+    `small_bytes` covers all files other than zips. `bound` is the theoretical minimum, in seconds, for this many
+    machines to get all zips. `nodes` has each node's status report.
     """
 
     way: str
@@ -73,6 +74,7 @@ class StormResult:
 
     @property
     def is_void(self) -> bool:
+        """Whether the run was CPU-bound, so that its timing is meaningless."""
         return self.cpu > MAX_CPU_UTILIZATION
 
     @property

@@ -1,4 +1,7 @@
-"""Eve, a scriptable malicious peer. She speaks the protocol and acts as a director, but responds as she is told."""
+"""Eve, a scriptable malicious peer. She speaks the protocol, but responds as the test or scenario specifies.
+
+She acts as a director, so nodes send her their directory requests, such as a `Claim` for a zip that they want.
+"""
 
 from __future__ import annotations
 
@@ -113,16 +116,17 @@ class Eve:
     async def tell(self, node: HasNodeId, message: object) -> None:
         await self.links.notify(node.node_id, message)
 
-    # False claims that she can make.
+    # Dishonest responses.
 
     def holder(self, data: bytes, sha256: bytes) -> Holder:
         return Holder(self.node_id, sha256, len(data), 0)
 
     def pretend_to_have(self, data: bytes, sha256: bytes) -> None:
-        """Respond to every claim that she has a zip with these bytes."""
+        """Answer every `Claim` by naming herself as the provider of a zip with these bytes."""
         self.handlers[Claim] = replying(Providers((self.holder(data, sha256),), (self.record,)))
 
     def pretend_to_fetch(self) -> None:
+        """Answer every `Claim` by saying that she is already downloading the zip."""
         self.handlers[Claim] = replying(
             Wait(ActiveDownload(self.node_id, TOKEN, 0), limited=False, record=self.record)
         )

@@ -55,13 +55,13 @@ BREAKAGES: Final[Mapping[str, Callable[[ExternalServices], None]]] = {
 
 @dataclass(frozen=True, slots=True)
 class BuildResult:
-    """The result of a build: the two exit statuses, the duration, and the files served by `P2pmods-Source`."""
+    """The result of a build: the two exit statuses, the duration, and the number of files from each source."""
 
     download: int
     build: int
     seconds: float
     sources: Mapping[str, int]
-    complaint: str  # Empty if both commands succeeded.
+    complaint: str  # The error output, or "" if both commands succeeded.
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,7 @@ POLL_INTERVAL: Final = 0.5  # Seconds between polls, each of which starts a proc
 class PeerLossResult:
     """The result of `p2pmods run`: its exit status, the seconds from the loss to its exit, and its last line."""
 
+    # A key of LOSS_KINDS.
     way: str
     files: int  # Files that had been served when the peer was lost.
     status: int

@@ -80,7 +80,7 @@ class SearchResult:
 
 @dataclass(frozen=True, slots=True)
 class Shell:
-    """A user's shell in the directory `place` of one machine, with `variables` added to its environment."""
+    """A user's shell in the subdirectory `place` of one machine, with `variables` added to its environment."""
 
     machine: Machine
     variables: Mapping[str, str]
@@ -149,7 +149,7 @@ _THROUGH_NODE: Final = {"GONOPROXY": "none", "GOSUMDB": sumdb.verifier_key()}
 
 
 def _private_by_env_file(machine: Machine, services: ExternalServices, stack: ExitStack) -> None:
-    """Test a service without a `go` command, which finds what `go env -w` wrote before it started."""
+    """Test a node that runs without a `go` command, and must read what `go env -w` wrote before it started."""
     shell = _shell_without_patterns(machine, SERVICE)
     go_env_w(machine, _pattern(SERVICE))
     no_go = {"PATH": _PATH_WITHOUT_GO, NO_GO_VARIABLE: "1"}
@@ -170,7 +170,7 @@ def _private_while_running(machine: Machine, services: ExternalServices, stack: 
 
 
 def _private_by_shell(machine: Machine, services: ExternalServices, stack: ExitStack) -> None:
-    """Test a pattern that only the commands know. Their files must stay private after the node restarts."""
+    """Test a pattern that is set only in the shell. The files that it matches must stay private after a restart."""
     _shell_without_patterns(machine, SHELL)
     upstream = ("--upstream", f"{UPSTREAM_URL},direct")
     variables = {**services.environ, "GOPRIVATE": _pattern(SHELL), "GOSUMDB": sumdb.verifier_key()}

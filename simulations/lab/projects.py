@@ -28,13 +28,13 @@ def get_project(name: str, cache: Path, environ: Mapping[str, str], upstream: st
         return project
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    with open_workspace(FULL) as workshop:
-        proxy = users_proxy(workshop.go, environ, upstream)
-        graph = fetch_graph(workshop, name, proxy)
-        with running_node(workshop, directory / "node", proxy) as node:
+    with open_workspace(FULL) as workspace:
+        proxy = users_proxy(workspace.go, environ, upstream)
+        graph = fetch_graph(workspace, name, proxy)
+        with running_node(workspace, directory / "node", proxy) as node:
             through_node = Proxy(node.url, proxy.gosumdb)
-            download(workshop, graph, through_node)
-            _download_itself(workshop, project.name, through_node)
+            download(workspace, graph, through_node)
+            _download_itself(workspace, project.name, through_node)
             node.wait_proven(VERIFICATION_TIMEOUT)
         (directory / "node" / "modules").rename(project.modules)
         shutil.rmtree(directory / "node")

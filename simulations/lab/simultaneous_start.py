@@ -98,19 +98,19 @@ def _knows_all(machine: Machine, count: int) -> bool:
 
 
 def _simulated(starts: Sequence[float], until: float) -> StartupResult:
-    crowd, site = MeshCluster(1), Site(Channel())
-    network, names = crowd.network, [crowd.add(Location(site, Channel(CABLE))).id for _ in starts]
+    cluster, site = MeshCluster(1), Site(Channel())
+    network, names = cluster.network, [cluster.add(Location(site, Channel(CABLE))).id for _ in starts]
     for name, at in zip(names, starts, strict=True):
         network.at(at, partial(network.restart, name))
     network.run(max(starts))
     while network.now < CONVERGENCE_TIMEOUT and any(
-        len(crowd.node(name).roles.directors) < len(names) for name in names
+        len(cluster.node(name).roles.directors) < len(names) for name in names
     ):
         network.run(0.05)
     settled = network.now
     network.run(max(until - settled, 0.0))
-    links = fmean(len(crowd.node(name).links) for name in names)
-    return StartupResult(max(starts), settled, fmean(map(crowd.sent, names)), links)
+    links = fmean(len(cluster.node(name).links) for name in names)
+    return StartupResult(max(starts), settled, fmean(map(cluster.sent, names)), links)
 
 
 def table(real: StartupResult, simulated: StartupResult) -> list[tuple[str, ...]]:

@@ -41,7 +41,10 @@ class RecoveryTime:
 
 
 class Laptop:
-    """Applies network changes and sleep to the machine at `host`, whose node is the process `node`."""
+    """Applies network changes and sleep to the machine at `host`, whose node is the process `node`.
+
+    `is_forgotten` returns whether its peer has stopped considering it alive.
+    """
 
     def __init__(self, lab: Lab, host: Host, node: Child, is_forgotten: Callable[[], bool]) -> None:
         self._lab = lab
@@ -83,7 +86,10 @@ class Laptop:
         self._host.run("ip", "route", "replace", "default", "via", gateway)
 
     def _sleep(self, carry: Callable[[], None]) -> None:
-        """Suspend until the peer declares the node dead, call `carry`, and resume an hour later by the clock."""
+        """Suspend until the peer no longer sees the node as alive, call `while_asleep`, and resume.
+
+        To the node, an hour seems to have passed.
+        """
         self._host.run("ip", "link", "set", "eth0", "down")
         os.killpg(self._node.pid, signal.SIGSTOP)
         try:

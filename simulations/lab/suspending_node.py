@@ -11,7 +11,7 @@ import time
 from typing import Final
 
 from p2pmods.cli.main import main
-from p2pmods.mesh.discovery import network_watch as wake
+from p2pmods.mesh.discovery import network_watch
 
 HOUR: Final = 3600.0
 
@@ -24,11 +24,11 @@ def install_fake_sleep() -> None:
         nonlocal slept
         slept += HOUR
 
-    def detector() -> wake.SleepDetector:
-        return wake.SleepDetector(lambda: time.clock_gettime(time.CLOCK_BOOTTIME) + slept, time.monotonic)
+    def detector() -> network_watch.SleepDetector:
+        return network_watch.SleepDetector(lambda: time.clock_gettime(time.CLOCK_BOOTTIME) + slept, time.monotonic)
 
-    assert callable(wake.sleep_detector)
-    wake.sleep_detector = detector
+    assert callable(network_watch.sleep_detector)
+    network_watch.sleep_detector = detector
     signal.signal(signal.SIGUSR1, sleep)
 
 

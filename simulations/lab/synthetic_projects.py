@@ -20,16 +20,16 @@ BIG: Final = ModuleVersion("example.org/lab/big", "v1.0.0")
 
 def make_bigzip(directory: Path) -> Project:
     """Create a project with one module, whose zip is 40 MB of incompressible data."""
-    world = Publisher()
-    world.publish_large(BIG, BIG_MB)
-    return write_project("bigzip", directory, world, [BIG])
+    publisher = Publisher()
+    publisher.publish_large(BIG, BIG_MB)
+    return write_project("bigzip", directory, publisher, [BIG])
 
 
 SYNTHETIC_PROJECTS: Final = {"bigzip": make_bigzip}
 
 
 def write_project(name: str, directory: Path, world: Publisher, needed: Iterable[ModuleVersion]) -> Project:
-    """Write everything that `world` has published to `directory`, with a main module that requires `needed`."""
+    """Write all that `publisher` has published to `directory`, with a main module that requires `needed`."""
     project = Project(name, directory / "source", directory / "modules", world.log.verifier_key)
     modules = list(needed)
     requirements = "".join(f"\t{module.path} {module.version}\n" for module in modules)
@@ -41,7 +41,7 @@ def write_project(name: str, directory: Path, world: Publisher, needed: Iterable
     width = world.log.size
     assert 0 < width < FULL  # Everything fits in one tile.
     tile = Tile(0, 0, width)
-    for path in ("supported", "latest", f"tile/{tile.path}", *(f"lookup/{lookup_path(one)}" for one in modules)):
+    for path in ("supported", "latest", f"tile/{tile.path}", *(f"lookup/{lookup_path(item)}" for item in modules)):
         _write(database / path, world.log.respond(path)[1])
     return project
 

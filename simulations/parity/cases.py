@@ -96,7 +96,7 @@ FAILING_UPSTREAM: Final = (
     ParityCase("the list begins after 70 s", (fails("/list", delayed(70)), NEWEST), slow=True),
 )
 
-_with_login = only_if(lambda asked: asked.headers.get("authorization") == f"Basic {_LOGIN}", status(401))
+_with_login = only_if(lambda request: request.headers.get("authorization") == f"Basic {_LOGIN}", status(401))
 
 
 def _login(name: str, url: str = "{secure}", denied: bool = False, **go: str) -> ParityCase:
@@ -149,7 +149,7 @@ SETTINGS: Final = (
     _login("GOAUTH=git DIR", GOAUTH="git {home}"),
     ParityCase(
         "a query in the URL",
-        (fails("", only_if(lambda asked: "key=1" in asked.path, status(403))), GET),
+        (fails("", only_if(lambda request: "key=1" in request.path, status(403))), GET),
         go={"GOPROXY": "{proxy}?key=1"},
     ),
     ParityCase(

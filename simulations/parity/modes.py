@@ -98,7 +98,7 @@ def _run(case: ParityCase, mode: Mode, world: ParityWorld) -> Result:
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(world.fill_in(text))
         file.chmod(0o700)
-    outcome = Result(0, "", "", 0)
+    result = Result(0, "", "", 0)
     with ExitStack() as stack:
         if mode.setup:
             _command([*python("-m", "p2pmods"), *mode.setup], world.project, environ)
@@ -110,10 +110,10 @@ def _run(case: ParityCase, mode: Mode, world: ParityWorld) -> Result:
             environ["GOPROXY"] = f"http://127.0.0.1:{port}"
         for step in (*case.steps[:-1], case.alone) if case.alone and mode is ALONE else case.steps:
             if isinstance(step, str):
-                outcome = _command([*mode.prefix, "sh", "-c", world.fill_in(step)], world.project, environ)
+                result = _command([*mode.prefix, "sh", "-c", world.fill_in(step)], world.project, environ)
             else:
                 trio.from_thread.run_sync(step, world)
-    return outcome
+    return result
 
 
 def _environ(case: ParityCase, world: ParityWorld, port: int) -> dict[str, str]:

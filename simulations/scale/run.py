@@ -24,10 +24,12 @@ if TYPE_CHECKING:
     from simulations.scale.scenarios import Scenario
     from simulations.virtual.zip_node import Machine
 
+# Nodes that join in the middle of a run, to measure how soon their files are advertised.
 NEWCOMERS: Final = 3
 FILES_PER_NEWCOMER: Final = 300
 IDLE_DURATION: Final = 90.0  # Seconds at the end of a run during which idle traffic is measured.
 POLL_INTERVAL: Final = 0.05  # Seconds between checks of whether a newcomer's files are advertised.
+# The earliest and latest time at which a node sleeps or leaves, in seconds.
 CHURN_PERIOD: Final = (130.0, 400.0)
 NIGHT: Final = (8 * 3600.0, 15 * 3600.0)  # Its start and its duration, in seconds.
 MISBEHAVIORS: Final = (Misbehavior.ALWAYS_WAIT, Misbehavior.DEAF, Misbehavior.SENDS_NOTHING, Misbehavior.FORGES)
@@ -61,6 +63,7 @@ class RunResult:
     # The most links that any node had at any time.
     most_links: int
     arriving: float  # Mean bytes that a node has sent by the time the newcomers arrive.
+    # A hash of all events, which is the same for the same seed.
     trace: str
     took: float  # CPU time of the simulation.
 

@@ -21,6 +21,7 @@ HEADINGS: Final = (
 
 
 def worst(runs: Sequence[RunResult]) -> RunResult:
+    """Return a result with the maximum of each field over `runs`."""
     return RunResult(*(max(getattr(run, field.name) for run in runs) for field in fields(RunResult)))
 
 

@@ -3,7 +3,12 @@
 Start with `network.py`, the event loop, and `program.py`, its interface to a node. Three kinds of cluster build on
 it:
 
-- `membership_cluster.py` runs only membership and failure detection.
-- `directory_cluster.py` runs the directory and leases, with a fixed membership and a simple model of downloads.
+- `membership_cluster.py` runs only membership and failure detection. Its nodes are in `membership_driver.py`.
+- `directory_cluster.py` runs the directory and leases, with a fixed membership and a simple model of downloads. Its
+  nodes are in `directory_node.py`.
 - `mesh_cluster.py` runs complete nodes with discovery, roles, links and piece transfers, and checks `invariants.py`.
+  Its nodes are in `mesh_node.py` and `zip_node.py`.
+
+docs/glossary.md defines director, leaf, home and lease, and `p2pmods/protocol/directory/home.py` explains claims.
+`git_repos.py` is unrelated to the network: it creates Git repositories for the lab and the tests.
 """

@@ -35,8 +35,8 @@ class Channel:
         return self.rate / self.users(now)
 
     def available(self, transfer: Hashable, now: float) -> float:
-        """Return the bytes that `transfer` may `spend` in this tick: its share, or whatever earlier ones have
-        left.
+        """Return the bytes that `transfer` may `spend` in this tick: its share, or less if the channel is nearly
+        full.
         """
         if self._tick != now // TICK:
             self._tick, self._spent = now // TICK, 0.0

@@ -28,13 +28,14 @@ class Conditions:
     late: float = 0.05
     min_delay: float = 0.0002
     max_delay: float = 0.002
-    jumble: float = 0.0  # Seconds within which a node handles one link's messages in any order, as its tasks may.
+    # Maximum random delay in seconds before a link message is handled, which reorders messages as tasks can.
+    jumble: float = 0.0
 
     def __post_init__(self) -> None:
         if not all(0 <= p <= 1 for p in (self.loss, self.duplicate, self.corrupt, self.reorder)):
-            raise ValueError("a probability is from 0 to 1")
+            raise ValueError("a probability must be between 0 and 1")
         if not 0 < self.min_delay <= self.max_delay or self.late < 0:
-            raise ValueError("delays are positive, the least one first")
+            raise ValueError("delays must be positive, and min_delay at most max_delay")
 
     def delay(self, rng: Random) -> float:
         """Return the delay of one datagram."""

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from simulations.virtual.network import Network
     from simulations.virtual.program import Action
 
-# Like PULL, these cannot start a msgpack value. DIAL is padded to the size of a TLS handshake.
+# Control messages. Their first byte cannot start a msgpack value. DIAL has the size of a TLS handshake.
 DIAL: Final = b"\xc1dial".ljust(1400)
 CLOSE: Final = b"\xc1close"
 PING_SIZE: Final = 17  # Bytes of a ping frame, and of its reply.

@@ -38,8 +38,9 @@ def member(number: int) -> ClusterMember:
 
 
 class DirectoryCluster:
-    """A cluster of `nodes` members. The first `directors` of them (by default up to 64) are directors, known to
-    all.
+    """A cluster of `nodes` members.
+
+    The first `directors` of them (by default up to 64) are directors, and all nodes know them.
     """
 
     def __init__(
@@ -59,9 +60,9 @@ class DirectoryCluster:
         self.directors = frozenset(m.id for m in self.members[: min(nodes, 64) if directors is None else directors])
         # The directors that a node knows, if they differ from `directors`.
         self.views: dict[str, frozenset[str]] = {}
-        self.cold = False  # Whether a starting node waits until it knows other nodes.
+        self.cold = False  # Whether a starting node expects peers, and so delays its first downloads to find them.
         self.size = 4 << 20  # Bytes of every zip.
-        self.first_byte = 0.3  # Seconds until the upstream begins to respond.
+        self.first_byte = 0.3  # Seconds until the upstream sends its first byte.
         self.upstream_duration = 4.0  # Seconds for a whole download, unless a channel is slower.
         self.uplink = Channel()  # The shared channel to the upstream.
         self.lan = Channel()  # The shared channel between the nodes, as on Wi-Fi.
@@ -163,7 +164,7 @@ class DirectoryCluster:
     # Results.
 
     def downloads(self, module: str = MODULE) -> dict[str, SimulatedDownload]:
-        """Return each running node's download of a module."""
+        """Return the download of a module on each running node that has requested it."""
         key = self.key_of(module)
         return {name: self[name].downloads[key] for name in self.up() if key in self[name].downloads}
 

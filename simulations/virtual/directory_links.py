@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     OnAnswer = Callable[[Any, float], None]  # Receives the response or None, and the time.
 
-PULL: Final = b"\xc1"  # A byte that cannot start a msgpack value.
+PULL: Final = b"\xc1"  # The prefix of a `pull` request. This byte cannot start a msgpack value.
 STALL_TIMEOUT: Final = 600.0  # Seconds. Very long, because an idle link is not broken.
 
 

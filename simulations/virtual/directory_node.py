@@ -3,6 +3,9 @@
 A download from the upstream grows as fast as the upstream and the channels allow. A node that downloads from a peer
 asks it on each tick how much it has, and gets as much of that as the channels carry. A `Misbehavior` makes a node
 malicious.
+
+Each node is both a home, which grants leases, and a claimant, which asks for them. See
+`p2pmods/protocol/directory/home.py`.
 """
 
 from __future__ import annotations
@@ -112,9 +115,10 @@ class ClusterView(Protocol):
 
 @dataclass(slots=True)
 class SimulatedDownload:
-    """One claim of a node, and its download.
+    """One node's attempt to get a zip.
 
-    `source` is a fetcher, a list of providers, or None for the upstream.
+    `source` is the fetcher's active download, a list of providers, or None if the node is not downloading from a
+    peer.
     """
 
     claimant: Claimant
@@ -252,8 +256,8 @@ class DirectoryNode:
             return
         match message:
             case Claim() if self.member.misbehavior is Misbehavior.ALWAYS_WAIT:
-                growing = ActiveDownload(self._cluster.random_id(), self._rng.randbytes(16), 0)
-                self._links.reply(call, Wait(growing, False, None), now)
+                active_download = ActiveDownload(self._cluster.random_id(), self._rng.randbytes(16), 0)
+                self._links.reply(call, Wait(active_download, False, None), now)
             case Claim() if self.member.answers is not None:
                 self._links.reply(call, self.member.answers(), now)
             case Claim():
@@ -296,9 +300,9 @@ class DirectoryNode:
                     self._ask(action, self._claimant_callback(key, action.ask_id), now)
                 case Tell(node, message):
                     self._tell(node, message, now)
-                case StreamFromFetcher(growing):
+                case StreamFromFetcher(active_download):
                     self.end_upstream(download, now)
-                    download.source, download.pull_at = growing, now
+                    download.source, download.pull_at = active_download, now
                     download.carried = download.seen = 0
                 case FetchFrom(holders):
                     download.source, download.pull_at = (
@@ -375,7 +379,7 @@ class DirectoryNode:
         return size - size % PIECE_SIZE if is_in_pieces and size < cluster.size else size
 
     def _available_bytes(self, key: bytes, now: float) -> bytes | None:
-        """Return how many bytes of `key` this node can send, encoded, or None if it has no such download."""
+        """Return how many bytes of `key` this node can send, as 8 bytes, or None if it has no such download."""
         if (download := self.downloads.get(key)) is None:
             return None
         size = download.got if download.fetch is None else self._fetched(download.fetch, now)

@@ -83,14 +83,14 @@ class InvariantChecker:
             self.fail(node, "serves a forged zip")
 
     def granted(self, key: bytes, terms: SignedLease) -> None:
-        """Check that a home grants no second lease while the first is recent, unreleased and uncontested."""
+        """Check that a home grants no second lease while the first is recent, and neither released nor stalled."""
         last, at = self._leases.get((terms.home, key), (terms, -math.inf))
         if last.token != terms.token and self._network.now < at + UNCONFIRMED_LEASE_TTL / 2:
             self.fail(terms.home, f"has granted one lease to both {last.fetcher[:8]} and {terms.fetcher[:8]}")
         self._leases[terms.home, key] = terms, self._network.now
 
     def lease_ends(self, home: str, key: bytes) -> None:
-        """Record that the home has received a release or a complaint."""
+        """Record that the home has received a release, or a report that the fetcher has stalled."""
         self._leases.pop((home, key), None)
 
     def fail(self, node: str, what: str) -> None:

@@ -118,7 +118,7 @@ class MembershipCluster:
         """Run until every node sees all others, and return the seconds. Raises AssertionError on timeout."""
         started_at = self.network.now
         while not self.is_settled():
-            assert self.network.now - started_at < within, "not everyone sees everyone"
+            assert self.network.now - started_at < within, "the membership did not converge"
             self.run(0.1)
         return self.network.now - started_at
 

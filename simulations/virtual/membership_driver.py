@@ -1,4 +1,4 @@
-"""The driver of a membership state machine on the virtual network, which returns actions instead of using sockets."""
+"""Runs a membership state machine on the virtual network, in place of the product's socket driver."""
 
 from __future__ import annotations
 

@@ -188,7 +188,5 @@ class MeshCluster:
         self.network.nodes[name].traffic.datagram_bytes_out += size
 
     def _location(self, name: str, fallback: str = "") -> Location:
-        """Return the node's location. A fabricated node has none, so messages to it are lost on the sender's
-        network.
-        """
+        """Return the location of the node `name`, or that of `fallback` if `name` is a fabricated node."""
         return self.machines[name if name in self.machines else fallback].location

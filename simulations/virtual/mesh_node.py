@@ -132,7 +132,8 @@ class MeshNode(ZipNode):
     def wake(self, *, now: float) -> None:
         """Resume after sleep.
 
-        Claims send no requests until they have restarted, because the product's driver also sends them only later.
+        The requests that claimants produce on waking are dropped, because the product's driver also sends requests
+        only after the claims have restarted.
         """
         self._run_home_actions(self.home.wake(), now)
         self.membership.wake(now=now)
@@ -176,11 +177,11 @@ class MeshNode(ZipNode):
 
     def _follow_role(self, now: float) -> None:
         self._coordinator.reconcile(now=now)
-        roles, looking, self._is_dirty = self.roles, self._coordinator.discovery_effort, False
+        roles, discovery_effort, self._is_dirty = self.roles, self._coordinator.discovery_effort, False
         self.member.record = roles.record.raw
-        if looking != self.looking:
-            self._mesh_cluster.multicast(self.member, self.looking, looking)
-            self.looking, self.candidates.effort, self._dial_at = looking, looking, now
+        if discovery_effort != self.looking:
+            self._mesh_cluster.multicast(self.member, self.looking, discovery_effort)
+            self.looking, self.candidates.effort, self._dial_at = discovery_effort, discovery_effort, now
         for ask in roles.asks():
             self._links.ask(ask, self._role_callback(ask.ask_id), now)
 

@@ -65,7 +65,7 @@ class Network:
             number = len(self.nodes) + 1
             address = (f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}", 7000)
         if name in self.nodes or address in self._by_address:
-            raise ValueError(f"{name} or {address} is there already")
+            raise ValueError(f"{name} or {address} already exists")
         node = self.nodes[name] = VirtualNode(name, address, start)
         self._by_address[address] = name
         if at_once:

@@ -249,8 +249,10 @@ class Pieces:
         self.host.carry(stream.peer, PIECE_SIZE, sent)
 
     def _piece(self, number: int) -> bytes:
-        """Return the data of a piece. A node that got a forged list forwards genuine pieces, which only fail
-        sooner.
+        """Return the data of a piece, which is forged only if this node is a forger.
+
+        An honest node that got a forged hash list therefore forwards genuine pieces. Receivers reject those at once,
+        whereas in reality the whole zip would fail later.
         """
         return piece_data(number, is_forged=self.host.member.misbehavior is Misbehavior.FORGES)
 

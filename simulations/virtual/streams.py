@@ -16,12 +16,13 @@ if TYPE_CHECKING:
 
     from simulations.virtual.directory_links import DirectoryLinks
 
-# Like PULL, these cannot start a msgpack value. Four bytes with the stream's number follow.
+# Message prefixes, whose first byte cannot start a msgpack value. Four bytes with the stream's number follow.
 OPEN: Final = b"\xc1open"
 DATA: Final = b"\xc1data"
 QUIT: Final = b"\xc1quit"
 _HEADER_SIZE: Final = len(OPEN) + 4
-ENDED: Final = 0  # Used in place of a refusal code.
+ENDED: Final = 0  # The stream ended normally. Sent in place of a refusal code.
+# The link broke or the request timed out.
 BROKEN: Final = 1
 
 

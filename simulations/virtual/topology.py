@@ -22,6 +22,7 @@ class Site:
     uplink: Channel
     announcing: dict[str, None] = field(default_factory=dict)
     listening: dict[str, None] = field(default_factory=dict)
+    # The current conditions on the site's Wi-Fi.
     air: Conditions = WIFI
 
 

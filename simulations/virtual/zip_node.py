@@ -170,8 +170,9 @@ class ZipNode(DirectoryNode):
         self._pulled(key, source, peer, provider._available_to(self.member.id, key, peer_time), now)
 
     def _carry(self, key: bytes, peer: str, offered: int) -> int:
-        """Advance a whole-zip transfer. Between two stations of one access point, each byte uses its channel
-        twice.
+        """Advance a whole-zip transfer by one tick, and return how many bytes have arrived.
+
+        Between two stations of one access point, each byte uses its channel twice.
         """
         download, now = self.downloads[key], self._mesh_cluster.network.now
         if offered > download.carried:
@@ -187,7 +188,10 @@ class ZipNode(DirectoryNode):
         return round(download.carried)
 
     def _available_to(self, peer: str, key: bytes, now: float) -> bytes | None:
-        """Return the bytes available to `peer`. That is 0 at the upload limit, where a real node replies BUSY."""
+        """Return how many bytes this node can send to `peer`, like `_available_bytes`.
+
+        That is 0 at the upload limit, where a real node replies BUSY.
+        """
         upload, store = self.member.upload, self.member.store
         if upload.users(self._mesh_cluster.network.now) >= self._limits.upload.max_files and not upload.is_used_by(
             (key, peer, 0)

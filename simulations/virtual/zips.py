@@ -1,5 +1,6 @@
-"""The zips of a simulation. Each is a real zip of a few hundred bytes that stands in for one of the simulated
-size.
+"""The zips of a simulation.
+
+Each is a real zip of a few hundred bytes that stands in for one of the simulated size.
 """
 
 from __future__ import annotations

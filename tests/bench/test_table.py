@@ -29,29 +29,29 @@ def test_target_applies_to_the_median_without_a_baseline() -> None:
 
 
 @pytest.mark.parametrize(
-    ("how", "value", "expected"),
+    ("operator", "value", "expected"),
     [("≤", 1.0, True), ("≤", 1.1, False), ("≥", 0.9, False), ("=", 1.0, True), ("=", 2, False)],
 )
-def test_target_operators(how: str, value: float, expected: bool) -> None:
-    assert Target(how, 1.0).is_met(value) is expected
+def test_target_operators(operator: str, value: float, expected: bool) -> None:
+    assert Target(operator, 1.0).is_met(value) is expected
 
 
 def test_unknown_target_operator_is_rejected() -> None:
-    with pytest.raises(ValueError, match="none of"):
+    with pytest.raises(ValueError, match="not one of"):
         Target("<", 1.0)
 
 
 def test_empty_or_uneven_rows_are_rejected() -> None:
     with pytest.raises(ValueError, match="nothing was measured"):
         Row("empty")
-    with pytest.raises(ValueError, match="not as many rounds"):
+    with pytest.raises(ValueError, match="different numbers of rounds"):
         Row("uneven", "s", (1.0, 2.0), (1.0,))
 
 
 def test_failed_row_neither_passes_nor_misses() -> None:
-    row = Row("zip", target=Target("≥", 1.3), failed="the node has gone")
+    row = Row("zip", target=Target("≥", 1.3), failed="the node has exited")
     assert row.is_target_met is None
-    assert "the node has gone" in format_table([row])
+    assert "the node has exited" in format_table([row])
     assert "not measured" in format_table([row])
 
 

@@ -21,11 +21,11 @@ SIZE: Final = 1_500_000  # Bytes in the large module.
 
 def synthetic_projects(directory: Path) -> FaultProjects:
     """Create both projects in `directory`."""
-    world = Publisher()
+    publisher = Publisher()
     for module in (LARGE, *SMALL):
         size = SIZE if module is LARGE else 20_000
         files = {"go.mod": go_mod(module.path), "data.bin": random.Random(str(module)).randbytes(size)}
-        world.publish(module, files["go.mod"], make_module_zip(module, files))
-    project = write_project("with-large", directory, world, [LARGE, *SMALL])
-    other = write_project("small", directory / "other", world, SMALL)
+        publisher.publish(module, files["go.mod"], make_module_zip(module, files))
+    project = write_project("with-large", directory, publisher, [LARGE, *SMALL])
+    other = write_project("small", directory / "other", publisher, SMALL)
     return FaultProjects(project, LARGE, other, rezip(project.modules, directory / "rezipped", [LARGE, *SMALL]))

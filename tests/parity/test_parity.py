@@ -27,7 +27,7 @@ def have_namespaces() -> bool:
 @pytest.mark.skipif(shutil.which("unshare") is None, reason="no network namespaces")
 def test_nothing_is_worse_through_the_node() -> None:
     if not have_namespaces():
-        pytest.skip("no right to make network namespaces")
+        pytest.skip("no permission to create network namespaces")
     chosen = [part for name in CASES for part in ("--only", name)]
     result = subprocess.run(
         [sys.executable, "-m", "simulations.parity", *chosen], cwd=ROOT, capture_output=True, text=True, check=False

@@ -1,4 +1,7 @@
-"""Complete nodes on the virtual network, with so few director seats that forty nodes trigger crowd mode."""
+"""Tests of complete nodes on the virtual network.
+
+The limit on directors is so low here that forty nodes trigger crowd mode, in which only some nodes are directors.
+"""
 
 from __future__ import annotations
 
@@ -195,7 +198,7 @@ def test_same_seed_gives_the_same_trace_under_another_hash_seed():
 
 
 def test_invariants_catch_a_forged_zip(monkeypatch):
-    monkeypatch.setattr(Zips, "admitted", lambda self, key, _content, _giver: self.content(key, is_forged=True))
+    monkeypatch.setattr(Zips, "admitted", lambda self, key, _content, _provider: self.content(key, is_forged=True))
     with pytest.raises(InvariantViolation, match="serves a forged zip"):
         Run(replace(SMALL, nodes=4), 1).play()
 

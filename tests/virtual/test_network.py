@@ -77,9 +77,9 @@ class Pair:
     def do(self, name: str, *actions: Action) -> None:
         self.network.touch(name, lambda program, now: self.recorders[name].todo.extend(actions))
 
-    def send(self, *datas: bytes) -> None:
+    def send(self, *payloads: bytes) -> None:
         """Send datagrams from ann to bob."""
-        self.do("ann", *[SendDatagram(data, self.network.nodes["bob"].address) for data in datas])
+        self.do("ann", *[SendDatagram(data, self.network.nodes["bob"].address) for data in payloads])
 
     def bob_received(self, kind: str = "datagram") -> list[object]:
         return self.recorders["bob"].payloads(kind)
@@ -148,16 +148,16 @@ def test_a_partition_stops_datagrams_and_links_until_it_heals() -> None:
     assert pair.recorders["bob"].received == []
     assert pair.recorders["ann"].payloads("answer") == [(1, None)]
     pair.network.heal()
-    pair.send(b"there")
+    pair.send(b"delivered")
     pair.network.run(1)
-    assert pair.bob_received() == [b"there"]
+    assert pair.bob_received() == [b"delivered"]
 
 
 def test_one_direction_or_one_kind_alone_can_be_blocked() -> None:
     pair = Pair(LOSSLESS)
     pair.network.reach.block("bob", "ann")
     pair.send(b"one way")
-    pair.do("ann", Notice("bob", b"no link on half a way"))
+    pair.do("ann", Notice("bob", b"a link needs both directions"))
     pair.network.run(1)
     pair.network.heal()
     pair.network.reach.block_datagrams("bob")
@@ -193,7 +193,7 @@ def test_stalled_node_handles_queued_events_when_it_resumes() -> None:
     pair = Pair(LOSSLESS, interval=1)
     pair.network.stall("bob", 10)
     pair.send(*NUMBERED[:300])
-    pair.do("ann", Notice("bob", b"told"))
+    pair.do("ann", Notice("bob", b"notice"))
     pair.network.run(9.9)
     assert pair.recorders["bob"].received == []
     pair.network.run(0.2)
@@ -210,11 +210,11 @@ def test_sleeping_nodes_clock_stops_until_it_is_woken() -> None:
     pair.network.sleep("bob", 100)
     pair.send(b"lost")
     pair.network.run(101)
-    pair.send(b"heard")
+    pair.send(b"received")
     pair.network.run(1)
     assert [(kind, what) for _, kind, what in pair.recorders["bob"].received] == [
         ("wake", None),
-        ("datagram", b"heard"),
+        ("datagram", b"received"),
     ]
     assert pair.network.clock("bob") == pytest.approx(7)
     assert pair.recorders["bob"].received[0][0] == pytest.approx(5)
@@ -236,12 +236,12 @@ def test_invariants_are_checked_after_every_event() -> None:
     pair = Pair(LOSSLESS)
 
     def nothing_is_received(network: Network) -> None:
-        assert not pair.bob_received(), "something was heard"
+        assert not pair.bob_received(), "something was received"
 
     pair.network.invariant(nothing_is_received)
     pair.network.run(5)
     pair.send(b"hello")
-    with pytest.raises(AssertionError, match="something was heard"):
+    with pytest.raises(AssertionError, match="something was received"):
         pair.network.run(5)
 
 
@@ -274,5 +274,5 @@ def test_invalid_conditions_are_rejected(wrong: dict[str, float]) -> None:
 def test_duplicate_address_is_rejected() -> None:
     network = Network(1)
     network.add("ann", Recorder, ("10.0.0.1", 7000))
-    with pytest.raises(ValueError, match="there already"):
+    with pytest.raises(ValueError, match="already exists"):
         network.add("bob", Recorder, ("10.0.0.1", 7000))

@@ -19,7 +19,8 @@ pytestmark = pytest.mark.wine
 
 @pytest.fixture(scope="module")
 def cable():
-    assert "WINEPREFIX" in os.environ, "run these tests by .ci/windows"
+    """Connect this network namespace to a new one for the Linux machine, and yield the PID that owns the new one."""
+    assert "WINEPREFIX" in os.environ, "run these tests with .ci/windows"
     assert "eth0" not in dict(socket.if_nameindex()).values()
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(["unshare", "--net", "sh", "-c", "echo; cat"], **pipes) as other:

@@ -1,4 +1,7 @@
-"""A Windows and a Linux machine on one LAN. The first uses the network of `.ci/windows`, and the second its own."""
+"""A Windows machine (under Wine) and a Linux machine on one LAN.
+
+The first runs in the network namespace of `.ci/windows`, and the second in its own.
+"""
 
 from __future__ import annotations
 
@@ -72,13 +75,13 @@ class Machine:
             result = await trio.run_process(
                 self.command(*arguments), cwd=cwd or self.home, env=self.env | env, **outputs
             )
-        ended = CommandResult(
+        completed = CommandResult(
             result.returncode, *(text.decode().replace("\r\n", "\n") for text in (result.stdout, result.stderr))
         )
         if "--json" not in arguments:
-            print(f"{self.name}$", *arguments, f"\n{ended.out}{ended.err}".rstrip())
-        assert ended.status == status, ended
-        return ended
+            print(f"{self.name}$", *arguments, f"\n{completed.out}{completed.err}".rstrip())
+        assert completed.status == status, completed
+        return completed
 
     async def start(self, nursery, *arguments, until):
         """Start a long-running command. Return it and its output up to the end of the line that contains `until`."""

@@ -14,7 +14,7 @@ import (
 )
 
 func main() {
-	dir := flag.String("dir", ".", "what to serve")
+	dir := flag.String("dir", ".", "directory to serve")
 	listen := flag.String("listen", "127.0.0.1:0", "host:port; port 0 takes a free one")
 	flag.Parse()
 	listener, err := net.Listen("tcp", *listen)

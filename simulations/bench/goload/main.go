@@ -126,7 +126,7 @@ func (w *worker) run(end time.Time, left *atomic.Int64, limited bool) error {
 		if _, err := conn.Write(w.requests[i%len(w.requests)]); err != nil {
 			return err
 		}
-		size, err := readAnswer(reader, read, scratch)
+		size, err := readResponse(reader, read, scratch)
 		if err != nil {
 			return err
 		}
@@ -135,8 +135,8 @@ func (w *worker) run(end time.Time, left *atomic.Int64, limited bool) error {
 	}
 }
 
-// readAnswer reads one whole response and returns the length of its body.
-func readAnswer(reader *bufio.Reader, read func([]byte) (int, error), scratch []byte) (int64, error) {
+// readResponse reads one whole response and returns the length of its body.
+func readResponse(reader *bufio.Reader, read func([]byte) (int, error), scratch []byte) (int64, error) {
 	length := int64(-1)
 	for first := true; ; first = false {
 		line, err := reader.ReadSlice('\n')
