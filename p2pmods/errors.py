@@ -9,7 +9,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.util.redact import redact_urls
 
 if TYPE_CHECKING:
@@ -211,7 +211,7 @@ class Tombstoned(P2pmodsError):
     def __init__(self, module: str, at: float) -> None:
         day = datetime.fromtimestamp(at, UTC).date().isoformat()
         super().__init__(f"{module} was blocked with `p2pmods rm` on {day}")
-        self.advice = f"unblock it with `{hint(f'get {module}')}`"
+        self.advice = f"unblock it with `{suggest(f'get {module}')}`"
         self.module = module
         self.at = at
 

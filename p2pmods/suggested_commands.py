@@ -10,7 +10,7 @@ from typing import Final
 _NODE_SELECTOR: Final[ContextVar[tuple[str, str]]] = ContextVar("node_selector", default=("", ""))
 
 
-def hint(command: str) -> str:
+def suggest(command: str) -> str:
     """Return `p2pmods COMMAND`, ready to paste into a shell, with the option that selects this node if needed."""
     before, after = _NODE_SELECTOR.get()
     arguments, dashes, passthrough = command.partition(" -- ")

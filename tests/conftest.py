@@ -118,7 +118,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     return (os.cpu_count() or 1) + 1
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(items: list[pytest.NewsItem]) -> None:
     for item in items:
         parts = item.path.relative_to(TESTS).parts
         if parts[0] in QUICK and parts[-1] not in SIMULATED and not item.get_closest_marker("go"):

@@ -11,7 +11,7 @@ import pytest
 import p2pmods
 from p2pmods.cli.app import app
 from p2pmods.config.sources import default_data, node_selector
-from p2pmods.suggested_commands import hint, set_node_selector
+from p2pmods.suggested_commands import set_node_selector, suggest
 
 ROOT = Path(p2pmods.__file__).parent
 COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
@@ -75,8 +75,8 @@ def test_a_hint_selects_the_node_that_it_refers_to(tmp_path: Path, monkeypatch: 
 def test_the_selecting_flag_is_inserted_before_the_double_dash() -> None:
     set_node_selector("", " --data /second")
     try:
-        assert hint("open") == "p2pmods open --data /second"
-        assert hint("run -- go build ./...") == "p2pmods run --data /second -- go build ./..."
+        assert suggest("open") == "p2pmods open --data /second"
+        assert suggest("run -- go build ./...") == "p2pmods run --data /second -- go build ./..."
     finally:
         set_node_selector("", "")
-    assert hint("open") == "p2pmods open"
+    assert suggest("open") == "p2pmods open"

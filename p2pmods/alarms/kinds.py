@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import MalformedData, Withdrawn, printable
-from p2pmods.store.index.side_tables import UPSTREAM_STATES, WithdrawnState
+from p2pmods.store.index.side_tables import UPSTREAM_STATES, MarkState
 from p2pmods.sumdb.tlog import parse_tree
 
 if TYPE_CHECKING:
@@ -201,7 +201,7 @@ class WithdrawnVersionAlarm(AlarmKind):
     Clearing the alarm does not reinstate the version. Only the upstream can do that.
     """
 
-    def __init__(self, state: WithdrawnState) -> None:
+    def __init__(self, state: MarkState) -> None:
         self._state = state
 
     def facts(self, alarm: Alarm, context: AlarmContext) -> AlarmFacts | None:
@@ -211,7 +211,7 @@ class WithdrawnVersionAlarm(AlarmKind):
         return describe_withdrawal(self._state, name, facts["projects"]) if facts else None
 
     def advice(self, facts: AlarmFacts) -> str:
-        if self._state is WithdrawnState.BLOCKED:
+        if self._state is MarkState.BLOCKED:
             return "use another version, or ask the operator of the proxy"
         return "remove it from go.mod and run `go clean -modcache`; if its code has run, report a security incident"
 
@@ -248,9 +248,9 @@ def mark_alarm_id(mark: Mark) -> str:
     return f"{mark.state.value}:{mark.module}"
 
 
-def describe_withdrawal(state: WithdrawnState, module: str, projects: Sequence[str]) -> str:
+def describe_withdrawal(state: MarkState, module: str, projects: Sequence[str]) -> str:
     """Return one line that says what the upstream did, and which local projects are affected."""
-    summary = Withdrawn(printable(module, 500), "", is_malware=state is WithdrawnState.MALWARE).summary
+    summary = Withdrawn(printable(module, 500), "", is_malware=state is MarkState.MALWARE).summary
     if not projects:
         return f"{summary}; no known project uses it"
     more = f" and {len(projects) - MAX_PROJECTS_NAMED} more" if len(projects) > MAX_PROJECTS_NAMED else ""

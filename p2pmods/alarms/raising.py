@@ -145,13 +145,13 @@ class Alarms:
         hashes = [(str(signed.manifest.h1(key.kind)), list(signed.signatures)), (h1, [source])]
         return self._conflicting_hashes(key, hashes, {"first.manifest": signed.note})
 
-    def _conflicting_hashes(self, key: FileKey, claims: list[tuple[str, list[str]]], notes: dict[str, bytes]) -> bool:
+    def _conflicting_hashes(self, key: FileKey, hashes: list[tuple[str, list[str]]], notes: dict[str, bytes]) -> bool:
         """Raise or extend the alarm for a private version with conflicting hashes. Return whether it changed.
 
         `hashes` pairs each hash with the nodes that signed or sent it. New hashes are added to an existing alarm, so
         that a forged hash cannot keep the genuine one out of it.
         """
-        module, contents, evidence = key.module, dict(claims), None
+        module, contents, evidence = key.module, dict(hashes), None
         alarm_id = f"signed:{module}"
         try:
             existing = next((alarm for alarm in self._store.alarms() if alarm.id == alarm_id), None)

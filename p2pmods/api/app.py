@@ -47,7 +47,7 @@ class App:
         publishing: PublishApi,
         hosts: frozenset[str],
         *,
-        note_requested: Callable[[str], None],
+        record_request: Callable[[str], None],
     ) -> None:
         """`record_request` is called with each requested module path, before any source is contacted.
 
@@ -60,7 +60,7 @@ class App:
         self._control = control
         self._publishing = publishing
         self._hosts = hosts
-        self._note_requested = note_requested
+        self._record_request = record_request
 
     def admit(self, headers: Headers) -> Response | None:
         """Reject a request whose Host header does not name this node. This prevents DNS rebinding attacks."""
@@ -84,7 +84,7 @@ class App:
             return 0
         return MAX_CONTROL_BODY if self._control.is_authorized(headers) else MAX_UNAUTHENTICATED_BODY
 
-    def fast(self, target: bytes, endpoints: SocketEndpoints | None) -> bytes | None:
+    def cached_response(self, target: bytes, endpoints: SocketEndpoints | None) -> bytes | None:
         """Return the cached response for a metadata file, or None if the request must go through `handle`."""
         token_access, path = self._split_token(target.decode("latin-1"))
         access = None if token_access is None else self._go_sessions.identified_access(endpoints, token_access)
@@ -120,25 +120,25 @@ class App:
             ),
             access.pending_request(describe_route(route)),
         ):
-            return await self._dispatch(route, request, access, path, only_held=cached_only)
+            return await self._dispatch(route, request, access, path, cached_only=cached_only)
 
     async def _dispatch(
-        self, route: Route, request: Request, access: Access, path: str, *, only_held: bool
+        self, route: Route, request: Request, access: Access, path: str, *, cached_only: bool
     ) -> Response:
         match route:
             case SumdbRoute():
-                return await self._sumdb.respond(route, access, only_held=only_held)
+                return await self._sumdb.respond(route, access, cached_only=cached_only)
             case NodeRoute():
                 return text(404, "not found")
             case _:
                 if not access.is_provisional:
-                    self._note_requested(route.key.module.path if isinstance(route, FileRoute) else route.path)
+                    self._record_request(route.key.module.path if isinstance(route, FileRoute) else route.path)
                 searches = self._go_sessions.searches
                 with searches.handling(route, access.session, request.client, self._module_proxy.is_package_path):
                     return await self._module_proxy.respond(
                         route,
                         access,
-                        only_held=only_held,
+                        cached_only=cached_only,
                         client=request.client,
                         target=path,
                         import_paths=searches.targets(access.session),

@@ -23,7 +23,7 @@ from p2pmods.api.client_process import is_alive
 from p2pmods.api.go_work_dirs import NewWorkDirs, open_watcher
 from p2pmods.buildcache.build_info import NoCache, NotShared, describe_build
 from p2pmods.buildcache.command_history import Period
-from p2pmods.buildcache.service import Activity
+from p2pmods.buildcache.service import BuildProcess
 from p2pmods.concurrency.supervision import open_tasks, supervised
 from p2pmods.config.private_lists import lists_from_go_env
 from p2pmods.errors import StoreError, UserError, leaf_exceptions
@@ -154,7 +154,7 @@ class BuildWatcher:
                     await finished.wait()
                     return
         await self._cache.follow(
-            build, Activity(running.earliest_start, partial(is_alive, running.process), finished)
+            build, BuildProcess(running.earliest_start, partial(is_alive, running.process), finished)
         )
 
     async def _describe(self, go: Path, command: GoCommand) -> Build:

@@ -79,7 +79,7 @@ class BulkFetch:
         reason: str | None = None
         with error_boundary("prefetch", file=str(key)) as boundary:
             response = await self._module_proxy.respond(
-                FileRoute(key), self._access, only_held=False, client="", target=f"/{key.url_path}"
+                FileRoute(key), self._access, cached_only=False, client="", target=f"/{key.url_path}"
             )
             response.close()
             if response.status != 200:

@@ -49,7 +49,7 @@ class ControlApi:
         endpoints: Iterable[Endpoint],
         commands: NodeCommands,
         *,
-        secret: str,
+        control_token: str,
         url: str,
         metrics: Callable[[], bytes],
         limits: ApiLimits,
@@ -58,7 +58,7 @@ class ControlApi:
         self._endpoints = {(endpoint.method, endpoint.name): endpoint for endpoint in (*endpoints, links)}
         self._commands = commands
         self._dashboard_keys = DashboardKeys(time.monotonic, limits)
-        self._secret = secret
+        self._control_token = control_token
         self._url = url
         self._metrics = metrics
         self._limits = limits
@@ -101,7 +101,7 @@ class ControlApi:
     def is_authorized(self, headers: Headers) -> bool:
         """Report whether the request has the control token."""
         authorization = headers.get("authorization", "")
-        return hmac.compare_digest(authorization.encode(), f"Bearer {self._secret}".encode())
+        return hmac.compare_digest(authorization.encode(), f"Bearer {self._control_token}".encode())
 
     def _is_dashboard_read(self, request: Request, path: str) -> bool:
         """Report whether the request has a valid dashboard key and is one that such a key permits."""

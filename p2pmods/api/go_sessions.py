@@ -255,7 +255,7 @@ class GoSessions:
                 credentials = {name: self._environ[name] for name in ("NETRC", "GOAUTH") if name in self._environ}
                 environ = command.environment if run_session else {**credentials, **command.environment}
                 session.client_env = ClientEnvironment(
-                    environ, partial(self._privacy.is_private_to, client_lists=session.private)
+                    environ, partial(self._privacy.is_private_for_client, client_lists=session.private)
                 )
         return session, command, parent_editor(process)
 

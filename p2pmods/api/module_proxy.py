@@ -9,7 +9,7 @@ from p2pmods.api.responses import failure_response, file_response, listing_respo
 from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
-from p2pmods.fetch.cache_contents import final_file
+from p2pmods.fetch.cache_contents import final_file_nowait
 from p2pmods.fetch.prefix_probes import may_be_probe
 from p2pmods.fetch.version_lists import list_name, query_name
 from p2pmods.httpd.message import prerender
@@ -47,7 +47,7 @@ class ModuleProxyApi:
         failures: RecentFailures,
         prefetcher: Prefetcher,
         *,
-        is_proof_wanted: Callable[[FileKey], bool],
+        needs_proof: Callable[[FileKey], bool],
     ) -> None:
         self._store = store
         self._fetcher = fetcher
@@ -56,7 +56,7 @@ class ModuleProxyApi:
         self._write_behind = write_behind
         self._failures = failures
         self._prefetcher = prefetcher
-        self._is_proof_wanted = is_proof_wanted
+        self._needs_proof = needs_proof
         self._pin_log = FailureLog("failed to record go.sum pin")
         self._response_cache = ResponseCache(lambda: store.generation)
 
@@ -67,21 +67,21 @@ class ModuleProxyApi:
             return None
         if session is not None and not session.accept(cached.result):
             return None
-        self._store.count(SourceKind.STORE, cached.result.size)
+        self._store.count_served(SourceKind.STORE, cached.result.size)
         return cached.data
 
     def is_final(self, route: object) -> bool:
         """Report whether the route names a cached file that needs no verification, and so is the same for all
         clients.
         """
-        return isinstance(route, FileRoute) and final_file(self._store, route.key) is not None
+        return isinstance(route, FileRoute) and final_file_nowait(self._store, route.key) is not None
 
     async def respond(
         self,
         route: FileRoute | ListRoute | QueryRoute,
         access: Access,
         *,
-        only_held: bool,
+        cached_only: bool,
         client: str,
         target: str,
         import_paths: Collection[str] = (),
@@ -92,7 +92,7 @@ class ModuleProxyApi:
         if they are known.
         """
         try:
-            return await self._respond(route, access, only_held, client, target)
+            return await self._respond(route, access, cached_only, client, target)
         except FetchFailed as failure:
             may_be_package = failure.verdict is FailureVerdict.UNAVAILABLE and (
                 access.strict or may_be_probe(failure.name)
@@ -104,12 +104,12 @@ class ModuleProxyApi:
             is_probe = bool(import_paths) and failure.name.endswith(".info")
             if is_probe and failure.verdict is FailureVerdict.NOT_FOUND and await self.is_package_path(route):
                 return failure_response(failure, strict=access.strict)  # `go` may have the module in its own cache.
-            if not only_held:
+            if not cached_only:
                 self._failures.count(failure)
             is_reported = False
             if access.session is not None:
                 is_reported = access.session.record_failure(failure)
-            elif isinstance(route, FileRoute) and not only_held:
+            elif isinstance(route, FileRoute) and not cached_only:
                 failure = self._fetcher.with_run_advice(route.key, failure)
                 # After a `|` in GOPROXY, `go` prints only the next proxy's error. Record this one for `status`.
                 if failure.advice:
@@ -132,29 +132,29 @@ class ModuleProxyApi:
             return False
 
     async def _respond(
-        self, route: FileRoute | ListRoute | QueryRoute, access: Access, only_held: bool, client: str, target: str
+        self, route: FileRoute | ListRoute | QueryRoute, access: Access, cached_only: bool, client: str, target: str
     ) -> Response:
         match route:
             case FileRoute(key):
-                result, pinned = await self._get(key, access.session, only_held=only_held)
+                result, pinned = await self._get(key, access.session, cached_only=cached_only)
                 try:
                     response = self._file_response(result, target)
                 except StoreChanged:  # The file was removed before it could be opened, so this is a cache miss.
-                    result, pinned = await self._get(key, access.session, only_held=only_held)
+                    result, pinned = await self._get(key, access.session, cached_only=cached_only)
                     response = self._file_response(result, target)
                 self._failures.record_success(str(key))
                 self._record_served(result, access.session, client, pinned=pinned)
                 return response
             case ListRoute(path):
-                listing = await self._version_lists.versions(path, cached_only=only_held)
+                listing = await self._version_lists.versions(path, cached_only=cached_only)
                 self._record_listing(access.session, list_name(path), listing.withheld)
                 return listing_response(listing, "text/plain; charset=utf-8")
             case QueryRoute(path, query):
-                listing = await self._version_lists.query(path, query, cached_only=only_held)
+                listing = await self._version_lists.query(path, query, cached_only=cached_only)
                 self._record_listing(access.session, query_name(path, query))
                 return listing_response(listing, "application/json")
 
-    async def _get(self, key: FileKey, session: Session | None, *, only_held: bool) -> tuple[FetchResult, bool]:
+    async def _get(self, key: FileKey, session: Session | None, *, cached_only: bool) -> tuple[FetchResult, bool]:
         """Fetch the file, and report whether the session's go.sum lists its hash.
 
         Raises FetchFailed, also if go.sum lists a different hash.
@@ -162,9 +162,9 @@ class ModuleProxyApi:
         plan = self._prefetcher.sessionless_plan() if session is None else session.prefetch_plan
         if plan is not None and plan.is_started and self._store.low_space_message() is not None:
             plan.stop()  # A prefetched file would be dropped, and then downloaded a second time.
-        if only_held or plan is None:
+        if cached_only or plan is None:
             result = await self._fetcher.get(
-                key, cached_only=only_held, h1=session.h1_to_ask_by(key) if session else None
+                key, cached_only=cached_only, h1=session.request_h1(key) if session else None
             )
         else:
             result = await self._prefetcher.get(plan, key)
@@ -183,7 +183,7 @@ class ModuleProxyApi:
                 self._pin(result, Pin(session.origin))
         if not result.proven:
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)
-        self._store.count(result.source, result.size)
+        self._store.count_served(result.source, result.size)
 
     def _pin(self, result: FetchResult, pin: Pin) -> None:
         """Record the go.sum as evidence for the stored file, provided that it is the file that was served."""
@@ -199,7 +199,7 @@ class ModuleProxyApi:
     def _file_response(self, result: FetchResult, target: str) -> Response:
         response = file_response(result)
         # Do not cache an unverified response: `UnprovenDeliveries` must learn of every client that receives it.
-        is_final = result.proven or not self._is_proof_wanted(result.key)
+        is_final = result.proven or not self._needs_proof(result.key)
         if is_final and result.body is not None and result.cacheable and result.source is SourceKind.STORE:
             self._response_cache.put(target, CachedResponse(prerender(response), result))
         return response

@@ -63,7 +63,7 @@ class PrefixSearches:
         match route:
             case FileRoute(key) if key.kind is not FileKind.INFO:
                 if key.kind is FileKind.MOD:
-                    search.note_module(key.module.path, key.module.version)
+                    search.record_module(key.module.path, key.module.version)
                 return nullcontext()
             case FileRoute(key):
                 path, version = key.module.path, key.module.version

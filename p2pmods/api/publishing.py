@@ -21,8 +21,8 @@ from p2pmods.gomod.zipdirectory import MAX_ZIP
 from p2pmods.httpd.guard import is_same_origin
 from p2pmods.httpd.message import Response, text
 from p2pmods.httpd.parser import Refusal
-from p2pmods.store.free_space import using_reserve
-from p2pmods.suggested_commands import hint
+from p2pmods.store.free_space import using_reserved_space
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -71,17 +71,17 @@ class PublishApi:
         self,
         publisher: Publisher,
         store: Store,
-        shared_in: Callable[[str], list[str]],
+        teams_sharing: Callable[[str], list[str]],
         *,
         data: Path,
-        secret: str,
+        control_token: str,
     ) -> None:
         """`teams_sharing` returns the names of the teams that share a private path."""
         self._publisher = publisher
         self._store = store
-        self._shared_in = shared_in
+        self._teams_sharing = teams_sharing
         self._data = data
-        self._secret = secret
+        self._control_token = control_token
 
     def receive(self, headers: Headers) -> ZipUpload | Refusal:
         """Return the sink for the request body, or the reason why the upload is refused."""
@@ -89,13 +89,13 @@ class PublishApi:
             return Refusal(
                 401,
                 "missing or invalid publish token\n"
-                f"hint: get the token with `{hint('publish --token')}` and send it as the Basic authentication "
+                f"hint: get the token with `{suggest('publish --token')}` and send it as the Basic authentication "
                 "password (`curl --user NAME:TOKEN`)",
             )
         if not is_same_origin(headers):
             return Refusal(403, "cross-origin requests are not allowed")
         try:
-            with using_reserve():
+            with using_reserved_space():
                 return ZipUpload(self._store.temp())
         except StoreError as error:
             return Refusal(507, str(error))
@@ -103,7 +103,7 @@ class PublishApi:
     def _is_authorized(self, headers: Headers) -> bool:
         token = _credentials(headers)[1].encode()
         publish_token = read_publish_token(self._data)
-        return hmac.compare_digest(token, self._secret.encode()) or (
+        return hmac.compare_digest(token, self._control_token.encode()) or (
             publish_token is not None and hmac.compare_digest(token, publish_token.encode())
         )
 
@@ -141,7 +141,7 @@ class PublishApi:
             "h1": published.h1,
             "new": published.is_new,
             "public": published.is_public,
-            "swarms": self._shared_in(published.module.path),
+            "swarms": self._teams_sharing(published.module.path),
         }
         status = 201 if published.is_new else 200
         return Response(status, [("Content-Type", "application/json")], json.dumps(report).encode() + b"\n")

@@ -115,7 +115,7 @@ class SessionStats:
                 stats._missing[failure.name] = {
                     "name": failure.name,
                     "verdict": failure.verdict.value,
-                    "reason": failure.hint or failure.verdict.value,
+                    "reason": failure.summary or failure.verdict.value,
                     "tried": [[error.source, error.reason] for error in failure.reasons],
                     "advice": failure.advice,
                 }

@@ -59,7 +59,7 @@ class Session:
         """Return the hash that the command's go.sum lists for the file, if any."""
         return None if self.pins is None else self.pins.h1(key)
 
-    def h1_to_ask_by(self, key: FileKey) -> str | None:
+    def request_h1(self, key: FileKey) -> str | None:
         """Return the go.sum hash by which the file may be requested from peers, if any."""
         return None if self.pins is None else self.pins.request_h1(key)
 

@@ -33,7 +33,7 @@ from p2pmods.httpd.parser import ServerLimits
 from p2pmods.httpd.server import Server
 from p2pmods.mesh.discovery.interfaces import read_interfaces, select_addresses
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, RecordBundle, TileBytes
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.sumdb.records import Record, format_lookup
 from p2pmods.sumdb.tiles import parse_tile_path
 from p2pmods.system.onefile import standalone_binary
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from p2pmods.httpd.message import Request
     from p2pmods.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.reports.status import GuestReport, ShareReport
-    from p2pmods.sharing.shared_files import PeerFiles
+    from p2pmods.sharing.shared_files import SharedFiles
     from p2pmods.sumdb_client.interface import SumdbClient
 
 PORT: Final = 3080  # preferred; if it is in use, any free port is chosen
@@ -90,7 +90,7 @@ class Share:
 
     def __init__(
         self,
-        files: PeerFiles,
+        files: SharedFiles,
         policy_check: PolicyCheck,
         sumdb: SumdbClient,
         peer_sumdb: PeerSumdbClient,
@@ -181,7 +181,7 @@ class Share:
         except (BadRoute, MalformedData):
             response = None
         return response or text(
-            404, f"not found: this file is not shared\nhint: run `{hint('get MODULE')}` on the sharing machine"
+            404, f"not found: this file is not shared\nhint: run `{suggest('get MODULE')}` on the sharing machine"
         )
 
     async def _find(self, route: Route, request: Request) -> Response | None:

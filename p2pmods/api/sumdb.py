@@ -54,7 +54,7 @@ class SumdbApi:
         self._failures = failures
         self._is_public = is_public
 
-    async def respond(self, route: SumdbRoute, access: Access, *, only_held: bool) -> Response:
+    async def respond(self, route: SumdbRoute, access: Access, *, cached_only: bool) -> Response:
         """Respond to a checksum database request.
 
         If `supported` returns 404, `go` tries the next proxy or the database itself. If it returns 200, `go` uses
@@ -66,7 +66,7 @@ class SumdbApi:
             status = 503 if access.is_offline else 404  # After a 404, `go` would contact the database itself.
             return text(status, "not found: this node does not proxy that checksum database", [CACHE_ONE_MINUTE])
         try:
-            if only_held:
+            if cached_only:
                 _require_cached(sumdb, route.endpoint)
             response = await self._endpoint(sumdb, route.endpoint)
         except (SourceError, SumdbError) as error:
@@ -74,13 +74,13 @@ class SumdbApi:
             failure = FetchFailed(_failure_name(sumdb, route.endpoint), failure_verdict([source]), [source])
             if not isinstance(source, NotFound):
                 self._failures.add(failure)
-            if not only_held:
+            if not cached_only:
                 self._failures.count(failure)
             # Once `supported` has succeeded, `go` tries no other source and reads a 404 as "no such record".
             is_reported = False
             if access.session is not None and route.endpoint.startswith((_SUPPORTED, "lookup/")):
                 is_reported = access.session.record_failure(failure)
-            is_only_source = route.endpoint != _SUPPORTED and not only_held
+            is_only_source = route.endpoint != _SUPPORTED and not cached_only
             return failure_response(failure, strict=access.strict or is_only_source, is_reported=is_reported)
         self._failures.record_success(_failure_name(sumdb, route.endpoint))
         return response

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
     from p2pmods.buildcache.build_info import Build, Package, PackageListing
-    from p2pmods.buildcache.command_history import BuildHistory
+    from p2pmods.buildcache.command_history import CommandHistory
     from p2pmods.buildcache.index import BuildCacheIndex
     from p2pmods.buildcache.limits import BuildCacheLimits
 
@@ -44,7 +44,7 @@ log = structlog.get_logger()
 class Attester:
     """Selects the packages of a build that may be attested, and remembers which archives it could reproduce."""
 
-    def __init__(self, index: BuildCacheIndex, history: BuildHistory, limits: BuildCacheLimits) -> None:
+    def __init__(self, index: BuildCacheIndex, history: CommandHistory, limits: BuildCacheLimits) -> None:
         self._index = index
         self._history = history
         # Keyed by the archive's hash.
@@ -62,7 +62,7 @@ class Attester:
             self._index.compiled_by_action, [package.compiled.action for package in listing.packages]
         )
         signed = {row.compiled.output for row in rows}
-        was_seen = self._history.witness(build.cache)
+        was_seen = self._history.observed_filter(build.cache)
         new = [
             package
             for package in listing.packages
@@ -82,13 +82,13 @@ class Attester:
             for package in new
             if package.name in unobserved and not self._is_reproducible.get(package.entry.output)
         }
-        return await trio.to_thread.run_sync(_eligible, build, listing, signed, unknown)
+        return await trio.to_thread.run_sync(_eligible_packages, build, listing, signed, unknown)
 
     async def _reproduce(
-        self, build: Build, listing: PackageListing, doubtful: Sequence[Package], *, in_background: bool
+        self, build: Build, listing: PackageListing, candidates: Sequence[Package], *, in_background: bool
     ) -> None:
         """Recompile `candidates` in a private cache, and record whether each archive is identical."""
-        packages = [package for package in doubtful if package.entry.output not in self._is_reproducible]
+        packages = [package for package in candidates if package.entry.output not in self._is_reproducible]
         if not packages:
             return
         log.info("recompiling packages that the node did not see being compiled", count=len(packages))
@@ -104,7 +104,7 @@ class Attester:
             self._is_reproducible[package.entry.output] = entry is not None and entry.output == package.entry.output
 
 
-def _eligible(
+def _eligible_packages(
     build: Build, listing: PackageListing, signed: Collection[bytes], unknown: Collection[str]
 ) -> list[Package]:
     """Return the packages whose output is already in `signed`, and those that qualify now. Blocks.

@@ -34,7 +34,7 @@ class Period:
     end: float = math.inf
 
 
-class BuildHistory:
+class CommandHistory:
     """The most recent periods in which `go` commands used a build cache, kept in memory only."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class BuildHistory:
             self._periods.remove(oldest)
             self._forgotten_until = max(self._forgotten_until, oldest.end)
 
-    def witness(self, cache: GoCache) -> Callable[[Entry], bool]:
+    def observed_filter(self, cache: GoCache) -> Callable[[Entry], bool]:
         """Return a function that reports whether an ordinary command is known to have written an entry of `cache`."""
         path = os.path.realpath(cache.directory)
         periods = [period for period in self._periods if period.cache in (None, path)]

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.buildcache import Attestation, CompiledPackage
 
 
-class Disputes:
+class ConflictHandler:
     """Detects conflicting attestations, raises the alarm, and tracks the teammates that are distrusted.
 
     `teammates` returns a client for each teammate that can be asked now, by node ID. `evict` removes the packages of
@@ -63,9 +63,9 @@ class Disputes:
     async def refresh(self) -> None:
         """Update `distrusted` from the alarms, which the user may have cleared."""
         async with self._lock:
-            await self._active_alarms()
+            await self._refresh_distrusted()
 
-    async def _active_alarms(self) -> set[str]:
+    async def _refresh_distrusted(self) -> set[str]:
         """Update `distrusted` from the active alarms, and return the IDs of those alarms."""
         active = await trio.to_thread.run_sync(self._alarms.active)
         nodes = {node for alarm in active for node in conflicting_builders(alarm)}
@@ -75,14 +75,14 @@ class Disputes:
         return active
 
     async def compare(
-        self, attestations: Iterable[Attestation], checked: Iterable[CompiledPackage], cache: GoCache
+        self, attestations: Iterable[Attestation], compiled_here: Iterable[CompiledPackage], cache: GoCache
     ) -> None:
         """Compare teammates' attestations with the packages that were `compiled_here` and are in `cache`.
 
         A mismatch is signed and published, so `compiled_here` may contain only packages that are eligible for
         sharing.
         """
-        by_action = {compiled.action: compiled for compiled in checked}
+        by_action = {compiled.action: compiled for compiled in compiled_here}
         for attestation in attestations:
             compiled = by_action.get(attestation.compiled.action)
             if (
@@ -104,7 +104,7 @@ class Disputes:
         both = conflict.first, conflict.second
         async with self._lock:
             if (
-                build_conflict_id(*(attestation.node for attestation in both)) in await self._active_alarms()
+                build_conflict_id(*(attestation.node for attestation in both)) in await self._refresh_distrusted()
                 or not conflict.is_valid()
             ):
                 return

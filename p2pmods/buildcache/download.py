@@ -167,7 +167,11 @@ class BuildDownload:
             try:
                 content = await self.teammates[node].download(compiled)
                 put = partial(
-                    cache.put, compiled, content, free=self.build.limits.min_free_bytes, may_write=self.may_write
+                    cache.put,
+                    compiled,
+                    content,
+                    min_free_bytes=self.build.limits.min_free_bytes,
+                    may_write=self.may_write,
                 )
                 is_cached = await trio.to_thread.run_sync(put)
             except PeerRefused:

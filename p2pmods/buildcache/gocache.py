@@ -124,14 +124,16 @@ class GoCache:
         kind = network_file_system_type(self.directory)
         return kind and f"it is on a network file system ({kind})"
 
-    def put(self, compiled: CompiledPackage, content: bytes, *, free: int, may_write: Callable[[], bool]) -> bool:
+    def put(
+        self, compiled: CompiledPackage, content: bytes, *, min_free_bytes: int, may_write: Callable[[], bool]
+    ) -> bool:
         """Add a downloaded package, and return whether the cache now has it.
 
         `may_write` is called right before each file is created. Raises MalformedData if the archive is invalid, and
         OSError if writing fails or would leave less than `min_free_bytes` on the disk.
         """
         check_archive(compiled, content)
-        if shutil.disk_usage(self.directory).free - len(content) < free:
+        if shutil.disk_usage(self.directory).free - len(content) < min_free_bytes:
             raise OSError(errno.ENOSPC, "the disk is nearly full")
         line = f"v1 {compiled.action.hex()} {compiled.output.hex()} {compiled.size:20} {0:20}\n".encode()
         archive = self._path(compiled.output, "d")

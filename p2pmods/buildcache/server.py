@@ -108,7 +108,7 @@ class BuildCacheServer:
 
         `tags` are the short hashes in its request, some of which may prove that it knows a zip's hash (`source_tag`).
         """
-        withdrawn = mesh.withdrawn_modules()
+        withdrawn = mesh.blocked_versions()
 
         @cache
         def may_have(source: SourceModule) -> bool:

@@ -17,8 +17,8 @@ import trio
 
 from p2pmods.buildcache.attesting import Attester
 from p2pmods.buildcache.client import BuildCacheClient
-from p2pmods.buildcache.command_history import BuildHistory
-from p2pmods.buildcache.conflicts import Disputes
+from p2pmods.buildcache.command_history import CommandHistory
+from p2pmods.buildcache.conflicts import ConflictHandler
 from p2pmods.buildcache.download import BuildDownload, choose_downloads, request_attestations
 from p2pmods.buildcache.index import BuildCacheIndex
 from p2pmods.buildcache.server import BuildCacheServer
@@ -29,7 +29,7 @@ from p2pmods.mesh.membership.fallback_peers import neighbors
 from p2pmods.protocol.buildcache import STDLIB, AttestationConflict
 from p2pmods.protocol.wire.codec import evolve
 from p2pmods.store.datadir.layout import Layout
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ CACHE_POLL_INTERVAL: Final = 0.03  # Seconds between checks of whether `go` has 
 
 
 @dataclass(frozen=True, slots=True)
-class Activity:
+class BuildProcess:
     """The `go` command behind a build.
 
     It started after `earliest_start`, in nanoseconds since the epoch. `is_running` asks the system, and may be called
@@ -90,7 +90,7 @@ class BuildCache:
         caches_in_use: Callable[[set[GoCache]], set[GoCache]] = set,
     ) -> None:
         self.limits = limits
-        self.history = BuildHistory()
+        self.history = CommandHistory()
         self.caches_in_use = caches_in_use
         self.scratch = Layout(data).tmp
         self._data = data
@@ -99,7 +99,7 @@ class BuildCache:
         self._tasks = tasks
         self._index = BuildCacheIndex(data)
         self._server = BuildCacheServer(self._index, key, self.is_on, limits)
-        self._disputes = Disputes(self._index, alarms, key, self._teammates, self._evict_distrusted, limits)
+        self._conflicts = ConflictHandler(self._index, alarms, key, self._teammates, self._evict_distrusted, limits)
         self._attester = Attester(self._index, self.history, limits)
         self._lock = trio.Lock()  # Concurrent builds need mostly the same packages.
         # When each build was last listed, and its last package if none was missing then.
@@ -118,7 +118,7 @@ class BuildCache:
             self._server.serve(mesh)
             mesh.links.on(AttestationConflict, self._on_conflict_report)
 
-    async def follow(self, build: Build, activity: Activity) -> None:
+    async def follow(self, build: Build, activity: BuildProcess) -> None:
         """Download packages for a running `go` command until it exits, then index what it compiled."""
         in_thread = trio.to_thread.run_sync
         at, last = self._listed.get(build, (-math.inf, None))
@@ -150,7 +150,7 @@ class BuildCache:
         This implements `p2pmods get --build`.
         """
         if not self.is_on():
-            raise UserError(f"the shared build cache is disabled\nhint: enable it with `{hint('build-cache on')}`")
+            raise UserError(f"the shared build cache is disabled\nhint: enable it with `{suggest('build-cache on')}`")
         if not await trio.to_thread.run_sync(build.cache.exists):
             await build.create_cache()
         download = BuildDownload(build, self.is_on)
@@ -187,7 +187,7 @@ class BuildCache:
             self._spot_checked.update(dict.fromkeys(package.entry.output for package in chosen))
             attestations = await in_thread(self._index.attestations_for, [package.entry.action for package in chosen])
             async with build.recompiled(listing, chosen, in_background=True) as cache:
-                await self._disputes.compare(
+                await self._conflicts.compare(
                     attestations, await in_thread(_portable_results, build, chosen, cache), cache
                 )
 
@@ -200,7 +200,7 @@ class BuildCache:
             await trio.sleep(self.limits.cleanup_delay)
             self._cleanup_due = trio.Event()
             try:
-                await self._disputes.refresh()
+                await self._conflicts.refresh()
                 async with self._lock:
                     busy = await self._evict()
             except StoreError as error:
@@ -218,13 +218,13 @@ class BuildCache:
             self._index.evict,
             self.limits.max_downloaded_bytes if self.is_on() else 0,
             self.caches_in_use,
-            distrusted=set(self._disputes.distrusted),
+            distrusted=set(self._conflicts.distrusted),
             withdrawn=self._withdrawn(),
         )
         return (await trio.to_thread.run_sync(evict)).busy
 
     def _withdrawn(self) -> set[str]:
-        return {module for mesh in self._meshes() for module in mesh.withdrawn_modules()}
+        return {module for mesh in self._meshes() for module in mesh.blocked_versions()}
 
     def _may_download(self, build: Build, package: AttestedPackage) -> bool:
         """Return whether no alarm or withdrawal rules out the package.
@@ -232,7 +232,7 @@ class BuildCache:
         Any module of the build may have inlined code from a withdrawn one, so a withdrawal leaves only the standard
         library.
         """
-        if any(attestation.node in self._disputes.distrusted for attestation in package.attestations):
+        if any(attestation.node in self._conflicts.distrusted for attestation in package.attestations):
             return False
         return package.compiled.module == STDLIB or build.modules.isdisjoint(self._withdrawn())
 
@@ -270,9 +270,9 @@ class BuildCache:
     async def _download(self, download: BuildDownload, only: Collection[str] | None = None) -> None:
         """Download what teammates have for the build. `only` restricts that to the packages with these names."""
         build = download.build
-        in_thread, need, distrusted = trio.to_thread.run_sync, self._signers.required, self._disputes.distrusted
+        in_thread, need, distrusted = trio.to_thread.run_sync, self._signers.required, self._conflicts.distrusted
         async with self._lock:
-            await self._disputes.refresh()
+            await self._conflicts.refresh()
             teammates = await self._teammates()
             teammates = {node: teammates[node] for node in self._signers.trusted(teammates) - distrusted}
             responses = await request_attestations(teammates.values(), build, need)
@@ -284,7 +284,7 @@ class BuildCache:
             wanted, conflicts = await in_thread(choose_downloads, responses.values(), build, need)
             wanted = [package for package in wanted if only is None or package.compiled.package in only]
             for conflict in conflicts:
-                self._tasks.start_soon(self._disputes.report_conflict, conflict, build.cache)
+                self._tasks.start_soon(self._conflicts.report_conflict, conflict, build.cache)
             await in_thread(self._index.record_downloaded, build.cache, [package.attestations for package in wanted])
             download.teammates = teammates
             await download.run(wanted, partial(self._may_download, build))
@@ -312,7 +312,7 @@ class BuildCache:
         await in_thread(
             self._index.record_compiled, build.cache, [*compiled_here, *downloaded], self.limits.max_compiled_packages
         )
-        await self._disputes.compare(
+        await self._conflicts.compare(
             [*earlier, *download.attestations], [package.compiled for package in compiled_here], build.cache
         )
         if downloaded:
@@ -325,7 +325,7 @@ class BuildCache:
         conflict: AttestationConflict = call.message
         nodes = {conflict.first.node, conflict.second.node}
         if self.is_on() and self._signers.trusted(nodes) == nodes:
-            await self._disputes.report_conflict(conflict, peer=call.peer)
+            await self._conflicts.report_conflict(conflict, peer=call.peer)
 
 
 def _portable_results(build: Build, packages: Sequence[Package], cache: GoCache) -> list[CompiledPackage]:

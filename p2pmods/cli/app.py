@@ -16,7 +16,7 @@ from p2pmods.cli.client.load_settings import version_check_pending
 from p2pmods.cli.help_format import AppGroup, complete_commands, show_help
 from p2pmods.cli.options import Flags, complete_files, data_option, json_option, with_default, with_settings
 from p2pmods.errors import UsageError
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 # The sections of `--help`. A command that is in none of them is listed in the last one.
 SECTIONS: Final = {
@@ -263,7 +263,7 @@ def publish(flags: Flags, version: str | None, directory: Path, is_public: bool,
     if token:
         publish_command.show_token(flags)
     elif version is None:
-        raise UsageError(f"missing argument VERSION\nhint: specify a version, as in `{hint('publish v1.2.3')}`")
+        raise UsageError(f"missing argument VERSION\nhint: specify a version, as in `{suggest('publish v1.2.3')}`")
     else:
         publish_command.publish(flags, version, directory, is_public=is_public, as_json=as_json)
 
@@ -504,9 +504,9 @@ def setup(flags: Flags, strict: bool, undo: bool, show: bool, as_json: bool) -> 
     from p2pmods.cli.commands import setup as setup_command
 
     if undo and (strict or show):
-        raise UsageError(f"--undo cannot be combined with --strict or --print\nhint: run `{hint('setup --undo')}`")
+        raise UsageError(f"--undo cannot be combined with --strict or --print\nhint: run `{suggest('setup --undo')}`")
     if as_json and not show:
-        raise UsageError(f"--json requires --print\nhint: run `{hint('setup --print --json')}`")
+        raise UsageError(f"--json requires --print\nhint: run `{suggest('setup --print --json')}`")
     if show:
         setup_command.show(flags, strict=strict, as_json=as_json)
     elif undo:
@@ -545,7 +545,7 @@ def uninstall(data: Path | None, is_sure: bool) -> int:
     """
     from p2pmods.cli.commands.uninstall import uninstall
 
-    return uninstall(data, is_sure=is_sure)
+    return uninstall(data, skip_confirmation=is_sure)
 
 
 @app.command()

@@ -8,7 +8,7 @@ import click
 
 from p2pmods.cli.options import SettingOption, setting_options
 from p2pmods.errors import UsageError, printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -132,7 +132,7 @@ class AppGroup(CommandGroup):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if args and args[0] in _COMMAND_HINTS:
             advice, command = _COMMAND_HINTS[args[0]]
-            raise UsageError(f"unknown command {args[0]!r}\nhint: {advice} with `{hint(command)}`")
+            raise UsageError(f"unknown command {args[0]!r}\nhint: {advice} with `{suggest(command)}`")
         return super().resolve_command(ctx, args)
 
 
@@ -145,7 +145,7 @@ class AlarmGroup(CommandGroup):
         if args and args[0] not in self.commands:
             raise UsageError(
                 f"unknown command {printable(args[0])!r}\n"
-                f"hint: show an alarm with `{hint('alarms show ID')}`, or clear it with `{hint('alarms clear ID')}`"
+                f"hint: show an alarm with `{suggest('alarms show ID')}`, or clear it with `{suggest('alarms clear ID')}`"
             )
         return super().resolve_command(ctx, args)
 

@@ -18,15 +18,15 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.load_settings import data_directory_from_flags
 from p2pmods.cli.go.goproxy import read_goproxy, write_goproxy
 from p2pmods.cli.terminal.output import echo_err, warn
+from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
-from p2pmods.config.secret_files import make_data_directory
 from p2pmods.config.setup_record import read_setup_record, write_setup_record
 from p2pmods.config.sources import collect
 from p2pmods.config.values import DEFAULT_HOST, DEFAULT_PORT
 from p2pmods.errors import UserError
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.store.datadir.prepare import is_locked
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import write_atomic
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def ensure_free_port(flags: Mapping[str, object]) -> None:
     try:
         _move_goproxy(data, old_port, port)
     except UserError as error:
-        warn(f"GOPROXY still points to port {old_port}: {error}\nhint: run `{hint('setup')}` again")
+        warn(f"GOPROXY still points to port {old_port}: {error}\nhint: run `{suggest('setup')}` again")
 
 
 def replacement_port(flags: Mapping[str, object]) -> int | None:

@@ -182,7 +182,7 @@ def build_cache_on(trimpath: bool | None, is_sure: bool, data: Path | None) -> N
     """
     from p2pmods.cli.commands.build_cache import on
 
-    on(data, trimpath=trimpath, is_sure=is_sure)
+    on(data, trimpath=trimpath, skip_confirmation=is_sure)
 
 
 @build_cache.command(name="off")

@@ -5,14 +5,14 @@ from __future__ import annotations
 import click
 
 from p2pmods.errors import printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 
 def describe_usage_error(error: click.UsageError) -> str:
     """Return the problem, and a hint that names the help of the command that was misused."""
     names = error.ctx.command_path.split()[1:] if error.ctx else []
     purpose = "to list the commands" if isinstance(error, click.NoSuchCommand) else "for usage"
-    return f"{_problem(error)}\nhint: run `{hint(' '.join([*names, '--help']))}` {purpose}"
+    return f"{_problem(error)}\nhint: run `{suggest(' '.join([*names, '--help']))}` {purpose}"
 
 
 def _problem(error: click.UsageError) -> str:

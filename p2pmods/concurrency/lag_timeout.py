@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
 # Seconds of one event loop iteration that count toward a timeout; the rest is lag.
-TIME_SLICE: Final = 0.01
+LAG_THRESHOLD: Final = 0.01
 MAX_EXTENSION_FACTOR: Final = 10  # lag extends a timeout to at most this multiple of its length
 
 
@@ -35,7 +35,7 @@ class _LagMonitor(trio.abc.Instrument):
 
     def before_io_wait(self, timeout: float) -> None:
         start, self._iteration_start = self._iteration_start, None
-        if start is not None and (lag := trio.current_time() - start - TIME_SLICE) > 0:
+        if start is not None and (lag := trio.current_time() - start - LAG_THRESHOLD) > 0:
             for scope, max_deadline in self.max_deadlines.items():
                 scope.deadline = min(scope.deadline + lag, max_deadline)
 

@@ -29,7 +29,7 @@ Errors = type[Exception] | tuple[type[Exception], ...]
 DEFAULT_HEAD_START: Final = 0.25  # seconds; a head start within which a reachable machine responds (RFC 8305)
 
 
-class NoOffer(Exception):
+class NoResult(Exception):
     """Raised by an attempt that has no result. It is not reported as a failure."""
 
 
@@ -67,7 +67,7 @@ async def race(
             close(result)
     if state.results:
         return state.results[0]
-    raise state.error or NoOffer
+    raise state.error or NoResult
 
 
 class _Race(Generic[T]):
@@ -105,7 +105,7 @@ class _Race(Generic[T]):
         try:
             self.results.append(await attempt.call())
             self.scope.cancel()
-        except NoOffer:
+        except NoResult:
             pass
         except Exception as error:  # re-raised outside the nursery, which would wrap it in an ExceptionGroup
             if not self.scope.cancel_called:

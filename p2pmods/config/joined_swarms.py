@@ -27,7 +27,7 @@ from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
 from p2pmods.config.values import Address, SwarmSetting, parse_peers, parse_swarm
 from p2pmods.errors import UserError
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
@@ -238,12 +238,12 @@ def with_joined_swarm(
     if old is not None and new.secret not in (old.secret, _successor_secret(old.secret, new.secret[:_RANDOM_SIZE])):
         raise UserError(
             f"cannot join team {new.name}: this node is in a different team with that name\n"
-            f"hint: leave it first with `{hint(f'swarm leave {new.name}')}`"
+            f"hint: leave it first with `{suggest(f'swarm leave {new.name}')}`"
         )
     if old is None and len(swarms) >= MAX_SWARMS:
         raise UserError(
             f"cannot join team {new.name}: a node can be in at most {MAX_SWARMS} teams\n"
-            f"hint: leave one first with `{hint('swarm leave NAME')}`"
+            f"hint: leave one first with `{suggest('swarm leave NAME')}`"
         )
     if old is not None and old.secret == new.secret and not new.peers:
         new = replace(new, peers=old.peers)

@@ -99,7 +99,7 @@ class Privacy:
             lists.hides(path) for lists in (*self._current_node_lists(), *self._client_lists_for(path))
         )
 
-    def is_private_to(self, path: str, client_lists: Iterable[PrivateLists]) -> bool:
+    def is_private_for_client(self, path: str, client_lists: Iterable[PrivateLists]) -> bool:
         """Return whether `path` is private for a client whose environment has `client_lists`.
 
         Unlike `is_private`, this ignores the lists of other commands, whether they are running or have exited.

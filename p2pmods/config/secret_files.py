@@ -8,11 +8,6 @@ import shlex
 import stat
 from typing import TYPE_CHECKING
 
-from p2pmods.config.data_directory import MAX_NODE_FILE_SIZE as MAX_NODE_FILE_SIZE
-from p2pmods.config.data_directory import NODE_FILE as NODE_FILE
-from p2pmods.config.data_directory import ensure_directory as ensure_directory
-from p2pmods.config.data_directory import hide_from_git as hide_from_git
-from p2pmods.config.data_directory import make_data_directory as make_data_directory
 from p2pmods.system.files import write_atomic
 
 if TYPE_CHECKING:

@@ -62,7 +62,7 @@ class SharedPaths:
         )
         return str(subtract_patterns(Patterns(combined), self.excluded))
 
-    def notes(self, name: str) -> list[str]:
+    def pattern_warnings(self, name: str) -> list[str]:
         """Return a message for each reason why some patterns of the team `name` are not shared with it."""
         names = [swarm.name for swarm in self.swarms]
         *earlier, team = self.swarms[: names.index(name) + 1]

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from p2pmods.config.machine_names import is_machine_name
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 MAX_VALUE_LENGTH: Final = 64 << 10  # characters; a GOPROXY or pattern list typically has a few hundred
 MAX_LIST_ITEMS: Final = 1000
@@ -279,7 +279,7 @@ def parse_upload_limit(raw: object) -> UploadLimit:
     # Earlier releases read every `b` as bytes. A value that they accepted is raised to the minimum, not rejected.
     if (amount if len(match[3]) == 1 else rate) < MIN_UPLOAD_RATE:
         raise ValueError(
-            f"below the minimum of 64 kB/s\nhint: use a higher rate, or stop uploads with `{hint('pause')}`"
+            f"below the minimum of 64 kB/s\nhint: use a higher rate, or stop uploads with `{suggest('pause')}`"
         )
     return UploadLimit(max(rate, MIN_UPLOAD_RATE), is_automatic=False)
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.alarms.kinds import AlarmContext, alarm_advice, alarm_kind, alarm_summary
 from p2pmods.control.store_reports import alarm_json
 from p2pmods.errors import UserError, printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -72,7 +72,7 @@ def _find(alarms: Sequence[tuple[str, Alarm]], name: str) -> Alarm:
     if len(found) == 1:
         return found[0]
     if not found:
-        raise NoSuchAlarm(f"no alarm with ID {printable(name)!r}\nhint: list the alarms with `{hint('alarms')}`")
+        raise NoSuchAlarm(f"no alarm with ID {printable(name)!r}\nhint: list the alarms with `{suggest('alarms')}`")
     several = ", ".join(alarm.short_id for alarm in found[:MAX_ALARMS_IN_ERROR]) + (
         ", …" if len(found) > MAX_ALARMS_IN_ERROR else ""
     )

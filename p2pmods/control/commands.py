@@ -46,7 +46,7 @@ class SwarmControl(Protocol):
     def patterns(self) -> str:
         """Return the private patterns that all these swarms share, separated by commas."""
 
-    def notes(self, name: str) -> list[str]:
+    def pattern_warnings(self, name: str) -> list[str]:
         """Return a warning for each reason why some patterns of the team `name` are not shared with it."""
 
     async def join(self, swarm: PrivateSwarm) -> list[str]:
@@ -55,10 +55,10 @@ class SwarmControl(Protocol):
     async def leave(self, name: str) -> bool:
         """Leave the swarm. Return False if the node was not in it. Raises UserError."""
 
-    def find(self, name: str) -> PrivateSwarm | None:
+    def invite_for(self, name: str) -> PrivateSwarm | None:
         """Return the team's secret and addresses for an invite, or None if the node is not in that team."""
 
-    async def rotate(self, name: str, without: str | None) -> tuple[str | None, dict[str, str | None]]:
+    async def rotate(self, name: str, revoke_prefix: str | None) -> tuple[str | None, dict[str, str | None]]:
         """Change the swarm's secret, and revoke the member whose ID starts with `revoke_prefix`, if that is given.
 
         Return the revoked member's ID or None, and for each other member None or the reason why it did not receive
@@ -191,14 +191,14 @@ async def _allow(node: CommandTarget, request: CommandRequest) -> object:
     """Unblock module versions that were removed, because the user wants them again."""
     store, modules = node.commands.store, await parse_modules(request.body)
     return await trio.to_thread.run_sync(
-        lambda: {"allowed": [str(module) for module in modules if store.allow(module)]}
+        lambda: {"allowed": [str(module) for module in modules if store.lift_tombstone(module)]}
     )
 
 
 @command("GET", "swarms")
 async def _swarms(node: CommandTarget, request: CommandRequest) -> InviteReport | SwarmsReport:
     if request.rest:
-        found = node.swarms.find(request.rest)
+        found = node.swarms.invite_for(request.rest)
         return {"swarm": None if found is None else found.to_json(), "problem": node.swarms.problem}
     return {"swarms": node.swarms.report(), "patterns": node.swarms.patterns()}
 
@@ -210,7 +210,7 @@ async def _join(node: CommandTarget, request: CommandRequest) -> JoinReport:
     except ValueError as error:
         raise BadRequest(str(error)) from error
     addresses = await node.swarms.join(swarm)
-    return {"addresses": addresses, "problem": node.swarms.problem, "notes": node.swarms.notes(swarm.name)}
+    return {"addresses": addresses, "problem": node.swarms.problem, "notes": node.swarms.pattern_warnings(swarm.name)}
 
 
 @command("DELETE", "swarms")

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from p2pmods.errors import P2pmodsError, StoreError
-from p2pmods.fetch.cache_contents import final_file
+from p2pmods.fetch.cache_contents import final_file_nowait
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.fetch_result import FetchResult
 from p2pmods.trust.evidence import SourceKind
@@ -71,14 +71,14 @@ class FileCommands:
         modules = list(dict.fromkeys(key.module for key in keys))
         try:
             await self._prover.prove_all(modules, timeout=timeout)
-            return await trio.to_thread.run_sync(self._which_proven, keys)
+            return await trio.to_thread.run_sync(self._filter_proven, keys)
         except StoreError:
             return set()
 
-    def _which_proven(self, keys: Iterable[FileKey]) -> set[FileKey]:
+    def _filter_proven(self, keys: Iterable[FileKey]) -> set[FileKey]:
         return {key for key in keys if any(file.proven for file in self._store.indexed_copies(key))}
 
-    async def serve_cached(
+    async def count_cached_as_served(
         self, files: Sequence[Any], accept: Callable[[FetchResult], bool]
     ) -> tuple[list[FileKey], list[tuple[Any, FileKey | None]]]:
         """Count the cached and verified `files` as served, without sending them. This saves a request for each.
@@ -86,7 +86,7 @@ class FileCommands:
         Return their keys, and the remaining files, including those that `accept` rejects or that need a policy check.
         Each remaining file is paired with its key, or with None if its name is invalid.
         """
-        remaining, cached = await trio.to_thread.run_sync(self._serve_cached, files, accept)
+        remaining, cached = await trio.to_thread.run_sync(self._count_cached_as_served, files, accept)
         for stored in cached:
             await trio.lowlevel.checkpoint()
             self._failures.record_success(str(stored.key))
@@ -94,30 +94,30 @@ class FileCommands:
                 self._prover.store_record(stored.key)
         return [stored.key for stored in cached], remaining
 
-    def _serve_cached(
+    def _count_cached_as_served(
         self, files: Sequence[Any], accept: Callable[[FetchResult], bool]
     ) -> tuple[list[tuple[Any, FileKey | None]], list[StoredFile]]:
         remaining: list[tuple[Any, FileKey | None]] = []
         cached: list[StoredFile] = []
         for item in files:
             key = parse_file_key(item)
-            stored = None if key is None else final_file(self._store, key)
+            stored = None if key is None else final_file_nowait(self._store, key)
             if stored is not None and not self._needs_policy_check(stored.key) and accept(_fetch_result(stored)):
-                self._store.count(SourceKind.STORE, stored.size)
+                self._store.count_served(SourceKind.STORE, stored.size)
                 cached.append(stored)
             else:
                 remaining.append((item, key))
         return remaining, cached
 
-    async def check(
-        self, keys: Sequence[Any], toolchain: str | None, listed_h1: Callable[[FileKey], str | None]
+    async def locate(
+        self, items: Sequence[Any], toolchain: str | None, listed_h1: Callable[[FileKey], str | None]
     ) -> LocationsReport:
         """Group the files in `items` by who has them: this node (`here`), a `peer`, or nobody (`nowhere`).
 
         Each element of `peer` has the IDs of the nodes that have the file appended to its name. `listed_h1` returns a
         file's hash in the client's go.sum. `toolchain` is only copied into the report.
         """
-        here, missing = await trio.to_thread.run_sync(split_by_cached, self._local_files, keys)
+        here, missing = await trio.to_thread.run_sync(split_by_cached, self._local_files, items)
         wanted = [key for _, key in missing if key is not None]
         found = await self._mesh_commands.locate(wanted)
         hashes = {key: h1 for key in wanted if key not in found and (h1 := listed_h1(key)) is not None}
@@ -140,7 +140,7 @@ def split_by_cached(
     Blocks for a time proportional to the number of items.
     """
     named = [(item, parse_file_key(item)) for item in items]
-    held = local_files.which_held([key for _, key in named if key is not None])
+    held = local_files.filter_held([key for _, key in named if key is not None])
     return [item for item, key in named if key in held], [pair for pair in named if pair[1] not in held]
 
 
@@ -177,7 +177,7 @@ def is_now_cached(local_files: LocalFiles, name: str) -> bool:
     key = parse_file_key([*module.rsplit("@", 1), kind])
     try:
         return key is not None and (
-            local_files.has_any(key.module) if key.kind is FileKind.INFO else local_files.is_held(key)
+            local_files.has_mod_or_zip(key.module) if key.kind is FileKind.INFO else local_files.is_held(key)
         )
     except StoreError:
         return False

@@ -21,7 +21,7 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.ingest.spool import Spool
 from p2pmods.store.files.manifests import read_manifest
-from p2pmods.store.free_space import using_reserve
+from p2pmods.store.free_space import using_reserved_space
 from p2pmods.sumdb_client.upstream_source import RemoteLog
 from p2pmods.trust.evidence import Signed, Source, SourceKind
 from p2pmods.trust.verified_files import ExpectedHash
@@ -110,7 +110,7 @@ class Importer:
 
         async def import_one(module: ModuleVersion, keys: list[FileKey]) -> None:
             async with limiter:
-                with using_reserve():
+                with using_reserved_space():
                     results.extend(await self._import_module(directory, log, module, keys))
 
         async with trio.open_nursery() as nursery:

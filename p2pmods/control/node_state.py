@@ -68,7 +68,7 @@ class NodeCommands(StoreCommands):
         with trio.move_on_after(timeout):
             await self._write_behind.wait_empty()
 
-    def disk_trouble(self) -> str | None:
+    def disk_error(self) -> str | None:
         """Return the reason why new files cannot be cached, if there is one. Blocks."""
         return self.store.check_disk()
 
@@ -108,6 +108,6 @@ class NodeCommands(StoreCommands):
     async def published_paths(self, is_private: Callable[[str], bool]) -> list[str]:
         """Return the private module paths with a version published on this node, which may exist nowhere else."""
         try:
-            return list(filter(is_private, await trio.to_thread.run_sync(self.store.published)))
+            return list(filter(is_private, await trio.to_thread.run_sync(self.store.published_paths)))
         except StoreError:
             return []

@@ -185,7 +185,7 @@ class Publisher:
             return await trio.to_thread.run_sync(self._is_in_module_cache, verified)
         except FetchFailed as failure:
             if failure.verdict is FailureVerdict.REFUSED:
-                raise VersionConflict(failure.hint) from failure
+                raise VersionConflict(failure.summary) from failure
             return False
         if held.h1 != verified.file.h1 and not verified.proven:
             raise _conflict(
@@ -207,7 +207,7 @@ class Publisher:
                 stored = self._store.commit(verified, content)
                 if stored.h1 != verified.file.h1:
                     raise _conflict(verified.key.module, "on this node")
-            self._store.allow(files[0].key.module)
+            self._store.lift_tombstone(files[0].key.module)
         except BaseException:
             self._store.roll_back(files)
             raise

@@ -29,7 +29,7 @@ class LocalFiles:
         self._store = store
         self._module_cache = module_cache
 
-    def kinds(self, path: str) -> dict[str, set[FileKind]]:
+    def kinds_by_version(self, path: str) -> dict[str, set[FileKind]]:
         """Return the cached versions of the module `path`, with the kinds of file cached for each. Blocks.
 
         Versions that the store has marked as removed, poisoned or withdrawn are left out.
@@ -44,13 +44,13 @@ class LocalFiles:
 
     def version_kinds(self, module: ModuleVersion) -> set[FileKind]:
         """Return the kinds of file cached for one version. The cost does not grow with the number of versions."""
-        return {key.kind for key in self.which_held([FileKey(module, kind) for kind in FileKind])}
+        return {key.kind for key in self.filter_held([FileKey(module, kind) for kind in FileKind])}
 
     def is_held(self, key: FileKey) -> bool:
         """Return whether the file is in the store or in Go's module cache."""
-        return bool(self.which_held([key]))
+        return bool(self.filter_held([key]))
 
-    def which_held(self, keys: Collection[FileKey]) -> set[FileKey]:
+    def filter_held(self, keys: Collection[FileKey]) -> set[FileKey]:
         """Return those of `keys` that are cached. Blocks for a time that grows with the number of keys."""
         held = self._store.filter_stored(keys)
         if self._module_cache is not None:
@@ -59,23 +59,23 @@ class LocalFiles:
                     held.add(key)
         return held
 
-    def deliverable(self, path: str) -> list[str]:
+    def complete_versions(self, path: str) -> list[str]:
         """Return the versions whose `required_kinds` are all cached. Blocks.
 
         An `.info` file is not required, because it can be synthesized.
         """
-        return deliverable(path, self.kinds(path))
+        return complete_versions(path, self.kinds_by_version(path))
 
     def in_module_cache(self) -> Usage:
         """Return the amount that is in Go's module cache but not in the store. Raises StoreError."""
-        return Usage() if self._module_cache is None else self._store.in_module_cache()
+        return Usage() if self._module_cache is None else self._store.module_cache_usage()
 
-    def has_any(self, module: ModuleVersion) -> bool:
+    def has_mod_or_zip(self, module: ModuleVersion) -> bool:
         """Return whether the `.mod` file or the zip is cached, in which case an `.info` file can be synthesized."""
         return any(self.is_held(FileKey(module, kind)) for kind in (FileKind.MOD, FileKind.ZIP))
 
 
-def final_file(store: Store, key: FileKey) -> StoredFile | None:
+def final_file_nowait(store: Store, key: FileKey) -> StoredFile | None:
     """Return the stored file if it is final, meaning that it needs no further verification.
 
     Return None if it is missing, unverified or blocked, or if looking it up would block.
@@ -92,6 +92,6 @@ def required_kinds(path: str) -> set[FileKind]:
     return {FileKind.ZIP} if is_toolchain(path) else {FileKind.MOD, FileKind.ZIP}
 
 
-def deliverable(path: str, kinds: Mapping[str, set[FileKind]]) -> list[str]:
+def complete_versions(path: str, kinds_by_version: Mapping[str, set[FileKind]]) -> list[str]:
     """Return the versions that have all `required_kinds`, given the result of `LocalFiles.kinds_by_version`."""
-    return [version for version, held in kinds.items() if held >= required_kinds(path)]
+    return [version for version, held in kinds_by_version.items() if held >= required_kinds(path)]

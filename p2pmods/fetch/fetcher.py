@@ -32,7 +32,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.concurrency.race import Attempt, NoOffer, race
+from p2pmods.concurrency.race import Attempt, NoResult, race
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import ModuleSingleflight
 from p2pmods.concurrency.supervision import error_boundary
@@ -53,7 +53,7 @@ from p2pmods.fetch.sources import Search, Sources, synthesized_info
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.store.index.side_tables import UPSTREAM_STATES
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import PolicyRefusal
 from p2pmods.util.bounded_dict import BoundedDict
@@ -113,7 +113,7 @@ def _source(
     async def call() -> FetchResult:
         with fail_fast() if is_fail_fast else nullcontext():
             if (found := await fetch()) is None:
-                raise NoOffer
+                raise NoResult
             return found
 
     return Attempt(call, head_start, final_errors=PolicyRefusal)
@@ -122,9 +122,9 @@ def _source(
 def _not_allowed(key: FileKey, error: Poisoned | Tombstoned) -> FetchFailed:
     """Return the error for a file that the store has marked as poisoned, withdrawn or blocked."""
     if not isinstance(error, Withdrawn):
-        advice = error.advice if isinstance(error, Tombstoned) else f"run `{hint('alarms')}` for details"
+        advice = error.advice if isinstance(error, Tombstoned) else f"run `{suggest('alarms')}` for details"
         return FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("cache", str(error))], str(error), advice)
-    advice = f"use another version, and run `{hint('alarms')}` to list the affected projects"
+    advice = f"use another version, and run `{suggest('alarms')}` to list the affected projects"
     return FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("upstream", error.reason)], error.summary, advice)
 
 
@@ -183,7 +183,7 @@ class Fetcher:
         if not any(mark.state in UPSTREAM_STATES for mark in self._store.marks(key)) or not has_waiting_client():
             return None
         if key.kind is FileKind.ZIP:
-            await self._policy_check.reconsider(key.module)
+            await self._policy_check.retry_refused(key.module)
             return None
         with suppress(SourceError), fail_fast():
             if (result := await Search(self._sources, key, None).upstream()) is not None:
@@ -231,18 +231,18 @@ class Fetcher:
         flight_key = key, cached_only, h1
         return await self._singleflight.get(key.module.path, flight_key, partial(self._fetch, key, cached_only, h1))
 
-    async def _fetch_by_hash(self, other: FetchResult, h1: str, cached_only: bool) -> FetchResult:
+    async def _fetch_by_hash(self, local: FetchResult, h1: str, cached_only: bool) -> FetchResult:
         """Return the file with the hash `h1` from any source, or else `local`, the local file with a different hash.
 
         A file that is found by hash is only for commands whose go.sum has that hash, so it is not cacheable.
         """
-        key, found = other.key, None
+        key, found = local.key, None
         if not any(proof.h1 != h1 for proof in self._prover.cached_hashes(key)):
             found = await self.local_by_hash.find(key, h1)
             if found is None and not cached_only:
                 found = await Search(self._sources, key, h1).neighbors()
                 found = found or await download_by_hash(self._ingester, self._upstream, key, h1)
-        return other if found is None else replace(found, cacheable=False)
+        return local if found is None else replace(found, cacheable=False)
 
     async def get_for_peer(self, key: FileKey) -> FetchResult:
         """Return an `.info` or `.mod` file that a peer requests from this node as its home. Raises FetchFailed.
@@ -275,7 +275,7 @@ class Fetcher:
             return pending  # it arrived during this request's store lookup
         tried: list[SourceError] = []
         try:
-            with suppress(NoOffer):
+            with suppress(NoResult):
                 return await race(local_sources(Search(self._sources, key, h1)), recoverable=SourceError)
         except SourceError as error:
             tried.append(error)
@@ -290,7 +290,7 @@ class Fetcher:
                 tried.append(error)  # must be last, because the last error decides the verdict
         if key.kind is FileKind.INFO:
             await self._write_behind.wait_empty()
-            if self._local_files.has_any(key.module):
+            if self._local_files.has_mod_or_zip(key.module):
                 return synthesized_info(key)
         raise self._record_failure(key, tried, self._team_advice(key, h1))
 
@@ -327,7 +327,7 @@ class Fetcher:
             or not peers.fetcher.has_only_public_peers(key)
         ):
             return ""
-        return f"to get it from a peer's cache, run `{hint('swarm create NAME')}` and have the peer join the team"
+        return f"to get it from a peer's cache, run `{suggest('swarm create NAME')}` and have the peer join the team"
 
     def with_run_advice(self, key: FileKey, failure: FetchFailed) -> FetchFailed:
         """Add the advice to use `p2pmods run` to `failure`, if teammates might have the file.
@@ -339,8 +339,8 @@ class Fetcher:
             is_unavailable and self._upstream.is_offline and peers.fetcher.has_private_peers(key)
         ):
             return failure
-        advice = f"build with `{hint('run -- go build ./...')}` to request it from teammates by its go.sum hash"
-        return FetchFailed(failure.name, failure.verdict, failure.tried, failure.hint, advice)
+        advice = f"build with `{suggest('run -- go build ./...')}` to request it from teammates by its go.sum hash"
+        return FetchFailed(failure.name, failure.verdict, failure.tried, failure.summary, advice)
 
     def _record_failure(self, key: FileKey, tried: list[SourceError], advice: str) -> FetchFailed:
         failure = FetchFailed(str(key), failure_verdict(tried), tried, advice=advice)

@@ -117,7 +117,7 @@ class PolicyCheck:
                     self._withdrawals.report(key.module, {result.provider})
                 raise
 
-    async def reconsider(self, module: ModuleVersion) -> None:
+    async def retry_refused(self, module: ModuleVersion) -> None:
         """Ask the upstream again about a version that it has refused, and reinstate it if that has changed."""
         if (probe := self._probes.get(module)) is not None and probe.answered.is_set():
             await probe.done.wait()  # this may be the probe that was refused

@@ -65,7 +65,7 @@ class RecentFailures:
         """Count and log an error response. "Not found" is ignored, because `go` probes for modules all the time."""
         if failed.verdict in self.totals:
             self.totals[failed.verdict] += 1
-            self._log.failed(failed.hint or "; ".join(map(str, failed.tried)), request=failed.name)
+            self._log.failed(failed.summary or "; ".join(map(str, failed.tried)), request=failed.name)
 
     def add(self, failed: FetchFailed) -> None:
         """Record a failure. Only the newest for each name is kept, because `go` repeats its requests."""
@@ -73,7 +73,7 @@ class RecentFailures:
         for old in [failure for failure in self._failures if failure.name == failed.name]:
             self._failures.remove(old)
         self._failures.append(
-            Failure(self._clock(), failed.name, failed.verdict.value, failed.hint, tried, failed.advice)
+            Failure(self._clock(), failed.name, failed.verdict.value, failed.summary, tried, failed.advice)
         )
 
     def annotate(self, name: str, targets: Collection[str], *, is_package: bool) -> None:

@@ -108,7 +108,7 @@ class Projects:
         return {"projects": list(map(self._report, existing))}
 
     def _report(self, project: KnownProject) -> ProjectReport:
-        held = self._local_files.which_held(project.needs)
+        held = self._local_files.filter_held(project.needs)
         missing = [key for key in project.needs if key not in held]
         return {
             "directory": project.directory,

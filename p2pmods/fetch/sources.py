@@ -324,7 +324,7 @@ class Search:
         advertised.
         """
         async with peers.mesh.zip_claims.claim(
-            self._key.module, is_failing=self._upstream_error is not None
+            self._key.module, upstream_failed=self._upstream_error is not None
         ) as claim:
             with ExitStack() as lease:
                 result, incoming = await self._run_claim(claim, peers, lease)

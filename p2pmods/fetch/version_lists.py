@@ -26,7 +26,7 @@ import trio
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import ModuleSingleflight
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, SourceError, StoreError, Unavailable
-from p2pmods.fetch.cache_contents import deliverable
+from p2pmods.fetch.cache_contents import complete_versions
 from p2pmods.fetch.version_cooldown import AllTooYoung, Cooldown
 from p2pmods.gomod.info import parse_info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -137,7 +137,7 @@ class VersionLists:
             try:
                 await self._list(parent)
             except AllTooYoung as above:
-                raise AllTooYoung(failure.name, failure.verdict, failure.tried, above.hint, above.advice) from None
+                raise AllTooYoung(failure.name, failure.verdict, failure.tried, above.summary, above.advice) from None
             except FetchFailed:
                 continue
             return
@@ -165,7 +165,7 @@ class VersionLists:
     def _enclosing_module(self, path: str, version: str | None) -> ModuleVersion | None:
         """Return the innermost cached module above `path`. Blocks for a time that grows with the path's length."""
         for parent in module_path_prefixes(path):
-            held = self._local_files.deliverable(parent)
+            held = self._local_files.complete_versions(parent)
             newest = version if version in held else None if version else latest_of(held)
             if newest is not None:
                 return ModuleVersion(parent, newest)
@@ -218,12 +218,12 @@ class VersionLists:
             )
         return VersionResponse(shown, source.kind, withheld)
 
-    def _save(self, path: str, query_key: str, answer: SavedResponse, newest: list[str]) -> None:
+    def _save(self, path: str, query_key: str, response: SavedResponse, newest: list[str]) -> None:
         """Save a response. Blocks, for a long time if the module has many versions and its list file is rewritten."""
-        self._store.save_response(path, query_key, answer)
+        self._store.save_response(path, query_key, response)
         self._store.record_versions(path, newest)
 
-    def _recall(self, path: str, query_key: str) -> SavedResponse | None:
+    def _load(self, path: str, query_key: str) -> SavedResponse | None:
         try:
             return self._store.load_response(path, query_key)
         except StoreError as error:
@@ -236,7 +236,7 @@ class VersionLists:
         Uses the upstream's last response if the failure is temporary and the upstream still counts as online.
         Otherwise uses the versions that this node and its neighbors have cached.
         """
-        saved = self._recall(path, query_key)
+        saved = self._load(path, query_key)
         is_transient = isinstance(tried[-1], Unavailable) and self._upstream.statistics().state == "online"
         if saved is not None and is_transient:
             return VersionResponse(await self._apply_cooldown(path, query_key, saved.body), SourceKind.STORE)
@@ -335,12 +335,12 @@ class VersionLists:
 
     def _find_deliverable(self, path: str, peer_versions: list[str], hidden: Collection[str] = ()) -> _Deliverable:
         """Collect the versions that can be delivered. Blocks for a time that grows with the number of versions."""
-        kinds = self._local_files.kinds(path)
-        cached = deliverable(path, kinds)
+        kinds = self._local_files.kinds_by_version(path)
+        cached = complete_versions(path, kinds)
         versions = {*cached, *peer_versions}.difference(hidden)
         newest = latest_of(versions)
         # A version counts as known even if only its go.mod is cached, because a build may already require it.
-        highest_seen = self._store.highest(path)
+        highest_seen = self._store.highest_version(path)
         known = {*kinds, *peer_versions, *([highest_seen] if highest_seen else [])}.difference(hidden)
         return _Deliverable(known, versions, newest, latest_of(known), newest in cached, format_list(versions))
 

@@ -13,7 +13,7 @@ import trio
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.store.index.side_tables import UPSTREAM_STATES, WithdrawnState
+from p2pmods.store.index.side_tables import UPSTREAM_STATES, MarkState
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import MalwareRefusal
 
@@ -58,7 +58,7 @@ class Withdrawals:
 
         A malware notice counts for any file. Any other refusal counts only for the zip.
         """
-        state = WithdrawnState.MALWARE if isinstance(refusal, MalwareRefusal) else WithdrawnState.BLOCKED
+        state = MarkState.MALWARE if isinstance(refusal, MalwareRefusal) else MarkState.BLOCKED
         if key.kind not in state.kinds:
             return
         async with self._lock:
@@ -69,11 +69,11 @@ class Withdrawals:
     async def reinstate(self, marks: Iterable[Mark], *, is_served: bool) -> None:
         """Lift `marks`, because the upstream no longer refuses the zip. Lift malware marks only if `is_served`."""
         for mark in marks:
-            if mark.state is WithdrawnState.BLOCKED or (mark.state is WithdrawnState.MALWARE and is_served):
+            if mark.state is MarkState.BLOCKED or (mark.state is MarkState.MALWARE and is_served):
                 async with self._lock:
                     await trio.to_thread.run_sync(self._reinstate, mark)
 
-    def _withdraw(self, module: ModuleVersion, state: WithdrawnState, reason: str) -> set[str]:
+    def _withdraw(self, module: ModuleVersion, state: MarkState, reason: str) -> set[str]:
         """Mark the version and raise its alarm. Return the peers that sent its files. Blocks."""
         keys = [FileKey(module, kind) for kind in FileKind]
         senders = {pending.provider for key in keys if (pending := self._write_behind.get(key)) and pending.provider}

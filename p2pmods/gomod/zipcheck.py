@@ -17,7 +17,7 @@ from p2pmods.gomod.inflate import EXACT, Inflater
 from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.paths import check_file_path
-from p2pmods.gomod.zipcontent import PackedReader, read_entries
+from p2pmods.gomod.zipcontent import EntryReader, read_entries
 from p2pmods.gomod.zipdirectory import MAX_ZIP, parse_entries, read_directory
 from p2pmods.gomod.ziplimits import ZIP_LIMITS, ZipLimits
 
@@ -144,7 +144,7 @@ def check_module_zip(
     prefix = f"{module or _module_from_names(names)}/".encode()
     _check_names(prefix, names, limits)
     unpacked = _check_sizes(prefix, names, sizes)
-    reader = PackedReader(pread, directory.offset, inflater, limits)
+    reader = EntryReader(pread, directory.offset, inflater, limits)
     digests = read_entries(reader, names, headers)
     if reader.at != directory.offset:
         raise ZipRefused("unexpected data between the last entry and the central directory")

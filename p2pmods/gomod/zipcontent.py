@@ -33,7 +33,7 @@ _WRONG_CRC = "CRC mismatch"
 _WRONG_LENGTH = "deflate data length does not match the header"
 
 
-class PackedReader:
+class EntryReader:
     """Reads everything before the central directory, once and in order. `sha256` hashes all that it has read."""
 
     __slots__ = ("_end", "_pread", "_view", "_window_at", "at", "inflater", "limits", "sha256", "window")
@@ -87,7 +87,7 @@ class PackedReader:
         self._window_at = self.at
 
 
-def read_entries(reader: PackedReader, names: list[bytes], headers: list[bytes]) -> list[bytes]:
+def read_entries(reader: EntryReader, names: list[bytes], headers: list[bytes]) -> list[bytes]:
     """Return the SHA-256 of each entry's content. Local headers must match the central directory's `headers`."""
     return [
         _read_ordinary(reader, name, header) or _read_any(reader, name, header)
@@ -95,7 +95,7 @@ def read_entries(reader: PackedReader, names: list[bytes], headers: list[bytes])
     ]
 
 
-def _read_ordinary(reader: PackedReader, name: bytes, header: bytes) -> bytes | None:
+def _read_ordinary(reader: EntryReader, name: bytes, header: bytes) -> bytes | None:
     """Read an entry that is in the form that Go writes and fits into one window. This is a fast path for `_read_any`.
 
     Returns None, having consumed nothing, for any other entry.
@@ -124,7 +124,7 @@ def _read_ordinary(reader: PackedReader, name: bytes, header: bytes) -> bytes | 
     return hashlib.sha256(content).digest()
 
 
-def _read_any(reader: PackedReader, name: bytes, header: bytes) -> bytes:
+def _read_any(reader: EntryReader, name: bytes, header: bytes) -> bytes:
     """Read one entry of any form, starting at its local header, and return the SHA-256 of its content."""
     flags, method, crc, packed, size, offset = _HEADER.unpack(header)
     if offset != reader.at:
@@ -147,7 +147,7 @@ def _read_any(reader: PackedReader, name: bytes, header: bytes) -> bytes:
 
 
 def _read_local_header(
-    reader: PackedReader, name: bytes, flags: int, method: int, expected: tuple[int, int, int]
+    reader: EntryReader, name: bytes, flags: int, method: int, expected: tuple[int, int, int]
 ) -> None:
     """Check the local header against the central directory, whose CRC, compressed size and size are `expected`."""
     start = reader.consume(_LOCAL_SIZE + len(name))
@@ -175,7 +175,7 @@ def _read_local_header(
         raise _refused(name, "CRC or size in the local header does not match the central directory")
 
 
-def _read_descriptor(reader: PackedReader, name: bytes, crc: int, packed: int, size: int) -> None:
+def _read_descriptor(reader: EntryReader, name: bytes, crc: int, packed: int, size: int) -> None:
     """Read a data descriptor with or without a signature, and with 64-bit or 32-bit sizes, as archive/zip does.
 
     The longest form is tried first, because for an empty file the short form is a prefix of it. This is unambiguous
@@ -192,7 +192,7 @@ def _read_descriptor(reader: PackedReader, name: bytes, crc: int, packed: int, s
     raise _refused(name, "data descriptor does not match the central directory")
 
 
-def _read_stored(reader: PackedReader, name: bytes, packed: int, size: int) -> tuple[bytes, int]:
+def _read_stored(reader: EntryReader, name: bytes, packed: int, size: int) -> tuple[bytes, int]:
     if packed != size:
         raise _refused(name, "stored entry has different compressed and uncompressed sizes")
     sha256 = hashlib.sha256()
@@ -221,7 +221,7 @@ def _inflate(inflater: Inflater, data: memoryview, name: bytes, crc: int, size: 
     return content
 
 
-def _inflate_in_pieces(reader: PackedReader, name: bytes, packed: int, size: int) -> tuple[bytes, int]:
+def _inflate_in_pieces(reader: EntryReader, name: bytes, packed: int, size: int) -> tuple[bytes, int]:
     stream = reader.inflater.start()
     sha256 = hashlib.sha256()
     crc = 0

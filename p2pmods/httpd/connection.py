@@ -18,7 +18,7 @@ from p2pmods.httpd.response_writer import send_all, send_response
 from p2pmods.httpd.socket_table import SocketAddress, SocketEndpoints
 
 if TYPE_CHECKING:
-    from p2pmods.httpd.server_context import Service
+    from p2pmods.httpd.server_context import ServerContext
 
 _DISCARD_SIZE = 64 << 10
 _REQUEST_TIMEOUT_RESPONSE = closing_response(408, "timed out reading the request")
@@ -28,28 +28,30 @@ _OVERLOADED_RESPONSE = closing_response(503, "too many connections")
 class Connection:
     """One client connection. The server calls `expire` once `ServerContext.clock` has passed `deadline`."""
 
-    def __init__(self, service: Service, sock: socket.socket, client: str, *, is_reserved: bool = False) -> None:
+    def __init__(
+        self, context: ServerContext, sock: socket.socket, client: str, *, is_reserved: bool = False
+    ) -> None:
         """`is_reserved` marks a connection beyond the server's limit, which is closed after one request."""
         self.is_reserved = is_reserved
         self.deadline = math.inf
         self.is_fresh = True  # nothing has been received yet
-        self._waiting = False
+        self._is_receiving = False
         self._is_sending = False
         self._is_evicted = False
-        self._service = service
+        self._context = context
         self._sock = sock
         endpoints = _socket_endpoints(sock)
-        self._parser = RequestParser(service.limits, service.body_limit, client, endpoints)
-        self._fast_path = FastPath(service.fast, service.limits.max_target_size, client, endpoints)
+        self._parser = RequestParser(context.limits, context.body_limit, client, endpoints)
+        self._fast_path = FastPath(context.fast_handler, context.limits.max_target_size, client, endpoints)
         self._stage: object = None  # the stage of reading that the deadline was set for
         # The cancel scope and start time of the handler, while one is running.
         self._running_handler: tuple[trio.CancelScope, float] | None = None
-        self._done = False  # the last response announced that the connection will close
+        self._is_closing = False  # the last response announced that the connection will close
 
     @property
     def is_idle(self) -> bool:
         """Whether no request is being handled, and no part of one has arrived, even in the socket buffer."""
-        return self._waiting and self._parser.idle and not self._has_unread()
+        return self._is_receiving and self._parser.idle and not self._has_unread()
 
     @property
     def is_busy(self) -> bool:
@@ -74,7 +76,7 @@ class Connection:
         """Cancel a long-running handler if its client has closed the connection, as Go's server does."""
         if self._running_handler is None:
             return
-        context = self._service
+        context = self._context
         if not context.stopping and context.clock - self._running_handler[1] < context.limits.disconnect_check_delay:
             return
         try:
@@ -97,7 +99,7 @@ class Connection:
     async def run(self) -> None:
         """Serve requests until the client or a deadline closes the connection. Raises nothing but cancellations."""
         try:
-            with error_boundary("an HTTP connection", self._service.report) as boundary:
+            with error_boundary("an HTTP connection", self._context.report_error) as boundary:
                 try:
                     await self._serve()
                     await self._linger()
@@ -112,14 +114,14 @@ class Connection:
 
     async def _serve(self) -> None:
         parser = self._parser
-        while not (self._done or parser.refusal or (self._service.stopping and parser.idle)):
+        while not (self._is_closing or parser.refusal or (self._context.stopping and parser.idle)):
             self._set_read_deadline()
             data = await self._receive()
             if not data:
                 return
             if parser.idle:
                 data = await self._serve_fast_path(data)
-            if data and not self._done:
+            if data and not self._is_closing:
                 await self._parse_and_serve(data)
         if parser.refusal:
             await self._send(closing_response(parser.refusal.status, parser.refusal.reason))
@@ -129,18 +131,18 @@ class Connection:
 
         Each MiB of a body counts as a stage.
         """
-        parser, limits = self._parser, self._service.limits
-        stage = (parser.messages, parser.in_head, parser.in_body, parser.body_size >> 20)
+        parser, limits = self._parser, self._context.limits
+        stage = (parser.requests_started, parser.in_head, parser.in_body, parser.body_size >> 20)
         if stage == self._stage:
             return
         self._stage = stage
         limit = (
             limits.head_timeout if parser.in_head else limits.body_timeout if parser.in_body else limits.idle_timeout
         )
-        self.deadline = self._service.clock + limit
+        self.deadline = self._context.clock + limit
 
     async def _receive(self) -> bytes:
-        self._waiting = True
+        self._is_receiving = True
         try:
             while True:
                 await trio.lowlevel.wait_readable(self._sock)
@@ -150,24 +152,24 @@ class Connection:
                     return data
         except trio.ClosedResourceError:
             if self._is_evicted and self.is_fresh:
-                await reject_connection(self._sock, self._service)
+                await reject_connection(self._sock, self._context)
             if not (self._parser.in_head or self._parser.in_body):
                 raise
             with contextlib.suppress(OSError):
                 self._sock.send(_REQUEST_TIMEOUT_RESPONSE)
             return b""  # go on to linger, because the client is still sending
         finally:
-            self._waiting = False
+            self._is_receiving = False
 
     async def _serve_fast_path(self, data: bytes) -> bytes:
         """Respond to the leading requests that need no parsing, and return the rest of `data`."""
-        while not self._done:
+        while not self._is_closing:
             responses, request, data = self._fast_path.consume(data)
             if not responses and request is None:
                 break
             self._stage = None
             if responses:
-                self._service.prerendered += len(responses)
+                self._context.prerendered += len(responses)
                 await self._send(responses[0] if len(responses) == 1 else b"".join(responses))
             if request is not None:
                 await self._handle(request)
@@ -175,19 +177,19 @@ class Connection:
 
     async def _parse_and_serve(self, data: bytes) -> None:
         parser = self._parser
-        self._service.progress_at = self._service.clock
+        self._context.progress_at = self._context.clock
         parser.feed(data)
         requests = parser.take_requests()
         for request in requests:
-            plain = is_plain(request) and self._service.is_admitted(request)
+            plain = is_plain(request) and self._context.is_admitted(request)
             if plain and len(requests) == 1 and parser.idle:
-                self._fast_path.learn(data, request.headers)
-            prerendered = self._service.prerendered_response(request) if plain else None
+                self._fast_path.cache_headers(data, request.headers)
+            prerendered = self._context.prerendered_response(request) if plain else None
             if prerendered is None:
                 await self._handle(request)
             else:
                 await self._send(prerendered)
-            if self._done:
+            if self._is_closing:
                 return  # later pipelined requests get no response
         if parser.wants_continue and parser.refusal is None:
             parser.wants_continue = False
@@ -197,27 +199,27 @@ class Connection:
         self._stage = None
         response = None
         with trio.CancelScope() as scope:
-            self._running_handler = scope, self._service.clock
+            self._running_handler = scope, self._context.clock
             try:
-                response = await self._service.respond(request)
+                response = await self._context.respond(request)
             finally:
                 self._running_handler = None
         if response is None:  # the client disconnected
-            self._done = True
+            self._is_closing = True
             return
-        keep_alive = request.keep_alive and not (self._service.stopping or self.is_reserved)
+        keep_alive = request.keep_alive and not (self._context.stopping or self.is_reserved)
         keep_alive &= request.http11 or not isinstance(response.body, AsyncIterator)
-        self._done = not keep_alive
+        self._is_closing = not keep_alive
         self._is_sending = True
-        await send_response(self._sock, request, response, keep_alive=keep_alive, progress=self._progress)
+        await send_response(self._sock, request, response, keep_alive=keep_alive, progress=self._record_progress)
         self._is_sending = False
 
     async def _send(self, data: bytes) -> None:
-        await send_all(self._sock, data, self._progress)
+        await send_all(self._sock, data, self._record_progress)
 
-    def _progress(self) -> None:
-        self._service.progress_at = self._service.clock
-        self.deadline = self._service.clock + self._service.limits.stall_timeout
+    def _record_progress(self) -> None:
+        self._context.progress_at = self._context.clock
+        self.deadline = self._context.clock + self._context.limits.stall_timeout
 
     async def _linger(self) -> None:
         """Drain the input so that the client can read the last response.
@@ -228,7 +230,7 @@ class Connection:
             self._sock.shutdown(socket.SHUT_WR)
         except OSError:
             return  # already disconnected
-        self.deadline = self._service.clock + self._service.limits.linger_timeout
+        self.deadline = self._context.clock + self._context.limits.linger_timeout
         lingering = True
         while lingering:
             await trio.lowlevel.wait_readable(self._sock)
@@ -245,15 +247,15 @@ def _socket_endpoints(sock: socket.socket) -> SocketEndpoints | None:
         return None
 
 
-async def peek_head(sock: socket.socket, service: Service) -> bytes:
+async def peek_head(sock: socket.socket, context: ServerContext) -> bytes:
     """Return the head of the first request without consuming it, or b"" if it does not arrive promptly in one piece.
 
     The connection counts toward `limits.max_surplus_connections` while it waits. Beyond that limit, this does not
     wait.
     """
-    service.surplus_connections += 1
+    context.surplus_connections += 1
     timeout = (
-        service.limits.linger_timeout if service.surplus_connections <= service.limits.max_surplus_connections else 0
+        context.limits.linger_timeout if context.surplus_connections <= context.limits.max_surplus_connections else 0
     )
     try:
         with trio.move_on_after(timeout):
@@ -262,19 +264,19 @@ async def peek_head(sock: socket.socket, service: Service) -> bytes:
     except OSError:
         return b""
     finally:
-        service.surplus_connections -= 1
+        context.surplus_connections -= 1
     return head if end else b""
 
 
-async def reject_connection(sock: socket.socket, service: Service) -> None:
+async def reject_connection(sock: socket.socket, context: ServerContext) -> None:
     """Send a 503, and close the socket once the request has arrived or `limits.linger_timeout` has passed.
 
     Closing with unread input would reset the connection before the client has read the response. Beyond
     `limits.max_surplus_connections`, the socket is closed at once.
     """
-    service.surplus_connections += 1
+    context.surplus_connections += 1
     timeout = (
-        service.limits.linger_timeout if service.surplus_connections <= service.limits.max_surplus_connections else 0
+        context.limits.linger_timeout if context.surplus_connections <= context.limits.max_surplus_connections else 0
     )
     try:
         with sock, contextlib.suppress(OSError), trio.move_on_after(timeout):
@@ -286,4 +288,4 @@ async def reject_connection(sock: socket.socket, service: Service) -> None:
                 with contextlib.suppress(BlockingIOError):
                     received = len(sock.recv(_DISCARD_SIZE))
     finally:
-        service.surplus_connections -= 1
+        context.surplus_connections -= 1

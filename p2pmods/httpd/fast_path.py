@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from p2pmods.httpd.message import Headers, Request
-from p2pmods.httpd.parser import is_target
+from p2pmods.httpd.parser import is_valid_target
 from p2pmods.httpd.socket_table import SocketEndpoints
 
 # Takes a raw request target and returns a complete keep-alive response (see `prerender`), or None.
@@ -67,7 +67,7 @@ class FastPath:
         self._header_block = b""
         self._headers: Headers = {}
 
-    def learn(self, data: bytes, headers: Headers) -> None:
+    def cache_headers(self, data: bytes, headers: Headers) -> None:
         """Cache the header block of `data`, unless it is too large.
 
         `data` must be exactly one plain, admitted request with these `headers`.
@@ -98,7 +98,7 @@ class FastPath:
         return FastResult(responses, None, data[start:])
 
     def _request(self, target: bytes) -> Request | None:
-        if len(target) > self._max_target_size or not is_target(target):
+        if len(target) > self._max_target_size or not is_valid_target(target):
             return None
         path, _, query = target.decode("ascii").partition("?")
         return Request(

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 _ACCEPTS_PER_TURN: Final = 64  # connections to accept before other tasks get to run
-_LISTENER_GONE: Final = frozenset({errno.EBADF, errno.EINVAL, errno.ENOTSOCK})
+_FATAL_ACCEPT_ERRORS: Final = frozenset({errno.EBADF, errno.EINVAL, errno.ENOTSOCK})
 _REASONS = {
     errno.EADDRINUSE: "address already in use",
     errno.EADDRNOTAVAIL: "address not available on this machine",
@@ -30,7 +30,7 @@ _REASONS = {
 # The system's default may be BBR, whose pacing slows down large zips on loopback for no benefit. Reno does not pace,
 # is built into every Linux kernel, and needs no privileges.
 _LOOPBACK_CONGESTION_CONTROL = b"reno"
-_LOOPBACK_OF = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  # table keys, not bind addresses
+_LOOPBACK_FOR_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  # table keys, not bind addresses
 
 
 class CannotListen(P2pmodsError):
@@ -101,7 +101,7 @@ async def accept_from(
         except ConnectionError:
             continue  # the client disconnected before it was accepted
         except OSError as error:
-            if error.errno in _LISTENER_GONE:
+            if error.errno in _FATAL_ACCEPT_ERRORS:
                 raise
             failure_log.failed(str(error))
             free_resources()
@@ -111,7 +111,7 @@ async def accept_from(
 def listener_url(listener: socket.socket) -> str:
     """Return the `http://host:port` at which this machine reaches `listener`: loopback if it is on all interfaces."""
     host, port = listener.getsockname()[:2]
-    return f"http://{address(_LOOPBACK_OF.get(host, host), port)}"
+    return f"http://{address(_LOOPBACK_FOR_WILDCARD.get(host, host), port)}"
 
 
 def _bind(family: int, sockaddr: tuple[object, ...], backlog: int) -> socket.socket:

@@ -63,7 +63,7 @@ _SINGLETON_HEADERS = frozenset(
 )
 
 
-def is_target(target: bytes) -> bool:
+def is_valid_target(target: bytes) -> bool:
     """Return whether `target` is a valid request target in origin form: a path with an optional query."""
     return _TARGET.match(target) is not None
 
@@ -91,7 +91,7 @@ class RequestParser:
         self.finished = False  # no request may follow the last complete one
         self.in_head = False
         self.in_body = False
-        self.messages = 0  # the number of requests started so far
+        self.requests_started = 0  # the number of requests started so far
         self.wants_continue = False  # the client is waiting for `100 Continue` before it sends the body
         self.upload: Upload | None = None  # receives the body of the last request on this connection
         self._limits = limits
@@ -100,7 +100,7 @@ class RequestParser:
         self._endpoints = endpoints
         self._requests: list[Request] = []
         self._parser: Any = httptools.HttpRequestParser(self)
-        self._start()
+        self._reset()
 
     @property
     def idle(self) -> bool:
@@ -138,10 +138,10 @@ class RequestParser:
             self.upload.discard()
         self._parser = None
 
-    def _start(self) -> None:
+    def _reset(self) -> None:
         self._target = b""
         self._headers: dict[str, str] = {}
-        self._fields = 0
+        self._header_count = 0
         self._body: list[bytes] = []
         self.body_size = 0  # bytes of the body received so far
         self._overhead_bytes = 0  # bytes read without progress: in an unfinished head, or between body chunks
@@ -149,16 +149,16 @@ class RequestParser:
     # httptools callbacks. They report invalid input with `_refuse`; an exception in one is a bug.
 
     def on_message_begin(self) -> None:
-        self.messages += 1
+        self.requests_started += 1
         self._made_progress = self.in_head = True
-        self._start()
+        self._reset()
 
     def on_url(self, part: bytes) -> None:
         self._target += part
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self._fields += 1
-        if self._fields > self._limits.max_headers:
+        self._header_count += 1
+        if self._header_count > self._limits.max_headers:
             self._refuse(431, "too many header fields")
         if self.in_body or self.refusal:
             return  # trailers are ignored
@@ -244,7 +244,7 @@ class RequestParser:
             return Refusal(405, "this is not a forward proxy\nhint: set its URL in GOPROXY, not in HTTP_PROXY")
         if len(self._target) > self._limits.max_target_size:
             return Refusal(414, "request target too long")
-        if not is_target(self._target):
+        if not is_valid_target(self._target):
             return Refusal(400, "malformed request target")
         if self._version == "1.1" and not self._headers.get("host"):
             return Refusal(400, "missing Host header")

@@ -14,7 +14,7 @@ from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.httpd.connection import Connection, peek_head, reject_connection
 from p2pmods.httpd.listening import accept_from
 from p2pmods.httpd.parser import BodyLimit, ServerLimits
-from p2pmods.httpd.server_context import Admit, Handler, OnError, Service
+from p2pmods.httpd.server_context import Admit, Handler, OnError, ServerContext
 
 if TYPE_CHECKING:
     import socket
@@ -83,7 +83,7 @@ class Server:
         self._downloaded = downloaded
         self._aborted = False
         self._limits = limits or ServerLimits()
-        self._service = Service(handler, self._limits, fast, admit, body_limit, on_error)
+        self._context = ServerContext(handler, self._limits, fast, admit, body_limit, on_error)
         self._connections: dict[Connection, str] = {}  # each with its client's host, oldest first
         self._stopped = trio.Event()
         self._all_closed = trio.lowlevel.ParkingLot()
@@ -94,9 +94,9 @@ class Server:
             open=len(self._connections),
             accepted=self._accepted,
             rejected=self._rejected,
-            handled=self._service.handled,
-            prerendered=self._service.prerendered,
-            errors=self._service.errors,
+            handled=self._context.handled,
+            prerendered=self._context.prerendered,
+            errors=self._context.errors,
         )
 
     async def run(
@@ -108,7 +108,7 @@ class Server:
         `task_status.started` is called once the server is accepting connections.
         """
         sockets = tuple(listeners)
-        self._service.clock = trio.current_time()
+        self._context.clock = trio.current_time()
         async with trio.open_nursery() as nursery:
             connections: Tasks = await nursery.start(self._run_connection_nursery)
             try:
@@ -146,7 +146,7 @@ class Server:
 
     async def _drain(self) -> None:
         """Wait until all connections have ended, or until the server gives up on them."""
-        context, limits = self._service, self._limits
+        context, limits = self._context, self._limits
         context.progress_at, downloaded = trio.current_time(), self._downloaded()
         is_announced = False
         with trio.move_on_after(limits.shutdown_timeout):
@@ -167,7 +167,7 @@ class Server:
         return sum(connection.is_busy for connection in self._connections)
 
     def _stop(self) -> None:
-        self._service.stopping = True
+        self._context.stopping = True
         self._stopped.set()
         for connection in self._connections:
             if connection.is_idle:
@@ -175,9 +175,9 @@ class Server:
 
     async def _watch_deadlines(self) -> None:
         while True:
-            now = self._service.clock = trio.current_time()
+            now = self._context.clock = trio.current_time()
             for connection in self._connections:
-                with error_boundary("an HTTP connection", self._service.report):
+                with error_boundary("an HTTP connection", self._context.report_error):
                     if connection.deadline < now:
                         connection.expire()
                     connection.cancel_if_disconnected()
@@ -207,7 +207,7 @@ class Server:
     async def _handle_surplus(self, nursery: Tasks, sock: socket.socket, host: str) -> None:
         """Reject a connection beyond the limit with a 503, unless its request is urgent and can use the reserve."""
         try:
-            is_urgent = self._is_urgent is not None and self._is_urgent(await peek_head(sock, self._service))
+            is_urgent = self._is_urgent is not None and self._is_urgent(await peek_head(sock, self._context))
         except BaseException:
             sock.close()
             raise
@@ -218,14 +218,14 @@ class Server:
             self._start_connection(nursery, sock, host, is_reserved=True)
         else:
             self._rejected += 1
-            await reject_connection(sock, self._service)
+            await reject_connection(sock, self._context)
 
     def _start_connection(self, nursery: Tasks, sock: socket.socket, host: str, *, is_reserved: bool = False) -> None:
         try:
-            connection = Connection(self._service, sock, host, is_reserved=is_reserved)
+            connection = Connection(self._context, sock, host, is_reserved=is_reserved)
         except Exception as error:  # running out of memory for one connection must not end the others
             sock.close()
-            self._service.report(error)
+            self._context.report_error(error)
             return
         self._connections[connection] = host
         nursery.start_soon(self._run_connection, connection)

@@ -19,20 +19,20 @@ Admit = Callable[[Headers], Response | None]  # returns a refusal based on the h
 OnError = Callable[[Request | None, BaseException], None]
 
 
-class Service:
+class ServerContext:
     """The part of a `Server` that its connections use. See `Server` for the arguments."""
 
     def __init__(
         self,
         handler: Handler,
         limits: ServerLimits,
-        fast: FastHandler | None,
+        fast_handler: FastHandler | None,
         admit: Admit,
         body_limit: BodyLimit,
         on_error: OnError,
     ) -> None:
         self.limits = limits
-        self.fast = fast
+        self.fast_handler = fast_handler
         self.body_limit = body_limit
         self.stopping = False
         self.clock = 0.0  # trio's time, updated once per `check_interval`, which is precise enough for deadlines
@@ -48,7 +48,7 @@ class Service:
 
     def prerendered_response(self, request: Request) -> bytes | None:
         """Return the pre-rendered response to a plain, admitted GET request, or None if there is none."""
-        response = self.fast(request.target.encode("ascii"), request.endpoints) if self.fast else None
+        response = self.fast_handler(request.target.encode("ascii"), request.endpoints) if self.fast_handler else None
         self.prerendered += response is not None
         return response
 
@@ -57,7 +57,7 @@ class Service:
 
         Raises nothing but cancellations.
         """
-        with error_boundary("an HTTP request handler", partial(self.report, request=request)) as boundary:
+        with error_boundary("an HTTP request handler", partial(self.report_error, request=request)) as boundary:
             refusal = self._admit(request.headers)
             response = refusal if refusal is not None else await self._handler(request)
             self.handled += 1
@@ -65,6 +65,6 @@ class Service:
         assert boundary.internal_error is not None
         return text(500, internal_error_message(boundary.internal_error))
 
-    def report(self, error: BaseException, request: Request | None = None) -> None:
+    def report_error(self, error: BaseException, request: Request | None = None) -> None:
         self.errors += 1
         self._on_error(request, error)

@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import NotFound, P2pmodsError, Refused, SourceError, Unavailable, printable
-from p2pmods.suggested_commands import hint as command_hint
+from p2pmods.suggested_commands import suggest as command_hint
 from p2pmods.upstream.errors import NotOnAnyProxy
 
 if TYPE_CHECKING:
@@ -63,19 +63,19 @@ class FetchFailed(P2pmodsError):
     """
 
     def __init__(
-        self, name: str, verdict: FailureVerdict, tried: Sequence[SourceError], hint: str = "", advice: str = ""
+        self, name: str, verdict: FailureVerdict, tried: Sequence[SourceError], summary: str = "", advice: str = ""
     ) -> None:
         super().__init__(f"{name}: {verdict.value}")
         self.name = name
         self.verdict = verdict
         self.tried = tuple(tried)
-        self.hint = hint
+        self.summary = summary
         self.advice = advice or next((error.advice for error in self.tried if error.advice), "")
 
     @property
     def reasons(self) -> list[SourceError]:
         """The sources' errors, without those that `summary` repeats."""
-        return [error for error in self.tried if error.reason != self.hint]
+        return [error for error in self.tried if error.reason != self.summary]
 
     def text(self) -> str:
         """Return the response body: the verdict, then one line per source, cut to what the `go` command prints.
@@ -84,8 +84,8 @@ class FetchFailed(P2pmodsError):
         """
         name = printable(self.name.encode("ascii", "backslashreplace"), MAX_NAME_BYTES)
         lines = [f"p2pmods: {name}: {self.verdict.value}"]
-        if self.hint:
-            lines.append(printable(self.hint, MAX_NAME_BYTES))
+        if self.summary:
+            lines.append(printable(self.summary, MAX_NAME_BYTES))
         free_bytes = MAX_ERROR_BYTES - sum(len(line.encode()) + 1 for line in lines)
         reasons = [printable(f"{error.source}: {error.reason}", MAX_ERROR_BYTES) for error in self.reasons]
         advice = self.advice or self._default_advice()

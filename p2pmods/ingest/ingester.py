@@ -57,7 +57,7 @@ from p2pmods.ingest.spool import Spool
 from p2pmods.ingest.write_behind import result_from
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.temp import TempFile
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.trust.evidence import Pin, Source, SourceKind, SumdbProof
 from p2pmods.trust.verified_files import (
     CheckedFile,
@@ -253,7 +253,7 @@ class Ingester:
                 self._store.refuse(key, source, refusal)
                 advice = (
                     "ask the author for the correct hash and add it to go.sum, "
-                    f"or remove the cached copy with `{hint(f'rm {key.module}')}`"
+                    f"or remove the cached copy with `{suggest(f'rm {key.module}')}`"
                 )
                 raise Refused(source.id, refusal, advice=advice)
         return await self._commit(verified, content)

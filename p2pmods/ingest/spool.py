@@ -44,7 +44,7 @@ class Spool:
         """Return up to `length` bytes from `offset`. Raises StoreError."""
         return self.read_memory(offset, length) if self._temp is None else self._temp.pread(offset, length)
 
-    def cut(self, size: int) -> None:
+    def truncate(self, size: int) -> None:
         """Truncate to `size` bytes. Raises StoreError."""
         if size < self.size:
             self._spill_to_file().truncate(size)

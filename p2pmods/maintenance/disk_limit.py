@@ -116,7 +116,7 @@ class DiskLimiter:
         so it never displaces a zip that local builds use.
         """
         with suppress(StoreError):
-            if (found := self._store.zip(key)) is not None:
+            if (found := self._store.evictable_zip(key)) is not None:
                 self._peer_only_zips[key] = found
 
     async def evict_peer_only(self) -> None:
@@ -135,7 +135,7 @@ class DiskLimiter:
         """Return the size of the zips that only peers have requested, forgetting all others. Blocks briefly."""
         self._store.flush()
         for key, found in list(self._peer_only_zips.items()):
-            if self._store.zip(key) != found:
+            if self._store.evictable_zip(key) != found:
                 del self._peer_only_zips[key]
         return sum(entry.size for entry in self._peer_only_zips.values())
 

@@ -17,7 +17,7 @@ from p2pmods.mesh.coordinator import Coordinator
 from p2pmods.mesh.directory.advertise import StoreAdvertiser
 from p2pmods.mesh.directory.forwarding import DirectorForwarding
 from p2pmods.mesh.directory.keys import key_of_name
-from p2pmods.mesh.directory.lookup_client import LookupClient
+from p2pmods.mesh.directory.metadata_and_lookups import LookupClient
 from p2pmods.mesh.directory.neighbor_queries import NeighborVersions, TeamManifests
 from p2pmods.mesh.directory.seed_requests import Replication
 from p2pmods.mesh.directory.service import DirectoryClient, DirectoryServer
@@ -355,7 +355,7 @@ def build_directory(
     return DirectoryParts(
         client=client,
         lookups=LookupClient(
-            swarm, links, client, claims, context.tree_state, store_advertiser.fetched_for_us, limits.download
+            swarm, links, client, claims, context.tree_state, store_advertiser.expect_from_home, limits.download
         ),
         zip_claims=zip_claims,
         store_advertiser=store_advertiser,
@@ -374,7 +374,12 @@ class DiscoveryParts:
 
 
 def build_discovery(
-    inputs: MeshInputs, node_id: str, *, dial: Dial, is_member: Callable[[str], bool], on_hint: Callable[[str], None]
+    inputs: MeshInputs,
+    node_id: str,
+    *,
+    dial: Dial,
+    needs_no_dial: Callable[[str], bool],
+    on_hint: Callable[[str], None],
 ) -> DiscoveryParts:
     """Build discovery with its sources of addresses. The `mdns` setting controls DNS SRV lookups too."""
     settings, tag = inputs.settings, inputs.swarm.discovery_tag
@@ -385,6 +390,6 @@ def build_discovery(
         mdns = Mdns(node_id, tag, inputs.context.limits.discovery, on_goodbye=lambda node: discovery.withdrawn(node))
         sources = replace(sources, hints=mdns.hints, dns_lookup=lookup_srv_peers)
     discovery: Discovery = Discovery(
-        node_id, dial, sources, is_member=is_member, entropy=inputs.entropy, on_hint=on_hint
+        node_id, dial, sources, needs_no_dial=needs_no_dial, entropy=inputs.entropy, on_hint=on_hint
     )
     return DiscoveryParts(discovery, mdns)

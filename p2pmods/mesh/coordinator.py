@@ -46,21 +46,21 @@ class Coordinator:
     advertiser: Advertiser
     leaves: LeafIndex
     discovery_effort: DiscoveryEffort = field(default_factory=DiscoveryEffort)
-    _neighborhood: DiscoveryPolicy = field(init=False)
+    _discovery_policy: DiscoveryPolicy = field(init=False)
     _last_linked: BoundedDict[str, float] = field(init=False)  # when the latest link to each node was opened
 
     def __post_init__(self) -> None:
-        self._neighborhood, self._last_linked = DiscoveryPolicy(self.claims.node), BoundedDict(MAX_MET_NODES)
+        self._discovery_policy, self._last_linked = DiscoveryPolicy(self.claims.node), BoundedDict(MAX_MET_NODES)
 
     def on_network_changed(self, endpoints: tuple[Endpoint, ...], flags: int, *, now: float) -> None:
         """Handle a start, a resume from sleep or a network change, after which the node has these addresses."""
         self._last_linked.clear()
-        self._neighborhood.network_changed()
+        self._discovery_policy.network_changed()
         self.roles.network_changed(endpoints, flags, now=now)
 
     def on_mdns_hint(self, node: str) -> None:
         """Record that `node` announced itself over mDNS."""
-        self._neighborhood.heard(node, self.roles.view)
+        self._discovery_policy.heard(node, self.roles.view)
 
     def needs_no_dial(self, node: str) -> bool:
         """Return whether discovery can skip `node`: it is linked, or is a known director and there are enough
@@ -72,11 +72,11 @@ class Coordinator:
         """Handle a new link, whichever side dialed. Return whether it counts as meeting a new node."""
         is_new = now - self._last_linked.get(node, -math.inf) >= MEETING_TTL
         self._last_linked[node] = now
-        self.claims.cold_start.linked()
-        self.advertiser.linked(node)
+        self.claims.cold_start.on_connected()
+        self.advertiser.on_connected(node)
         if is_new:
             self.claims.cold_start.member_found(now=now)
-            self.roles.met(node, now=now)
+            self.roles.on_connected(node, now=now)
         return is_new
 
     def on_unlinked(self, node: str, *, now: float) -> None:
@@ -109,7 +109,7 @@ class Coordinator:
         roles, rendezvous = self.roles, self.claims.rendezvous
         view, previous = roles.view, rendezvous.view
         self.advertiser.record, self.links.pinned = roles.record.raw, frozenset(roles.required_links)
-        self.discovery_effort = self._neighborhood.effort(view, self.links.peer_count)
+        self.discovery_effort = self._discovery_policy.effort(view, self.links.peer_count)
         if view == previous:
             return False
         rendezvous.set_view(view)

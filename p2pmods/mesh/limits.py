@@ -31,7 +31,7 @@ class MemberLimits:
     dials_burst: float = 128.0
     dials_per_second_per_peer: float = 2.0  # It takes eight peers at this rate to use up `dials_per_second`.
     dials_burst_per_peer: float = 64.0  # enough for a leaf that connects to a LAN full of nodes
-    max_secrets: int = 4  # secrets of one team in use at once during rotations; each has its own mesh
+    max_active_secrets: int = 4  # secrets of one team in use at once during rotations; each has its own mesh
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

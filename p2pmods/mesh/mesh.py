@@ -74,12 +74,12 @@ class Mesh:
         self.key_cloned = trio.Event()  # set when another running node turns out to have the same key
         # Set when this becomes the node's first (primary) mesh, the only one that advertises the store in its
         # directory. Members of the other swarms request files by hash.
-        self.is_first = trio.Event()
+        self.became_first = trio.Event()
         self.sockets = open_sockets(settings.peer_listen, settings.data, start.ports)
         self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now))
         self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
         self._upload_policy = UploadPolicy(
-            settings.upload_limit, settings.metered, policy, self.store_advertiser.reconsider
+            settings.upload_limit, settings.metered, policy, self.store_advertiser.refresh
         )
         self._publish_addresses(self._read_local_addresses())
         context.rate_limiter.rate = upload_rate(settings.upload_limit, self.local_addresses.kinds)
@@ -135,7 +135,7 @@ class Mesh:
             inputs,
             self.node_id,
             dial=self._dial,
-            is_member=self._coordinator.needs_no_dial,
+            needs_no_dial=self._coordinator.needs_no_dial,
             on_hint=self._on_mdns_hint,
         )
         self._discovery, self._mdns = discovery.discovery, discovery.mdns
@@ -158,10 +158,10 @@ class Mesh:
             task_status.started()
 
     async def _advertise(self) -> None:
-        await self.is_first.wait()
+        await self.became_first.wait()
         await supervised("cache advertisement", self.store_advertiser.run)
 
-    def withdrawn_modules(self) -> set[str]:
+    def blocked_versions(self) -> set[str]:
         """Return the versions (PATH@VERSION) whose zips must not be served. May be called in any thread."""
         return {str(mark.module) for mark in self._store.all_marks()}
 
@@ -209,7 +209,7 @@ class Mesh:
         node = await self.links.dial(
             address, expect=expect, deadline=trio.current_time() + self.links.limits.dial_timeout
         )
-        self.roles.machine.met(node, now=trio.current_time(), was_sought=True)
+        self.roles.machine.on_connected(node, now=trio.current_time(), always_ask=True)
         self.roles.wake()
         return node
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.mesh.directory.lookup_client import LookupClient
+    from p2pmods.mesh.directory.metadata_and_lookups import LookupClient
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.sharing_policy import SharingPolicy

@@ -93,9 +93,9 @@ async def _start_background_tasks(parts: NodeParts) -> None:
     await parts.upstream.start(background)
     await background.start(supervised, "checksum database", parts.sumdb.client.run)
     await swarms.start()
-    await background.start(supervised, "private module withdrawal", swarms.withdraw_private)
+    await background.start(supervised, "private module withdrawal", swarms.watch_private_patterns)
     await background.start(supervised, "commands", parts.core.sessions.run)
-    await background.start(supervised, "builds", parts.api.go_builds.run)
+    await background.start(supervised, "builds", parts.api.build_watcher.run)
 
 
 def _node_handle(parts: NodeParts) -> Node:

@@ -42,7 +42,7 @@ class ApiParts:
     """The result of `build_api`."""
 
     server: Server
-    go_builds: BuildWatcher
+    build_watcher: BuildWatcher
 
 
 def build_api(
@@ -62,7 +62,7 @@ def build_api(
     control_api = ControlApi(
         _build_endpoints(context, core, fetch, sharing, control, module_proxy, build_watcher),
         control.commands,
-        secret=context.control_token,
+        control_token=context.control_token,
         url=context.url,
         metrics=lambda: metrics.text(),  # a cycle: the metrics include the server's statistics
         limits=context.limits.api,
@@ -79,7 +79,7 @@ def build_api(
         fetch.failures,
         lambda: ingest.write_behind.unstored,
     )
-    return ApiParts(server=server, go_builds=build_watcher)
+    return ApiParts(server=server, build_watcher=build_watcher)
 
 
 def _build_endpoints(
@@ -126,7 +126,7 @@ def _build_module_proxy(
         ingest.write_behind,
         fetch.failures,
         fetch.prefetcher,
-        is_proof_wanted=ingest.prover.needs_proof,
+        needs_proof=ingest.prover.needs_proof,
     )
 
 
@@ -156,10 +156,10 @@ def _build_app(
             context.store,
             core.swarms.teams_sharing,
             data=config.data,
-            secret=context.control_token,
+            control_token=context.control_token,
         ),
         allowed_hosts(context.port, (*config.allowed_hosts, context.host)),
-        note_requested=core.privacy.record_request,
+        record_request=core.privacy.record_request,
     )
 
 
@@ -172,7 +172,7 @@ def _build_server(core: CoreParts, upstream: UpstreamParts, ingest: IngestParts,
     return Server(
         app.handle,
         limits=open_files.server_limits(ingest.max_open_files),
-        fast=app.fast,
+        fast=app.cached_response,
         admit=app.admit,
         body_limit=app.body_limit,
         on_error=_log_error,

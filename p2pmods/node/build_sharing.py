@@ -13,7 +13,7 @@ from p2pmods.fetch.peers.client import RelayFetcher
 from p2pmods.node.swarm_runner import MeshParts
 from p2pmods.sharing.manifest_signer import ManifestSigner
 from p2pmods.sharing.replicator import Replicator
-from p2pmods.sharing.shared_files import PeerFiles, public_files
+from p2pmods.sharing.shared_files import SharedFiles, public_files
 from p2pmods.sharing.withdrawal_reports import WithdrawalReports
 from p2pmods.store.datadir.seed_progress import SeedFile
 
@@ -64,7 +64,9 @@ def build_sharing(
             upstream=upstream.client,
             sumdb=sumdb.client,
             peer_sumdb=peer_sumdb,
-            peer_files=lambda policy: PeerFiles(store, peer_sumdb, policy, fetch.local_files, fetch.fetcher, signer),
+            peer_files=lambda policy: SharedFiles(
+                store, peer_sumdb, policy, fetch.local_files, fetch.fetcher, signer
+            ),
             services=(relay.serve, reports.serve, build_cache.serve),
         )
         swarms.build(parts, _build_replicator(context, sumdb, ingest) if context.config.seed else None)

@@ -14,7 +14,7 @@ from p2pmods.node.health import CheckedClock
 from p2pmods.upstream.goproxy_list import Upstream
 from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.proxy.host_probe import HostProbe
+from p2pmods.upstream.proxy.outage_probe import OutageProbe
 from p2pmods.upstream.vcs.client import VersionControl
 from p2pmods.upstream.vcs.errors import InternalHostGuard
 
@@ -36,7 +36,7 @@ class UpstreamParts:
     async def start(self, background: Tasks) -> None:
         """Start the background tasks of the clients."""
         await background.start(supervised, "version control", self.vcs.run)
-        await background.start(supervised, "upstream health check", HostProbe(self.proxy).run)
+        await background.start(supervised, "upstream health check", OutageProbe(self.proxy).run)
         watch = MachineWatch(on_wake=self.client.network_changed, on_change=_InterfaceFilter(self.client).on_change)
         await background.start(supervised, "network monitor", watch.run)
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from p2pmods import __version__
-from p2pmods.config.secret_files import NODE_FILE
+from p2pmods.config.data_directory import NODE_FILE
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:

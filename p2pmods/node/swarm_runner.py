@@ -31,7 +31,7 @@ from p2pmods.protocol.identity.key import SEED_SIZE, format_key, parse_key
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.swarm import PUBLIC, Swarm
 from p2pmods.store.datadir.identity_file import replace
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.membership.machine_names import MachineNames
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.sharing.shared_files import PeerFiles
+    from p2pmods.sharing.shared_files import SharedFiles
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import SumdbClient
     from p2pmods.upstream.goproxy_list import Upstream
@@ -69,7 +69,7 @@ def mesh_disabled_reason(config: Config) -> str | None:
     if config.swarm.secret is None and has_custom_sumdb(config):
         return (
             "the public swarm does not support a custom checksum database"
-            f"\nhint: create a team with `{hint('swarm create NAME')}`, or join one"
+            f"\nhint: create a team with `{suggest('swarm create NAME')}`, or join one"
         )
     return None
 
@@ -118,10 +118,10 @@ class MeshParts:
     upstream: Upstream
     sumdb: SumdbClient
     peer_sumdb: PeerSumdbClient
-    peer_files: Callable[[SharingPolicy], PeerFiles]  # returns the files that a swarm with this policy may download
+    peer_files: Callable[[SharingPolicy], SharedFiles]  # returns the files that a swarm with this policy may download
     services: Sequence[Callable[[Mesh], None]]  # each is called with every new mesh, to register its request handlers
     # The upload rate limit that all meshes share.
-    rate_cap: UploadRateLimiter = field(default_factory=lambda: UploadRateLimiter(None))
+    rate_limiter: UploadRateLimiter = field(default_factory=lambda: UploadRateLimiter(None))
 
 
 class SwarmRunner:
@@ -165,7 +165,7 @@ class SwarmRunner:
             answer_sumdb=peer_sumdb.reply,
             check_head=sumdb.check_peer_head,
             on_uploaded=on_uploaded,
-            rate_limiter=parts.rate_cap,
+            rate_limiter=parts.rate_limiter,
             names=parts.names,
             limits=limits,
         )

@@ -48,7 +48,7 @@ from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.membership.messages import NewSecret, NewSecretAck
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 from p2pmods.store.datadir.fs import make_directories, remove_tree
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.sumdb_client.peer_source import NoPeers, PeerSumdbSource
 
 if TYPE_CHECKING:
@@ -189,13 +189,17 @@ class Swarms:
     def record_home(self, module: ModuleVersion) -> str | None:
         """Return the ID of the home to ask for the checksum record of `module`, or None if there is none to ask."""
         mesh = self.first
-        return mesh.lookups.record_home(module) if mesh is not None and mesh.policy.may_look_up(module.path) else None
+        return (
+            mesh.lookups.home_for_checksum_record(module)
+            if mesh is not None and mesh.policy.may_look_up(module.path)
+            else None
+        )
 
     def teams_sharing(self, path: str) -> list[str]:
         """Return the names of the teams that share this private module path."""
         return [mesh.swarm.name for mesh in self.meshes() if mesh.policy.is_team_module(path)]
 
-    def owns(self, swarm: SwarmSetting, path: str) -> bool:
+    def shares_path(self, swarm: SwarmSetting, path: str) -> bool:
         """Return whether `swarm` shares this private module path. During a rotation, the old secret counts too."""
         owner = self._privacy.owner(path)
         return owner is not None and owner in (swarm, self._successors.get(swarm))
@@ -217,9 +221,9 @@ class Swarms:
         """Return the patterns of all private paths that the node's teams share, separated by commas."""
         return self._privacy.shared.patterns()
 
-    def notes(self, name: str) -> list[str]:
+    def pattern_warnings(self, name: str) -> list[str]:
         """Return a warning for each reason why some patterns of the team `name` are not shared with it."""
-        return self._privacy.shared.notes(name)
+        return self._privacy.shared.pattern_warnings(name)
 
     async def start(self) -> None:
         """Start the meshes of all swarms. Without a mesh, only monitor whether the connection is metered."""
@@ -266,7 +270,7 @@ class Swarms:
             await trio.to_thread.run_sync(remove_tree, team_directory(self._config.data, swarm))
             return True
 
-    def find(self, name: str) -> PrivateSwarm | None:
+    def invite_for(self, name: str) -> PrivateSwarm | None:
         """Return the team's secret and this node's addresses for an invite, or None if the node is not in that
         team.
         """
@@ -286,7 +290,7 @@ class Swarms:
 
     # Secret rotation
 
-    async def rotate(self, name: str, without: str | None) -> tuple[str | None, dict[str, str | None]]:
+    async def rotate(self, name: str, revoke_prefix: str | None) -> tuple[str | None, dict[str, str | None]]:
         """Switch a team to a new secret, and send it to the connected members. Raises UserError.
 
         The member whose ID starts with `revoke_prefix` is revoked: it does not get the secret. Returns that member's
@@ -298,11 +302,11 @@ class Swarms:
             if old is None:
                 raise UserError(
                     f"cannot rotate the secret: this node has not joined a team named {printable(name)}"
-                    f"\nhint: list your teams with `{hint('swarm list')}`"
+                    f"\nhint: list your teams with `{suggest('swarm list')}`"
                 )
             mesh = self._find_mesh(old.setting)
             members = frozenset[str]() if mesh is None else mesh.links.linked() | mesh.lookups.other_directors
-            revoked = _find_member(members, without) if without else None
+            revoked = _find_member(members, revoke_prefix) if revoke_prefix else None
             new = replace(old, secret=new_secret(old.secret), peers=())
             await self._switch_secret(old, new, {**saved, name: new}, revoked)
         try:
@@ -364,7 +368,7 @@ class Swarms:
         The meshes with older secrets keep running, but accept no new members and disconnect `revoked`.
         """
         earlier = [mesh for mesh in self.meshes() if mesh.swarm.name == old.name]
-        if len(earlier) >= (max_secrets := self._limits.members.max_secrets):
+        if len(earlier) >= (max_secrets := self._limits.members.max_active_secrets):
             raise UserError(
                 f"rate limited: the secret of {old.name} was just rotated {max_secrets} times"
                 "\nhint: try again in a minute"
@@ -425,7 +429,7 @@ class Swarms:
             parts.sumdb.name,
             self._privacy.is_private,
             is_public=config.swarm.secret is None,
-            is_team_module=partial(self.owns, config.swarm),
+            is_team_module=partial(self.shares_path, config.swarm),
         )
         runner = SwarmRunner(config, parts, policy, ports, self._on_new_mesh, self._limits)
         policy.paused = self.policy.paused
@@ -443,8 +447,8 @@ class Swarms:
         """Let the first mesh advertise the store and serve a seed's replication, unless its predecessor still
         does.
         """
-        if self.first is not None and not any(mesh.is_first.is_set() for mesh in self.meshes()):
-            self.first.is_first.set()
+        if self.first is not None and not any(mesh.became_first.is_set() for mesh in self.meshes()):
+            self.first.became_first.set()
             if self.commands.replicator is not None:
                 self.commands.replicator.serve(self.first)
             self.on_new_first()
@@ -460,7 +464,7 @@ class Swarms:
                     await runner.stop()
                 self._runners = [other for other in self._runners if other is not runner]
 
-    async def withdraw_private(self, *, task_status: trio.TaskStatus[None]) -> None:
+    async def watch_private_patterns(self, *, task_status: trio.TaskStatus[None]) -> None:
         """Update the first mesh's advertisements whenever the private patterns change. Runs until canceled.
 
         Files whose paths became private are no longer advertised, and those whose paths became public are advertised
@@ -471,7 +475,7 @@ class Swarms:
         while True:
             await trio.sleep(self._limits.swarms.private_poll_interval)
             if (now := self._privacy.state) != before and self.first is not None:
-                self.first.store_advertiser.reconsider()
+                self.first.store_advertiser.refresh()
                 before = now
 
     def unban_all(self) -> None:

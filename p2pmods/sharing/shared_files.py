@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 MAX_LISTED_VERSIONS: Final = 200  # Versions of one module in a response to a peer.
 
 
-class PeerFiles:
+class SharedFiles:
     """Finds and opens the files that peers may download under one sharing policy.
 
     `sumdb` has the cached proofs, including those fetched for peers, and looks up records anonymously.
@@ -139,7 +139,7 @@ class PeerFiles:
         """Return the versions of a module that may be uploaded, limited to the highest MAX_LISTED_VERSIONS."""
         if not self._policy.may_ask(path) or not self._policy.is_uploading:
             return []
-        highest = sort_versions(self._local_files.deliverable(path))[-MAX_LISTED_VERSIONS:]
+        highest = sort_versions(self._local_files.complete_versions(path))[-MAX_LISTED_VERSIONS:]
         if self._policy.is_team_module(path):
             return highest  # The requester accepts only versions that have a signed manifest.
         return [version for version in highest if self._may_upload_all(ModuleVersion(path, version))]
@@ -253,10 +253,10 @@ def public_files(
     local_files: LocalFiles,
     fetcher: Fetcher,
     manifest_signer: ManifestSigner,
-) -> PeerFiles:
+) -> SharedFiles:
     """Return the files that anyone may download, regardless of what this node's meshes currently share."""
     policy = SharingPolicy(sumdb.name, is_private, is_public=True)
-    return PeerFiles(store, sumdb, policy, local_files, fetcher, manifest_signer)
+    return SharedFiles(store, sumdb, policy, local_files, fetcher, manifest_signer)
 
 
 def _open_result(result: FetchResult) -> OpenFile:

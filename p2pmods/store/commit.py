@@ -145,7 +145,7 @@ class Committer:
             raise fs.store_error("commit", target, error) from error
         stored = stored_file(verified, target, status)
         if isinstance(content, Path):
-            self._core.refresh_cached_fingerprint(content, stored)
+            self._core.refresh_module_cache_fingerprint(content, stored)
         return stored
 
     def _sync_directory_entry(self, target: Path) -> os.stat_result:

@@ -134,7 +134,7 @@ class StoreCore:
         ]
         self.rows.delete([row for row in rows if row is not None])
 
-    def refresh_cached_fingerprint(self, cached: Path, row: StoredFile) -> None:
+    def refresh_module_cache_fingerprint(self, cached: Path, row: StoredFile) -> None:
         """Update the fingerprint of `cached`, the module cache's copy of `row`.
 
         Call this after adding or removing a hard link, which changes the file's ctime. If the update fails, the next

@@ -23,7 +23,7 @@ from p2pmods.gomod.paths import is_toolchain
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.file_proxy import synthesized_info, synthesized_row
 from p2pmods.store.files.quarantine import hash_file
-from p2pmods.store.index.recovery import unknown_file, walk
+from p2pmods.store.index.recovery import placeholder_row, walk
 from p2pmods.store.types import StoredFile
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.trust.verified_files import (
@@ -65,7 +65,7 @@ class FileVerifier:
         """
         with self._core.path_lock(key.module.path):
             row = self._core.rows.get(key)
-            known = row or unknown_file(self._core.layout, key, self._core.clock())
+            known = row or placeholder_row(self._core.layout, key, self._core.clock())
             try:
                 descriptor, status = fs.open_regular(known.path)
             except (FileNotFoundError, NotADirectoryError):

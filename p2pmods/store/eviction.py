@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
-from p2pmods.store.index.recovery import LIFT_EVENTS, unknown_file
-from p2pmods.store.index.side_tables import Mark, WithdrawnState
+from p2pmods.store.index.recovery import LIFT_EVENTS, placeholder_row
+from p2pmods.store.index.side_tables import Mark, MarkState
 from p2pmods.store.types import RemoveReport, StoredFile, StoredZip
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ class Evictor:
             core.audit.evicted(row, reason)
             core.forget([row])
             if cached is not None:
-                core.refresh_cached_fingerprint(cached.path, cached)
+                core.refresh_module_cache_fingerprint(cached.path, cached)
             return row.size
 
     def roll_back(self, verified: VerifiedFile) -> None:
@@ -136,7 +136,7 @@ class Evictor:
 
         `_requested` must be checked first, because an entry is removed from it only after the row has the new time.
         """
-        return candidate.key in self._requested or self._core.rows.zip(candidate.key) != candidate
+        return candidate.key in self._requested or self._core.rows.evictable_zip(candidate.key) != candidate
 
     def _module_cache_copy(self, row: StoredFile) -> StoredFile | None:
         """Return the module cache's row for the same zip, if that file is unchanged since it was verified."""
@@ -164,7 +164,7 @@ class Withdrawer:
         core = self._core
         with core.path_lock(module.path):
             is_logged = core.audit.marked("removed", module)
-            mark, failure = Mark(module, WithdrawnState.REMOVED, "", "", core.clock()), None
+            mark, failure = Mark(module, MarkState.REMOVED, "", "", core.clock()), None
             try:
                 core.marks.add(mark)
             except StoreError as error:  # The disk may be full. Retry below, after deleting the files.
@@ -200,14 +200,14 @@ class Withdrawer:
                     raise
             finally:
                 core.generation += 1  # Only after the mark is in effect, so that no response cache is refilled.
-            for key in _keys(module) if mark.state is not WithdrawnState.BLOCKED else ():
-                stored = core.rows.get(key) or unknown_file(core.layout, key, core.clock())
+            for key in _keys(module) if mark.state is not MarkState.BLOCKED else ():
+                stored = core.rows.get(key) or placeholder_row(core.layout, key, core.clock())
                 if stored.path.exists():  # Even if it has no row: file:// readers do not use the index.
                     core.quarantine(stored, f"{mark.state.value}: {mark.reason}")
             core.drop_rows(module)
             core.update_file_proxy(module.path)
 
-    def lift(self, module: ModuleVersion, state: WithdrawnState) -> bool:
+    def lift(self, module: ModuleVersion, state: MarkState) -> bool:
         """Remove a mark. Return False if there was none. Raises StoreError."""
         core = self._core
         with core.path_lock(module.path):

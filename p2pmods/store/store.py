@@ -32,9 +32,9 @@ from p2pmods.store.files import quarantine
 from p2pmods.store.files.manifests import ManifestFiles
 from p2pmods.store.files.sumdb import FROZEN_FILE
 from p2pmods.store.files.temp import TempFile
-from p2pmods.store.free_space import low_space_message, using_reserve
+from p2pmods.store.free_space import low_space_message, using_reserved_space
 from p2pmods.store.index.audit_rotation import rotate_audit
-from p2pmods.store.index.side_tables import Mark, WithdrawnState
+from p2pmods.store.index.side_tables import Mark, MarkState
 from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
@@ -330,9 +330,9 @@ class Store:
         """Find cached versions by name; see `FileRows.search`. Blocks."""
         return self._core.rows.search(text, limit)
 
-    def published(self) -> list[str]:
+    def published_paths(self) -> list[str]:
         """Return the module paths that have a version published on this node. Blocks. Raises StoreError."""
-        return self._core.rows.published()
+        return self._core.rows.published_paths()
 
     def versions(self, path: str) -> list[CachedVersion]:
         """Return the versions of a module path that have files in the store, in semver order."""
@@ -371,7 +371,7 @@ class Store:
         try:
             checked, _ = self.pinned.check(pinned_file.key, pinned_file.path)
             verified = admit(checked, pinned_file.source, [expected])
-            with using_reserve(), self.temp() as temp:
+            with using_reserved_space(), self.temp() as temp:
                 with fs.stream_regular(pinned_file.path) as stream:
                     while part := stream.read(fs.CHUNK_SIZE):
                         temp.write(part)
@@ -431,12 +431,12 @@ class Store:
         Also returns the key to pass as `after` for the following page, or None at the end. Blocks briefly. Raises
         StoreError.
         """
-        page = self._core.rows.zips(after, self.limits.page_size)
+        page = self._core.rows.evictable_zips(after, self.limits.page_size)
         return page, page[-1].key if page else None
 
-    def zip(self, key: FileKey) -> StoredZip | None:
+    def evictable_zip(self, key: FileKey) -> StoredZip | None:
         """Return the zip `key` as `zips_page` would list it, or None. Blocks briefly. Raises StoreError."""
-        return self._core.rows.zip(key)
+        return self._core.rows.evictable_zip(key)
 
     def evict(self, candidate: StoredZip, reason: str) -> int:
         """Remove a zip from the store, never from the module cache, and return the number of bytes freed.
@@ -463,13 +463,11 @@ class Store:
 
         All files of the version are quarantined. The mark takes effect even if this raises StoreError.
         """
-        self._withdrawer.withdraw(
-            Mark(key.module, WithdrawnState.POISONED, key.kind.value, reason, self._core.clock())
-        )
+        self._withdrawer.withdraw(Mark(key.module, MarkState.POISONED, key.kind.value, reason, self._core.clock()))
 
     def unpoison(self, module: ModuleVersion) -> bool:
         """Remove the poison mark at the user's request. Return False if there was none."""
-        return self._withdrawer.lift(module, WithdrawnState.POISONED)
+        return self._withdrawer.lift(module, MarkState.POISONED)
 
     def acknowledge(self, alarms: Sequence[Alarm]) -> None:
         """Mark `alarms` as acknowledged by the user, and allow their poisoned versions again.
@@ -488,11 +486,11 @@ class Store:
         self.manifests.remove(module)
         return self._withdrawer.remove(module)
 
-    def allow(self, module: ModuleVersion) -> bool:
+    def lift_tombstone(self, module: ModuleVersion) -> bool:
         """Remove the tombstone because the user wants `module` again. Return False if there was none."""
-        return self._withdrawer.lift(module, WithdrawnState.REMOVED)
+        return self._withdrawer.lift(module, MarkState.REMOVED)
 
-    def withdraw(self, module: ModuleVersion, state: WithdrawnState, reason: str) -> None:
+    def withdraw(self, module: ModuleVersion, state: MarkState, reason: str) -> None:
         """Stop serving a version that the upstream refuses. `state` is one of UPSTREAM_STATES. Blocks.
 
         Malware is quarantined. A blocked zip stays on disk, because the block may be a mistake. The mark takes effect
@@ -537,7 +535,7 @@ class Store:
             with self._core.path_lock(path):
                 self._core.update_file_proxy(path)
 
-    def highest(self, path: str) -> str | None:
+    def highest_version(self, path: str) -> str | None:
         """Return the version that `go` would pick as the latest of all ever seen, or None. Raises StoreError."""
         return self._core.upstream_lists.highest(path)
 
@@ -577,7 +575,7 @@ class Store:
         Raises StoreError.
         """
         alarms = self._core.side_tables.alarms()
-        poisoned = [mark for mark in self._core.marks.all() if mark.state is WithdrawnState.POISONED]
+        poisoned = [mark for mark in self._core.marks.all() if mark.state is MarkState.POISONED]
         if not poisoned:
             return list(alarms)
         by_id = {alarm.id: alarm for alarm in alarms}
@@ -623,7 +621,7 @@ class Store:
         with suppress(StoreError):
             self._count_store()
             self._is_counted = True
-            self.in_module_cache()
+            self.module_cache_usage()
 
     def zip_counts(self) -> tuple[int, int]:
         """Return the number of zips in the store, and the number that only Go's module cache has.
@@ -643,7 +641,7 @@ class Store:
 
     # Traffic
 
-    def count(self, kind: SourceKind, size: int, files: int = 1) -> None:
+    def count_served(self, kind: SourceKind, size: int, files: int = 1) -> None:
         """Count `files` responses, totaling `size` bytes, as served from a source of this kind."""
         self._core.counters.add(kind.value, files, size)
         self._flush_if_due()
@@ -712,7 +710,7 @@ class Store:
             traffic_today={name: core.counters.today(name) for name in _SOURCES},
         )
 
-    def in_module_cache(self) -> Usage:
+    def module_cache_usage(self) -> Usage:
         """Return totals for the files that only the module cache has, as last counted. Raises StoreError.
 
         While the index is written constantly, recounts are rate limited by MAX_COUNTING_SHARE.
@@ -721,7 +719,7 @@ class Store:
         if self._in_module_cache[0] != writes and now >= self._next_count_at:
             started = time.thread_time()
             self._module_cache_zips = self._count_rows(_MODULE_CACHE_ZIPS)
-            self._in_module_cache = writes, self._core.rows.in_module_cache()
+            self._in_module_cache = writes, self._core.rows.module_cache_usage()
             self._next_count_at = now + (time.thread_time() - started) / MAX_COUNTING_SHARE
         return self._in_module_cache[1]
 

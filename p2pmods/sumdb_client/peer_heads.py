@@ -131,7 +131,7 @@ class HeadChecker:
         if self._is_newer(head):
             await self._advance_to(head, source)
 
-    async def connect(self, head: TreeHead, source: LogSource) -> None:
+    async def merge_head(self, head: TreeHead, source: LogSource) -> None:
         """Store `head`, and advance to it if it is newer. Raises SumdbSecurityError if it is from a forked log."""
         try:
             await self._log.merge(head, source)
@@ -270,7 +270,7 @@ class HeadChecker:
 
     async def _check_newer(self, head: TreeHead) -> PeerHeadResult:
         try:
-            await self._peer_head_sources.with_upstream(partial(self.connect, head))
+            await self._peer_head_sources.with_upstream(partial(self.merge_head, head))
         except SumdbSecurityError:
             raise
         except SumdbError:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
-from p2pmods.concurrency.race import Attempt, NoOffer, race
+from p2pmods.concurrency.race import Attempt, NoResult, race
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.waiters import has_waiting_client, timeout_unless_client_waits
 from p2pmods.errors import (
@@ -84,7 +84,7 @@ class LogSources:
         ]
         try:
             return await race(attempts, recoverable=Exception)
-        except NoOffer:
+        except NoResult:
             raise Unavailable(self._log.name, "the node is shutting down") from None
         except P2pmodsError as failure:
             if isinstance(failure, Unresponsive) and has_waiting_client():
@@ -107,7 +107,7 @@ class LogSources:
                 self._peers().ban(error)
             except SourceError:
                 pass  # This peer cannot help; try the next.
-        raise NoOffer
+        raise NoResult
 
     async def with_upstream(
         self, attempt: Callable[[LogSource], Awaitable[T]], *, should_fail_fast: bool = True

@@ -151,7 +151,7 @@ class TreeHeads:
     async def _merge_go_head(self, head: TreeHead, *, local_only: bool) -> None:
         try:
             if not await self._try_merge_locally(head) and not local_only:
-                await self._sources.fetch(partial(self._checker.connect, head))
+                await self._sources.fetch(partial(self._checker.merge_head, head))
             self.problem = None
         except _FAILURES as error:
             self.problem = f"cannot check the `go` command's tree head (size {head.size}) for consistency: {error}"

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _DESCRIPTOR = 0x0008
 _UTF8 = 0x0800
 _DEFLATED = 8
-_ZIP64_FROM = 0xFFFF  # entries; archive/zip.uint16max
+_ZIP64_MIN_ENTRIES = 0xFFFF  # entries; archive/zip.uint16max
 
 
 def make_module_zip(module: ModuleVersion, files: Mapping[str, bytes]) -> bytes:
@@ -145,7 +145,7 @@ def _central_header(f: Mapping[str, int | bytes]) -> bytes:
 def _end_records(position: int, count: int, length: int, offset: int, defects: ArchiveDefects) -> bytes:
     """Return the end of central directory record, preceded by a zip64 record and its locator if they are needed."""
     comment = len(defects.comment)
-    if not (count >= _ZIP64_FROM if defects.zip64 is None else defects.zip64):
+    if not (count >= _ZIP64_MIN_ENTRIES if defects.zip64 is None else defects.zip64):
         return pack("<4s4H2IH", b"PK\x05\x06", 0, 0, count, count, length, offset, comment)
     record = pack("<4sQ2H2I4Q", b"PK\x06\x06", 44, 45, 45, 0, 0, count, count, length, offset)
     locator = pack("<4sIQI", b"PK\x06\x07", 0, position if defects.locator is None else defects.locator, 1)

@@ -47,8 +47,8 @@ if TYPE_CHECKING:
 _POLICY_STATUSES: Final = (403, 451)
 _DENIAL_STATUSES: Final = (401, 403, 407, 451)
 # The paths of control requests. They reveal nothing about the user, and no block list contains them.
-_NO_MODULE: Final = f"sumdb/{PUBLIC_NAME}/supported"
-_UNKNOWN_ZIP: Final = "p2pmods.invalid/control/@v/v0.0.0.zip"
+_SUMDB_CONTROL_PATH: Final = f"sumdb/{PUBLIC_NAME}/supported"
+_ZIP_CONTROL_PATH: Final = "p2pmods.invalid/control/@v/v0.0.0.zip"
 
 
 class Availability(Enum):
@@ -115,13 +115,17 @@ class PolicyClient:
         limits = self._client.limits
         if isinstance(error, MalwareNotice):
             with trio.move_on_after(limits.malware_control_timeout):
-                if isinstance(await self._control_request(base, _NO_MODULE, client_env), MalwareNotice):
+                if isinstance(await self._control_request(base, _SUMDB_CONTROL_PATH, client_env), MalwareNotice):
                     return None
             return MalwareRefusal(error.source, error.reason, status=status)
         # A corporate proxy may refuse all unknown modules (an allow list) or the checksum database, but not both. If
         # a public proxy refuses unknown zips, it is refusing this whole network.
         with trio.move_on_after(limits.probe_timeout):
-            for path in (_NO_MODULE, _UNKNOWN_ZIP) if await self._is_corporate(base, client_env) else (_UNKNOWN_ZIP,):
+            for path in (
+                (_SUMDB_CONTROL_PATH, _ZIP_CONTROL_PATH)
+                if await self._is_corporate(base, client_env)
+                else (_ZIP_CONTROL_PATH,)
+            ):
                 failure = await self._control_request(base, path, client_env)
                 if failure is None or failure.attempts[-1].status not in (None, *_DENIAL_STATUSES):
                     return PolicyRefusal(error.source, error.reason, status=status)
@@ -142,7 +146,7 @@ class PolicyClient:
     async def _is_corporate(self, base: str, client_env: ClientEnvironment | None) -> bool:
         """Return whether the proxy is on an internal network or is used with credentials."""
         try:
-            return await self._client.sends_login(base, client_env) or await self._client.is_internal(base)
+            return await self._client.sends_credentials(base, client_env) or await self._client.is_internal(base)
         except UpstreamFailed:
             return False
 

@@ -249,7 +249,7 @@ class Upstream:
         """Try the GOPROXY list for `url`. A prefix probe stops where `go` would; see `prefix_search.py`."""
         probe, steps = current_probe(url), [step for step in self._steps if step.kind != "off"]
         if probe is None or len(steps) < 2:
-            return await self._walk(path, from_proxy, from_vcs)
+            return await self._try_entries(path, from_proxy, from_vcs)
 
         async def request(step: ProxyStep, other_path: str) -> bytes:
             if self._no_proxy.matches(other_path):
@@ -259,9 +259,9 @@ class Upstream:
                 step, f"{escape_path(other_path)}/{probe.endpoint}", kind, client_env=client_env_for(other_path)
             )
 
-        return await probe.walk(lambda step: self._walk(path, step, from_vcs), from_proxy, request, steps)
+        return await probe.walk(lambda step: self._try_entries(path, step, from_vcs), from_proxy, request, steps)
 
-    async def _walk(
+    async def _try_entries(
         self,
         path: str,
         from_proxy: Callable[[ProxyStep], Awaitable[T]],

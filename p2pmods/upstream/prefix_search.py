@@ -41,7 +41,7 @@ R = TypeVar("R")
 LIST: Final = "@v/list"
 LATEST: Final = "@latest"
 AMBIGUOUS_TIMEOUT: Final = 1.5  # seconds
-ARRIVAL_SPREAD: Final = 0.1  # seconds by which the other probes of the same search may arrive later
+MAX_ARRIVAL_DELAY: Final = 0.1  # seconds by which the other probes of the same search may arrive later
 BURST_WINDOW: Final = 1.0  # seconds within which the requests of an unidentified client count as one command
 MAX_TRACKED_REQUESTS: Final = 2048  # requests per command
 MAX_DEPTH: Final = 32  # elements of an import path; longer paths are not treated as probes
@@ -86,7 +86,7 @@ class PrefixSearch:
         self.results: BoundedDict[tuple[ProxyStep, str, str], _ProbeResult] = BoundedDict(MAX_TRACKED_REQUESTS)
         self._modules: BoundedDict[tuple[str, str | None], None] = BoundedDict(MAX_TRACKED_REQUESTS)
 
-    def note_module(self, path: str, version: str) -> None:
+    def record_module(self, path: str, version: str) -> None:
         """Record that the command requested this module's go.mod, which it never does as a mere probe."""
         if self.is_identified:  # Otherwise the record would outlive the command.
             self._modules[path, version] = self._modules[path, None] = None
@@ -151,7 +151,7 @@ class PrefixProbe:
         `request` is used to look up other prefixes that the client has not already requested from that proxy.
         """
         error: Exception | None = None
-        all_arrived = trio.current_time() + ARRIVAL_SPREAD
+        all_arrived = trio.current_time() + MAX_ARRIVAL_DELAY
 
         async def stop_if_unneeded(step: ProxyStep, not_found: UpstreamFailed, waited: float) -> None:
             nonlocal error
@@ -161,7 +161,7 @@ class PrefixProbe:
                 await trio.lowlevel.checkpoint()
 
         async def recheck(step: ProxyStep, not_found: UpstreamFailed) -> None:
-            started, delay = trio.current_time(), ARRIVAL_SPREAD
+            started, delay = trio.current_time(), MAX_ARRIVAL_DELAY
             while True:
                 await trio.sleep(delay)
                 await stop_if_unneeded(step, not_found, trio.current_time() - started)

@@ -56,7 +56,7 @@ class SumdbAccess:
             raise UpstreamUnavailable(name, self._reachability.offline_reason)
         route = await self._route(name, url)
         try:
-            return await self._get_tile(route, endpoint)
+            return await self._get_endpoint(route, endpoint)
         except NotFound:
             raise
         except UpstreamFailed:
@@ -64,7 +64,7 @@ class SumdbAccess:
                 del self._routes[name, url]
             raise
 
-    async def _get_tile(self, route: _Route, endpoint: str) -> bytes:
+    async def _get_endpoint(self, route: _Route, endpoint: str) -> bytes:
         try:
             return await self._get(route.step, route.prefix + endpoint, ResourceKind.SUMDB)
         except NotFound:

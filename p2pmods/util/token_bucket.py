@@ -31,11 +31,11 @@ class TokenBucket:
         self._updated_at = now
         return self._tokens >= 1
 
-    def take(self, *, now: float, share: float = 1.0) -> bool:
+    def take(self, *, now: float, cost: float = 1.0) -> bool:
         """Consume `cost` tokens and return True, or return False if no whole token is available."""
         if not self.has_token(now=now):
             return False
-        self._tokens -= share
+        self._tokens -= cost
         return True
 
     def next_at(self) -> float:

@@ -23,9 +23,9 @@ class ColdRun:
 
     seconds: float
     proven_after: float  # Seconds from the end of the download until all files were verified, or infinity.
-    ready: ProcessUsage | None
-    answered: ProcessUsage | None
-    proven: ProcessUsage | None
+    usage_at_start: ProcessUsage | None
+    usage_after_download: ProcessUsage | None
+    usage_after_verification: ProcessUsage | None
 
 
 def full_store(workspace: Workspace) -> Path:
@@ -46,20 +46,23 @@ def cold_rows(workspace: Workspace, graph: Graph, proxy: Proxy) -> list[Row]:
     seconds = tuple(run.seconds for run in nodes)
     return [
         Row("cold download / direct", "s", seconds, tuple(direct), Target("≤", 1.15), (graph.name, *_cpu(nodes))),
-        _proofs(workspace, nodes),
+        _verification_row(workspace, nodes),
         *_peak(nodes),
     ]
 
 
 def _cpu(runs: list[ColdRun]) -> tuple[str, ...]:
     last = runs[-1]
-    if last.ready is None or last.answered is None or last.proven is None:
+    if last.usage_at_start is None or last.usage_after_download is None or last.usage_after_verification is None:
         return ()
-    serving, verifying = last.answered.cpu - last.ready.cpu, last.proven.cpu - last.answered.cpu
+    serving, verifying = (
+        last.usage_after_download.cpu - last.usage_at_start.cpu,
+        last.usage_after_verification.cpu - last.usage_after_download.cpu,
+    )
     return (f"node CPU {serving:.1f} s, plus {verifying:.1f} s for deferred verification",)
 
 
-def _proofs(workspace: Workspace, runs: list[ColdRun]) -> Row:
+def _verification_row(workspace: Workspace, runs: list[ColdRun]) -> Row:
     late = (
         ""
         if all(run.proven_after < float("inf") for run in runs)
@@ -72,7 +75,9 @@ def _proofs(workspace: Workspace, runs: list[ColdRun]) -> Row:
 
 
 def _peak(runs: list[ColdRun]) -> list[Row]:
-    peaks = tuple(float(run.proven.peak) for run in runs if run.proven is not None)
+    peaks = tuple(
+        float(run.usage_after_verification.peak) for run in runs if run.usage_after_verification is not None
+    )
     target = Target("≤", 130e6)
     if not peaks:
         return [Row("memory, cold download", target=target, failed="needs Linux's /proc")]

@@ -39,7 +39,7 @@ def cold_mesh_row(workspace: Workspace, graph: Graph, proxy: Proxy) -> Row:
     meshed: list[float] = []
     for number in range(workspace.plan.cold_rounds):
         for in_mesh in (False, True) if number % 2 == 0 else (True, False):
-            with _pair(workspace, proxy, in_mesh=in_mesh) as node:
+            with _node_under_test(workspace, proxy, in_mesh=in_mesh) as node:
                 (meshed if in_mesh else alone).append(download(workspace, graph, Proxy(node.url, proxy.gosumdb)))
     notes = (graph.name, "one peer with an empty cache, on the same CPUs")
     return Row("cold download with a peer / alone", "s", tuple(meshed), tuple(alone), Target("≤", 1.2), notes)
@@ -51,7 +51,7 @@ def warm_mesh_row(workspace: Workspace, graph: Graph, proxy: Proxy) -> Row:
     meshed: list[float] = []
     for number in range(workspace.plan.warm_rounds):
         for in_mesh in (False, True) if number % 2 == 0 else (True, False):
-            with _pair(workspace, proxy, in_mesh=in_mesh, data=full_store(workspace)) as node:
+            with _node_under_test(workspace, proxy, in_mesh=in_mesh, data=full_store(workspace)) as node:
                 node.wait_proven(workspace.plan.proof_deadline)
                 through_node = Proxy(node.url, proxy.gosumdb)
                 download(workspace, graph, through_node)  # Not counted: this fills the page cache.
@@ -65,9 +65,9 @@ def small_mesh_rows(workspace: Workspace, built_in: BuiltInUpstream) -> list[Row
     hits: list[float] = []
     base: list[float] = []
     for _ in range(workspace.plan.load_rounds):
-        with _pair(workspace, built_in.proxy, in_mesh=False) as node:
+        with _node_under_test(workspace, built_in.proxy, in_mesh=False) as node:
             alone = _file_times(node)
-        with _pair(workspace, built_in.proxy, in_mesh=True) as node:
+        with _node_under_test(workspace, built_in.proxy, in_mesh=True) as node:
             missed = _file_times(node)
         base.append(median(alone))
         costs.append(median(missed) - median(alone))
@@ -89,7 +89,9 @@ def small_mesh_rows(workspace: Workspace, built_in: BuiltInUpstream) -> list[Row
 
 
 @contextmanager
-def _pair(workspace: Workspace, proxy: Proxy, *, in_mesh: bool, data: Path | None = None) -> Iterator[BenchNode]:
+def _node_under_test(
+    workspace: Workspace, proxy: Proxy, *, in_mesh: bool, data: Path | None = None
+) -> Iterator[BenchNode]:
     """Run a node on `data` or an empty directory, either connected to a peer with an empty cache or with no mesh."""
     with ExitStack() as stack:
         fresh = workspace.disk / "meshed"

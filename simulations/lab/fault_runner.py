@@ -51,7 +51,7 @@ class FaultVerdict:
 class FaultRunner:
     """Runs faults. `machines(lab, directory)` creates the machines: `count` honest ones, plus any malicious peers."""
 
-    material: FaultProjects
+    projects: FaultProjects
     environ: Mapping[str, str]
     base: Path
     count: int
@@ -90,7 +90,7 @@ class FaultRunner:
             with open_scene(
                 lab,
                 machines,
-                self.material,
+                self.projects,
                 self.environ,
                 notes,
                 quirks=fault.quirks,
@@ -99,12 +99,12 @@ class FaultRunner:
                 if fault.wait_for_convergence:
                     notes["met after"] = scene.wait_converged()
                 if fault.warmed_up:
-                    notes["warming up"] = scene.storm(self.material.other)
+                    notes["warming up"] = scene.storm(self.projects.other)
                 if fault.begin is not None:
                     fault.begin(scene)
                 before = scene.sent()
                 scene.at_half = fault.at_half
-                storm = scene.storm(self.material.project)
+                storm = scene.storm(self.projects.project)
                 second = fault.again(scene) if fault.again is not None else None
                 return Outcome(
                     storm,
@@ -119,7 +119,7 @@ class FaultRunner:
 
 def wrong_files(scene: Scene) -> list[str]:
     """Return the cached zips that match no upstream's, and the zips that `go` got with the wrong hash."""
-    material, wrong = scene.material, []
+    material, wrong = scene.projects, []
     roots = (material.project.modules, material.rezipped)
     known: dict[str, set[str]] = {}
     for machine in scene.machines:

@@ -95,7 +95,7 @@ class Scene:
 
     lab: Lab
     machines: list[Machine]
-    material: FaultProjects
+    projects: FaultProjects
     upstreams: list[RunningUpstream]
     nodes: list[Child]
     notes: dict[str, Any]
@@ -115,7 +115,7 @@ class Scene:
     def first_home(self) -> int:
         """Return the first home of the large zip that is not its fetcher."""
         ids = {self._node_file(i)["node_id"]: i for i in range(len(self.nodes)) if i not in self._killed}
-        key = key_of_file(Swarm("lab", bytes.fromhex(SECRET)), FileKey(self.material.large, FileKind.ZIP))
+        key = key_of_file(Swarm("lab", bytes.fromhex(SECRET)), FileKey(self.projects.large, FileKind.ZIP))
         fetcher = self.fetcher()
         return next(ids[node] for node in homes(key, ids) if ids[node] != fetcher)
 
@@ -126,7 +126,7 @@ class Scene:
         return next(i for i, machine in enumerate(self.machines) if machine.host.address == address)
 
     def _large_bodies(self) -> list[dict[str, Any]]:
-        path = f"/{FileKey(self.material.large, FileKind.ZIP).url_path}"
+        path = f"/{FileKey(self.projects.large, FileKind.ZIP).url_path}"
         return [body for upstream in self.upstreams for body in upstream.in_flight() if body["path"] == path]
 
     # Events.
@@ -174,7 +174,7 @@ class Scene:
             results = download_all(machines, project, [LOCAL_URL] * len(alive), self._poll)
         downloads = dict(zip(alive, results, strict=True))
         after = self.sent()
-        if self.at_half is not None and project is self.material.project:
+        if self.at_half is not None and project is self.projects.project:
             raise BenchFailed("the downloads finished before half of the large zip had been sent")
         return StormReport(
             tuple(None if i in self._killed else downloads.get(i) for i in range(len(self.nodes))),
@@ -188,7 +188,7 @@ class Scene:
             self._due.remove(due)
             due[1]()
         if self.at_half is not None:
-            size = self._size_of(f"/{FileKey(self.material.large, FileKind.ZIP).url_path}")
+            size = self._size_of(f"/{FileKey(self.projects.large, FileKind.ZIP).url_path}")
             if any(body["sent"] * 2 >= size for body in self._large_bodies()):
                 inject, self.at_half = self.at_half, None
                 inject(self)
@@ -209,7 +209,7 @@ class Scene:
         return Sent(everything, sum(zips.values()), sum(self._size_of(path) for path in zips))
 
     def _size_of(self, path: str) -> int:
-        return (self.material.project.modules / path.lstrip("/")).stat().st_size
+        return (self.projects.project.modules / path.lstrip("/")).stat().st_size
 
     def wait_converged(self, seconds: float = CONVERGENCE_TIMEOUT) -> float:
         """Wait until every live node sees every other as alive, and return the elapsed seconds.
@@ -235,7 +235,7 @@ class Scene:
 def open_scene(
     lab: Lab,
     machines: list[Machine],
-    material: FaultProjects,
+    projects: FaultProjects,
     environ: Mapping[str, str],
     notes: dict[str, Any],
     *,
@@ -253,16 +253,16 @@ def open_scene(
             lab.admit_replies_only(machine.host)
     with ExitStack() as stack:
         upstreams = [
-            stack.enter_context(running_upstream(lab, material.project.modules, environ, captives=captives)),
-            stack.enter_context(running_upstream(lab, material.rezipped, environ, port=_OTHER_PORT)),
+            stack.enter_context(running_upstream(lab, projects.project.modules, environ, captives=captives)),
+            stack.enter_context(running_upstream(lab, projects.rezipped, environ, port=_OTHER_PORT)),
         ]
         started = [
-            machine.start_node(*_settings(material.project, quirks.get(i))) for i, machine in enumerate(honest)
+            machine.start_node(*_settings(projects.project, quirks.get(i))) for i, machine in enumerate(honest)
         ]
         nodes = [stack.enter_context(node) for node in started]
         for node in nodes:
             node.read_line("ready ")
-        scene = Scene(lab, honest, material, upstreams, nodes, notes)
+        scene = Scene(lab, honest, projects, upstreams, nodes, notes)
         time.sleep(SETTLE_DELAY)
         for machine, behavior in zip(machines[len(honest) :], malicious_peers, strict=True):
             stack.enter_context(_start_malicious_peer(machine, behavior, scene)).read_line("ready")

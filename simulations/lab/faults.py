@@ -84,7 +84,7 @@ def _failures(storm: StormReport | None) -> str:
 
 
 BUILDS: Final = Rule("every build passes", lambda seen: _failures(seen.storm) or _failures(seen.second))
-NOTHING_WRONG: Final = Rule("nothing wrong is kept", lambda seen: _unless(not seen.wrong, f"{seen.wrong[:3]}"))
+NO_CORRUPT_ZIPS: Final = Rule("nothing wrong is kept", lambda seen: _unless(not seen.wrong, f"{seen.wrong[:3]}"))
 TAKEN_OVER: Final = Rule(
     f"taken over within {MAX_TAKEOVER_DELAY:.0f} s",
     lambda seen: _unless(
@@ -97,7 +97,7 @@ FAILS_PROMPTLY: Final = Rule(
     lambda seen: _unless(seen.storm.seconds <= MAX_FAILURE_DELAY, f"after {seen.storm.seconds:.0f} s"),
 )
 SECOND_BUILDS: Final = Rule("every build passes at the second try", lambda seen: _failures(seen.second))
-SECOND_ONCE: Final = Rule(
+ONE_COPY_AFTERWARD: Final = Rule(
     "one copy afterwards",
     lambda seen: _unless(
         seen.second is not None and seen.second.sent.copies <= ONE_COPY,
@@ -106,10 +106,10 @@ SECOND_ONCE: Final = Rule(
 )
 
 LABELS: Final = {  # For the table. The rules' own names are JSON keys.
-    NOTHING_WRONG.name: "no corrupt zip is cached",
+    NO_CORRUPT_ZIPS.name: "no corrupt zip is cached",
     TAKEN_OVER.name: f"another node takes over within {MAX_TAKEOVER_DELAY:.0f} s",
     FAILS_PROMPTLY.name: f"builds that cannot finish fail within {MAX_FAILURE_DELAY:.0f} s",
-    SECOND_ONCE.name: "one upstream copy after the network heals",
+    ONE_COPY_AFTERWARD.name: "one upstream copy after the network heals",
 }
 
 
@@ -125,9 +125,11 @@ def within(factor: float = 1.0, plus: float = 0.0) -> Rule:
     that were downloaded again.
     """
 
-    def check(seen: Outcome) -> str:
-        limit = factor * seen.undisturbed.seconds + plus + seen.refetched / seen.uplink
-        return _unless(seen.storm.seconds <= limit, f"{seen.storm.seconds:.1f} s, but the limit is {limit:.1f} s")
+    def check(outcome: Outcome) -> str:
+        limit = factor * outcome.undisturbed.seconds + plus + outcome.refetched / outcome.uplink
+        return _unless(
+            outcome.storm.seconds <= limit, f"{outcome.storm.seconds:.1f} s, but the limit is {limit:.1f} s"
+        )
 
     parts = [f"{factor:g} times" if factor != 1 else "", "undisturbed", f"+ {plus:g} s" if plus else ""]
     return Rule(f"time ≤ {' '.join(filter(None, parts))} + refetched", check)
@@ -141,84 +143,84 @@ def _cut_for_a_while(scene: Scene) -> None:
 def _restored(scene: Scene) -> StormReport:
     scene.lab.restore_uplink()
     time.sleep(RECOVERY_DELAY)
-    return scene.storm(scene.material.project)
+    return scene.storm(scene.projects.project)
 
 
 def _after_reconverging(scene: Scene) -> StormReport:
     scene.notes["met again after"] = scene.wait_converged()
-    return scene.storm(scene.material.other)
+    return scene.storm(scene.projects.other)
 
 
-UNDISTURBED: Final = Fault("undisturbed", (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY)))
+UNDISTURBED: Final = Fault("undisturbed", (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY)))
 FAULTS: Final = (
     Fault(
         "fetcher-killed",
-        (BUILDS, NOTHING_WRONG, copies_at_most(2), TAKEN_OVER, within(plus=MAX_TAKEOVER_DELAY)),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(2), TAKEN_OVER, within(plus=MAX_TAKEOVER_DELAY)),
         at_half=lambda scene: scene.kill(scene.fetcher()),
     ),
     Fault(
         "fetcher-unplugged",
-        (BUILDS, NOTHING_WRONG, copies_at_most(2), TAKEN_OVER, within(plus=MAX_TAKEOVER_DELAY)),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(2), TAKEN_OVER, within(plus=MAX_TAKEOVER_DELAY)),
         at_half=lambda scene: scene.unplug(scene.fetcher()),
     ),
     Fault(
         "home-killed",
-        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(plus=1)),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY), within(plus=1)),
         at_half=lambda scene: scene.kill(scene.first_home()),
     ),
     Fault(
         "home-unplugged",
-        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(plus=1)),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY), within(plus=1)),
         at_half=lambda scene: scene.unplug(scene.first_home()),
     ),
     Fault(
         "partition",
-        (BUILDS, NOTHING_WRONG, copies_at_most(2), within(plus=1), SECOND_ONCE),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(2), within(plus=1), ONE_COPY_AFTERWARD),
         begin=Scene.separate_halves,
         at_half=Scene.rejoin_halves,
         again=_after_reconverging,
     ),
     Fault(
         "uplink-pauses",
-        (BUILDS, NOTHING_WRONG, copies_at_most(2), within(plus=2 * OUTAGE_DURATION)),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(2), within(plus=2 * OUTAGE_DURATION)),
         at_half=_cut_for_a_while,
     ),
     Fault(
         "uplink-lost",
-        (FAILS_PROMPTLY, NOTHING_WRONG, copies_at_most(2), SECOND_BUILDS),
+        (FAILS_PROMPTLY, NO_CORRUPT_ZIPS, copies_at_most(2), SECOND_BUILDS),
         at_half=lambda scene: scene.lab.cut_uplink(),
         again=_restored,
     ),
     Fault(
         "captive-portal",
-        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(factor=1.25)),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY), within(factor=1.25)),
         quirks={1: Quirk.CAPTIVE},
     ),
     Fault(
         "dials-only",
-        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(factor=1.25)),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY), within(factor=1.25)),
         quirks={1: Quirk.DIALS_ONLY},
         wait_for_convergence=False,
     ),
     Fault(
         "no-way-between-two",
-        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(factor=1.25)),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY), within(factor=1.25)),
         begin=lambda scene: scene.lab.separate([scene.machines[0].host], [scene.machines[1].host]),
     ),
     Fault(
         "other-zips",
-        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(factor=1.25)),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY), within(factor=1.25)),
         quirks={1: Quirk.OTHER_UPSTREAM},
     ),
     Fault(
         "no-sumdb",
-        (BUILDS, NOTHING_WRONG, copies_at_most(2 * ONE_COPY), within(factor=1.25)),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(2 * ONE_COPY), within(factor=1.25)),
         quirks={1: Quirk.NO_SUMDB},
         wait_for_convergence=False,
     ),
     Fault(
         "liars",
-        (BUILDS, NOTHING_WRONG, copies_at_most(ONE_COPY), within(factor=1.3)),
+        (BUILDS, NO_CORRUPT_ZIPS, copies_at_most(ONE_COPY), within(factor=1.3)),
         malicious_peers=("wrong", "refuse", "stall", "silent"),
         warmed_up=True,
     ),

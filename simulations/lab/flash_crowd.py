@@ -115,16 +115,16 @@ class FlashCrowd:
     def alone(self) -> StormResult:
         """Run one machine with a node and no peers."""
         with self._machines[0].node(*self._settings, "--no-mesh"):
-            return self._burst("one node alone", self._machines[:1], [LOCAL_URL], [self._machines[0]])
+            return self._run_storm("one node alone", self._machines[:1], [LOCAL_URL], [self._machines[0]])
 
     def beside(self) -> StormResult:
         """Run one machine with a node, and one idle peer that has no modules."""
         with self._meshed(self._machines[:2]):
-            return self._burst("one node, idle peer", self._machines[:1], [LOCAL_URL], self._machines[:2])
+            return self._run_storm("one node, idle peer", self._machines[:1], [LOCAL_URL], self._machines[:2])
 
     def direct(self) -> StormResult:
         """Run every machine directly against the upstream."""
-        return self._burst("everyone direct", self._machines, [self._mirror.url] * len(self._machines), [])
+        return self._run_storm("everyone direct", self._machines, [self._mirror.url] * len(self._machines), [])
 
     def shared(self) -> StormResult:
         """Run every machine against one central node."""
@@ -136,13 +136,13 @@ class FlashCrowd:
         }
         with first.node(*self._settings, "--listen", f"0.0.0.0:{API_PORT}", "--no-mesh", environ=remote):
             url = f"http://{first.host.address}:{API_PORT}/{TOKEN}"
-            return self._burst("one shared node", self._machines, [url] * len(self._machines), [first])
+            return self._run_storm("one shared node", self._machines, [url] * len(self._machines), [first])
 
     def mesh(self) -> StormResult:
         """Run every machine with its own node, all in one mesh."""
         with self._meshed(self._machines):
             urls = [LOCAL_URL] * len(self._machines)
-            return self._burst("mesh", self._machines, urls, self._machines)
+            return self._run_storm("mesh", self._machines, urls, self._machines)
 
     @contextmanager
     def _meshed(self, machines: list[Machine]) -> Iterator[None]:
@@ -165,7 +165,7 @@ class FlashCrowd:
                     stack.callback(os.kill, node.pid, signal.SIGUSR2)
             yield
 
-    def _burst(self, way: str, machines: list[Machine], proxies: list[str], nodes: list[Machine]) -> StormResult:
+    def _run_storm(self, way: str, machines: list[Machine], proxies: list[str], nodes: list[Machine]) -> StormResult:
         certificate = self._mirror.certificate
         login = (str(certificate), LOGIN) if certificate is not None else ()
         modules, has_ranges = self._project.modules, self._mirror.has_ranges

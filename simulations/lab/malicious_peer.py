@@ -33,7 +33,7 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint
 from p2pmods.protocol.membership.machine import Membership
-from p2pmods.protocol.roles.messages import DialBack, DialBackReply, Directors, WhoDirects
+from p2pmods.protocol.roles.messages import DialBack, DialBackReply, Directors, LegacyListDirectors
 from p2pmods.protocol.transfer.messages import (
     FETCH_YOURSELF,
     NOT_HELD,
@@ -99,7 +99,7 @@ class Eve:
     async def meet(self, node_id: str, endpoint: Endpoint) -> None:
         """Connect to the node at `endpoint` and join its swarm. Raises PeerError."""
         await self.links.dial(endpoint, expect=node_id, deadline=trio.current_time() + 5)
-        self.members.machine.met(node_id, now=trio.current_time())
+        self.members.machine.on_connected(node_id, now=trio.current_time())
         self.members.machine.join((endpoint,), now=trio.current_time())
         self.members.wake()
 
@@ -161,7 +161,7 @@ class Eve:
             GetPieces: refusing(NOT_HELD),
             GetMetadata: replying(MetadataHead(FETCH_YOURSELF)),
             DialBack: dial_back,
-            WhoDirects: directors,
+            LegacyListDirectors: directors,
             **dict.fromkeys((AskRecord, AskTile, AskHead), replying(NotHeld())),
             **dict.fromkeys(NOTIFICATIONS, ignoring),
         }

@@ -43,10 +43,10 @@ def get_project(name: str, cache: Path, environ: Mapping[str, str], upstream: st
     return project
 
 
-def _download_itself(workshop: Workspace, name: str, proxy: Proxy) -> None:
-    with workshop.module_cache() as cache:
-        arguments = [str(workshop.go), "mod", "download", name]
-        environ = workshop.environ(proxy, GOMODCACHE=str(cache))
-        deadline = workshop.plan.download_deadline
-        with Child(arguments, directory=workshop.memory, environ=environ, deadline=deadline) as child:
+def _download_itself(workspace: Workspace, name: str, proxy: Proxy) -> None:
+    with workspace.module_cache() as cache:
+        arguments = [str(workspace.go), "mod", "download", name]
+        environ = workspace.environ(proxy, GOMODCACHE=str(cache))
+        deadline = workspace.plan.download_deadline
+        with Child(arguments, directory=workspace.memory, environ=environ, deadline=deadline) as child:
             child.finish()

@@ -85,7 +85,7 @@ class Laptop:
         self._host.run("ip", "link", "set", "eth0", "up")
         self._host.run("ip", "route", "replace", "default", "via", gateway)
 
-    def _sleep(self, carry: Callable[[], None]) -> None:
+    def _sleep(self, while_asleep: Callable[[], None]) -> None:
         """Suspend until the peer no longer sees the node as alive, call `while_asleep`, and resume.
 
         To the node, an hour seems to have passed.
@@ -94,7 +94,7 @@ class Laptop:
         os.killpg(self._node.pid, signal.SIGSTOP)
         try:
             wait_until(self._is_forgotten, RECOVERY_TIMEOUT, 1.0)
-            carry()
+            while_asleep()
             self._host.run("ip", "link", "set", "eth0", "up")
             os.killpg(self._node.pid, signal.SIGUSR1)
         finally:

@@ -28,21 +28,21 @@ def make_bigzip(directory: Path) -> Project:
 SYNTHETIC_PROJECTS: Final = {"bigzip": make_bigzip}
 
 
-def write_project(name: str, directory: Path, world: Publisher, needed: Iterable[ModuleVersion]) -> Project:
+def write_project(name: str, directory: Path, publisher: Publisher, needed: Iterable[ModuleVersion]) -> Project:
     """Write all that `publisher` has published to `directory`, with a main module that requires `needed`."""
-    project = Project(name, directory / "source", directory / "modules", world.log.verifier_key)
+    project = Project(name, directory / "source", directory / "modules", publisher.log.verifier_key)
     modules = list(needed)
     requirements = "".join(f"\t{module.path} {module.version}\n" for module in modules)
     _write(project.source / "go.mod", go_mod(f"example.org/{name}") + f"\nrequire (\n{requirements})\n".encode())
-    _write(project.source / "go.sum", "\n".join([*world.sums, ""]).encode())
-    for path, data in world.upstream.files.items():
+    _write(project.source / "go.sum", "\n".join([*publisher.sums, ""]).encode())
+    for path, data in publisher.upstream.files.items():
         _write(project.modules / path.lstrip("/"), data)
-    database = project.modules / "sumdb" / world.log.name
-    width = world.log.size
+    database = project.modules / "sumdb" / publisher.log.name
+    width = publisher.log.size
     assert 0 < width < FULL  # Everything fits in one tile.
     tile = Tile(0, 0, width)
     for path in ("supported", "latest", f"tile/{tile.path}", *(f"lookup/{lookup_path(item)}" for item in modules)):
-        _write(database / path, world.log.respond(path)[1])
+        _write(database / path, publisher.log.respond(path)[1])
     return project
 
 

@@ -109,7 +109,7 @@ class Connections:
             is_accepted = link is not None or self.table.has_capacity()
             self._out.append(LinkAnswer(call, DIAL if is_accepted else None))
             if is_accepted:
-                self._open(peer, now, is_dialler=False)
+                self._open(peer, now, is_dialer=False)
         elif link is None:
             self._out.append(LinkAnswer(call, CLOSE))
         else:
@@ -190,16 +190,16 @@ class Connections:
     def _on_dial_finished(self, dial: _Dial, now: float, *, is_open: bool) -> None:
         del self._dials[dial.peer]
         if is_open and (self.table.find(dial.peer) is not None or self.table.has_capacity()):
-            self._open(dial.peer, now, is_dialler=True)
+            self._open(dial.peer, now, is_dialer=True)
             self.send(dial.waiting, now)
         else:
             self.changes.append((dial.peer, False))
             self.failed += [action.call for action in dial.waiting if isinstance(action, LinkRequest)]
 
-    def _open(self, peer: str, now: float, *, is_dialler: bool) -> None:
+    def _open(self, peer: str, now: float, *, is_dialer: bool) -> None:
         """Open a link to `peer`. If there already is one, it stands in for the new one."""
         if self.table.find(peer) is None:
-            link = VirtualLink(peer, is_dialler, now, self._end, now, now)
+            link = VirtualLink(peer, is_dialer, now, self._end, now, now)
             self.table.add(link)
             self.table.admit(link)
         self.changes.append((peer, True))

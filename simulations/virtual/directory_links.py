@@ -52,7 +52,7 @@ class DirectoryLinks:
         self._pulling: dict[int, str] = {}  # The peer of each pull in flight.
         self._out: list[Action] = []
         self._pending: dict[int, _PendingRequest] = {}
-        self.pace = AdaptiveTimeout()
+        self.adaptive_timeout = AdaptiveTimeout()
 
     def ask(self, ask: Ask, on_answer: OnAnswer, now: float) -> None:
         """Send a request, as `Links.ask` does. `on_answer` receives the response, or None."""
@@ -64,7 +64,7 @@ class DirectoryLinks:
 
         def answered(data: bytes | None, then: float) -> None:
             if data:
-                self.pace.record_response(sent_at=now, now=then)
+                self.adaptive_timeout.record_response(sent_at=now, now=then)
             if self._pending.pop(call, None) is not None:
                 on_answer(decode(data) if data else None, then)
 
@@ -78,7 +78,7 @@ class DirectoryLinks:
         """Fail the requests that have timed out."""
         for call, pending in list(self._pending.items()):
             if pending.deadline <= now:
-                pending.deadline = pending.sent_at + pending.timeout * self.pace.factor(now=now)
+                pending.deadline = pending.sent_at + pending.timeout * self.adaptive_timeout.factor(now=now)
             if pending.deadline <= now and self._pending.pop(call, None) is not None:
                 pending.on_answer(None, now)
 

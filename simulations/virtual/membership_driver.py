@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.protocol.membership.actions import AskByLink, MeetByLink, ProbeByLink, TellByLink
+from p2pmods.protocol.membership.actions import AskByLink, DialEndpoint, ProbeByLink, TellByLink
 from p2pmods.protocol.membership.messages import Ack, BucketContents
 from p2pmods.protocol.wire.codec import decode, encode
 from simulations.virtual.program import LinkAnswer, LinkRequest, Notice, SendDatagram
@@ -89,7 +89,7 @@ class MemberProgram:
                 yield LinkRequest(self._names.by_id.get(node, ""), encode(message), len(self._calls) - 1)
             case TellByLink(node, missing):
                 yield Notice(self._names.by_id.get(node, ""), encode(missing))
-            case MeetByLink(endpoint):
+            case DialEndpoint(endpoint):
                 # Dialing always succeeds here. The ping over the link fails if the node is unreachable.
                 if endpoint in self._names.id_at:
-                    self.machine.met(self._names.id_at[endpoint], now=now)
+                    self.machine.on_connected(self._names.id_at[endpoint], now=now)

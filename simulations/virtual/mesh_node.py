@@ -19,7 +19,7 @@ from p2pmods.protocol.directory.messages import (
     LeafAdvert,
     Release,
 )
-from p2pmods.protocol.membership.actions import AskByLink, MeetByLink, ProbeByLink, TellByLink
+from p2pmods.protocol.membership.actions import AskByLink, DialEndpoint, ProbeByLink, TellByLink
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, Ping, TableDigests
 from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
@@ -59,7 +59,7 @@ class MeshNode(ZipNode):
         self._coordinator = Coordinator(
             self.roles, self.links, self.context, self.home, self.providers, self.advertiser, self.leaves
         )
-        self.candidates = Candidates(machine.id, is_member=self._coordinator.needs_no_dial, entropy=rng)
+        self.candidates = Candidates(machine.id, needs_no_dial=self._coordinator.needs_no_dial, entropy=rng)
         self._attempts: dict[str, list[DialAttempt]] = {}
         self._dial_at = now
         self._dial_backs: dict[str, int] = {}  # The call number of each peer's pending DialBack request.
@@ -155,7 +155,7 @@ class MeshNode(ZipNode):
         self.candidates.on_network_changed(frozenset(), lambda _host: True, now=now)
         for peer in machine.peers:
             self.candidates.add(Address(peer.host, peer.port), AddressSource.CONFIGURED, None, now=now)
-        self.looking, self._is_dirty = DiscoveryEffort(announces=False, listens=False), True
+        self.discovery_effort, self._is_dirty = DiscoveryEffort(announces=False, listens=False), True
 
     def _propagate(self, now: float) -> bool:
         """Pass each state machine's output to the others. Return whether there may be more to do."""
@@ -179,9 +179,9 @@ class MeshNode(ZipNode):
         self._coordinator.reconcile(now=now)
         roles, discovery_effort, self._is_dirty = self.roles, self._coordinator.discovery_effort, False
         self.member.record = roles.record.raw
-        if discovery_effort != self.looking:
-            self._mesh_cluster.multicast(self.member, self.looking, discovery_effort)
-            self.looking, self.candidates.effort, self._dial_at = discovery_effort, discovery_effort, now
+        if discovery_effort != self.discovery_effort:
+            self._mesh_cluster.multicast(self.member, self.discovery_effort, discovery_effort)
+            self.discovery_effort, self.candidates.effort, self._dial_at = discovery_effort, discovery_effort, now
         for ask in roles.asks():
             self._links.ask(ask, self._role_callback(ask.ask_id), now)
 
@@ -207,7 +207,7 @@ class MeshNode(ZipNode):
                 self._links.ask(Ask(0, node, message, SWIM_TIMEOUT), on_answer, now)
             case TellByLink(node, missing):
                 self._links.tell(node, missing, now)
-            case MeetByLink(endpoint) if (endpoint.host, endpoint.port) in self._mesh_cluster.at_endpoint:
+            case DialEndpoint(endpoint) if (endpoint.host, endpoint.port) in self._mesh_cluster.at_endpoint:
                 self.connections.dial(self._mesh_cluster.at_endpoint[endpoint.host, endpoint.port])
 
     def _knows_address(self, node: str) -> bool:
@@ -223,7 +223,7 @@ class MeshNode(ZipNode):
     def _linked(self, peer: str, now: float) -> None:
         for attempt in self._attempts.pop(peer, ()):
             self.candidates.succeeded(attempt, peer, now=now)
-            self.roles.met(peer, now=now, was_sought=True)
+            self.roles.on_connected(peer, now=now, always_ask=True)
             self._dial_at = now
         if peer in self._dial_backs:
             self._links.reply(

@@ -24,8 +24,8 @@ from p2pmods.protocol.transfer.messages import (
     AnnouncementReader,
     Follow,
     GetPieces,
-    ObjectName,
     PieceHashes,
+    ZipName,
     pack_announcement,
     piece_count,
 )
@@ -56,7 +56,7 @@ class Host(Protocol):
 
     @property
     def member(self) -> ClusterMember: ...
-    def available_bytes(self, name: ObjectName, now: float) -> int | None:
+    def available_bytes(self, name: ZipName, now: float) -> int | None:
         """Return the bytes of `name` that the node has cached or fetched under this lease, or None if unknown."""
 
     def carry(self, peer: str, size: int, then: Callable[[float], None]) -> None:
@@ -107,7 +107,7 @@ class Pieces:
         self.size = size
         self.receiving = receiving
         self.streams = Streams(links, self._on_request, receiving.request_timeout)
-        self.sources: dict[ObjectName, _Source] = {}
+        self.sources: dict[ZipName, _Source] = {}
         self.transfers: dict[Transfer, None] = {}
         # Followers that learned of a lease before this node did, with their deadlines.
         self._early: dict[IncomingStream, float] = {}
@@ -182,7 +182,7 @@ class Pieces:
             stream.on_end = lambda now: self._begin(self._slots.leave(stream), now)
             self._begin(self._slots.enter(peer, stream), now)
 
-    def _new_source(self, name: ObjectName, now: float) -> _Source | None:
+    def _new_source(self, name: ZipName, now: float) -> _Source | None:
         if (available := self.host.available_bytes(name, now)) is None:
             return None
         key, distribution = self.host.member.key, PieceDistribution() if available < self.size else None
@@ -266,7 +266,7 @@ class Transfer:
     def __init__(
         self,
         pieces: Pieces,
-        name: ObjectName,
+        name: ZipName,
         providers: list[str],
         buffer: Buffer,
         received: Callable[[int], None],

@@ -14,7 +14,7 @@ from p2pmods.protocol.directory.messages import (
     ActiveDownload,
 )
 from p2pmods.protocol.identity.records import open_record
-from p2pmods.protocol.transfer.messages import PIECE_SIZE, ObjectName
+from p2pmods.protocol.transfer.messages import PIECE_SIZE, ZipName
 from simulations.virtual.connections import Connections
 from simulations.virtual.directory_node import (
     ClusterMember,
@@ -83,7 +83,7 @@ class ZipNode(DirectoryNode):
 
     # The Host interface, for piece transfers.
 
-    def available_bytes(self, name: ObjectName, now: float) -> int | None:
+    def available_bytes(self, name: ZipName, now: float) -> int | None:
         key = self._cluster.key_of(str(name.module))
         if key in self.member.store:
             return self._cluster.size
@@ -134,9 +134,9 @@ class ZipNode(DirectoryNode):
     def _download_pieces(self, key: bytes, source: ActiveDownload | list[str], now: float) -> None:
         download, buffer, module = self.downloads[key], self._buffers[key], self._mesh_cluster.zips.module(key)
         if isinstance(source, list):
-            name, providers = ObjectName(module.path, module.version, key * 2, None), source
+            name, providers = ZipName(module.path, module.version, key * 2, None), source
         else:
-            name, providers = ObjectName(module.path, module.version, None, source.token), [source.fetcher]
+            name, providers = ZipName(module.path, module.version, None, source.token), [source.fetcher]
 
         def received(count: int) -> None:
             download.last_data_at = self._mesh_cluster.network.clock(self.member.id)

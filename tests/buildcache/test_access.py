@@ -7,7 +7,7 @@ import trio
 
 from p2pmods.errors import PeerRefused
 from p2pmods.protocol.buildcache import GetCompiled, ListCompiled, make_tag, source_tag, unpack_attestations
-from p2pmods.store.index.side_tables import WithdrawnState
+from p2pmods.store.index.side_tables import MarkState
 from tests.buildcache.team import HIGH, LOW, SHARED, Team
 from tests.world import open_cluster, zip_h1
 
@@ -38,7 +38,7 @@ async def obtainable(machine, server, *tags):
 
 
 def withdraw(machine, module):
-    machine.client.node.mesh._store.withdraw(module, WithdrawnState.MALWARE, "the mirror considers it malicious")
+    machine.client.node.mesh._store.withdraw(module, MarkState.MALWARE, "the mirror considers it malicious")
 
 
 async def test_an_unverified_module_and_its_importers_go_only_to_a_teammate_who_knows_its_hash(world):

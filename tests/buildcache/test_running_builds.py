@@ -133,7 +133,7 @@ def download(tmp_path):
 
 def test_nothing_is_written_once_the_build_has_exited(download):
     cache, compiled, archive = download
-    assert not cache.put(compiled, archive, free=0, may_write=lambda: False)
+    assert not cache.put(compiled, archive, min_free_bytes=0, may_write=lambda: False)
     assert list(cache.directory.glob("*/*")) == []
 
 
@@ -143,5 +143,5 @@ def test_downloaded_files_get_the_mode_that_go_would_give_them(download, directo
     cache, compiled, archive = download
     for directory in cache.directory.iterdir():
         directory.chmod(directory_mode)
-    assert cache.put(compiled, archive, free=0, may_write=lambda: True)
+    assert cache.put(compiled, archive, min_free_bytes=0, may_write=lambda: True)
     assert [stat.S_IMODE(path.stat().st_mode) for path in cache.directory.glob("*/*")] == [file_mode] * 2

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from p2pmods.buildcache.build_info import Build, Package
-from p2pmods.buildcache.command_history import MAX_PERIODS, BuildHistory, Period
+from p2pmods.buildcache.command_history import MAX_PERIODS, CommandHistory, Period
 from p2pmods.buildcache.eligibility import find_tools, is_stock_toolchain, unshareable_reason, untrusted_reason
 from p2pmods.buildcache.gocache import Entry, GoCache
 from p2pmods.buildcache.limits import BuildCacheLimits
@@ -108,11 +108,11 @@ def test_a_wrapper_in_place_of_the_compiler_is_detected(tmp_path):
 
 
 def was_seen(history, directory, written, **fields):
-    return history.witness(GoCache(directory))(Entry(bytes(32), bytes(32), 1, written, **fields))
+    return history.observed_filter(GoCache(directory))(Entry(bytes(32), bytes(32), 1, written, **fields))
 
 
 def test_an_entry_is_trusted_only_if_ordinary_commands_alone_could_have_written_it(tmp_path):
-    history, cache = BuildHistory(), str(tmp_path.resolve())
+    history, cache = CommandHistory(), str(tmp_path.resolve())
     history.add(Period(cache, is_ordinary=True, start=10, end=50))
     history.add(Period(cache, is_ordinary=False, start=20, end=25))
     history.add(Period(None, is_ordinary=False, start=30, end=35))
@@ -122,7 +122,7 @@ def test_an_entry_is_trusted_only_if_ordinary_commands_alone_could_have_written_
 
 
 def test_forgetting_a_period_does_not_make_its_entries_trusted(tmp_path):
-    history = BuildHistory()
+    history = CommandHistory()
     history.add(Period(None, is_ordinary=False, start=20, end=25))
     for _ in range(MAX_PERIODS):
         history.add(Period(str(tmp_path.resolve()), is_ordinary=True, start=10, end=50))

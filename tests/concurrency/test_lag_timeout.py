@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from p2pmods.concurrency.lag_timeout import MAX_EXTENSION_FACTOR, TIME_SLICE, lag_tolerant_timeout
+from p2pmods.concurrency.lag_timeout import LAG_THRESHOLD, MAX_EXTENSION_FACTOR, lag_tolerant_timeout
 from p2pmods.concurrency.race import Attempt, race
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
@@ -20,7 +20,7 @@ async def lagging_work(clock, rounds):
     return "answered"
 
 
-@pytest.mark.parametrize(("rounds", "expected_duration"), [(0, 2), (3, 5 - 3 * TIME_SLICE)])
+@pytest.mark.parametrize(("rounds", "expected_duration"), [(0, 2), (3, 5 - 3 * LAG_THRESHOLD)])
 async def test_timeout_is_extended_by_the_lag(autojump_clock, rounds, expected_duration):
     with lag_tolerant_timeout(2):
         await lagging_work(autojump_clock, rounds)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from p2pmods.concurrency.race import Attempt, NoOffer, race
+from p2pmods.concurrency.race import Attempt, NoResult, race
 from p2pmods.concurrency.supervision import open_tasks
 
 
@@ -46,13 +46,13 @@ def after(seconds, outcome, *args, **kwargs):
     ("attempts", "outcome", "seconds"),
     [
         ([after(1, None), after(1, "b")], None, 1),
-        ([], NoOffer, 0),
-        ([after(1, NoOffer), after(1, NoOffer)], NoOffer, 2),
+        ([], NoResult, 0),
+        ([after(1, NoResult), after(1, NoResult)], NoResult, 2),
         ([after(9, "a"), after(1, "b")], "a", 9),
         ([after(9, "a", 2), after(1, "b")], "b", 3),
         ([after(3, "a", 2), after(9, "b")], "a", 3),
         ([after(1, OSError, 5), after(1, "b")], "b", 2),
-        ([after(9, OSError, 2), after(1, NoOffer), after(1, "c")], "c", 10),
+        ([after(9, OSError, 2), after(1, NoResult), after(1, "c")], "c", 10),
         ([after(9, TimeoutError, 2), after(1, OSError)], TimeoutError, 9),
         ([after(3, OSError, 2, final_errors=OSError), after(9, "b")], OSError, 3),
         ([after(1, ValueError), after(1, "b")], ValueError, 1),
@@ -61,7 +61,7 @@ def after(seconds, outcome, *args, **kwargs):
 async def test_race_outcome_and_duration(autojump_clock, attempts, outcome, seconds):
     try:
         found = await race(attempts, recoverable=OSError)
-    except (OSError, ValueError, NoOffer) as error:
+    except (OSError, ValueError, NoResult) as error:
         found = type(error)
     assert (found, trio.current_time()) == (outcome, seconds)
 

@@ -24,8 +24,8 @@ def test_path_belongs_to_the_first_joined_team_that_matches() -> None:
     assert shared.owner("www.corp.example/a") == OTHER.setting
     assert shared.owner("example.org/a") is None
     assert shared.patterns() == "git.corp.example,*.corp.example,lib.example"
-    assert shared.notes("team") == []
-    [note] = shared.notes("other")
+    assert shared.pattern_warnings("team") == []
+    [note] = shared.pattern_warnings("other")
     assert note.startswith("git.corp.example is shared only with team team")
 
 
@@ -35,7 +35,7 @@ def test_explicit_private_setting_excludes_paths_from_sharing() -> None:
     assert shared.matches("git.corp.example/secret")
     assert shared.owner("git.corp.example/a") == TEAM.setting
     assert shared.patterns() == "git.corp.example,*.corp.example"
-    [note] = shared.notes("team")
+    [note] = shared.pattern_warnings("team")
     assert note.startswith("git.corp.example/secret is not shared")
     assert "`private`" in note
 

@@ -25,12 +25,12 @@ async def test_lookups_by_version_and_by_module_agree(world, tmp_path):
     store = Store.open(data)
     try:
         local_files = LocalFiles(store, cache)
-        assert local_files.kinds(WIDGET.path) == {
+        assert local_files.kinds_by_version(WIDGET.path) == {
             "v1.0.0": {FileKind.MOD, FileKind.ZIP},
             "v1.1.0": {FileKind.INFO, FileKind.ZIP},
         }
         for module in (WIDGET, other):
-            assert local_files.version_kinds(module) == local_files.kinds(WIDGET.path)[module.version]
+            assert local_files.version_kinds(module) == local_files.kinds_by_version(WIDGET.path)[module.version]
         store.remove(WIDGET)
         assert local_files.version_kinds(WIDGET) == set()
     finally:

@@ -74,7 +74,7 @@ def test_responses_are_identical_with_and_without_the_fast_path(writes: list[byt
 
 def learned(data: bytes, fast: FastHandler = fast_handler) -> FastPath:
     fast_path = FastPath(fast, 1000, "")
-    fast_path.learn(data, {"host": "localhost"})
+    fast_path.cache_headers(data, {"host": "localhost"})
     return fast_path
 
 

@@ -107,11 +107,11 @@ def no_sendfile_for_this_file(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(os, "sendfile", refuse, raising=False)
 
 
-def as_it_is(_patch: pytest.MonkeyPatch) -> None:
+def unpatched(_patch: pytest.MonkeyPatch) -> None:
     pass
 
 
-PLATFORMS = [as_it_is, no_sendfile, no_sendfile_for_this_file]
+PLATFORMS = [unpatched, no_sendfile, no_sendfile_for_this_file]
 
 
 @pytest.mark.parametrize("platform", PLATFORMS)

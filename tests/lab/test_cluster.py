@@ -16,7 +16,7 @@ from simulations.lab.flash_crowd import FlashCrowd
 from simulations.lab.machines import Machine, base_environ
 from simulations.lab.mirrors import mirror_named
 from simulations.lab.netns import open_lab, unavailable_reason
-from tests.lab.material import synthetic_projects
+from tests.lab.fault_projects import synthetic_projects
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -11,8 +11,8 @@ from simulations.lab.fault_scenario import Sent, StormReport
 from simulations.lab.faults import (
     BUILDS,
     FAULTS,
-    NOTHING_WRONG,
-    SECOND_ONCE,
+    NO_CORRUPT_ZIPS,
+    ONE_COPY_AFTERWARD,
     TAKEN_OVER,
     UNDISTURBED,
     Outcome,
@@ -66,9 +66,9 @@ def test_copy_takeover_and_corruption_rules() -> None:
     assert TAKEN_OVER.check(OUTCOME) == ""
     assert TAKEN_OVER.check(replace(OUTCOME, taken_over=6.5)) == "after 6.5 s"
     assert TAKEN_OVER.check(replace(OUTCOME, taken_over=None)) == "never"
-    assert "evil.zip" in NOTHING_WRONG.check(replace(OUTCOME, wrong=("h1: evil.zip",)))
-    assert SECOND_ONCE.check(replace(OUTCOME, second=replace(STORM, sent=Sent(9, 5, 5)))) == ""
-    assert SECOND_ONCE.check(replace(OUTCOME, second=STORM)) == "2.000"
+    assert "evil.zip" in NO_CORRUPT_ZIPS.check(replace(OUTCOME, wrong=("h1: evil.zip",)))
+    assert ONE_COPY_AFTERWARD.check(replace(OUTCOME, second=replace(STORM, sent=Sent(9, 5, 5)))) == ""
+    assert ONE_COPY_AFTERWARD.check(replace(OUTCOME, second=STORM)) == "2.000"
 
 
 def test_table_shows_passed_failed_and_unrunnable_faults() -> None:

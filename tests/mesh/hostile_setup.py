@@ -11,7 +11,7 @@ import trio
 
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
-from p2pmods.protocol.roles.messages import WhoDirects
+from p2pmods.protocol.roles.messages import LegacyListDirectors
 from p2pmods.protocol.transfer.limits import DownloadLimits
 from tests.mesh.hostile_peer import Eve, open_eve, versions_at
 from tests.polling import wait_until
@@ -65,9 +65,9 @@ class Scene:
 
     async def ask_for_directors_again(self) -> None:
         """Make Ann request the list of directors from Eve again, as she does on a new network."""
-        count_before = self.eve.count(WhoDirects)
+        count_before = self.eve.count(LegacyListDirectors)
         self.mesh._rejoin(0, lambda _here: True)
-        await wait_until(lambda: self.eve.count(WhoDirects) != count_before)
+        await wait_until(lambda: self.eve.count(LegacyListDirectors) != count_before)
 
     async def check_store(self) -> None:
         """Check that Ann has stored only correct zips, and has left no evidence or temporary files."""

@@ -44,7 +44,7 @@ from p2pmods.protocol.directory.messages import (
 )
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
-from p2pmods.protocol.roles.messages import DialBack, DialBackReply, Directors, WhoDirects
+from p2pmods.protocol.roles.messages import DialBack, DialBackReply, Directors, LegacyListDirectors
 from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import (
     FETCH_YOURSELF,
@@ -638,7 +638,7 @@ async def test_claims_for_many_modules_are_limited(scene: Scene) -> None:
 async def test_invalid_director_records_are_ignored(scene: Scene) -> None:
     """A list of directors consists of signed records, and anything else is ignored."""
     named = (b"", b"\xc1", bytes(600), scene.mesh.directory.advertiser.record, scene.eve.record)
-    scene.eve.handlers[WhoDirects] = replying(Directors(named))
+    scene.eve.handlers[LegacyListDirectors] = replying(Directors(named))
     await scene.ask_for_directors_again()
     await scene.check_served_from_upstream(scene.next_version())
 

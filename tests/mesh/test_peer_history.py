@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.mesh.directory import lookup_client
-from p2pmods.mesh.directory.lookup_client import LastSeen, Sighting
+from p2pmods.mesh.directory import metadata_and_lookups
+from p2pmods.mesh.directory.metadata_and_lookups import LastSeen, Sighting
 from p2pmods.mesh.transfer import byte_counts
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.protocol.directory.messages import Holder
@@ -50,6 +50,6 @@ def test_last_provider_is_remembered() -> None:
 
 def test_last_providers_are_limited() -> None:
     seen = LastSeen(lambda: 1000.0)
-    for number in range(lookup_client.MAX_SIGHTINGS + 1):
+    for number in range(metadata_and_lookups.MAX_SIGHTINGS + 1):
         seen.record(FileKey(ModuleVersion("example.com/a", f"v1.0.{number}"), FileKind.ZIP), [holder(ANN)])
     assert seen.last(ZIP) is None

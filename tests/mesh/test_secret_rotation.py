@@ -142,7 +142,7 @@ async def test_member_revoked_by_a_second_rotation_gets_nothing_under_any_secret
     await wait_members(ann, 1)
 
 
-@pytest.mark.limits(mesh=MeshLimits(members=MemberLimits(max_secrets=1)))
+@pytest.mark.limits(mesh=MeshLimits(members=MemberLimits(max_active_secrets=1)))
 async def test_rotations_are_rate_limited(world: World, cluster: Cluster) -> None:
     """Otherwise a member could make the node open sockets without limit."""
     ann, bob, _eve = await start_team(world, cluster)

@@ -28,7 +28,7 @@ from p2pmods.protocol.transfer.messages import (
     GetMetadata,
     MetadataFiles,
     MetadataHead,
-    ObjectName,
+    ZipName,
     unpack_metadata,
 )
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, NotHeld
@@ -368,7 +368,7 @@ async def test_copied_store_is_verified_again_and_shared(scene: Scene, *, large:
     _, data = await body(scene.eve, scene.ann, get_metadata(module))
     assert unpack_metadata(data).files.mod == f"module {module.path}\n".encode()
     if large:
-        name = ObjectName(module.path, module.version, digest(good), None)
+        name = ZipName(module.path, module.version, digest(good), None)
         response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
         assert isinstance(response.message, FollowAck)
         await response.discard()

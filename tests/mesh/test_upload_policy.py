@@ -36,8 +36,8 @@ from p2pmods.protocol.transfer.messages import (
     GetPieces,
     GetVersions,
     MetadataHead,
-    ObjectName,
     Versions,
+    ZipName,
 )
 from p2pmods.protocol.wire.sumdb_messages import AskHead, AskRecord, AskTile, HeadBundle, NotHeld
 from tests.mesh.hostile_peer import digest
@@ -115,7 +115,7 @@ async def test_nothing_is_shared_over_a_vpn(scene: Scene) -> None:
     data = scene.world.zips[module]
     requests = [
         GetFile(module.path, module.version, ZIP, 0),
-        Follow(ObjectName(module.path, module.version, digest(data), None), 0, scene.eve.record),
+        Follow(ZipName(module.path, module.version, digest(data), None), 0, scene.eve.record),
     ]
     metadata_request = GetMetadata(module.path, module.version, MOD, False, 0, 8)
     scene.mesh.policy.vpn_addresses = frozenset({"127.0.0.1"})
@@ -207,7 +207,7 @@ async def test_node_that_does_not_share_sends_no_pieces(scene: Scene) -> None:
     """Pieces go neither to new followers nor to existing ones."""
     module = scene.world.publish(scene.versions(), text=noise(8 * PIECE_THRESHOLD))
     await cache_module(scene, module)
-    name = ObjectName(module.path, module.version, hashlib.sha256(scene.world.zips[module]).digest(), None)
+    name = ZipName(module.path, module.version, hashlib.sha256(scene.world.zips[module]).digest(), None)
     response = await scene.eve.ask(scene.ann, Follow(name, 0, scene.eve.record))
     await anext(response)
     scene.mesh.policy.suspend_reason = "the battery is at 20%"

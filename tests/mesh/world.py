@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
-    from p2pmods.protocol.wire.outgoing import Budget
+    from p2pmods.protocol.wire.outgoing import ReceiveBudget
 
 SWARM = Swarm("test", bytes(32))
 OTHER_SWARM = Swarm("test", bytes(31) + b"\1")
@@ -79,7 +79,7 @@ class World:
         swarm: Swarm = SWARM,
         key: Ed25519PrivateKey | None = None,
         limits: LinkLimits | None = None,
-        budget: Budget | None = None,
+        budget: ReceiveBudget | None = None,
         is_known: bool = True,
     ) -> Links:
         """Start a node that handles Echo and GetBytes. If `is_known` is set, the other nodes know its address."""

@@ -17,7 +17,7 @@ from p2pmods.ingest.limits import PeerFetchLimits
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.protocol.transfer.messages import INFO, MAX_METADATA, MOD, GetMetadata, MetadataFiles
 from p2pmods.protocol.wire.sumdb_messages import NotHeld
-from p2pmods.sharing.shared_files import PeerFiles
+from p2pmods.sharing.shared_files import SharedFiles
 from p2pmods.store.types import StoredFile
 from p2pmods.trust.evidence import FromUpstream, Source, SourceKind, SumdbProof
 from tests.world import WIDGET
@@ -43,7 +43,7 @@ class Case:
     fetch: Any = None  # Replaces the fetcher's `get_for_peer`.
 
     @property
-    def peer_files(self) -> PeerFiles:
+    def peer_files(self) -> SharedFiles:
         store: Any = SimpleNamespace(
             indexed_copies=lambda key: [file for file in self.stored if file.key == key],
             open_file=lambda stored: os.open(stored.path, os.O_RDONLY),
@@ -58,7 +58,7 @@ class Case:
         fetcher: Any = SimpleNamespace(get_uncommitted=self.uncommitted.get, get_for_peer=self.fetch)
         policy = SharingPolicy("sum.example.org", lambda path: path.startswith("corp.example/"), is_public=True)
         manifest_signer = SimpleNamespace(signed_manifest=None, handle_conflict=None)  # Only private modules use it.
-        return PeerFiles(store, sumdb, policy, None, fetcher, manifest_signer)  # type: ignore[arg-type]
+        return SharedFiles(store, sumdb, policy, None, fetcher, manifest_signer)  # type: ignore[arg-type]
 
     def add_stored(self, kind: FileKind, data: bytes, *, proven: bool, module: ModuleVersion = WIDGET) -> None:
         path = self.directory / f"{len(self.stored)}"

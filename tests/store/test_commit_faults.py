@@ -179,7 +179,7 @@ def faults(store: Store, step: str, number: int) -> Iterator[tuple[Fault, StoreE
                 raised = error
         yield fault, raised
         store.remove(key("zip").module)
-        store.allow(key("zip").module)
+        store.lift_tombstone(key("zip").module)
         if not fault.hit:
             return
 

@@ -349,4 +349,4 @@ def test_published_zip_is_never_a_candidate(store: Store) -> None:
         verified(file, content_of(file), source=Source(SourceKind.PUBLISHED, "ann", ARRIVED_AT)), content_of(file)
     )
     assert set(zips(store)) == {WIDGET}
-    assert store.zip(file) is None
+    assert store.evictable_zip(file) is None

@@ -226,5 +226,5 @@ def test_removed_version_is_not_indexed_from_the_module_cache(store: Store, modu
     assert store.indexed_copies(key("zip")) == []
     assert scanner.scan().new == 0
     assert store.unproven_due(10) == [CASED]
-    store.allow(WIDGET)
+    store.lift_tombstone(WIDGET)
     assert scanner.scan().new == 3

@@ -346,8 +346,8 @@ async def test_removed_module_stays_blocked_until_allowed(store: Store, data: Pa
     reopened = Store.open(data)
     with pytest.raises(Tombstoned):
         reopened.get_nowait(key("mod"))
-    assert reopened.allow(WIDGET)
-    assert not reopened.allow(WIDGET)
+    assert reopened.lift_tombstone(WIDGET)
+    assert not reopened.lift_tombstone(WIDGET)
     put(reopened, key("zip"))
     assert reopened.get_nowait(key("zip")) is not None
     reopened.close()
@@ -370,7 +370,7 @@ async def test_nothing_of_a_poisoned_version_is_served(store: Store, data: Path)
     assert store.indexed_copies(key("mod")) == []
     assert store.unproven_due(10) == []
     store.remove(WIDGET)
-    store.allow(WIDGET)
+    store.lift_tombstone(WIDGET)
     with pytest.raises(Poisoned):
         put(store, key("mod"))
     store.close()
@@ -521,11 +521,11 @@ def test_every_mod_and_zip_without_a_proof_is_queued_and_survives_a_restart(
 
 def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Path, clock: Clock) -> None:
     put_all(store)
-    store.count(SourceKind.UPSTREAM, 100)
+    store.count_served(SourceKind.UPSTREAM, 100)
     store.count_upload(7)
     store.close()
     reopened = Store.open(data, clock=clock)
-    reopened.count(SourceKind.UPSTREAM, 50, files=2)
+    reopened.count_served(SourceKind.UPSTREAM, 50, files=2)
     statistics = reopened.statistics()
     assert (statistics.modules, statistics.files) == (1, 3)
     assert statistics.bytes == sum(len(content_of(FileKey(WIDGET, kind))) for kind in FileKind)
@@ -536,9 +536,9 @@ def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Pa
 
 
 def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock: Clock) -> None:
-    store.count(SourceKind.PEER, 10)
+    store.count_served(SourceKind.PEER, 10)
     clock.now += 6
-    store.count(SourceKind.PEER, 10)
+    store.count_served(SourceKind.PEER, 10)
     store._core.database.close()  # Simulate kill -9: nothing more is written.
     store._lock.release()
     reopened = Store.open(data, clock=clock)
@@ -557,7 +557,7 @@ def test_request_times_are_flushed_in_bounded_batches(
         assert store.get_nowait(key(kind)) is not None
     clock.now += 6
     for _ in range(3):
-        store.count(SourceKind.STORE, 1)
+        store.count_served(SourceKind.STORE, 1)
     assert written == [2, 1]
 
 

@@ -25,12 +25,12 @@ async def fake() -> AsyncIterator[FakeUpstream]:
 
 
 @pytest.fixture
-def offline() -> HostReachability:
+def reachability() -> HostReachability:
     return HostReachability()
 
 
 @pytest.fixture
-async def client(offline: HostReachability) -> AsyncIterator[ProxyClient]:
-    client = ProxyClient(offline, limits=QUICK, environ={}, netrc={}, random_fraction=random.Random(1).random)
+async def client(reachability: HostReachability) -> AsyncIterator[ProxyClient]:
+    client = ProxyClient(reachability, limits=QUICK, environ={}, netrc={}, random_fraction=random.Random(1).random)
     yield client
     client.close()

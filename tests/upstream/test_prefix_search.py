@@ -9,7 +9,7 @@ import trio
 
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.upstream.errors import UpstreamNotFound
-from p2pmods.upstream.prefix_search import ARRIVAL_SPREAD, LIST, PrefixProbe, PrefixSearch
+from p2pmods.upstream.prefix_search import LIST, MAX_ARRIVAL_DELAY, PrefixProbe, PrefixSearch
 
 STEPS = parse_goproxy("https://mirror.example,direct")
 MODULE = "example.org/lib"
@@ -41,6 +41,6 @@ async def test_a_probe_that_overtakes_the_others_does_not_start_version_control(
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(handle, "example.org")
-        await trio.sleep(ARRIVAL_SPREAD / 2)
+        await trio.sleep(MAX_ARRIVAL_DELAY / 2)
         nursery.start_soon(handle, MODULE)
     assert sources == {MODULE: "mirror"}

@@ -63,7 +63,7 @@ class FileEndpoints:
         return [
             Endpoint("POST", "prove", self._prove),
             Endpoint("POST", "check", self._check),
-            Endpoint("POST", "take", self._take),
+            Endpoint("POST", "take", self._skip_cached),
             Endpoint("POST", "fetch", self._fetch),
             Endpoint("POST", "import", self._import),
             Endpoint("POST", "compiled", self._download_packages),
@@ -81,21 +81,21 @@ class FileEndpoints:
             raise BadRequest(f'invalid request: "keys" must be {_FILE_LIST}, and "toolchain" a string or null')
         await trio.to_thread.run_sync(self._record_requests, keys)
         session = self._sessions.session(str(body.get("session")))
-        return await self._file_commands.check(keys, toolchain, session.listed_h1 if session else lambda _: None)
+        return await self._file_commands.locate(keys, toolchain, session.listed_h1 if session else lambda _: None)
 
-    async def _take(self, request: Request, _rest: str) -> object:
+    async def _skip_cached(self, request: Request, _rest: str) -> object:
         """Count the cached files as served, and return the others as `left`, for the client to request."""
-        _, _, remaining = await self._serve_cached(request)
+        _, _, remaining = await self._count_cached(request)
         return {"left": [item for item, _ in remaining]}
 
     async def _fetch(self, request: Request, _rest: str) -> Response:
         """Bring the files into the cache, and stream one line of JSON for each."""
-        session, cached, remaining = await self._serve_cached(request)
+        session, cached, remaining = await self._count_cached(request)
         wanted = dict.fromkeys(key for _, key in remaining if key is not None)
         lines = self._bulk_fetch(Access(replace(session, prefetch_plan=None), strict=True), wanted, cached)
         return Response(200, [("Content-Type", "application/jsonl"), NO_STORE], lines)
 
-    async def _serve_cached(
+    async def _count_cached(
         self, request: Request
     ) -> tuple[Session, list[FileKey], list[tuple[Any, FileKey | None]]]:
         """Return the request's session, and the result of `FileCommands.count_cached_as_served` for its files."""
@@ -104,7 +104,7 @@ class FileEndpoints:
         if not isinstance(files, list) or len(files) > MAX_MODULES or session is None:
             raise BadRequest(f'invalid request: "session" must be an open session, and "files" {_FILE_LIST}')
         await trio.to_thread.run_sync(self._record_requests, files)
-        return session, *await self._file_commands.serve_cached(files, session.accept)
+        return session, *await self._file_commands.count_cached_as_served(files, session.accept)
 
     def _record_requests(self, files: list[Any]) -> None:
         """Record the module paths as requested by a client, as the module proxy does."""

@@ -17,7 +17,7 @@ from p2pmods.errors import MalformedData, printable
 from p2pmods.fetch.prefetch import PrefetchPlan, project_files
 from p2pmods.gomod.h1 import parse_go_sum
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.store.free_space import using_reserve
+from p2pmods.store.free_space import using_reserved_space
 from p2pmods.upstream.proxy.client_env import ClientEnvironment, parse_environ
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ class SessionEndpoints:
         except (MalformedData, UnicodeError) as error:
             raise BadRequest(f"{printable(str(origin or 'go.sum'))}: {error}") from error
         private = _parse_private_lists(body)
-        is_private = partial(self._privacy.is_private_to, client_lists=private)
+        is_private = partial(self._privacy.is_private_for_client, client_lists=private)
         is_offline = body.get("offline") is True
         needs = await trio.to_thread.run_sync(project_files, pins, await parse_modules(body, "build")) if pins else []
         client_env = _parse_client_env(body, is_private)
@@ -145,8 +145,8 @@ class SessionEndpoints:
         counts = await trio.to_thread.run_sync(session.stats.report, self._commands.is_public)
         # The command needs to know if its files could not be stored even in the reserved disk space.
         if session.uses_reserve:
-            with using_reserve():
-                counts["trouble"] = await trio.to_thread.run_sync(self._commands.disk_trouble)
+            with using_reserved_space():
+                counts["trouble"] = await trio.to_thread.run_sync(self._commands.disk_error)
         return {**counts, "givers": providers, "elapsed_s": round(now - session.started_at, 3)}
 
 

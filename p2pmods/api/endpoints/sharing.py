@@ -9,7 +9,7 @@ import trio
 from p2pmods.api.endpoints.endpoint import Endpoint, json_response
 from p2pmods.control.commands import BadRequest, parse_body
 from p2pmods.errors import UserError
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from p2pmods.api.share import Share
@@ -59,7 +59,7 @@ class SharingEndpoints:
         if self._share is None:
             raise UserError(
                 "cannot share: only verified modules are shared, and the checksum database is disabled\n"
-                f"hint: check the sumdb setting with `{hint('config')}`"
+                f"hint: check the sumdb setting with `{suggest('config')}`"
             )
         if body.get("open") is True:
             await self._share.open(host)

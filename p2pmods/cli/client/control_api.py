@@ -15,7 +15,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.cli.terminal.output import HINT, with_retry_hint
-from p2pmods.config.secret_files import MAX_NODE_FILE_SIZE, NODE_FILE
+from p2pmods.config.data_directory import MAX_NODE_FILE_SIZE, NODE_FILE
 from p2pmods.errors import UserError, describe_error, printable
 from p2pmods.gomod.urls import parse_url
 from p2pmods.store.datadir.fs import fallback_directory, is_private_directory, stream_regular
@@ -78,7 +78,7 @@ class RunningNode(TypedClient):
     def delete(self, path: str) -> Any:
         return self._call("DELETE", path, None)
 
-    def upload(self, session: str, target: str, user: str, file: IO[bytes]) -> PublishReport:
+    def upload(self, session_url: str, target: str, user: str, file: IO[bytes]) -> PublishReport:
         """Publish a module zip by sending all of `file` to `target` under `session`, which is a session's URL.
 
         `user` is recorded as the publisher. Returns and raises like `get`.
@@ -86,7 +86,7 @@ class RunningNode(TypedClient):
         credentials = b64encode(f"{user}:{self.token}".encode()).decode()
         size = os.fstat(file.fileno()).st_size
         headers = {"Authorization": f"Basic {credentials}", "Content-Length": str(size)}
-        report: PublishReport = self._request_json("PUT", session, target, headers, file, LIMITS.upload_timeout)
+        report: PublishReport = self._request_json("PUT", session_url, target, headers, file, LIMITS.upload_timeout)
         return report
 
     def _call(self, method: str, path: str, body: bytes | None, timeout: float = LIMITS.response_timeout) -> Any:

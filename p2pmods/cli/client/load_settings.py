@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.terminal.output import warn
 from p2pmods.errors import UserError
-from p2pmods.suggested_commands import hint, set_node_selector
+from p2pmods.suggested_commands import set_node_selector, suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -79,7 +79,7 @@ def opened_store(data: Path) -> Iterator[Store]:
     from p2pmods.store.store import Store
 
     if not (data / "modules").is_dir():
-        raise NoStore(f"the cache is empty: no node has used {data} yet\nhint: start one with `{hint('up')}`")
+        raise NoStore(f"the cache is empty: no node has used {data} yet\nhint: start one with `{suggest('up')}`")
     store = Store.open(data)
     try:
         yield store

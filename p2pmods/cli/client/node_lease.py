@@ -32,7 +32,7 @@ from p2pmods.config.settings import BY_KEY
 from p2pmods.config.sources import contains_secret
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.store.datadir.node_leases import NodeLease, is_leased
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.onefile import p2pmods_arguments, standalone_binary
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ def _warn_of_ignored_flags(flags: Mapping[str, object]) -> None:
         if key not in applied and value not in (None, [])
     ]
     if ignored:
-        advice = f"to change the node's settings, run `{hint('stop')}` first"
+        advice = f"to change the node's settings, run `{suggest('stop')}` first"
         warn(f"ignoring {', '.join(ignored)} because the node is already running\nhint: {advice}")
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.control_api import NodeRefused, RunningNode, find_node
 from p2pmods.errors import UserError
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -40,5 +40,5 @@ def connect_to_node(data: Path) -> Iterator[RunningNode | StoppedNode]:
             raise
         raise UserError(
             f"the running node (process {node.pid}) is too old for this command\n"
-            f"hint: restart the node (run `{hint('stop')}`, then start it again) and retry"
+            f"hint: restart the node (run `{suggest('stop')}`, then start it again) and retry"
         ) from error

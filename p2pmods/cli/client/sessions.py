@@ -93,13 +93,13 @@ class ProxySession:
         progress: ProgressReport = self.node.get(f"progress/{self.token}")
         return progress
 
-    def end(self, *, pass_on: bool = False) -> SessionReport:
+    def end(self, *, keep_for_descendants: bool = False) -> SessionReport:
         """Close the session and return its report.
 
         With `keep_for_descendants`, the session stays open while programs that the command started are still using
         it.
         """
-        report: SessionReport = self.node.delete(f"sessions/{self.token}{'?pass_on' * pass_on}")
+        report: SessionReport = self.node.delete(f"sessions/{self.token}{'?pass_on' * keep_for_descendants}")
         return report
 
 
@@ -113,7 +113,7 @@ def open_session(
     environ: Mapping[str, str] | None = None,
     project: Project | None = None,
     is_launcher: bool = False,
-    tells_why: bool = False,
+    reports_failures: bool = False,
     uses_reserve: bool = False,
 ) -> ProxySession:
     """Open a session on `node`.
@@ -148,7 +148,7 @@ def open_session(
             "process": None if environ is None else os.getpid(),
             "build": list(map(str, project.required)) if project and is_launcher else [],
             "launcher": is_launcher,
-            "tells_why": tells_why,
+            "tells_why": reports_failures,
             "uses_reserve": uses_reserve,
             "project": project and project.directory,
             "selected": list(map(str, project.selected)) if project else [],

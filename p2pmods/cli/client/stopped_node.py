@@ -93,7 +93,7 @@ class _DirectoryState:
             LocalFiles(store, cache),
             is_public=lambda path: config is None or not config.no_sumdb.matches(path),
             has_sumdb=config is not None and config.sumdb is not None,
-            in_module_cache=lambda: None if cache is None else store.in_module_cache(),
+            in_module_cache=lambda: None if cache is None else store.module_cache_usage(),
             is_scanned=lambda: config is not None,
             build_status=partial(self._status, config),
         )

@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from p2pmods.cli.terminal.output import warn
-from p2pmods.config.secret_files import MAX_NODE_FILE_SIZE, NODE_FILE
+from p2pmods.config.data_directory import MAX_NODE_FILE_SIZE, NODE_FILE
 from p2pmods.errors import UserError, printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading
 from p2pmods.version import installed_version, is_older
 
@@ -47,4 +47,4 @@ def describe_mismatch(running: str) -> str:
 
 
 def restart_hint() -> str:
-    return f"stop the node with `{hint('stop')}`, then start it again"
+    return f"stop the node with `{suggest('stop')}`, then start it again"

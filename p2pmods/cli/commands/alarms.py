@@ -23,7 +23,7 @@ from p2pmods.cli.terminal.output import (
     table,
 )
 from p2pmods.errors import UsageError, UserError, printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -38,7 +38,7 @@ EXIT_FAILURE: Final = 1
 def list_alarms(data: Path | None, *, as_json: bool) -> None:
     """Print the alarms that have not been cleared, newest last."""
     directory = data_directory(data)
-    report = _open_alarms(directory)
+    report = _active_alarms(directory)
     if as_json:
         echo_json(report)
     elif not report["alarms"]:
@@ -46,7 +46,7 @@ def list_alarms(data: Path | None, *, as_json: bool) -> None:
     else:
         echo_with_names(_listing(report["alarms"]), directory)
         echo_err(
-            f"hint: run `{hint('alarms show ID')}` for details, and `{hint('alarms clear ID')}` when it is resolved"
+            f"hint: run `{suggest('alarms show ID')}` for details, and `{suggest('alarms clear ID')}` when it is resolved"
         )
 
 
@@ -75,10 +75,10 @@ def show_alarm(name: str, data: Path | None, *, as_json: bool) -> None:
 def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json: bool) -> int:
     """Clear alarms. Return 1 if one cannot be cleared because its checksum database is still frozen."""
     if everything == bool(names):
-        raise UsageError(f"expected either alarm IDs or --all\nhint: list the IDs with `{hint('alarms')}`")
+        raise UsageError(f"expected either alarm IDs or --all\nhint: list the IDs with `{suggest('alarms')}`")
     directory = data_directory(data)
     if everything:
-        names = [alarm["id"] for alarm in _open_alarms(directory)["alarms"]]
+        names = [alarm["id"] for alarm in _active_alarms(directory)["alarms"]]
         if names and not _confirm_clear(names):
             raise UserError("canceled: no alarms were cleared")
     report: ClearReport = {"cleared": [], "cleared_before": [], "frozen": []}
@@ -92,7 +92,7 @@ def clear(names: Sequence[str], data: Path | None, *, everything: bool, as_json:
     for alarm in report["frozen"]:
         database = printable(alarm_subject(alarm["id"]))
         echo_err(FailureLine(f"p2pmods: cannot clear alarm {alarm['short']}: {database} is still frozen"))
-        echo_err(f"hint: compare the two trees with `{hint('alarms show ' + alarm['short'])}`")
+        echo_err(f"hint: compare the two trees with `{suggest('alarms show ' + alarm['short'])}`")
         echo_err(
             "hint: if the local tree is correct, stop the node, delete "
             f"{directory / 'sumdb' / database / 'frozen.json'} and clear the alarm again"
@@ -121,7 +121,7 @@ def _confirm_clear(ids: Sequence[str]) -> bool:
     return confirm(f"Clear {plural(len(ids), 'alarm')}{allow}?")
 
 
-def _open_alarms(data: Path) -> AlarmsReport:
+def _active_alarms(data: Path) -> AlarmsReport:
     with suppress(NoStore), connect_to_node(data) as node:
         return node.get("alarms")
     return {"alarms": []}
@@ -147,7 +147,7 @@ def format_alarm(alarm: AlarmReport, data: Path) -> list[str]:
         ]
     else:
         rows += [("Reason", printable(alarm["text"], 2000)), *_tree_rows(facts)]
-    rows += [("Evidence", path) for path in _evidence(alarm["evidence"], data / "evidence")]
+    rows += [("Evidence", path) for path in _evidence_paths(alarm["evidence"], data / "evidence")]
     rows.append(("Status", "cleared" if alarm["cleared"] else "active"))
     labels = [label for label, _ in rows]
     cells = [("" if i and label == labels[i - 1] else label, text) for i, (label, text) in enumerate(rows)]
@@ -182,7 +182,7 @@ def _tree_rows(facts: AlarmFacts) -> list[tuple[str, str]]:
     return rows
 
 
-def _evidence(names: str | None, folder: Path) -> list[str]:
+def _evidence_paths(names: str | None, folder: Path) -> list[str]:
     """Return where an alarm's evidence is: its one path, or the evidence directory and the file names."""
     found = [printable(name, 500) for name in (names or "").split(", ") if name]
     if not found:
@@ -193,17 +193,17 @@ def _evidence(names: str | None, folder: Path) -> list[str]:
 def _steps(alarm: AlarmReport, data: Path) -> list[str]:
     """Return the steps that resolve an alarm, in order."""
     facts = alarm["facts"] or {}
-    done = f"when it is resolved, run `{hint('alarms clear ' + alarm['short'])}`"
+    done = f"when it is resolved, run `{suggest('alarms clear ' + alarm['short'])}`"
     if "found" in facts:
         module = printable(facts["file"].rpartition(".")[0], 500)
-        return [alarm_advice(alarm), f"list all rejected downloads with `{hint(f'why {module}')}`", done]
+        return [alarm_advice(alarm), f"list all rejected downloads with `{suggest(f'why {module}')}`", done]
     is_frozen: bool = facts.get("frozen", False)
     if not is_frozen:
         return [alarm_advice(alarm), done]
     name = printable(facts["database"])
     state_dir, served_dir = data / "sumdb" / name, data / "modules" / "sumdb" / name
     return [
-        f"find out which tree other users of {name} see, then run `{hint('stop')}`",
+        f"find out which tree other users of {name} see, then run `{suggest('stop')}`",
         f"if they see the local tree, delete {state_dir / 'frozen.json'}",
         f"if they see the conflicting tree, delete {state_dir} and {served_dir}",
         done,

@@ -14,7 +14,7 @@ from p2pmods.cli.terminal.output import confirm, echo, plural
 from p2pmods.config.build_cache_switch import disable, enable, goflags_edit, is_on, wrote_trimpath
 from p2pmods.errors import UserError, describe_error
 from p2pmods.gocmd.arguments import GoCommand
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -36,13 +36,13 @@ TRIMPATH_NOTICE: Final = (
 )
 
 
-def on(data: Path | None, *, trimpath: bool | None, is_sure: bool = False) -> None:
+def on(data: Path | None, *, trimpath: bool | None, skip_confirmation: bool = False) -> None:
     """Enable sharing. On a terminal, ask for consent first unless `skip_confirmation` is set.
 
     `trimpath` is whether to add -trimpath to Go's env file. If it is None, the user is asked that too, or the flag is
     not added if no questions are asked.
     """
-    directory, may_ask = data_directory(data), sys.stdin.isatty() and not is_sure
+    directory, may_ask = data_directory(data), sys.stdin.isatty() and not skip_confirmation
     echo(f"{DOWNLOAD_NOTICE}\n\n{UPLOAD_NOTICE}\n")
     if may_ask and not is_on(directory) and not confirm("Enable the shared build cache?"):
         raise UserError("canceled: the shared build cache was not enabled")
@@ -53,16 +53,16 @@ def on(data: Path | None, *, trimpath: bool | None, is_sure: bool = False) -> No
     if wants_trimpath and not _has_trimpath({**os.environ, "GOFLAGS": ""}):
         _enable_with_trimpath(directory)
     elif not is_on(directory):
-        _record(directory, None)
+        _save_enabled(directory, None)
     if _has_trimpath(os.environ):
         echo("The shared build cache is enabled for the standard library and dependencies.")
-        echo(f"hint: to disable it, run `{hint('build-cache off')}`")
+        echo(f"hint: to disable it, run `{suggest('build-cache off')}`")
         return
     echo("The shared build cache is enabled for the standard library only.")
     if wants_trimpath:
         echo("hint: to share dependencies too, add -trimpath to the GOFLAGS variable in your shell")
     else:
-        echo(f"hint: to share dependencies too, run `{hint('build-cache on --trimpath')}`")
+        echo(f"hint: to share dependencies too, run `{suggest('build-cache on --trimpath')}`")
 
 
 def off(data: Path | None) -> None:
@@ -92,20 +92,20 @@ def undo(data: Path) -> str:
 def _enable_with_trimpath(data: Path) -> None:
     """Enable sharing and edit GOFLAGS. If the edit fails, leave both as they were."""
     was_on, edit = is_on(data), plan_trimpath(os.environ)
-    _record(data, edit)  # Record the edit first, so that `off` can undo it even after a crash.
+    _save_enabled(data, edit)  # Record the edit first, so that `off` can undo it even after a crash.
     try:
         add_trimpath(edit, os.environ)
     except UserError:
         with suppress(UserError):
             remove_trimpath(edit, os.environ)
         if was_on:
-            _record(data, None)
+            _save_enabled(data, None)
         else:
             disable(data)
         raise
 
 
-def _record(data: Path, edit: GoflagsEdit | None) -> None:
+def _save_enabled(data: Path, edit: GoflagsEdit | None) -> None:
     try:
         enable(data, trimpath=edit is not None, edit=edit)
     except OSError as error:

@@ -29,7 +29,7 @@ from p2pmods.gocmd.env import find_go
 from p2pmods.gocmd.project import find_go_files
 from p2pmods.gocmd.toolchain import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.suggested_commands import hint, quoted
+from p2pmods.suggested_commands import quoted, suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -179,16 +179,16 @@ def _locate_files(
         for start in range(0, len(keys) or 1, FILES_PER_REQUEST):
             batch = keys[start : start + FILES_PER_REQUEST]
             response = node.post("check", {"keys": batch, "toolchain": required.toolchain, "session": session.token})
-            states["here"] += map(_name, response["here"])
-            states["peer"] += map(_name, response["peer"])
-            states["nowhere"] += map(_name, response["nowhere"])
-            holders |= {_name(item): item[3] for item in response["peer"]}
+            states["here"] += map(_file_name, response["here"])
+            states["peer"] += map(_file_name, response["peer"])
+            states["nowhere"] += map(_file_name, response["nowhere"])
+            holders |= {_file_name(item): item[3] for item in response["peer"]}
     finally:
         session.end()
     return states, holders
 
 
-def _name(item: Any) -> str:
+def _file_name(item: Any) -> str:
     path, version, kind = item[:3]
     return f"{path}@{version}.{kind}"
 
@@ -204,7 +204,7 @@ def _cached_on_disk(data: Path, keys: Iterable[FileKey]) -> set[str]:
     if not (data / "modules").is_dir():
         return {str(key) for key in keys if module_cache is not None and module_cache.find(key) is not None}
     with opened_store(data) as store:
-        return set(map(str, LocalFiles(store, module_cache).which_held(tuple(keys))))
+        return set(map(str, LocalFiles(store, module_cache).filter_held(tuple(keys))))
 
 
 def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[str, str]) -> list[str]:
@@ -235,8 +235,11 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
     if len(missing) > len(rows):
         lines.append(f"  … and {len(missing) - len(rows):,} more (use --json to list all)")
     if verdict.holders is None:
-        notes += ["Peers were not checked, because the node is not running.", f"hint: start it with `{hint('up')}`"]
-    return [*lines, *notes, _get_hint(directory)]
+        notes += [
+            "Peers were not checked, because the node is not running.",
+            f"hint: start it with `{suggest('up')}`",
+        ]
+    return [*lines, *notes, _prefetch_hint(directory)]
 
 
 def _missing_text(required: RequiredFiles, missing: list[str]) -> str:
@@ -268,15 +271,15 @@ def _go_error_lines(verdict: BuildVerdict, directory: Path) -> list[str]:
     if len(verdict.go_errors) > MAX_GO_ERRORS:
         lines.append(f"  … and {len(verdict.go_errors) - MAX_GO_ERRORS:,} more (use --json to list all)")
     if any(sign in line for line in verdict.go_errors for sign in _UNTIDY_ERRORS):
-        lines.append(f"hint: run `{hint('run -- go mod tidy')}` to update go.mod and go.sum")
+        lines.append(f"hint: run `{suggest('run -- go mod tidy')}` to update go.mod and go.sum")
     elif verdict.needs_network:
-        lines.append(_get_hint(directory))
+        lines.append(_prefetch_hint(directory))
     return lines
 
 
-def _get_hint(directory: Path) -> str:
+def _prefetch_hint(directory: Path) -> str:
     command = f"get {quoted(printable(str(directory), 500))}"
-    return f"hint: run `{hint(command)}` while you are online"
+    return f"hint: run `{suggest(command)}` while you are online"
 
 
 def _holders_text(name: str, holders: dict[str, list[str]] | None, peer_names: Mapping[str, str]) -> str:

@@ -14,8 +14,8 @@ import structlog
 import trio
 
 from p2pmods.cli.client.control_api import read_node_file
-from p2pmods.cli.demo.environment import DemoWorld, downloader, make_world
-from p2pmods.cli.demo.steps import DemoNode, Story
+from p2pmods.cli.demo.environment import DemoEnvironment, downloader, make_environment
+from p2pmods.cli.demo.steps import DemoNode, DemoScript
 from p2pmods.cli.signals import cancel_on_signal, interrupted_status, was_signaled
 from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo
@@ -63,13 +63,13 @@ async def _run_with_timeout(root: Path) -> None:
     async with cancel_on_signal():
         try:
             with trio.fail_after(DEMO_TIMEOUT):
-                await _run_story(root)
+                await _run_script(root)
         except trio.TooSlowError as error:
             raise UserError(f"the demo timed out after {DEMO_TIMEOUT:.0f} s") from error
 
 
-async def _run_story(root: Path) -> None:
-    go, world = find_go(os.environ), make_world()
+async def _run_script(root: Path) -> None:
+    go, world = find_go(os.environ), make_environment()
     swarm = f"demo:{secrets.token_hex(32)}"
     async with trio.open_nursery() as nursery:
         stop_upstream = await nursery.start(_run_upstream, world)
@@ -83,12 +83,14 @@ async def _run_story(root: Path) -> None:
             return DemoNode(name, node, running, stop)
 
         client = "`go mod download`" if go else "a built-in client (Go is not installed)"
-        script = Story(world, downloader(go, world.log, root), client, start, stop_upstream)
+        script = DemoScript(world, downloader(go, world.log, root), client, start, stop_upstream)
         await script.run(has_go=go is not None)
         nursery.cancel_scope.cancel()
 
 
-async def _run_upstream(world: DemoWorld, *, task_status: trio.TaskStatus[Callable[[], Awaitable[None]]]) -> None:
+async def _run_upstream(
+    world: DemoEnvironment, *, task_status: trio.TaskStatus[Callable[[], Awaitable[None]]]
+) -> None:
     """Serve the mock upstream. The start value is a function that stops it and waits until its port is closed."""
     stopped = trio.Event()
     async with trio.open_nursery() as nursery:
@@ -108,7 +110,7 @@ async def _run_node(config: Config, *, task_status: trio.TaskStatus[tuple[Node, 
         task_status.started((node, nursery.cancel_scope))
 
 
-def _config(data: Path, world: DemoWorld, swarm: str, peers: tuple[DemoNode, ...]) -> Config:
+def _config(data: Path, world: DemoEnvironment, swarm: str, peers: tuple[DemoNode, ...]) -> Config:
     """Return the settings of a demo node, which ignore the user's p2pmods and Go settings.
 
     The node is only in the demo's swarm, which runs on loopback and has a newly generated secret.

@@ -28,7 +28,7 @@ from p2pmods.config.team_patterns import overbroad_pattern_error
 from p2pmods.errors import P2pmodsError, UserError, printable
 from p2pmods.gocmd.env import go_env_reader
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -76,7 +76,7 @@ def doctor(data: Path | None, *, as_json: bool) -> int:
 
 def format_findings(findings: Sequence[Finding], encoding: str | None) -> list[str]:
     """Return a line for each check, a `hint:` line below each that failed, and a summary."""
-    tick, cross = _marks(encoding)
+    tick, cross = _result_symbols(encoding)
     labels = [_LABELS.get(finding.name, finding.name) for finding in findings]
     width, lines = max(map(len, labels)), list[str]()
     for label, finding in zip(labels, findings, strict=True):
@@ -89,11 +89,11 @@ def format_findings(findings: Sequence[Finding], encoding: str | None) -> list[s
     lines += ["", f"Found {plural(problems, 'problem')}." if problems else "No problems found."]
     if {"node", "upstream", "versions"}.isdisjoint(finding.name for finding in findings):
         lines.append("The network checks were skipped because the node is not running.")
-        lines.append(f"hint: start it with `{hint('up')}`, then run `{hint('doctor')}` again")
+        lines.append(f"hint: start it with `{suggest('up')}`, then run `{suggest('doctor')}` again")
     return lines
 
 
-def _marks(encoding: str | None) -> tuple[str, str]:
+def _result_symbols(encoding: str | None) -> tuple[str, str]:
     try:
         "✓✗".encode(encoding or "ascii")
     except (UnicodeError, LookupError):
@@ -108,7 +108,7 @@ def _findings(data: Path | None) -> Iterator[Finding]:
         node = find_node(directory)
         report = status_report_for(directory)
     except P2pmodsError as error:  # An invalid setting, an unresponsive node, or a locked or damaged store.
-        yield failed("node", str(error), f"fix this first, then run `{hint('doctor')}` again")
+        yield failed("node", str(error), f"fix this first, then run `{suggest('doctor')}` again")
         return
     yield check_notices(config.notices)
     yield check_port(config, node)
@@ -118,7 +118,7 @@ def _findings(data: Path | None) -> Iterator[Finding]:
     yield check_certificates(os.environ)
     yield check_disk(directory, report["trouble"])
     alarms = len(report["alarms"])
-    yield fixable("alarms", plural(alarms, "active alarm"), hint("alarms")) if alarms else passed("alarms", "none")
+    yield fixable("alarms", plural(alarms, "active alarm"), suggest("alarms")) if alarms else passed("alarms", "none")
     if node is not None:
         yield from node_findings(report, config)
     elif config.sumdb is None:
@@ -137,7 +137,7 @@ def check_notices(notices: tuple[str, ...]) -> Finding:
     """Report the first warning that `up` would print about the settings, or pass if there is none."""
     others = [text for text in notices if "can never match a module path" not in text]  # check_private reports those.
     if others:
-        return failed("settings", others[0], f"run `{hint('config')}` to see where each setting comes from")
+        return failed("settings", others[0], f"run `{suggest('config')}` to see where each setting comes from")
     return passed("settings", "valid")
 
 
@@ -169,22 +169,22 @@ def check_goproxy(config: Config, go: Mapping[str, str], node: RunningNode | Non
     if record is None and not shown:
         return passed("GOPROXY", "not checked (the `go` command was not found)")
     if record is None:
-        return passed("GOPROXY", f"{shown} (run `{hint('setup')}` to make `go` use the node first)")
+        return passed("GOPROXY", f"{shown} (run `{suggest('setup')}` to make `go` use the node first)")
     if go and value != record.written:
-        return fixable("GOPROXY", f"`go` uses {shown} instead of the node", hint("setup"))
+        return fixable("GOPROXY", f"`go` uses {shown} instead of the node", suggest("setup"))
     if node is None:
-        start = f"start it with `{hint('up')}`, or at every login with `{hint('service install')}`"
+        start = f"start it with `{suggest('up')}`, or at every login with `{suggest('service install')}`"
         return failed("GOPROXY", f"`go` uses {record.node} first, but the node is not running", start)
     if urlsplit(node.api).port != urlsplit(record.node).port:
         text = f"`go` uses {record.node}, but the node is listening on {node.api}"
         is_set_up = config.listen.port == urlsplit(record.node).port
-        return failed("GOPROXY", text, restart_hint()) if is_set_up else fixable("GOPROXY", text, hint("setup"))
+        return failed("GOPROXY", text, restart_hint()) if is_set_up else fixable("GOPROXY", text, suggest("setup"))
     if config.cooldown and not record.strict:
         text = (
             "if the cooldown hides every version of a module, "
             "`go` falls back to the next proxy, which has no cooldown"
         )
-        return fixable("GOPROXY", text, hint("setup --strict"))
+        return fixable("GOPROXY", text, suggest("setup --strict"))
     return passed("GOPROXY", "`go` uses the node first")
 
 

@@ -165,10 +165,10 @@ def _write_files(
     return failed, written
 
 
-def _write_manifests(tree: ProxyTree, modules: Path, private: Sequence[ModuleVersion]) -> None:
+def _write_manifests(tree: ProxyTree, modules_directory: Path, private: Sequence[ModuleVersion]) -> None:
     """Write the signed manifests that this node has for the private modules."""
     for module in private:
-        signed = read_manifest(modules, module)
+        signed = read_manifest(modules_directory, module)
         if signed is not None:
             tree.put(manifest_name(module), signed.note)
 

@@ -29,7 +29,7 @@ from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.semver import is_pseudo_version, is_valid
 from p2pmods.gomod.version_query import is_list_query, resolve_latest, resolve_query
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
@@ -219,7 +219,7 @@ def _download_compiled(outcome: GetOutcome) -> CompiledCounts:
     if go is None:
         raise UserError("--build needs the `go` command\nhint: install Go, or add it to PATH")
     if not outcome.projects:
-        raise UserError(f"--build needs a project directory\nhint: run `{hint('get --build .')}` in your project")
+        raise UserError(f"--build needs a project directory\nhint: run `{suggest('get --build .')}` in your project")
     total: CompiledCounts = {"taken": 0, "bytes": 0}
     with waiting("downloading compiled packages"):
         for directory in outcome.projects:
@@ -243,7 +243,7 @@ def fetch_targets(
     private = load_private(flags, os.environ)
     is_offline = load_offline(flags, os.environ)
     plan = plan_targets(targets or ["."])
-    pins, origin = _pins(plan)
+    pins, origin = _merged_go_sum(plan)
     sole_project = find_go_files(next(iter(plan.projects)), os.environ) if len(plan.projects) == 1 else None
     with leased_node(flags) as node:
         session = open_session(
@@ -270,7 +270,7 @@ def fetch_targets(
         yield GetOutcome(session, failed, unproven, node, list(plan.projects), is_offline)
 
 
-def _pins(plan: GetPlan) -> tuple[GoSum | None, str | None]:
+def _merged_go_sum(plan: GetPlan) -> tuple[GoSum | None, str | None]:
     """Return the plan's go.sum files merged into one, and the path of the first.
 
     Both are None if there is no go.sum, or if the files conflict, which prints a warning.

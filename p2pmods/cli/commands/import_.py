@@ -15,7 +15,7 @@ from p2pmods.cli.terminal.output import echo, size
 from p2pmods.cli.terminal.progress import progress
 from p2pmods.config.load import load_offline
 from p2pmods.errors import UserError, printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -33,7 +33,7 @@ def import_directory(flags: Mapping[str, object], directory: Path) -> int:
     if not keys:
         raise UserError(
             f"no modules found in {printable(str(directory), 500)}"
-            f"\nhint: specify a directory that `{hint('export')}` wrote"
+            f"\nhint: specify a directory that `{suggest('export')}` wrote"
         )
     outcomes: dict[str, str] = {}
     refused: dict[str, str] = {}

@@ -75,18 +75,19 @@ def format_peers(report: PeersReport, own_address: str | None, width: int | None
         peers, key=lambda peer: (peer not in online_peers(peers), peer["rtt_ms"] is None, peer["rtt_ms"])
     )
     full, brief = (
-        [head, *(_peer_row(peer, format_traffic) for peer in ordered)] for format_traffic in (_counts, _bytes)
+        [head, *(_peer_row(peer, format_traffic) for peer in ordered)]
+        for format_traffic in (_bytes_and_files_text, _bytes_text)
     )
     layouts = table(full), table(brief), table(row[:-1] for row in brief)
     rows = next((rows for rows in layouts if width is None or max(map(len, rows)) <= width), layouts[-1])
     return [*lines, "", *rows, *advice]
 
 
-def _counts(counts: TrafficReport) -> str:
+def _bytes_and_files_text(counts: TrafficReport) -> str:
     return f"{size(counts['bytes'])} ({plural(counts['files'], 'file')})" if counts["bytes"] else "-"
 
 
-def _bytes(counts: TrafficReport) -> str:
+def _bytes_text(counts: TrafficReport) -> str:
     return size(counts["bytes"]) if counts["bytes"] else "-"
 
 

@@ -17,7 +17,7 @@ from p2pmods.config.load import load_offline, load_private
 from p2pmods.config.publish_token import ensure_publish_token
 from p2pmods.errors import printable
 from p2pmods.gomod.h1 import hash_go_mod
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -67,13 +67,13 @@ def _print_result(report: PublishReport) -> None:
         echo(f"Teammates in {swarms} can download it while this node is running:")
     else:
         echo("You can use it on this machine:")
-    echo(f"  {hint(f'run -- go get {name}')}")
+    echo(f"  {suggest(f'run -- go get {name}')}")
     if not report["public"] and report["swarms"]:
-        echo(f"hint: keep the node running with `{hint('up')}` or `{hint('service install')}`")
+        echo(f"hint: keep the node running with `{suggest('up')}` or `{suggest('service install')}`")
     elif not report["public"]:
         warn(
             "other machines cannot download it, because no team shares this module path"
-            f"\nhint: run `{hint('swarm create NAME')}` to create a team that shares your GOPRIVATE modules"
+            f"\nhint: run `{suggest('swarm create NAME')}` to create a team that shares your GOPRIVATE modules"
         )
 
 

@@ -30,8 +30,10 @@ if TYPE_CHECKING:
     from p2pmods.gocmd.project import Project
 
 PROGRESS_DELAY: Final = 1.5  # Seconds before the progress line appears below the command's output.
-_ERRORS_AS_DATA: Final = frozenset({"-e", "-json"})  # With these flags, `go` prints the node's errors and continues.
-_RUNS_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})  # Subcommands of `go`.
+_ERRORS_AS_DATA_FLAGS: Final = frozenset(
+    {"-e", "-json"}
+)  # With these flags, `go` prints the node's errors and continues.
+_COMMANDS_THAT_RUN_PROGRAMS: Final = frozenset({"run", "test", "tool", "generate"})  # Subcommands of `go`.
 
 
 def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
@@ -54,12 +56,12 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
             is_launcher=True,
             project=project,
             # Otherwise `go` would print the same explanation before the summary, once for each file.
-            tells_why=is_go and not _ERRORS_AS_DATA.intersection(command),
+            reports_failures=is_go and not _ERRORS_AS_DATA_FLAGS.intersection(command),
         )
         changes |= session.go_variables(os.environ)
         if is_offline:  # Otherwise `go` would bypass the node for private modules and contact version control.
             changes["GONOPROXY"] = "none"
-        is_go_only = is_go and go.name not in _RUNS_PROGRAMS
+        is_go_only = is_go and go.name not in _COMMANDS_THAT_RUN_PROGRAMS
         interrupts: list[int] = []
         progress_text = SessionProgressText(" ".join([Path(program).stem, *command[1:2]]), session, always=is_go_only)
         with reporting_outage(session), live_text(progress_text, BottomRow, delay=PROGRESS_DELAY):
@@ -67,7 +69,9 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
             status = execute(program, command, environ, on_signal=interrupts.append)
         was_interrupted = status != 0 and interrupts  # `go` exits with 1 when it is interrupted.
         outcome = 128 + interrupts[0] if was_interrupted else status
-        lines = _end_session(session, outcome, fresh=fresh, is_offline=is_offline, pass_on=not is_go_only)
+        lines = _end_session(
+            session, outcome, fresh=fresh, is_offline=is_offline, keep_for_descendants=not is_go_only
+        )
         if flags.get("peers"):
             _warn_of_unreachable_peers(node)
         for line in lines:
@@ -75,11 +79,13 @@ def run(flags: Mapping[str, object], command: list[str], *, fresh: bool) -> int:
     return status
 
 
-def _end_session(session: ProxySession, status: int, *, fresh: bool, is_offline: bool, pass_on: bool) -> list[str]:
+def _end_session(
+    session: ProxySession, status: int, *, fresh: bool, is_offline: bool, keep_for_descendants: bool
+) -> list[str]:
     """End the session and return the summary, or the report of what could not be downloaded."""
     try:
         with waiting("verifying checksums"):
-            report = session.end(pass_on=pass_on)
+            report = session.end(keep_for_descendants=keep_for_descendants)
     except UserError as error:
         return f"p2pmods: warning: cannot get the download summary: {error}".splitlines()
     return summary_lines(report, status, fresh=fresh, is_offline=is_offline)

@@ -28,7 +28,7 @@ from p2pmods.cli.terminal.output import date, duration, echo, echo_err, echo_jso
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.errors import UserError
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.onefile import install_directory
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ def install(flags: Mapping[str, object]) -> None:
     ]
     hints = manager.advice()
     if read_setup_record(config.data) is None:
-        hints.append(f"run `{hint('setup')}` to make the `go` command use the node")
+        hints.append(f"run `{suggest('setup')}` to make the `go` command use the node")
     echo("Installed the service. It starts the node at login and restarts it after a crash.")
     for line in [*table(rows, indent="  "), *(f"hint: {advice}" for advice in hints)]:
         echo(line)
@@ -112,7 +112,7 @@ def permanent_executable(executable: str, prefix: Path) -> Path:
 
     An upgrade with pip, pipx or uv leaves the interpreter in place, but `uvx` and `pipx run` use a temporary cache.
     """
-    if is_in_cache(prefix):
+    if is_in_temporary_cache(prefix):
         raise UserError(
             f"cannot install the service: p2pmods is running from a temporary cache ({prefix})\n"
             "hint: install it permanently first, with `pipx install` or `uv tool install`"
@@ -120,7 +120,7 @@ def permanent_executable(executable: str, prefix: Path) -> Path:
     return Path(executable)
 
 
-def is_in_cache(prefix: Path) -> bool:
+def is_in_temporary_cache(prefix: Path) -> bool:
     """Return whether the program is in a temporary cache, where `uvx` and `pipx run` put it."""
     return not _CACHE_DIRECTORY_NAMES.isdisjoint(part.lower() for part in prefix.parts)
 
@@ -145,7 +145,7 @@ def remove() -> None:
         if read_setup_record(settings.data) is not None:
             point_hints_at(settings.data)
             echo("GOPROXY still lists the node.")
-            echo(f"hint: restore your previous GOPROXY with `{hint('setup --undo')}`")
+            echo(f"hint: restore your previous GOPROXY with `{suggest('setup --undo')}`")
 
 
 def is_installed() -> bool:
@@ -199,7 +199,7 @@ def status(*, as_json: bool) -> int:
         for line in table(rows, indent="  "):
             echo(line)
         if location is None:
-            echo(f"hint: install the service with `{hint('service install')}`")
+            echo(f"hint: install the service with `{suggest('service install')}`")
         elif node is None:
             echo(f"hint: start it with `{manager.start_command}`, or {_log_hint(manager, data)}")
     return 0 if location is not None and node is not None else 1

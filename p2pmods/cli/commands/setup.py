@@ -35,7 +35,7 @@ from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -63,7 +63,7 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
         )
     # Stop routing private modules to the proxy list before a fallback proxy is added to it.
     private = [] if strict else route_private(config.data, os.environ, is_only_proxy=False)
-    if _is_done(setting, record, wanted):
+    if _is_set_up(setting, record, wanted):
         echo("The `go` command is already set up to use p2pmods.")
         rows = [("GOPROXY", redacted_value(wanted.written, config))]
     else:
@@ -84,7 +84,7 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
     finally:
         current = read_goproxy(os.environ)
         manual = manual_undo_command(wanted, config, private_settings_to_restore(setting, current, strict=strict))
-        _print_rows([*rows, ("Undo", f"`{hint('setup --undo')}`, or without p2pmods: {manual}")])
+        _print_rows([*rows, ("Undo", f"`{suggest('setup --undo')}`, or without p2pmods: {manual}")])
     echo()
     _print_lines([*sharing_lines(config), *node_lines(config), *private])
 
@@ -117,10 +117,10 @@ def node_lines(config: Config) -> list[str]:
     assert address.port is not None
     holder = find_listener(address.hostname, address.port)
     if holder is None:
-        problem, advice = "", f"start it with `{hint('up')}`, or as a service with `{hint('service install')}`"
+        problem, advice = "", f"start it with `{suggest('up')}`, or as a service with `{suggest('service install')}`"
     else:
         problem = f", and `go` now sends its requests to {holder} at {address.netloc}"
-        advice = f"stop that program, or set listen to a free port and run `{hint('setup')}` again"
+        advice = f"stop that program, or set listen to a free port and run `{suggest('setup')}` again"
     return [f"p2pmods is not running{problem}.\nhint: {advice}"]
 
 
@@ -245,7 +245,7 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
         }
         echo_json(report)
         return
-    is_done = _is_done(setting, record, wanted)
+    is_done = _is_set_up(setting, record, wanted)
     echo("This is a preview. Nothing was changed.")
     _print_rows(
         [
@@ -272,7 +272,7 @@ def _command(
     return first if is_printable and not more else ["p2pmods", *fallback_args]
 
 
-def _is_done(setting: GoProxySetting, record: SetupRecord | None, wanted: SetupRecord) -> bool:
+def _is_set_up(setting: GoProxySetting, record: SetupRecord | None, wanted: SetupRecord) -> bool:
     return setting.in_file == wanted.written and record == wanted
 
 

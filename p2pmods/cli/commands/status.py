@@ -32,7 +32,7 @@ from p2pmods.cli.terminal.output import (
     upstream_text,
 )
 from p2pmods.errors import printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -259,5 +259,5 @@ def _alarm_lines(alarms: list[AlarmSummary]) -> list[str]:
         FailureLine(f"Alarms ({len(alarms):,})"),
         head,
         *map(FailureLine, lines),
-        *hint_lines(f"run `{hint('alarms')}` to see what to do"),
+        *hint_lines(f"run `{suggest('alarms')}` to see what to do"),
     ]

@@ -41,7 +41,7 @@ from p2pmods.config.team_patterns import (
 from p2pmods.config.values import parse_peers
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -82,7 +82,7 @@ def create(name: str, data: Path | None, private: str | None) -> None:
         reject_public_patterns(directory, swarm.patterns, os.environ)
     if swarm != existing.get(name):
         others = [team for team in existing.values() if team.name != name]
-        notes += SharedPaths(swarms=(*others, swarm)).notes(name)
+        notes += SharedPaths(swarms=(*others, swarm)).pattern_warnings(name)
         for other in others:
             swarm = replace(swarm, patterns=subtract_patterns(swarm.patterns, other.patterns))
     joined = _join(directory, swarm)
@@ -105,17 +105,17 @@ def _print_invite(swarm: PrivateSwarm) -> None:
 def invite(name: str, data: Path | None) -> None:
     """Print the invite for a team. Raises UserError if the node is not in a team of that name."""
     directory = data_directory(data)
-    swarm, problem = _find(directory, name)
+    swarm, problem = _find_team(directory, name)
     if swarm is None:
         raise UserError(
             f"this node is not in a team named {printable(name)}\n"
-            f"hint: list your teams with `{hint('swarm list')}`, or create one with `{hint('swarm create NAME')}`"
+            f"hint: list your teams with `{suggest('swarm list')}`, or create one with `{suggest('swarm create NAME')}`"
         )
     _print_lines(filter(None, [problem]))
     _print_invite(swarm)
 
 
-def _find(directory: Path, name: str) -> tuple[PrivateSwarm | None, str | None]:
+def _find_team(directory: Path, name: str) -> tuple[PrivateSwarm | None, str | None]:
     """Return the team with this node's addresses, or None if the node is not in it.
 
     The second result is a message if the node is not currently connected to the team.
@@ -146,7 +146,7 @@ def rotate(name: str, data: Path | None, without: str | None) -> None:
     """
     if without is not None and not without.strip():
         raise UsageError(
-            f"--without is empty\nhint: pass a node ID or a prefix of one, as shown by `{hint('swarm list')}`"
+            f"--without is empty\nhint: pass a node ID or a prefix of one, as shown by `{suggest('swarm list')}`"
         )
     directory = data_directory(data)
     with connect_to_node(directory) as node:
@@ -181,7 +181,7 @@ def join(invite_text: str, data: Path | None) -> None:
         advice = ""
         _print_lines([f"Joined team {swarm.name}.", joined.problem])
     elif members:
-        advice = f"build with `{hint('run -- go build ./...')}` to download modules from your teammates"
+        advice = f"build with `{suggest('run -- go build ./...')}` to download modules from your teammates"
         echo(f"Joined team {swarm.name} ({plural(members, 'teammate')} online).")
     else:
         advice = "check that p2pmods is running on the machine that created the invite"
@@ -238,13 +238,13 @@ def _wait_for_members(directory: Path, name: str) -> int:
     """Wait for a teammate to connect and return how many are connected, or 0 after JOIN_TIMEOUT."""
     deadline = time.monotonic() + JOIN_TIMEOUT
     while True:
-        members = next((entry["members"] for entry in _report(directory) if entry["name"] == name), 0)
+        members = next((entry["members"] for entry in _swarm_reports(directory) if entry["name"] == name), 0)
         if members or time.monotonic() > deadline:
             return int(members)
         time.sleep(0.1)
 
 
-def _report(directory: Path) -> list[SwarmReport]:
+def _swarm_reports(directory: Path) -> list[SwarmReport]:
     """Return the `swarms` part of `status --json`."""
     with connect_to_node(directory) as node:
         return list(node.get("swarms")["swarms"])
@@ -253,14 +253,14 @@ def _report(directory: Path) -> list[SwarmReport]:
 def show(data: Path | None, *, as_json: bool) -> None:
     """Print the swarms."""
     directory = data_directory(data)
-    found = _report(directory)
+    found = _swarm_reports(directory)
     if as_json:
         report: SwarmsReport = {"swarms": found}
         echo_json(report)
         return
     if not found:
         echo("This node is not in any swarm.")
-        echo(f"hint: create a team with `{hint('swarm create NAME')}`")
+        echo(f"hint: create a team with `{suggest('swarm create NAME')}`")
         return
     for line in _listing(found, read_names(directory)):
         echo(line)
@@ -293,12 +293,12 @@ def leave(name: str, data: Path | None) -> None:
     if name not in read_joined_swarms(directory):
         raise UserError(
             f"cannot leave {printable(name)}: this node has not joined a team with that name\n"
-            f"hint: list your teams with `{hint('swarm list')}`; if this one comes from the `swarm` setting, "
+            f"hint: list your teams with `{suggest('swarm list')}`; if this one comes from the `swarm` setting, "
             "change the setting instead"
         )
     with connect_to_node(directory) as node:
         node.delete(f"swarms/{name}")
     echo(f"Left team {name} and deleted its secret.")
     _update_go_settings(directory, NO_PATTERNS)
-    if any(entry["name"] == name for entry in _report(directory)):
+    if any(entry["name"] == name for entry in _swarm_reports(directory)):
         _print_lines([f"warning: the running node stays in the team until it is restarted{HINT}{restart_hint()}"])

@@ -23,7 +23,7 @@ from p2pmods.config.sources import default_data, user_config_file
 from p2pmods.errors import P2pmodsError, UsageError, UserError, describe_error, printable
 from p2pmods.store.datadir.inventory import read_inventory
 from p2pmods.store.datadir.prepare import delete, is_locked, reason_not_to_delete
-from p2pmods.suggested_commands import command_line, hint
+from p2pmods.suggested_commands import command_line, suggest
 from p2pmods.system.onefile import standalone_binary
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class _Part:
     action: str = ""
 
 
-def uninstall(data: Path | None, *, is_sure: bool) -> int:
+def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
     """List what will be removed, ask for confirmation and remove it, continuing after failures.
 
     Return 1 if anything remains.
@@ -75,12 +75,12 @@ def uninstall(data: Path | None, *, is_sure: bool) -> int:
             *map(FailureLine, _data_loss_warnings(owned)),
         ]:
             echo(line)
-        if not is_sure and not sys.stdin.isatty():
+        if not skip_confirmation and not sys.stdin.isatty():
             raise UsageError(
                 "nothing was removed: cannot ask for confirmation without a terminal\n"
-                f"hint: run `{hint('uninstall --yes')}`"
+                f"hint: run `{suggest('uninstall --yes')}`"
             )
-        if not is_sure and not confirm("Continue?"):
+        if not skip_confirmation and not confirm("Continue?"):
             raise UserError("canceled: nothing was removed")
     remaining = [part for part in parts if not _try_remove(part)]
     if parts and not remaining:
@@ -198,7 +198,7 @@ def program_removal_command() -> str:
         return command_line("pipx", "uninstall", prefix.name)
     if (prefix / "uv-receipt.toml").is_file():
         return command_line("uv", "tool", "uninstall", prefix.name)
-    if service.is_in_cache(prefix):
+    if service.is_in_temporary_cache(prefix):
         cached = ("uv", "cache", "clean", "p2pmods") if "uv" in prefix.parts else ("rm", "-r", str(prefix))
         return command_line(*cached)
     if importlib.util.find_spec("pip") is None:

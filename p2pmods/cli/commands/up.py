@@ -28,7 +28,7 @@ from p2pmods.logs import configure_logs, may_rewrite_lines
 from p2pmods.mesh.discovery.interfaces import InterfaceKind
 from p2pmods.node import NODE_FILE, run_node
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import rename, unlink
 
 if TYPE_CHECKING:
@@ -157,7 +157,7 @@ def introduction(node: Node) -> list[str]:
     groups = {
         "Modules": [
             ("Data directory", str(config.data)),
-            ("Cache", f"{plural(module_count(held), 'module')}, {size(held['bytes'])}{_limit(held)}"),
+            ("Cache", f"{plural(module_count(held), 'module')}, {size(held['bytes'])}{_limit_text(held)}"),
             ("Go's module cache", _module_cache(config, held)),
             ("Upstream", _upstream(config)),
             ("Checksum database", config.sumdb.name if config.sumdb else "disabled (modules cannot be verified)"),
@@ -204,7 +204,7 @@ def _mesh_rows(node: Node, status: StatusReport) -> list[tuple[str, str]]:
         ("Discovery", _discovery(config, has_mdns=mesh["mdns"])),
         *labeled("Uploads", uploads),
         ("Requests", "peers can see which modules you request, except those matching a private pattern"),
-        *_seed(node, mesh),
+        *_seed_rows(node, mesh),
     ]
 
 
@@ -216,14 +216,14 @@ def _discovery(config: Config, *, has_mdns: bool) -> str:
     return f"{mdns}; configured peers: {', '.join(map(str, config.peers[:MAX_NAMED]))}{more}"
 
 
-def _seed(node: Node, mesh: MeshReport) -> list[tuple[str, str]]:
+def _seed_rows(node: Node, mesh: MeshReport) -> list[tuple[str, str]]:
     if mesh["seed"] is None or node.mesh is None:
         return []
     advice = "" if InterfaceKind.WIRED in node.mesh.local_addresses.kinds else " (a wired connection is recommended)"
     return [("Seed", f"copies the modules that peers download{advice}")]
 
 
-def _limit(held: CacheReport) -> str:
+def _limit_text(held: CacheReport) -> str:
     return "" if held["limit"] is None else f" (limit {size(held['limit'])})"
 
 
@@ -236,7 +236,7 @@ def _next_steps(config: Config, *, has_mesh: bool) -> list[tuple[str, str]]:
     ]
     if has_mesh:
         steps += [("List peers", "peers"), ("Pause uploads", "pause")]
-    return [(label, f"`{hint(command)}`") for label, command in steps]
+    return [(label, f"`{suggest(command)}`") for label, command in steps]
 
 
 def _upstream(config: Config) -> str:

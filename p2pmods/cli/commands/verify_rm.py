@@ -10,7 +10,7 @@ from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, echo_json, plural, split_hint, table
 from p2pmods.errors import UsageError, printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -25,7 +25,7 @@ def verify(names: list[str], data: Path | None, *, everything: bool, as_json: bo
     if everything == bool(names):
         raise UsageError(
             "expected either MODULE@VERSION arguments or --all\n"
-            f"hint: run `{hint('verify MODULE@VERSION')}` or `{hint('verify --all')}`"
+            f"hint: run `{suggest('verify MODULE@VERSION')}` or `{suggest('verify --all')}`"
         )
     modules = [parse_module_version(name) for name in names]
     with connect_to_node(data_directory(data)) as node:
@@ -42,7 +42,7 @@ def _print_verified(report: VerifyReport) -> None:
     checked, bad = plural(report["checked"], "file"), report["bad"]
     if not report["checked"]:
         echo_err("p2pmods: nothing to verify: no matching files are in the cache")
-        echo_err(f"hint: download modules with `{hint('get MODULE@VERSION')}`")
+        echo_err(f"hint: download modules with `{suggest('get MODULE@VERSION')}`")
     elif not bad:
         echo(f"Checked {checked}: no corruption found.")
     else:
@@ -55,7 +55,7 @@ def _print_verified(report: VerifyReport) -> None:
 def remove(names: list[str], data: Path | None, *, as_json: bool) -> int:
     """Remove module versions and block them. Return 1 if any of them was not cached."""
     if not names:
-        raise UsageError(f"no module specified\nhint: run `{hint('rm MODULE@VERSION')}`")
+        raise UsageError(f"no module specified\nhint: run `{suggest('rm MODULE@VERSION')}`")
     modules = [parse_module_version(name) for name in names]
     with connect_to_node(data_directory(data)) as node:
         report = node.post("rm", {"modules": [str(module) for module in modules]})
@@ -64,9 +64,9 @@ def remove(names: list[str], data: Path | None, *, as_json: bool) -> int:
     else:
         for name in report["removed"]:
             echo(f"Removed and blocked {printable(name)}.")
-            echo(f"hint: to unblock it, run `{hint(f'get {printable(name)}')}`")
+            echo(f"hint: to unblock it, run `{suggest(f'get {printable(name)}')}`")
         for name in report["missing"]:
             echo_err(f"p2pmods: cannot remove {printable(name)}: it is not in the cache")
         if report["missing"]:
-            echo_err(f"hint: list a module's cached versions with `{hint('why MODULE')}`")
+            echo_err(f"hint: list a module's cached versions with `{suggest('why MODULE')}`")
     return EXIT_FAILURE if report["missing"] else 0

@@ -27,7 +27,7 @@ from p2pmods.cli.terminal.output import (
     table,
 )
 from p2pmods.errors import UserError, printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -74,7 +74,7 @@ def why(module: str, data: Path | None, *, as_json: bool) -> None:
             if error.status != HTTPStatus.NOT_FOUND:
                 raise
             raise UserError(
-                f"no record of {wanted}: it is not in the cache\nhint: download it with `{hint(f'get {wanted}')}`"
+                f"no record of {wanted}: it is not in the cache\nhint: download it with `{suggest(f'get {wanted}')}`"
             ) from error
     if as_json:
         echo_json(report)
@@ -112,7 +112,7 @@ def _list_versions(name: str, directory: Path, *, as_json: bool) -> None:
         echo(line)
     if (more := found["count"] - len(rows)) > 0:
         echo(f"… and {more:,} more")
-    echo(f"hint: run `{hint('why MODULE@VERSION')}` to see where a version came from")
+    echo(f"hint: run `{suggest('why MODULE@VERSION')}` to see where a version came from")
 
 
 def _cached_files_text(entry: CachedVersion) -> str:
@@ -155,7 +155,7 @@ def format_why(report: WhyReport) -> list[str]:
         ]
         lines += _block(FailureLine(_MARKS.get(mark["state"], printable(mark["state"]))), rows)
         if mark["state"] == "removed":
-            advice.append(f"to unblock it, run `{hint(f'get {name}')}`")
+            advice.append(f"to unblock it, run `{suggest(f'get {name}')}`")
     if uploads := report.get("given"):
         lines += _block(
             "Uploads", [("TIME", "TEAMMATE"), *((date(upload["at"]), printable(upload["to"])) for upload in uploads)]
@@ -164,7 +164,7 @@ def format_why(report: WhyReport) -> list[str]:
         lines += ["", "Compiled packages", *_compiled_table(report["compiled"], "  ")]
     if report["alarms"]:
         lines += ["", "Alarms", *(FailureLine(f"  {printable(alarm['text'], 500)}") for alarm in report["alarms"])]
-        advice.append(f"run `{hint('alarms')}` to see what to do")
+        advice.append(f"run `{suggest('alarms')}` to see what to do")
     return [*lines, "", *hint_lines(*advice)] if advice else lines
 
 

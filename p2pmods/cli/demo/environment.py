@@ -34,7 +34,7 @@ TAMPERED_MODULE: Final = ModuleVersion("example.org/tampered", "v1.0.0")
 
 
 @dataclass(frozen=True, slots=True)
-class DemoWorld:
+class DemoEnvironment:
     """The demo's upstream and checksum database.
 
     `log` has the true hashes of all modules. `upstream` serves them, but with different contents for TAMPERED_MODULE.
@@ -44,7 +44,7 @@ class DemoWorld:
     log: ForkableLog
 
 
-def make_world() -> DemoWorld:
+def make_environment() -> DemoEnvironment:
     """Create the modules, their checksum records, and an upstream that serves both."""
     log = ForkableLog(DATABASE, os.urandom(16))
     upstream = FakeUpstream(sumdb=log.respond)
@@ -56,7 +56,7 @@ def make_world() -> DemoWorld:
             module, original if module is not TAMPERED_MODULE else _zip(module, mod, b"with a backdoor"), mod=mod
         )
     log.grow(5)
-    return DemoWorld(upstream, log)
+    return DemoEnvironment(upstream, log)
 
 
 def _zip(module: ModuleVersion, mod: bytes, description: bytes) -> bytes:

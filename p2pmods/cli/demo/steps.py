@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from p2pmods.cli.client.control_api import RunningNode
-    from p2pmods.cli.demo.environment import DemoWorld
+    from p2pmods.cli.demo.environment import DemoEnvironment
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.node import Node
 
@@ -43,7 +43,7 @@ class StartNode(Protocol):
     async def __call__(self, name: str, *peers: DemoNode) -> DemoNode: ...
 
 
-class Story:
+class DemoScript:
     """Runs the steps of the demo, and raises UserError if one fails.
 
     `download(url)` downloads the modules through a proxy and returns an error message, or "" on success.
@@ -51,7 +51,7 @@ class Story:
 
     def __init__(
         self,
-        world: DemoWorld,
+        world: DemoEnvironment,
         download: Callable[[str], str],
         client: str,
         start: StartNode,

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.cli.doctor.finding import Finding, failed, passed
 from p2pmods.cli.terminal.output import size
 from p2pmods.errors import printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import network_file_system_type, sync
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ def check_disk(data: Path, write_problem: str | None) -> Finding:
 
 
 def _move_hint() -> str:
-    return f"run `{hint('stop')}`, move the directory to a fast local disk, and set P2PMODS_DATA to its new path"
+    return f"run `{suggest('stop')}`, move the directory to a fast local disk, and set P2PMODS_DATA to its new path"
 
 
 def time_small_write(directory: Path) -> float:

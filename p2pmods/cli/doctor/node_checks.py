@@ -24,7 +24,7 @@ from p2pmods.cli.report.mesh import (
 )
 from p2pmods.cli.terminal.output import duration, plural, split_hint, upstream_text
 from p2pmods.errors import MESH_OFF, SUMDB_OFF, printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.system import macos
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def node_findings(report: StatusReport, config: Config) -> Iterator[Finding]:
     yield check_clock(health["clock_error"])
     mesh = report["mesh"]
     if mesh["state"] == "off":
-        yield check_no_mesh(mesh["problem"] or "", config)
+        yield check_mesh_off(mesh["problem"] or "", config)
         return
     online = online_peers(report["peers"])
     yield check_peers(mesh, online)
@@ -66,7 +66,7 @@ def node_findings(report: StatusReport, config: Config) -> Iterator[Finding]:
 def _connection_failure(subject: str, text: str, remedy: str) -> Finding:
     """Return a failed connection check, blaming macOS's local network permission if the error suggests it."""
     if macos.NO_ROUTE in text and macos.restricts_local_network():
-        remedy = f"{macos.ALLOW_HINT}, or run `{hint('up')}` in Terminal"
+        remedy = f"{macos.ALLOW_HINT}, or run `{suggest('up')}` in Terminal"
         text += " (macOS may be blocking access to the local network)"
     return failed(subject, text, remedy)
 
@@ -97,7 +97,9 @@ def check_sumdb(report: StatusReport, config: Config) -> Finding:
     sumdb = report["sumdb"]
     name, state = printable(sumdb["name"]), sumdb["state"]
     if state == "frozen":
-        return fixable("checksums", f"{name} signed conflicting trees, so new records are rejected", hint("alarms"))
+        return fixable(
+            "checksums", f"{name} signed conflicting trees, so new records are rejected", suggest("alarms")
+        )
     if state == "unreached" and report["held"]["unproven"]:
         advice = f"check the connection, or use a mirror with `--sumdb '{name} URL'`"
         return failed("checksums", f"{name} has not been reached, so new modules cannot be verified", advice)
@@ -113,7 +115,7 @@ def sumdb_disabled(config: Config) -> Finding:
         return failed("checksums", text, restart_hint())
     if "GOSUMDB" in config.origins["sumdb"]:
         return fixable("checksums", text, go_reset_command("GOSUMDB", "off".__eq__))
-    return failed("checksums", text, f"run `{hint('config')}` to see where `sumdb` is set")
+    return failed("checksums", text, f"run `{suggest('config')}` to see where `sumdb` is set")
 
 
 def check_clock(error: float | None) -> Finding:
@@ -127,12 +129,12 @@ def check_clock(error: float | None) -> Finding:
     return passed("clock", "in sync with the upstream")
 
 
-def check_no_mesh(problem: str, config: Config) -> Finding:
+def check_mesh_off(problem: str, config: Config) -> Finding:
     reason, advice = split_hint(problem)
     text = f"peer sharing is off: {reason}"
     if reason in (MESH_OFF, SUMDB_OFF) or not config.mesh or config.sumdb is None:
         return passed("peers", text)
-    return failed("peers", text, advice or f"run `{hint('config')}` and check `mesh`, `sumdb` and `swarm`")
+    return failed("peers", text, advice or f"run `{suggest('config')}` and check `mesh`, `sumdb` and `swarm`")
 
 
 def check_peers(mesh: MeshReport, online: list[PeerSummary]) -> Finding:

@@ -23,7 +23,7 @@ from p2pmods.errors import UserError, describe_error
 from p2pmods.gocmd.env import find_real_go, run_go
 from p2pmods.gocmd.settings import GoSettings, env_file
 from p2pmods.gomod.patterns import Patterns
-from p2pmods.suggested_commands import command_line, hint
+from p2pmods.suggested_commands import command_line, suggest
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ def route_private(data: Path, environ: Mapping[str, str], *, is_only_proxy: bool
     if (node := find_node(data)) is not None and "commands" not in node.get("status"):
         return [
             "warning: the running node is too old to serve private modules to the `go` command",
-            f"hint: restart the node, then run `{hint('setup --strict')}`",
+            f"hint: restart the node, then run `{suggest('setup --strict')}`",
         ]
     run_go(go, ["env", "-w", f"GONOPROXY={VIA_NODE}"], environ)
     return [

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.terminal.output import HINT, FailureLine, plural
 from p2pmods.errors import printable
-from p2pmods.suggested_commands import hint, quoted
+from p2pmods.suggested_commands import quoted, suggest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -117,9 +117,9 @@ def _advice(failures: Sequence[FailedDownload], *, is_offline: bool) -> list[str
         return ["check the module path and version, and that the upstream allows you to download it"]
     if first["verdict"] == "refused" and first["name"].endswith(_FILE_SUFFIXES):
         module = quoted(printable(_module_version(first["name"]), 500))
-        return [f"run `{hint(f'why {module}')}` for details"]
+        return [f"run `{suggest(f'why {module}')}` for details"]
     if is_offline:
         return ["turn off offline mode (`--offline` or the `offline` setting) and try again"]
     if first["verdict"] == "not found":
         return ["check the module path and version, and that GOPRIVATE matches the module if it is private"]
-    return [f"check your network connection, or run `{hint('doctor')}`"]
+    return [f"check your network connection, or run `{suggest('doctor')}`"]

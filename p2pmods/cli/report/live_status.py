@@ -11,7 +11,7 @@ import trio
 from p2pmods.cli.report.mesh import online_peers, peer_names_text, seed_text
 from p2pmods.cli.terminal.output import cached_text, plural, size, upstream_text
 from p2pmods.logs import CLEAR_LINE, BestEffortStream
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from p2pmods.node import Node
@@ -52,7 +52,7 @@ def status_line(status: StatusReport, width: int | None = None) -> str:
     from_upstream = sum(traffic[kind]["bytes"] for kind in ("upstream", "vcs") if kind in traffic)
     parts = []
     if status["alarms"]:
-        parts.append(f"{plural(len(status['alarms']), 'ALARM', 'ALARMS')} (run `{hint('alarms')}`)")
+        parts.append(f"{plural(len(status['alarms']), 'ALARM', 'ALARMS')} (run `{suggest('alarms')}`)")
     parts.append("peer sharing off" if mesh["state"] == "off" else plural(len(online_peers(status["peers"])), "peer"))
     if mesh["state"] == "paused":
         parts.append("uploads paused")

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural, split_hint
 from p2pmods.config.machine_names import read_names, short_id, with_names
 from p2pmods.errors import printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -41,7 +41,7 @@ _SINGLE_SOURCE_NAMES: Final = {"peer": "peer", "published": "published by", "imp
 
 def start_hint() -> str:
     """Return the advice for a node that is not running."""
-    return f"start it with `{hint('up')}`"
+    return f"start it with `{suggest('up')}`"
 
 
 def source_name(kind: str) -> str:
@@ -119,7 +119,7 @@ def mesh_advice(report: StatusReport | PeersReport) -> list[str]:
 
 def resume_hint() -> str:
     """Return the advice for a node whose uploads are paused."""
-    return f"resume uploads with `{hint('resume')}`"
+    return f"resume uploads with `{suggest('resume')}`"
 
 
 def swarm_text(name: str) -> str:

@@ -24,7 +24,7 @@ _SOURCES: Final = (
 )
 # Exit statuses of a command that was terminated by a signal.
 _SIGNAL_STATUSES: Final = tuple(128 + number for number in ALL_TERMINATION_SIGNALS)
-MAX_HELD_BACK: Final = 5  # Maximum number of versions that are named as hidden by the cooldown.
+MAX_HIDDEN_NAMED: Final = 5  # Maximum number of versions that are named as hidden by the cooldown.
 
 
 def summary_lines(
@@ -34,7 +34,7 @@ def summary_lines(
 
     `fresh` means that its module cache was empty.
     """
-    held_back = held_back_text(report)
+    held_back = cooldown_text(report)
     lines = [f"p2pmods: {held_back}"] if held_back else []
     downloads = summary(report, report.get("waited_s"))  # Count only the wait for the node, not compile time.
     if status == 0:
@@ -140,11 +140,11 @@ def _verification_text(report: SessionReport) -> str:
     return ", ".join(parts)
 
 
-def held_back_text(report: SessionReport) -> str:
+def cooldown_text(report: SessionReport) -> str:
     """Describe the versions that the cooldown hid from version lists, or return "" if none.
 
     Older nodes report none.
     """
     names = [printable(name) for name in report.get("held_back", [])]
-    more = f" and {len(names) - MAX_HELD_BACK} more" if len(names) > MAX_HELD_BACK else ""
-    return f"hidden by the cooldown: {', '.join(names[:MAX_HELD_BACK])}{more}" if names else ""
+    more = f" and {len(names) - MAX_HIDDEN_NAMED} more" if len(names) > MAX_HIDDEN_NAMED else ""
+    return f"hidden by the cooldown: {', '.join(names[:MAX_HIDDEN_NAMED])}{more}" if names else ""

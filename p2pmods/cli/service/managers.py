@@ -19,7 +19,7 @@ from xml.sax.saxutils import escape
 
 from p2pmods.cli.service.settings import LOG_FILE, settings_file
 from p2pmods.errors import UserError, printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.system import macos
 from p2pmods.system.onefile import p2pmods_arguments, standalone_binary
 from p2pmods.system.programs import invocation, look_path, windows_program
@@ -89,7 +89,7 @@ class Systemd:
             raise UserError(
                 "cannot install the service: systemd is not running for your user "
                 "(common in containers, in WSL and after `su`)\n"
-                f"hint: run `{hint('up')}` from the container's entrypoint or your shell's startup file{in_wsl}"
+                f"hint: run `{suggest('up')}` from the container's entrypoint or your shell's startup file{in_wsl}"
             )
 
     def installed(self) -> str | None:
@@ -219,7 +219,7 @@ class Launchd:
         return str(data / LOG_FILE)
 
     def advice(self) -> list[str]:
-        text = f"if `{hint('doctor')}` reports that macOS blocks the LAN, {macos.ALLOW_HINT}"
+        text = f"if `{suggest('doctor')}` reports that macOS blocks the LAN, {macos.ALLOW_HINT}"
         return [text] if macos.restricts_local_network() else []
 
 
@@ -340,7 +340,7 @@ def _run(*command: str) -> subprocess.CompletedProcess[bytes]:
     except FileNotFoundError as error:
         raise UserError(
             f"cannot manage the service: {command[0]} was not found\n"
-            f"hint: run `{hint('up')}` from your system's service manager"
+            f"hint: run `{suggest('up')}` from your system's service manager"
         ) from error
     except subprocess.TimeoutExpired as error:
         raise UserError(f"`{' '.join(command[:3])}` timed out after {COMMAND_TIMEOUT:.0f} s") from error

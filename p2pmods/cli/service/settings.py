@@ -16,10 +16,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
-from p2pmods.config.secret_files import make_data_directory, write_private_json
+from p2pmods.config.data_directory import make_data_directory
+from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.sources import user_config_file
 from p2pmods.errors import UserError
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ def read_settings(path: Path) -> ServiceSettings | None:
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}") from error
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-        raise UserError(f"{path} is damaged\nhint: run `{hint('service install')}` again") from error
+        raise UserError(f"{path} is damaged\nhint: run `{suggest('service install')}` again") from error
     return settings
 
 
@@ -96,7 +97,7 @@ def enter_service(path: Path) -> dict[str, Any]:
     """
     settings = read_settings(path)
     if settings is None:
-        raise UserError(f"{path} does not exist\nhint: run `{hint('service install')}` again")
+        raise UserError(f"{path} does not exist\nhint: run `{suggest('service install')}` again")
     os.environ.update(settings.environ)
     if sys.platform != "linux":
         make_data_directory(settings.data)

@@ -13,7 +13,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from p2pmods.errors import printable
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.util.redact import redact_urls
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ def split_hint(text: str, limit: int = 500) -> tuple[str, str]:
 
 def with_retry_hint(problem: str) -> str:
     """Append the advice for a request that the node did not respond to."""
-    return f"{problem}{HINT}check the node with `{hint('status')}`, then try again"
+    return f"{problem}{HINT}check the node with `{suggest('status')}`, then try again"
 
 
 def hint_lines(*advice: str) -> list[str]:

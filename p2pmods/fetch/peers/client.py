@@ -98,9 +98,9 @@ class RelayFetcher:
     def serve(self, mesh: Mesh) -> None:
         """Offer relaying to the peers in `mesh`."""
         mesh.relay.download = partial(self._relay, mesh)
-        mesh.relay.download_by_hash = partial(self._find, mesh)
+        mesh.relay.download_by_hash = partial(self._relay_by_hash, mesh)
 
-    async def _find(self, mesh: Mesh, key: FileKey, h1: str) -> None:
+    async def _relay_by_hash(self, mesh: Mesh, key: FileKey, h1: str) -> None:
         """Fetch a file by hash for a teammate. It is evicted before the files that this machine's builds use."""
         if self._disk_limiter.full_reason() is not None or not self._rate_limit.has_token(now=trio.current_time()):
             return
@@ -384,7 +384,7 @@ class PeerFetcher:
             with self.mesh.incoming_files.share(key, lease.terms.token, incoming):
                 yield incoming
         finally:
-            if not gate.is_open or not gate.is_verified:
+            if not gate.is_open or not gate.is_hashed:
                 gate.close("the download failed or could not be verified")
 
     async def advertise(self, result: FetchResult, incoming: IncomingFile, claim: ClaimDriver) -> None:

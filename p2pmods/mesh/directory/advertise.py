@@ -63,7 +63,7 @@ class StoreAdvertiser:
         self._needs_full_scan = True
         self._recent_cutoff = time.time() - (limits or SeedLimits()).max_backlog_age
         self._on_fetched = on_fetched
-        self._fetched_for_us: BoundedDict[FileKey, None] = BoundedDict(MAX_EXPECTED_FILES)
+        self._expected_from_home: BoundedDict[FileKey, None] = BoundedDict(MAX_EXPECTED_FILES)
 
     def offered(self) -> dict[FileKey, Holding]:
         """Return the files that peers can download from this node."""
@@ -95,14 +95,14 @@ class StoreAdvertiser:
             self._store.watch(None)
             self._needs_full_scan = True  # Changes go unreported until the next run, so that run must start over.
 
-    def fetched_for_us(self, key: FileKey) -> None:
+    def expect_from_home(self, key: FileKey) -> None:
         """Count a file as this node's own download, so that `on_fetched` is called once it is stored.
 
         A home downloaded the file on this node's behalf, and does not store it.
         """
-        self._fetched_for_us[key] = None
+        self._expected_from_home[key] = None
 
-    def reconsider(self) -> None:
+    def refresh(self) -> None:
         """Check every file again, because the sharing policy has changed."""
         self._needs_full_scan = True
         self._dirty.update(self._offered)  # Updating from a dict reuses the keys' hashes.
@@ -140,11 +140,11 @@ class StoreAdvertiser:
             for _ in range(min(KEYS_PER_CHECKPOINT, len(self._dirty))):
                 key = self._dirty.popitem()[0]
                 with error_boundary("file advertisement", file=str(key)):
-                    self._reconsider_one(key)
+                    self._refresh_file(key)
             self._wake()
             await trio.lowlevel.checkpoint()
 
-    def _reconsider_one(self, key: FileKey) -> None:
+    def _refresh_file(self, key: FileKey) -> None:
         try:
             files = self._store.indexed_copies(key) if self._policy.is_uploading else []
         except StoreError:
@@ -162,7 +162,7 @@ class StoreAdvertiser:
         if self._offered.get(stored.key) != holding:
             self._offered[stored.key] = holding
             self._advertiser.advertise(holding)
-            is_new = stored.key in self._fetched_for_us or stored.source.kind in _UPSTREAM_KINDS
-            self._fetched_for_us.pop(stored.key, None)
+            is_new = stored.key in self._expected_from_home or stored.source.kind in _UPSTREAM_KINDS
+            self._expected_from_home.pop(stored.key, None)
             if is_new and stored.source.at >= self._recent_cutoff:
                 self._on_fetched(stored.key)

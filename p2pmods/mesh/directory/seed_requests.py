@@ -111,7 +111,7 @@ class Replication:
         """Offer all new files to a seed. Each seed has its own task, so that a slow one does not delay the others."""
         self._not_before.pop(node, None)
         try:
-            if not self._policy.is_public or await self._was_private(node):
+            if not self._policy.is_public or await self._was_known_private(node):
                 while self._offered_up_to.get(node, 0) < self._count:
                     await self._offer_batch(node)
         except PeerError as error:
@@ -125,7 +125,7 @@ class Replication:
         finally:
             self._being_served.discard(node)
 
-    async def _was_private(self, node: str) -> bool:
+    async def _was_known_private(self, node: str) -> bool:
         """Return whether the seed was already known to be on a private network. Raise PeerError if it is not on one.
 
         A newly confirmed seed changes the ranking, so it is served in the next round.

@@ -100,7 +100,7 @@ class DirectoryServer:
         self._client: DirectoryClient | None = None
         for message_class, handler in (
             (Claim, self._on_claim),
-            (GrantIntent, _handle_legacy_intend),
+            (GrantIntent, _handle_legacy_grant_intent),
             (Lookup, self._on_lookup),
         ):
             links.on(message_class, handler)
@@ -378,6 +378,6 @@ class DirectoryClient:
         self.wake()
 
 
-async def _handle_legacy_intend(call: PeerRequest) -> None:
+async def _handle_legacy_grant_intent(call: PeerRequest) -> None:
     """Answer a home that runs an older version, which consults the other homes before it grants a lease."""
     await call.reply(GrantIntentReply(None, (), ()))

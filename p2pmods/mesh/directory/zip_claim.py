@@ -138,13 +138,13 @@ class ClaimDriver:
         self._is_over = True
         self._directory.tell_soon(self._machine.finished(holding))
 
-    def leave(self, *, out_of_reach: bool = False) -> None:
+    def leave(self, *, upstream_unreachable: bool = False) -> None:
         """End the claim, as a failure unless the zip has arrived. Do nothing if it has already ended."""
         if not self._is_over:
             self._is_over = True
             machine = self._machine
             self._directory.tell_soon(
-                machine.finished() if self._is_obtained else machine.failed(unreachable=out_of_reach)
+                machine.finished() if self._is_obtained else machine.failed(unreachable=upstream_unreachable)
             )
 
     async def release_at_shutdown(self) -> None:
@@ -227,14 +227,14 @@ class OpenClaims:
             await trio.sleep(min(remaining, WARM_UP_POLL_INTERVAL))
 
     @asynccontextmanager
-    async def claim(self, module: ModuleVersion, *, is_failing: bool = False) -> AsyncIterator[ClaimDriver]:
+    async def claim(self, module: ModuleVersion, *, upstream_failed: bool = False) -> AsyncIterator[ClaimDriver]:
         """Keep a claim open for `module`'s zip during the block.
 
         If `upstream_failed` is set, the homes are told that this node cannot download the zip for others.
         """
         key = self._swarm.object_key(module)
         capabilities = self._capabilities()
-        if is_failing:
+        if upstream_failed:
             capabilities = Capabilities(NO_UPSTREAM, capabilities.flags, capabilities.last_success_age)
         wanted = WantedZip(key, str(module), capabilities, self._record())
         machine = Claimant(wanted, self._context, now=trio.current_time())
@@ -248,7 +248,7 @@ class OpenClaims:
             except Exception as error:  # Otherwise, the nursery would wrap it in an exception group.
                 failure = error
             finally:
-                claim.leave(out_of_reach=isinstance(failure, Unreachable))
+                claim.leave(upstream_unreachable=isinstance(failure, Unreachable))
                 self.outcomes[claim.outcome] += 1
                 nursery.cancel_scope.cancel()
                 if self._claims.get(key) is claim:

@@ -106,9 +106,9 @@ class Candidates:
     monotonic clock.
     """
 
-    def __init__(self, node_id: str, *, is_member: Callable[[str], bool], entropy: Entropy) -> None:
+    def __init__(self, node_id: str, *, needs_no_dial: Callable[[str], bool], entropy: Entropy) -> None:
         self._own_id = node_id
-        self._is_member = is_member
+        self._needs_no_dial = needs_no_dial
         self._entropy = entropy
         self._entries: dict[DialAttempt, _Entry] = {}
         self._own_addresses: set[Address] = set()
@@ -139,7 +139,7 @@ class Candidates:
         ]
         answering = {entry.node_id for entry in found if entry.failures < UNRESPONSIVE_THRESHOLD}
         failing = {entry.node_id for entry in found if entry.node_id} - answering
-        return sum(node not in self._reachable and not self._is_member(node) for node in failing)
+        return sum(node not in self._reachable and not self._needs_no_dial(node) for node in failing)
 
     def note_reachable(self, node_id: str) -> None:
         """Record that packets pass between this machine and that of `node_id` on the current network."""
@@ -156,7 +156,7 @@ class Candidates:
         linked.
         """
         entry = self._entries.get(DialAttempt(address, None))
-        return entry is not None and entry.node_id is not None and self._is_member(entry.node_id)
+        return entry is not None and entry.node_id is not None and self._needs_no_dial(entry.node_id)
 
     def add(self, address: Address, source: AddressSource, node_id: str | None, *, now: float) -> None:
         """Add a hint that a node listens at `address`, whose port is 1 to 65535.
@@ -243,7 +243,7 @@ class Candidates:
     def _not_before(self, entry: _Entry, now: float) -> float:
         if entry.address in self._own_addresses:
             return now + RECHECK_DELAY
-        if entry.node_id is not None and self._is_member(entry.node_id):
+        if entry.node_id is not None and self._needs_no_dial(entry.node_id):
             return now + RECHECK_DELAY
         dialing_since = [
             e.dialing_since

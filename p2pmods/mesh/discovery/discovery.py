@@ -86,16 +86,16 @@ class Discovery:
         dial: Dial,
         sources: AddressSources,
         *,
-        is_member: Callable[[str], bool],
+        needs_no_dial: Callable[[str], bool],
         entropy: Entropy,
         on_hint: Callable[[str], None] = lambda _node: None,
     ) -> None:
         self._on_hint = on_hint
         self._node_id = node_id
         self._dial = dial
-        self._is_member = is_member
+        self._needs_no_dial = needs_no_dial
         self._sources = sources
-        self._candidates = Candidates(node_id, is_member=is_member, entropy=entropy)
+        self._candidates = Candidates(node_id, needs_no_dial=needs_no_dial, entropy=entropy)
         self._resolver = NameResolver()
         self._wake = trio.Event()
         self._network_changed = trio.Event()
@@ -126,7 +126,7 @@ class Discovery:
             for node, endpoints in self._met.items()
             if any((endpoint.host, endpoint.port) in addresses for endpoint in endpoints)
         )
-        return self._candidates.leads_to_member(address) or any(map(self._is_member, nodes))
+        return self._candidates.leads_to_member(address) or any(map(self._needs_no_dial, nodes))
 
     def on_network_changed(self, local_addresses: LocalAddresses) -> None:
         """Adopt this node's new addresses, and retry every candidate. Call this after a resume from sleep too."""

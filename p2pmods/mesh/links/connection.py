@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.adaptive_timeout import AdaptiveTimeout
     from p2pmods.mesh.links.limits import LinkLimits
     from p2pmods.mesh.links.request import Handler
-    from p2pmods.protocol.wire.outgoing import Budget
+    from p2pmods.protocol.wire.outgoing import ReceiveBudget
 
 _WRITE_SIZE: Final = 64 << 10  # bytes passed to TLS at once; after that, no control frame can overtake them
 _MIN_WAKE_WINDOW: Final = 64 << 10  # bytes of flow-control window that are worth waking a blocked sender for
@@ -33,7 +33,7 @@ class LinkOwner(Protocol):
     @property
     def limits(self) -> LinkLimits: ...
     @property
-    def budget(self) -> Budget: ...
+    def budget(self) -> ReceiveBudget: ...
     @property
     def adaptive_timeout(self) -> AdaptiveTimeout: ...
     def admit(self, link: Link) -> None:

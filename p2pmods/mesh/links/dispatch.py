@@ -13,7 +13,6 @@ from p2pmods.mesh.links.request import Handler, PeerRequest, RequestLink
 from p2pmods.mesh.links.response import PeerResponse
 from p2pmods.protocol.wire.codec import decode
 from p2pmods.protocol.wire.events import (
-    AnswerArrived,
     BodyEnded,
     Code,
     DataArrived,
@@ -22,6 +21,7 @@ from p2pmods.protocol.wire.events import (
     RequestArrived,
     RequestCanceled,
     RequestFailed,
+    ResponseArrived,
 )
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ class Dispatcher:
         if isinstance(event, DataArrived):
             if (response := self._responses.get(event.id)) is not None:
                 response.on_data(event.data)
-        elif isinstance(event, AnswerArrived | BodyEnded | RequestFailed):
+        elif isinstance(event, ResponseArrived | BodyEnded | RequestFailed):
             self._update_response(event)
         elif isinstance(event, RequestArrived) and nursery is not None:
             self._start_call(event.id, event.message, nursery)
@@ -92,11 +92,11 @@ class Dispatcher:
         elif isinstance(event, RequestCanceled):
             self._cancel_call(event.id)
 
-    def _update_response(self, event: AnswerArrived | BodyEnded | RequestFailed) -> None:
+    def _update_response(self, event: ResponseArrived | BodyEnded | RequestFailed) -> None:
         response = self._responses.get(event.id)
         if response is None:
             return
-        if isinstance(event, AnswerArrived):
+        if isinstance(event, ResponseArrived):
             response.on_head(event)
         elif isinstance(event, RequestFailed):
             response.on_failure(event)

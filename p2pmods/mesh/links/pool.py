@@ -24,7 +24,7 @@ from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code
-from p2pmods.protocol.wire.outgoing import Budget
+from p2pmods.protocol.wire.outgoing import ReceiveBudget
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -73,14 +73,14 @@ class Links:
         addresses: Callable[[str], list[Endpoint]],
         directory: Path,
         limits: LinkLimits | None = None,
-        budget: Budget | None = None,
+        budget: ReceiveBudget | None = None,
         on_linked: Callable[[str], None] = lambda _node_id: None,
         on_unlinked: Callable[[str], None] = lambda _node_id: None,
     ) -> None:
         self.node_id = id_of_key(key)
         self.port: int = listeners[0].getsockname()[1] if listeners else 0
         self.limits = limits or LinkLimits()
-        self.budget = budget or Budget()
+        self.budget = budget or ReceiveBudget()
         self.addresses = addresses
         self._listeners = tuple(listeners)
         self._contexts = tls_contexts(swarm, key, directory)

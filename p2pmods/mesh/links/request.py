@@ -62,12 +62,12 @@ class PeerRequest:
 
     async def reply(self, message: object) -> None:
         """Send a complete response. Raise ValueError if it is too long."""
-        self._link.mux.answer(self._request, encode(message), now=trio.current_time())
+        self._link.mux.respond(self._request, encode(message), now=trio.current_time())
         await self._done()
 
     async def reply_stream(self, message: object, length: int | None = None) -> None:
         """Send a response head that announces a body of `length` bytes, or of unknown length if it is None."""
-        self._link.mux.answer_stream(self._request, encode(message), length, now=trio.current_time())
+        self._link.mux.respond_with_body(self._request, encode(message), length, now=trio.current_time())
         self._link.flush()
         await trio.lowlevel.checkpoint()
 

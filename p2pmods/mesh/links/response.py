@@ -9,7 +9,7 @@ import trio
 
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.protocol.wire.codec import decode
-from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE, AnswerArrived, Code, RequestFailed
+from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE, Code, RequestFailed, ResponseArrived
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -36,7 +36,7 @@ class PeerResponse:
         self.length: int | None = 0
         self._link = link
         self._request = request
-        self._head: AnswerArrived | None = None
+        self._head: ResponseArrived | None = None
         self._chunks: deque[bytes] = deque()
         self._error: PeerError | RetryOnNewLink | None = None
         self._is_complete = False
@@ -94,7 +94,7 @@ class PeerResponse:
 
     # Interface for the dispatcher
 
-    def on_head(self, head: AnswerArrived) -> None:
+    def on_head(self, head: ResponseArrived) -> None:
         self._head = head
         self.length = head.length if head.has_body else 0
         self._is_complete = not head.has_body

@@ -11,7 +11,7 @@ from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.roles.machine import ASK_TIMEOUT
-from p2pmods.protocol.roles.messages import DialBack, DialBackReply, ListDirectors, WhoDirects
+from p2pmods.protocol.roles.messages import DialBack, DialBackReply, LegacyListDirectors, ListDirectors
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE, Code
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ class RoleDriver:
         self._on_change = on_change
         self._changed = trio.Event()
         links.on(DialBack, self._handle_dial_back)
-        for message_class in (ListDirectors, WhoDirects):
+        for message_class in (ListDirectors, LegacyListDirectors):
             links.on(message_class, self._handle_list_directors)
 
     def wake(self) -> None:

@@ -17,8 +17,8 @@ from p2pmods.errors import PeerError
 from p2pmods.protocol.membership.actions import (
     Action,
     AskByLink,
+    DialEndpoint,
     Event,
-    MeetByLink,
     ProbeByLink,
     TellByLink,
 )
@@ -173,7 +173,7 @@ class SwimDriver:
                     self._machine.link_failed(node, now=trio.current_time())
             case TellByLink(node, message):
                 await self._links.notify(node, message)
-            case MeetByLink(endpoint):
+            case DialEndpoint(endpoint):
                 await self._dial_member(endpoint)
         self.wake()
 
@@ -197,7 +197,7 @@ class SwimDriver:
             )
         except PeerError:
             return
-        self._machine.met(node, now=trio.current_time())
+        self._machine.on_connected(node, now=trio.current_time())
 
     async def _handle_request(self, call: PeerRequest) -> None:
         response = self._machine.receive_request(call.peer, call.message, now=trio.current_time())

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, NoOffer, race
+from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, NoResult, race
 from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.mesh.membership.fallback_peers import neighbors
@@ -128,7 +128,7 @@ class HashClient:
             Attempt(partial(self._ask, node, request), DEFAULT_HEAD_START * (node == self._last_provider))
             for node in nodes
         )
-        with suppress(NoOffer):
+        with suppress(NoResult):
             return await race(attempts, close=lambda late: late.discard_nowait())
         return None
 
@@ -140,7 +140,7 @@ class HashClient:
                 pass
             except PeerError:
                 self._bans.unreachable.ban(node, now=trio.current_time())
-        raise NoOffer
+        raise NoResult
 
     async def _request(self, node: str, request: GetByHash) -> PeerResponse:
         deadline = trio.current_time() + self._limits.request_timeout

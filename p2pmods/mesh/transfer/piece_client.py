@@ -22,9 +22,9 @@ from p2pmods.protocol.transfer.messages import (
     Follow,
     FollowAck,
     GetPieces,
-    ObjectName,
     PieceHashes,
     Pieces,
+    ZipName,
 )
 from p2pmods.protocol.transfer.piece_list import PieceList
 
@@ -44,7 +44,7 @@ log = structlog.get_logger()
 
 async def get_pieces(
     links: Links,
-    name: ObjectName,
+    name: ZipName,
     request: PieceRequest,
     length: int | None,
     put: Callable[[int, bytes], None],
@@ -92,7 +92,7 @@ async def follow(
     links: Links,
     node: str,
     wanted: Follow,
-    on_news: Callable[[Announcement], None],
+    on_announcement: Callable[[Announcement], None],
     limits: DownloadLimits,
     *,
     on_started: Callable[[], None] = lambda: None,
@@ -110,7 +110,7 @@ async def follow(
         reader = AnnouncementReader()
         async for data in response:
             for announcement in reader.feed(data):
-                on_news(announcement)
+                on_announcement(announcement)
                 await trio.lowlevel.checkpoint()  # One read can contain very many announcements.
     finally:
         with trio.CancelScope(shield=True):
@@ -153,7 +153,7 @@ class PieceClient:
 
     async def download(
         self,
-        name: ObjectName,
+        name: ZipName,
         sources: Sequence[str],
         buffer: PieceBuffer,
         received: Callable[[int], None],
@@ -177,7 +177,7 @@ class _PieceTransfer:
     def __init__(
         self,
         client: PieceClient,
-        name: ObjectName,
+        name: ZipName,
         buffer: PieceBuffer,
         received: Callable[[int], None],
         signer: bytes | None,
@@ -190,7 +190,7 @@ class _PieceTransfer:
         self._machine = PieceDownloadSession(
             client.links.node_id, self._list, buffer, received, client.records.learn, client.entropy, client.limits
         )
-        self._download = self._machine.picker
+        self._picker = self._machine.picker
         self._source = PieceSource(self._machine.offer, buffer.storage.read, buffer.gate, on_follower=self._add)
         self._followed: dict[str, trio.CancelScope] = {}
         self._scopes: dict[int, trio.CancelScope] = {}  # the cancel scope of each request in flight
@@ -215,7 +215,7 @@ class _PieceTransfer:
             self._source.stop("download stopped")
             raise
         responsible = self._machine.responsible()
-        senders = self._download.providers() or [responsible]
+        senders = self._picker.providers() or [responsible]
         for sender in senders[:1]:
             self._client.by_peer.add(sender, 0, files=1)
         return [responsible, *reversed(senders)]
@@ -230,7 +230,7 @@ class _PieceTransfer:
 
     async def _request_pieces(self, tasks: Tasks) -> None:
         """Follow peers and request pieces until the download completes or fails. Raise PeerError."""
-        while self._failure is None and not self._download.is_complete:
+        while self._failure is None and not self._picker.is_complete:
             now = trio.current_time()
             for node in self._machine.to_follow():
                 self._followed[node] = trio.CancelScope()
@@ -258,7 +258,7 @@ class _PieceTransfer:
 
     async def _follow(self, node: str) -> None:
         wanted = Follow(self._name, len(self._list.hashes), self._client.records.record.raw)
-        on_announcement, on_started = partial(self._receive_news, node), partial(self._download.joined, node)
+        on_announcement, on_started = partial(self._receive_announcement, node), partial(self._picker.joined, node)
         try:
             with self._followed[node]:
                 await follow(self._client.links, node, wanted, on_announcement, self._limits, on_started=on_started)
@@ -274,9 +274,9 @@ class _PieceTransfer:
             del self._followed[node]
             self._changed.unpark_all()
 
-    def _receive_news(self, node: str, news: Announcement) -> None:
-        self._machine.receive_announcement(node, news)
-        if isinstance(news, PieceHashes):
+    def _receive_announcement(self, node: str, announcement: Announcement) -> None:
+        self._machine.receive_announcement(node, announcement)
+        if isinstance(announcement, PieceHashes):
             self._source.changed()
         self._changed.unpark_all()
 
@@ -289,7 +289,7 @@ class _PieceTransfer:
                 await get_pieces(self._client.links, self._name, request, self._list.length, put, self._limits)
         except PeerRefused as error:
             if error.code == BUSY:
-                self._download.busy(request.node, now=trio.current_time())
+                self._picker.busy(request.node, now=trio.current_time())
             else:
                 self._unfollow(request.node)
         except PeerError as error:
@@ -299,7 +299,7 @@ class _PieceTransfer:
             self._fail(error)
         finally:
             del self._scopes[id(request)]
-            self._download.ended(request)
+            self._picker.ended(request)
             self._changed.unpark_all()
 
     def _receive_piece(self, node: str, piece: int, data: bytes) -> None:

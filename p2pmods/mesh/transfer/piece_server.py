@@ -95,7 +95,7 @@ class PieceServer:
         offer = source.offer
         if not offer.follow(call.peer, call.message, self._limits.max_followers, now=trio.current_time()):
             await call.reply_stream(FollowAck())
-            await _send_news(call, offer.referrals(call.peer))
+            await _send_announcements(call, offer.referrals(call.peer))
             await call.end()
             return
         try:
@@ -120,8 +120,8 @@ class PieceServer:
         try:
             await call.reply_stream(FollowAck())
             while True:
-                if announcements := source.news(call.peer):
-                    await _send_news(call, announcements)
+                if announcements := source.announcements(call.peer):
+                    await _send_announcements(call, announcements)
                 else:
                     await source.wait()
                     await trio.sleep(ANNOUNCE_DELAY)
@@ -191,6 +191,6 @@ class PieceServer:
             log.debug("failed to get piece announcements from peer", peer=node, reason=str(error))
 
 
-async def _send_news(call: PeerRequest, news: list[Announcement]) -> None:
-    if news:
-        await call.send(b"".join(map(pack_announcement, news)))
+async def _send_announcements(call: PeerRequest, announcements: list[Announcement]) -> None:
+    if announcements:
+        await call.send(b"".join(map(pack_announcement, announcements)))

@@ -19,7 +19,7 @@ from p2pmods.mesh.transfer.sender import FilesForPeers, OpenFile, find_incoming,
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.transfer.distribution import PieceDistribution
-from p2pmods.protocol.transfer.messages import PIECE_SIZE, Announcement, GetPieces, ObjectName
+from p2pmods.protocol.transfer.messages import PIECE_SIZE, Announcement, GetPieces, ZipName
 from p2pmods.protocol.transfer.piece_announcements import PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.store.datadir import fs
@@ -68,11 +68,11 @@ class PieceSource:
         self._gate = gate
         self._descriptor: int | None = None
         self._stop_reason: str | None = None
-        self._news = trio.lowlevel.ParkingLot()
+        self._waiters = trio.lowlevel.ParkingLot()
         gate.watch(self.changed)
 
     @property
-    def name(self) -> ObjectName:
+    def name(self) -> ZipName:
         return self.pieces.name
 
     @property
@@ -88,14 +88,14 @@ class PieceSource:
         self.offer.grew(now=trio.current_time())
         self.changed()
 
-    def news(self, node: str) -> list[Announcement]:
+    def announcements(self, node: str) -> list[Announcement]:
         """Return the pending announcements for a follower. Raise PieceSourceStopped."""
         self.check()
         return self.offer.announcements(node, is_open=self._gate.is_open, now=trio.current_time())
 
     def changed(self) -> None:
         """Wake the followers' tasks, because there may be something to announce."""
-        self._news.unpark_all()
+        self._waiters.unpark_all()
 
     def stop(self, reason: str) -> None:
         """Stop uploading, and notify the followers. This is idempotent."""
@@ -108,7 +108,7 @@ class PieceSource:
         """Wait until there may be something to announce. Raise PieceSourceStopped."""
         self.check()
         with trio.move_on_at(self.offer.next_timer()):
-            await self._news.park()
+            await self._waiters.park()
         self.check()
 
     def check(self) -> None:
@@ -156,9 +156,9 @@ class PieceSources:
     """All piece sources of this node, indexed by object name."""
 
     def __init__(self) -> None:
-        self._sources: OrderedDict[ObjectName, PieceSource] = OrderedDict()
+        self._sources: OrderedDict[ZipName, PieceSource] = OrderedDict()
 
-    def find(self, name: ObjectName) -> PieceSource | None:
+    def find(self, name: ZipName) -> PieceSource | None:
         source = self._sources.get(name)
         return None if source is None or source.is_stopped else source
 
@@ -168,7 +168,7 @@ class PieceSources:
         self._sources[source.name] = source
         self.sweep()
 
-    def remove(self, name: ObjectName, reason: str) -> None:
+    def remove(self, name: ZipName, reason: str) -> None:
         """Stop and drop the source with this name, if there is one."""
         source = self._sources.pop(name, None)
         if source is not None:
@@ -224,7 +224,7 @@ class PieceLists:
         finally:
             self.piece_sources.close()
 
-    async def find_or_create(self, name: ObjectName, key: FileKey) -> PieceSource | None:
+    async def find_or_create(self, name: ZipName, key: FileKey) -> PieceSource | None:
         """Return the object's source, creating it if necessary, or None if this node does not have the object."""
         source = self.piece_sources.find(name)
         if source is not None:
@@ -245,10 +245,10 @@ class PieceLists:
         file.close()
         return existing
 
-    def _new_offer(self, name: ObjectName, distribution: PieceDistribution | None = None) -> PieceOffer:
+    def _new_offer(self, name: ZipName, distribution: PieceDistribution | None = None) -> PieceOffer:
         return PieceOffer(PieceList(name, public_bytes(self._signing_key)), self._signing_key, distribution)
 
-    def _add_incoming(self, name: ObjectName, incoming: IncomingFile) -> PieceSource:
+    def _add_incoming(self, name: ZipName, incoming: IncomingFile) -> PieceSource:
         source = PieceSource(self._new_offer(name, PieceDistribution()), incoming.read_function(), incoming.gate)
         self.piece_sources.add(source)
         self._nursery.start_soon(_make_list, source, self._hash_incoming, incoming)
@@ -277,7 +277,7 @@ class PieceLists:
         source.is_arriving = False
         source.grew()
 
-    def _add_stored(self, name: ObjectName, file: OpenFile) -> PieceSource:
+    def _add_stored(self, name: ZipName, file: OpenFile) -> PieceSource:
         source = PieceSource(
             self._new_offer(name),
             lambda at, length: file.read(at, min(length, file.size - at)),

@@ -16,7 +16,7 @@ from p2pmods.mesh.transfer.piece_client import PieceClient, retry_while_busy
 from p2pmods.mesh.transfer.slow_transfer import abort_if_slow
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, ActiveDownload, Holder
 from p2pmods.protocol.identity.key import public_key_from_id
-from p2pmods.protocol.transfer.messages import IN_PIECES, KINDS, MAX_METADATA_BODY, FileHead, GetFile, ObjectName
+from p2pmods.protocol.transfer.messages import IN_PIECES, KINDS, MAX_METADATA_BODY, FileHead, GetFile, ZipName
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -65,7 +65,7 @@ class ZipReceiver:
         """
         chosen = holders_of_most_common(holders)
         if chosen and chosen[0].size >= PIECE_THRESHOLD and not self._need_relay(chosen):
-            name = ObjectName(key.module.path, key.module.version, chosen[0].sha256, None)
+            name = ZipName(key.module.path, key.module.version, chosen[0].sha256, None)
             try:
                 with self._track_progress(received, "") as count:
                     return await self._piece_client.download(name, [holder.node for holder in chosen], buffer, count)
@@ -119,7 +119,7 @@ class ZipReceiver:
             sender = await self._whole_from_fetcher(key, fetch, buffer, received)
             if sender is not None:
                 return [sender]
-        name = ObjectName(key.module.path, key.module.version, None, fetch.token)
+        name = ZipName(key.module.path, key.module.version, None, fetch.token)
         signer = public_key_from_id(fetch.fetcher)
         return await self._piece_client.download(name, [fetch.fetcher], buffer, received, signer=signer)
 
@@ -137,7 +137,7 @@ class ZipReceiver:
                 return None
             raise
         if sender is None:
-            buffer.cut_into_pieces()
+            buffer.split_into_pieces()
         return sender
 
     async def download_whole(self, key: FileKey, source: Holder | ActiveDownload, sink: ByteSink) -> str:

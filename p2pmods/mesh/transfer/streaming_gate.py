@@ -91,7 +91,7 @@ class StreamingGate:
         return self._computed_h1 is not None or self._is_public is True
 
     @property
-    def is_verified(self) -> bool:
+    def is_hashed(self) -> bool:
         """Whether the zip is complete and its hash has been computed."""
         return self._computed_h1 is not None
 

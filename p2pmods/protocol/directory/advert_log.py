@@ -88,7 +88,7 @@ class AdvertLog:
         """An upper bound on the number of changes in the next advert."""
         return min(len(self._queued if self._unacknowledged is None else self._unacknowledged), MAX_DELTAS)
 
-    def advert(self, session: bytes, record: bytes) -> Advert:
+    def next_advert(self, session: bytes, record: bytes) -> Advert:
         """Return the next advert to send. The same advert is returned until it has been acknowledged."""
         if self._unacknowledged is None:
             self._unacknowledged = self._next_batch()
@@ -114,12 +114,12 @@ class AdvertLog:
                     break
         return batch
 
-    def acknowledge(self, answer: AdvertAck, *, now: float) -> bool:
+    def acknowledge(self, response: AdvertAck, *, now: float) -> bool:
         """Process the home's response. Return False if it rejected the advert; the caller must then call
         `restart`.
         """
         self._is_in_flight = self.is_unanswered = False
-        if answer.next_sequence != self._sequence + 1:
+        if response.next_sequence != self._sequence + 1:
             self._back_off(now)
             return False
         self._sequence += 1

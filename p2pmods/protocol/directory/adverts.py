@@ -64,7 +64,7 @@ class Advertiser:
         self._legacy_directors: frozenset[str] = frozenset()
         self._homes: dict[bytes, tuple[str, ...]] = {}  # for each key, the nodes to which it is advertised
         self._directors = rendezvous.directors  # the nodes that may be sent adverts
-        self._unplaced: dict[bytes, Holding] = {}  # keys whose homes may have changed and must be recomputed
+        self._keys_to_reassign: dict[bytes, Holding] = {}  # keys whose homes may have changed and must be recomputed
         self._joined: frozenset[str] = frozenset()  # directors that joined since `_keys_to_reassign` was last empty
         # Directors that left since `_keys_to_reassign` was last empty. One that has returned has lost this node's
         # entries.
@@ -102,7 +102,7 @@ class Advertiser:
         if key not in self._holdings or isinstance(self._holdings[key], LeafHolding):
             self.withdraw(key)
 
-    def linked(self, node: str) -> None:
+    def on_connected(self, node: str) -> None:
         """Handle a new link to `node`.
 
         A director forgets a leaf's files when their last link closes, so a leaf checks whether its log still exists.
@@ -125,12 +125,12 @@ class Advertiser:
         for home in self._logs.keys() - directors:
             del self._logs[home]
             self._active_logs.pop(home, None)
-        if not self._unplaced:
+        if not self._keys_to_reassign:
             self._joined = self._left = frozenset()
         self._joined |= directors - self._directors
         self._left |= self._directors - directors
         self._directors, self._via_directors, self._legacy_directors = directors, via_directors, view.legacy_directors
-        self._unplaced = self._holdings.copy()
+        self._keys_to_reassign = self._holdings.copy()
 
     def _recipients(
         self, key: bytes, before: tuple[str, ...] = (), joined: frozenset[str] = frozenset()
@@ -152,10 +152,10 @@ class Advertiser:
             if home in self._directors and home not in keep:
                 self._activate_log(home).put(key, None)
 
-    def _place_batch(self) -> None:
+    def _reassign_batch(self) -> None:
         joined = self._joined & self._directors
-        for key in list(itertools.islice(self._unplaced, KEYS_PER_CALL)):
-            del self._unplaced[key]
+        for key in list(itertools.islice(self._keys_to_reassign, KEYS_PER_CALL)):
+            del self._keys_to_reassign[key]
             if key in self._holdings:
                 self._assign_to_homes(key, joined)
 
@@ -170,14 +170,14 @@ class Advertiser:
                 self._activate_log(home).put(key, self._holdings[key])
         self._withdraw_from(informed, key, keep=after)
 
-    def answered(self, ask_id: int, answer: AdvertAck, *, now: float) -> None:
+    def answered(self, ask_id: int, response: AdvertAck, *, now: float) -> None:
         """Process a home's response, which either acknowledges the advert or asks for a new log."""
         log = self._asks.pop(ask_id, None)
         if log is None:
             return
         if log.is_unanswered:
             self.on_home_recovered(log.home)
-        if not log.acknowledge(answer, now=now):
+        if not log.acknowledge(response, now=now):
             log.restart(self._holdings[key] for key, homes in self._homes.items() if log.home in homes)
         if log.next_timer() == math.inf and self._active_logs.get(log.home) is log:
             del self._active_logs[log.home]
@@ -190,21 +190,21 @@ class Advertiser:
 
     def due(self, *, now: float) -> list[Ask]:
         """Return the adverts to send now. After a change of directors, also reassign the next batch of keys."""
-        self._place_batch()
+        self._reassign_batch()
         asks = []
         for log in self._active_logs.values():
             if log.next_timer() > now:
                 continue
-            if not self._rate.take(now=now, share=max(log.size / MAX_DELTAS, MIN_ADVERT_COST)):
+            if not self._rate.take(now=now, cost=max(log.size / MAX_DELTAS, MIN_ADVERT_COST)):
                 break
             ask_id = next(self._ask_ids)
             self._asks[ask_id] = log
-            asks.append(Ask(ask_id, log.home, log.advert(self._session, self.record), ADVERT_TIMEOUT))
+            asks.append(Ask(ask_id, log.home, log.next_advert(self._session, self.record), ADVERT_TIMEOUT))
         return asks
 
     def next_timer(self) -> float:
         """Return the time at which to call `due`, or math.inf if there is nothing to send."""
-        if self._unplaced:
+        if self._keys_to_reassign:
             return -math.inf
         soonest = min((log.next_timer() for log in self._active_logs.values()), default=math.inf)
         return max(soonest, self._rate.next_at())

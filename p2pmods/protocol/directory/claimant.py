@@ -31,7 +31,7 @@ from p2pmods.protocol.directory.messages import (
     DONE,
     FAILED,
     LEFT,
-    MAX_SIZE,
+    MAX_ZIP_SIZE,
     PIECE_THRESHOLD,
     STOPPED,
     ActiveDownload,
@@ -156,7 +156,7 @@ class OwnedLease:
         keep waiting even if they get no data: either the upstream is throttling this node, or the zip cannot be
         shared until it is complete.
         """
-        self._received, self._limited_until = min(received, MAX_SIZE), now + limited
+        self._received, self._limited_until = min(received, MAX_ZIP_SIZE), now + limited
 
     def renewals(self, *, now: float) -> list[Tell]:
         """Return a renewal for each home if one is due."""
@@ -215,7 +215,7 @@ class Claimant:
         self._fetched = 0  # bytes received from the upstream
         self._abandoned_tokens: set[bytes] = set()  # lease tokens of the fetchers that this claim gave up on
         self._referrers: list[str] = []  # homes that named the current fetcher
-        self._alone_at = math.inf
+        self._go_upstream_at = math.inf
         self._retry_at = math.inf  # when to claim again after a RetryAfter
         # When the first RetryAfter arrived from any home, and from the current home.
         self._first_deferred_at = self._home_deferred_at = math.inf
@@ -232,17 +232,17 @@ class Claimant:
         """The time at which the claim goes to the upstream, unless data or a valid reason to wait extends it."""
         return self._deadline.at
 
-    def answered(self, ask_id: int, answer: object, *, now: float) -> list[ClaimAction]:
+    def answered(self, ask_id: int, response: object, *, now: float) -> list[ClaimAction]:
         """Process a home's response. A home that sends an unusable response is banned."""
         if not self._query.complete(ask_id):
             return []
-        match answer:
+        match response:
             case Providers(holders) if holders:
-                return self._providers_named(answer, now)
+                return self._providers_named(response, now)
             case Wait(download) if download.fetcher != self._context.node:
                 is_same = not isinstance(self._source, tuple) and self._source.token == download.token
                 is_current = is_same and self.state is ClaimState.RECEIVING
-                return self._fetcher_confirmed(answer, now) if is_current else self._fetcher_named(answer, now)
+                return self._fetcher_confirmed(response, now) if is_current else self._fetcher_named(response, now)
             case Grant(terms) if terms.fetcher == self._context.node and has_valid_signature(terms, self._wanted.key):
                 if self.owned_lease is not None and self.owned_lease.terms.token == terms.token:
                     return self._reject_grant(terms.token, now)
@@ -330,7 +330,7 @@ class Claimant:
 
     def wake(self, *, now: float) -> list[ClaimAction]:
         """Recover from sleep, during which the lease has expired and the homes' responses have become stale."""
-        self._query.drop()
+        self._query.cancel()
         self._query.reset()
         if self.state is ClaimState.FETCHING and self.owned_lease is not None:
             self.owned_lease.is_over = True
@@ -348,9 +348,9 @@ class Claimant:
             if self.state is ClaimState.FETCHING and self.owned_lease is not None
             else []
         )
-        self._query.drop()
+        self._query.cancel()
         self._query.reset()
-        self._source_count, self._referrers, self._alone_at = 0, [], math.inf
+        self._source_count, self._referrers, self._go_upstream_at = 0, [], math.inf
         self._transition(ClaimEvent.NETWORK_CHANGED)
         return [*released, CancelTransfers()]
 
@@ -380,7 +380,7 @@ class Claimant:
             soonest = min(soonest, self._retry_at)
         elif self.state is ClaimState.RECEIVING and not self.is_asking:
             soonest = min(soonest, self._detector.due(now=now))
-        return min(soonest, self._alone_at)
+        return min(soonest, self._go_upstream_at)
 
     def handle_timer(self, *, now: float) -> list[ClaimAction]:
         """Do whatever is due: ask a home, renew the lease or go to the upstream. The first call starts the claim."""
@@ -388,7 +388,7 @@ class Claimant:
             return [*self.owned_lease.renewals(now=now)]
         if self.state not in UNDECIDED:
             return []
-        if now >= self._deadline.at or now >= self._alone_at:
+        if now >= self._deadline.at or now >= self._go_upstream_at:
             return self._go_upstream(now)
         if self.state is ClaimState.WARMING_UP and now >= self._context.cold_start.warmed_up_at():
             self._transition(ClaimEvent.READY)
@@ -415,9 +415,9 @@ class Claimant:
         asks = query.ask_next(urgent=query.urgent, now=now) or query.ask_first(None, urgent=query.urgent, now=now)
         return [*asks] or self._fall_back(now)
 
-    def _providers_named(self, answer: Providers, now: float) -> list[ClaimAction]:
+    def _providers_named(self, response: Providers, now: float) -> list[ClaimAction]:
         fetcher = None if isinstance(self._source, tuple) else self._source.fetcher
-        if finished := next((holder for holder in answer.holders if holder.node == fetcher), None):
+        if finished := next((holder for holder in response.holders if holder.node == fetcher), None):
             self._referrers = []  # the fetcher has finished, so its referrers were right
             is_in_pieces = (
                 finished.size >= PIECE_THRESHOLD and self.state is ClaimState.RECEIVING and not self._query.urgent
@@ -427,38 +427,38 @@ class Claimant:
                 # would all depend on the one provider.
                 return []
         self._ban_referrers(now)
-        nodes = tuple([holder.node for holder in answer.holders])
-        return self._receive(nodes, FetchFrom(answer.holders, answer.records), now)
+        nodes = tuple([holder.node for holder in response.holders])
+        return self._receive(nodes, FetchFrom(response.holders, response.records), now)
 
-    def _fetcher_confirmed(self, answer: Wait, now: float) -> list[ClaimAction]:
+    def _fetcher_confirmed(self, response: Wait, now: float) -> list[ClaimAction]:
         """Handle a Wait that names the current fetcher again."""
         self._referrers.append(self._query.home)
-        has_complained, is_limited = self._query.urgent, self._accept_limited(answer, now)
+        has_complained, is_limited = self._query.urgent, self._accept_limited(response, now)
         match min(self._losses, 2), has_complained, is_limited:
             case (1, _, _):  # lost once, but others may still reach it: try one more time
                 self._losses += 1
-                return [StreamFromFetcher(answer.download, answer.record)]
+                return [StreamFromFetcher(response.download, response.record)]
             case (2, True, _) | (0, True, False):  # lost again, or too slow for no accepted reason
                 return self._repeat_complaint(
-                    answer.download, now, may_repeat=self._detector.has_begun or answer.limited
+                    response.download, now, may_repeat=self._detector.has_begun or response.limited
                 )
             case (_, False, False):  # this node only asked, without complaining
-                return [] if self._extend_wait(answer.download, now) else self._give_up(now)
+                return [] if self._extend_wait(response.download, now) else self._give_up(now)
         return []
 
-    def _fetcher_named(self, answer: Wait, now: float) -> list[ClaimAction]:
-        download = answer.download
+    def _fetcher_named(self, response: Wait, now: float) -> list[ClaimAction]:
+        download = response.download
         self._ban_referrers(now)
         self._referrers = [self._query.home]
         if download.fetcher in self._context.provider_bans.avoided(now=now):
             return [*self._query.ask_next(download.token, urgent=True, now=now)] or self._fall_back(now)
-        actions = self._receive(download, StreamFromFetcher(download, answer.record), now)
-        self._accept_limited(answer, now)
+        actions = self._receive(download, StreamFromFetcher(download, response.record), now)
+        self._accept_limited(response, now)
         return actions
 
-    def _accept_limited(self, answer: Wait, now: float) -> bool:
+    def _accept_limited(self, response: Wait, now: float) -> bool:
         """Extend the deadline and return True if the home credibly says that the fetcher is limited."""
-        is_limited = answer.limited and self._detector.extend_for_limited(answer.download.received, now=now)
+        is_limited = response.limited and self._detector.extend_for_limited(response.download.received, now=now)
         if is_limited:
             self._deadline.extend(now=now)
         return is_limited
@@ -552,7 +552,7 @@ class Claimant:
         if delay <= 0:
             return self._go_upstream(now)
         self._transition(ClaimEvent.LEASE_DENIED)
-        self._alone_at = now + delay
+        self._go_upstream_at = now + delay
         return []
 
     def _fall_back(self, now: float) -> list[ClaimAction]:
@@ -564,7 +564,7 @@ class Claimant:
         view = self._context.rendezvous.view
         if not (view.is_crowded and view.directors and (self._source_count or self._first_deferred_at < math.inf)):
             return self._go_upstream(now)
-        self._query.drop()
+        self._query.cancel()
         self._query.reset()
         self._source_count, self._home_deferred_at = 0, -math.inf
         return self._queue(now, self._context.receive_rate.limits.extension)
@@ -576,12 +576,12 @@ class Claimant:
         return [CancelTransfers()]
 
     def _go_upstream(self, now: float) -> list[ClaimAction]:
-        self._query.drop()
+        self._query.cancel()
         self._transition(ClaimEvent.GAVE_UP)
         self._upstream_since = now
         return [GoUpstream(None)]
 
     def _end(self, reason: int, holding: Holding | None = None) -> list[ClaimAction]:
-        self._query.drop()
+        self._query.cancel()
         self._transition(ClaimEvent.FINISHED)
         return [*self.owned_lease.release(reason, holding)] if self.owned_lease is not None else []

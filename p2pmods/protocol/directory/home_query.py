@@ -71,10 +71,10 @@ class HomeQuery:
         """Return whether `ask_id` is the request in flight, and if so mark it as completed."""
         if ask_id != self._ask_id:
             return False
-        self.drop()
+        self.cancel()
         return True
 
-    def drop(self) -> None:
+    def cancel(self) -> None:
         """Abandon the request in flight, so that its response is ignored."""
         self._ask_id = None
 
@@ -202,7 +202,7 @@ class ColdStart:
         """Extend the warm-up because a new member was discovered."""
         self._quiet_since = max(self._quiet_since, now)
 
-    def linked(self) -> None:
+    def on_connected(self) -> None:
         """Record that a link is up."""
         self._has_lost_all_links = False
 

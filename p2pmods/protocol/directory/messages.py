@@ -65,7 +65,7 @@ class Capabilities:
 
 
 MAX_NAME: Final = 512  # characters in a path@version, so that a Lookup with 64 of them fits in one message
-MAX_SIZE: Final = 500 << 20  # bytes in a zip: x/mod/zip.MaxZipFile
+MAX_ZIP_SIZE: Final = 500 << 20  # bytes in a zip: x/mod/zip.MaxZipFile
 # bytes in a lease token, the random ID of a lease
 TOKEN_SIZE: Final = 16
 SHA256_SIZE: Final = 32
@@ -101,7 +101,7 @@ class Holding:
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
     sha256: bytes = attrs.field(validator=size(SHA256_SIZE))
-    size: int = attrs.field(validator=between(0, MAX_SIZE))
+    size: int = attrs.field(validator=between(0, MAX_ZIP_SIZE))
 
 
 @part
@@ -110,7 +110,7 @@ class Holder:
 
     node: str = attrs.field(validator=check_node)
     sha256: bytes = attrs.field(validator=size(SHA256_SIZE))
-    size: int = attrs.field(validator=between(0, MAX_SIZE))
+    size: int = attrs.field(validator=between(0, MAX_ZIP_SIZE))
     age: int = attrs.field(validator=between(0, MAX_AGE))
 
 
@@ -123,7 +123,7 @@ class ActiveDownload:
 
     fetcher: str = attrs.field(validator=check_node)
     token: bytes = attrs.field(validator=size(TOKEN_SIZE))
-    received: int = attrs.field(validator=between(0, MAX_SIZE))
+    received: int = attrs.field(validator=between(0, MAX_ZIP_SIZE))
 
 
 @part
@@ -229,7 +229,7 @@ class Renew:
 
     key: bytes = attrs.field(validator=size(OBJECT_KEY_SIZE))
     terms: SignedLease
-    received: int = attrs.field(validator=between(0, MAX_SIZE))
+    received: int = attrs.field(validator=between(0, MAX_ZIP_SIZE))
     limited: bool
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
 

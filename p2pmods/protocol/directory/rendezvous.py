@@ -55,14 +55,14 @@ class Rendezvous:
     def directors(self) -> frozenset[str]:
         return self.view.directors
 
-    def next_hop(self, home: str, turn: int) -> str:
+    def next_hop(self, home: str, request_number: int) -> str:
         """Return the node to which a request for `home` should be sent.
 
         That is `home` itself, except for a leaf in crowd mode. Such a leaf rotates through its directors by
         `request_number`, so that a failed one does not affect consecutive requests.
         """
         via_directors = self.view.via_directors
-        return via_directors[turn % len(via_directors)] if via_directors else home
+        return via_directors[request_number % len(via_directors)] if via_directors else home
 
     def homes(self, key: bytes, without: frozenset[str] = frozenset()) -> tuple[str, ...]:
         """Return up to three homes for `key`, best first, ignoring the directors in `without`."""

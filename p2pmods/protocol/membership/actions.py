@@ -45,7 +45,7 @@ class TellByLink:
 
 
 @dataclass(frozen=True, slots=True)
-class MeetByLink:
+class DialEndpoint:
     """Dial `endpoint`, which datagrams do not reach. On success, call `on_connected` with the ID of the node
     there.
     """
@@ -53,7 +53,7 @@ class MeetByLink:
     endpoint: Endpoint
 
 
-Action = ProbeByLink | AskByLink | TellByLink | MeetByLink
+Action = ProbeByLink | AskByLink | TellByLink | DialEndpoint
 
 
 @dataclass(frozen=True, slots=True)

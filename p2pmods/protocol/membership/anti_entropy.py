@@ -82,7 +82,7 @@ class AntiEntropy:
             self._peer, self._rounds, self._compared, self._digest_before = id_from_public_key(node), 0, 0, own_digest
             self._ask(now)
 
-    def answer(self, node_id: str, request: TableDigests, now: float) -> BucketContents | None:
+    def respond(self, node_id: str, request: TableDigests, now: float) -> BucketContents | None:
         """Return the contents of the buckets whose digests differ from the requester's, or None if rate-limited."""
         if not self._response_limit.take(now=now):
             return None
@@ -129,7 +129,7 @@ class AntiEntropy:
             del self._answered[node_id]
             self._updates.apply(missing.records, missing.accusations, now)
 
-    def drop(self) -> None:
+    def cancel(self) -> None:
         """Abandon the exchange in progress."""
         self._peer = None
 

@@ -10,8 +10,8 @@ from p2pmods.util.token_bucket import TokenBucket
 if TYPE_CHECKING:
     from p2pmods.protocol.membership.actions import Address
 
-RATE: Final = 100.0  # datagrams per second from one host
-BURST: Final = 200.0
+HOST_RATE: Final = 100.0  # datagrams per second from one host
+HOST_BURST: Final = 200.0
 UNVALIDATED_RATE: Final = 400.0  # datagrams per second from all unvalidated hosts together
 UNVALIDATED_BURST: Final = 800.0
 MAX_SOURCES: Final = 1024
@@ -38,7 +38,7 @@ class SourceLimits:
         if bucket is None:
             if len(self._buckets) >= MAX_SOURCES:
                 self._buckets.popitem(last=False)
-            bucket = self._buckets[host] = TokenBucket(RATE, BURST)
+            bucket = self._buckets[host] = TokenBucket(HOST_RATE, HOST_BURST)
         self._buckets.move_to_end(host)
         # A flood from spoofed addresses can exhaust the quota of unknown hosts, but not that of members.
         return bucket.take(now=now) and (host in self._validated_hosts or self._unvalidated_bucket.take(now=now))

@@ -114,10 +114,10 @@ class Membership:
             self._depart(now)
         return record
 
-    def seed_members(self, records: Iterable[SignedRecord], *, now: float) -> None:
+    def add_known_members(self, records: Iterable[SignedRecord], *, now: float) -> None:
         """Add the directors that this node knew as a leaf to the table, without gossiping them."""
         self._tick(now)
-        self._updates.seed_members(records, now)
+        self._updates.add_known_members(records, now)
 
     def forget_members(self) -> None:
         """Forget the live members after stepping down. They would be stale by the time this node is a director
@@ -154,20 +154,20 @@ class Membership:
         if self._core.is_director:
             self._contacts.join(endpoints, now)
 
-    def met(self, node_id: str, *, now: float) -> None:
+    def on_connected(self, node_id: str, *, now: float) -> None:
         """Handle a new link to a node that may be a director. Raises MalformedData for an invalid node ID."""
         self._tick(now)
         node = public_key_from_id(node_id)
         if self._core.is_director and node not in self._core.table.members:
-            self._contacts.met(node)
+            self._contacts.introduce(node)
 
     def wake(self, *, now: float) -> None:
         """Recover from sleep: drop all suspicions, and announce this node again."""
         self._last_tick = now
         if not self._core.is_director:
             return
-        self._prober.drop()
-        self._anti_entropy.drop()
+        self._prober.cancel_all()
+        self._anti_entropy.cancel()
         self._updates.drop_suspicions()
         # Other nodes may consider this one dead by now. A new incarnation refutes that.
         self._updates.publish(self._core.own.refute(), now)
@@ -200,7 +200,7 @@ class Membership:
             is_probed = message.target == own.record.public_key
             return self._message_sender.ack(message, [own.raw], MAX_PLAIN) if is_probed else None
         if isinstance(message, TableDigests):
-            return self._anti_entropy.answer(node_id, message, now)
+            return self._anti_entropy.respond(node_id, message, now)
         if not isinstance(message, Ping) or id_from_public_key(message.sender) != node_id:
             return None
         if not self._is_for_us(message):
@@ -218,8 +218,8 @@ class Membership:
         self._tick(now)
         if not self._core.is_director or id_from_public_key(ack.sender) != node_id:
             return
-        self._prober.linked(ack.sender)
-        self._answered(ack, now, immediately=ack.sender not in self._core.table.members)
+        self._prober.on_link_ack(ack.sender)
+        self._apply_ack(ack, now, immediately=ack.sender not in self._core.table.members)
 
     def link_probe_failed(self, node_id: str, *, now: float) -> None:
         """Note that a ProbeByLink got no response. The probe's own deadline determines the outcome."""
@@ -290,7 +290,7 @@ class Membership:
         late = now - self._core.timers.next()
         if late > _STALL_THRESHOLD:
             self._shift(late + _CATCH_UP_DELAY)
-            self._awareness.worse()
+            self._awareness.degrade()
         elif now < self._last_tick:
             self._shift(now - self._last_tick)
         self._last_tick = now
@@ -308,20 +308,20 @@ class Membership:
             return
         size = len(data) - OVERHEAD
         match core.unseal(data):
-            case Ack() as ack if self._checks.acked(ack, self._updates.admit, now):
+            case Ack() as ack if self._checks.on_ack(ack, self._updates.admit, now):
                 pass
             case Ping() as ping if is_address_check(ping):
                 self._checks.answer(ping, sender, size)
             case _ if not core.is_director:
                 pass
             case Ping() as ping:
-                self._pinged(ping, sender, size, now)
+                self._on_ping(ping, sender, size, now)
             case Ack() as ack:
-                self._acked(ack, sender, now)
+                self._on_ack(ack, sender, now)
             case ProbeRequest() as request:
                 self._prober.relay(request, sender, now)
             case ProbeReport() as report:
-                self._prober.reported(report)
+                self._prober.on_report(report)
             case Gossip(news):
                 self._updates.apply(news.records, news.accusations, now)
             case _:
@@ -331,14 +331,14 @@ class Membership:
         match name:
             case Timer.PROBE:
                 self._prober.begin(now)
-            case Timer.DIRECT:
+            case Timer.DIRECT_TIMEOUT:
                 self._prober.probe_indirectly(now)
-            case Timer.END:
+            case Timer.PROBE_DEADLINE:
                 self._end_probe(now)
             case Timer.GOSSIP:
                 self._gossip(now)
             case Timer.REVIVE:
-                self._contacts.revive(now)
+                self._contacts.ping_dead_member(now)
             case Timer.JOIN:
                 self._contacts.retry(now)
             case Timer.REFUTE:
@@ -370,14 +370,14 @@ class Membership:
         for _ in range(timing.transmissions(len(self._core.table))):
             self._gossip(now)
         self._core.timers.clear()
-        self._prober.drop()
+        self._prober.cancel_all()
         self._contacts.clear()
-        self._anti_entropy.drop()
+        self._anti_entropy.cancel()
 
     def _is_for_us(self, ping: Ping) -> bool:
         return ping.target in (b"", self._core.own.public_key)
 
-    def _pinged(self, ping: Ping, sender: Address, size: int, now: float) -> None:
+    def _on_ping(self, ping: Ping, sender: Address, size: int, now: float) -> None:
         if not self._is_for_us(ping):
             return
         limit = MAX_PLAIN if self._core.sources.is_validated(sender, now) else size
@@ -398,17 +398,17 @@ class Membership:
             # The sender has restarted, and must supersede the record of its last session.
             first.append(known.raw)
         if (gone := core.table.gone.get(ping.sender)) is not None and gone.is_dead:
-            self._contacts.seems_alive(ping.sender, now)
+            self._contacts.schedule_ping(ping.sender, now)
         return self._message_sender.ack(ping, first, limit)
 
-    def _acked(self, ack: Ack, sender: Address, now: float) -> None:
-        contacted = self._contacts.acked(ack, sender)
-        if not contacted and self._prober.acked(ack, sender, now) is None:
+    def _on_ack(self, ack: Ack, sender: Address, now: float) -> None:
+        contacted = self._contacts.on_ack(ack, sender)
+        if not contacted and self._prober.on_ack(ack, sender, now) is None:
             return
         self._core.sources.mark_validated(sender, now)
-        self._answered(ack, now, immediately=contacted)
+        self._apply_ack(ack, now, immediately=contacted)
 
-    def _answered(self, ack: Ack, now: float, *, immediately: bool) -> None:
+    def _apply_ack(self, ack: Ack, now: float, *, immediately: bool) -> None:
         """Process the ack for one of this node's pings."""
         self._updates.apply(ack.news.records, ack.news.accusations, now)
         if ack.sender in self._core.table.members:

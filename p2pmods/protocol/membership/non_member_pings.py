@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.identity.key import id_from_public_key
 from p2pmods.protocol.membership import timing
-from p2pmods.protocol.membership.actions import Address, MeetByLink, ProbeByLink
+from p2pmods.protocol.membership.actions import Address, DialEndpoint, ProbeByLink
 from p2pmods.protocol.membership.shared_state import MembershipCore, Timer
 from p2pmods.protocol.membership.table import Member
 from p2pmods.protocol.wire.entropy import jitter, sample
@@ -70,16 +70,16 @@ class Contacts:
                 continue
             # If any node has answered, datagrams do get through and a link would not help.
             if contact.tries == _TRIES_BEFORE_LINK and not self._core.datagrams_work:
-                self._core.actions.append(MeetByLink(contact.endpoint))
+                self._core.actions.append(DialEndpoint(contact.endpoint))
             self._try(contact)
         if self._contacts:
             self._core.timers.set(Timer.JOIN, now + jitter(self._core.entropy, _RETRY_INTERVAL))
 
-    def met(self, node: bytes) -> None:
+    def introduce(self, node: bytes) -> None:
         """Introduce this node over a new link to `node`, and find out which members it knows."""
         self._core.actions.append(ProbeByLink(id_from_public_key(node), self._message_sender.first_ping(node)))
 
-    def revive(self, now: float) -> None:
+    def ping_dead_member(self, now: float) -> None:
         """Ping one dead member. The ping includes the accusation against it, so that a single ack can refute it."""
         core = self._core
         interval = timing.REVIVE_INTERVAL if core.table.members else timing.ALONE_REVIVE_INTERVAL
@@ -88,9 +88,9 @@ class Contacts:
         dead = [node for node, gone in core.table.gone.items() if gone.is_dead]
         chosen = [preferred] if preferred in dead else sample(core.entropy, dead, 1)
         for node in chosen:
-            self._ping_all(node, Member(core.table.gone[node].record))
+            self._ping_all_endpoints(node, Member(core.table.gone[node].record))
 
-    def seems_alive(self, node: bytes, now: float) -> None:
+    def schedule_ping(self, node: bytes, now: float) -> None:
         """Schedule a ping to a node that is considered dead but has just sent a message."""
         if self._next_revived is None:
             self._next_revived = node
@@ -100,9 +100,9 @@ class Contacts:
         """Ping a few members at their last known addresses, after waking from sleep."""
         members = self._core.table.members
         for node in sample(self._core.entropy, list(members), _REJOIN_FANOUT):
-            self._ping_all(node, members[node])
+            self._ping_all_endpoints(node, members[node])
 
-    def acked(self, ack: Ack, sender: Address) -> bool:
+    def on_ack(self, ack: Ack, sender: Address) -> bool:
         """Process an ack, and return whether it answers one of these pings."""
         address = self._pending.pop(ack.nonce, None)
         if address is None:
@@ -119,7 +119,7 @@ class Contacts:
         contact.tries += 1
         self._send(self._message_sender.first_ping(b""), (contact.endpoint.host, contact.endpoint.port))
 
-    def _ping_all(self, node: bytes, member: Member) -> None:
+    def _ping_all_endpoints(self, node: bytes, member: Member) -> None:
         for endpoint in member.record.record.endpoints:
             self._send(self._message_sender.first_ping(node), (endpoint.host, endpoint.port))
 
@@ -163,7 +163,7 @@ class AddressChecks:
         """Answer a check. The ack is no larger than the ping, which had `size` bytes."""
         self._message_sender.send(self._message_sender.ack(ping, (), size), sender)
 
-    def acked(self, ack: Ack, admit: Callable[[SignedRecord, float], None], now: float) -> bool:
+    def on_ack(self, ack: Ack, admit: Callable[[SignedRecord, float], None], now: float) -> bool:
         """Process an ack, and return whether it answers a check.
 
         If it does, the address counts as validated, and a record that was being vetted is passed to `admit`.

@@ -31,11 +31,11 @@ class Awareness:
     def __init__(self) -> None:
         self.multiplier = 1
 
-    def worse(self, by: int = 1) -> None:
+    def degrade(self, by: int = 1) -> None:
         """Raise the multiplier: a probe failed, a relay did not report, or this node had to refute a suspicion."""
         self.multiplier = min(self.multiplier + by, MAX_MULTIPLIER)
 
-    def better(self) -> None:
+    def improve(self) -> None:
         self.multiplier = max(self.multiplier - 1, 1)
 
 
@@ -88,7 +88,7 @@ class Prober:
         core, multiplier = self._core, self._awareness.multiplier
         deadline = timing.probe_deadline(self.timeout)
         if self._probe is not None:
-            core.timers.set(Timer.PROBE, core.timers.when(Timer.END))  # a stall has postponed its deadline
+            core.timers.set(Timer.PROBE, core.timers.when(Timer.PROBE_DEADLINE))  # a stall has postponed its deadline
             return
         idle = now >= core.active_until
         interval = timing.IDLE_INTERVAL if idle else deadline
@@ -100,8 +100,8 @@ class Prober:
         self._probe = Probe(target, ping, now)
         core.counters.probes += 1
         self._message_sender.send(ping, address)
-        core.timers.set(Timer.DIRECT, now + self.timeout * multiplier)
-        core.timers.set(Timer.END, now + deadline * multiplier)
+        core.timers.set(Timer.DIRECT_TIMEOUT, now + self.timeout * multiplier)
+        core.timers.set(Timer.PROBE_DEADLINE, now + deadline * multiplier)
 
     def probe_indirectly(self, now: float) -> None:
         """Follow up on a direct probe that timed out: try the target's next address, three relays and the link."""
@@ -129,10 +129,10 @@ class Prober:
         if probe is None or probe.target not in self._core.table.members:
             return None
         self._core.counters.failed_probes += 1
-        self._awareness.worse(len(probe.pending_relays) if len(self._core.table.members) > 1 else 1)
+        self._awareness.degrade(len(probe.pending_relays) if len(self._core.table.members) > 1 else 1)
         return probe.target
 
-    def acked(self, ack: Ack, sender: Address, now: float) -> bytes | None:
+    def on_ack(self, ack: Ack, sender: Address, now: float) -> bytes | None:
         """Process an ack. Return the target of the probe, local or relayed, that it answers, or None."""
         probe = self._probe
         if probe is not None and (ack.nonce, ack.sender) == (probe.ping.nonce, probe.target):
@@ -146,7 +146,7 @@ class Prober:
             return ack.sender
         return None
 
-    def reported(self, report: ProbeReport) -> None:
+    def on_report(self, report: ProbeReport) -> None:
         """Process a relay's report on whether the target answered."""
         if self._probe is None or report.nonce not in self._probe.pending_relays:
             return
@@ -154,7 +154,7 @@ class Prober:
         if report.answered:
             self._succeed()
 
-    def linked(self, node: bytes) -> None:
+    def on_link_ack(self, node: bytes) -> None:
         """Record that `node` answered over the link."""
         if self._probe is not None and self._probe.target == node:
             self._succeed()
@@ -176,7 +176,7 @@ class Prober:
         if nonce in self._relayed:
             self._report(nonce, answered=False)
 
-    def drop(self) -> None:
+    def cancel_all(self) -> None:
         """Abandon this node's probe and all relayed probes, without reporting any result."""
         self._close()
         for nonce in self._relayed:
@@ -190,12 +190,12 @@ class Prober:
 
     def _succeed(self) -> None:
         self._close()
-        self._awareness.better()
+        self._awareness.improve()
 
     def _close(self) -> Probe | None:
         probe, self._probe = self._probe, None
-        self._core.timers.cancel(Timer.DIRECT)
-        self._core.timers.cancel(Timer.END)
+        self._core.timers.cancel(Timer.DIRECT_TIMEOUT)
+        self._core.timers.cancel(Timer.PROBE_DEADLINE)
         return probe
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.membership.actions import Address, Datagram
 from p2pmods.protocol.membership.messages import MAX_PADDING, NONCE_SIZE, Ack, Gossip, News, Ping
-from p2pmods.protocol.membership.shared_state import GossipQueue, Item, MembershipCore, build_news
+from p2pmods.protocol.membership.shared_state import GossipQueue, MembershipCore, NewsItem, build_news
 from p2pmods.protocol.membership.timing import GOSSIP_FANOUT, transmissions
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.datagram_encryption import MAX_PLAIN
@@ -32,7 +32,7 @@ class MessageSender:
     def send(self, message: object, to: Address) -> None:
         self._core.datagrams.append(Datagram(self._core.seal(encode(message)), to))
 
-    def ping(self, target: bytes, first: Iterable[Item] = (), *, with_gossip: bool) -> Ping:
+    def ping(self, target: bytes, first: Iterable[NewsItem] = (), *, with_gossip: bool) -> Ping:
         """Return a ping with a new nonce.
 
         Its news starts with any accusation against `target`, so that the target can refute it. Then come the items in
@@ -55,7 +55,7 @@ class MessageSender:
         missing = 1 if target else FIRST_PING_SIZE - len(encode(ping))
         return ping.with_news(ping.news, bytes(min(max(missing, 1), MAX_PADDING)))
 
-    def ack(self, ping: Ping, first: Iterable[Item], limit: int) -> Ack:
+    def ack(self, ping: Ping, first: Iterable[NewsItem], limit: int) -> Ack:
         """Return an ack of at most `limit` bytes, or one without news if even that exceeds the limit."""
         core = self._core
         own, digest = core.own.public_key, core.table.digest()
@@ -71,7 +71,7 @@ class MessageSender:
             if news != _NO_NEWS:
                 self.send(Gossip(news), address)
 
-    def evidence_against(self, node: bytes) -> tuple[Item, ...]:
+    def evidence_against(self, node: bytes) -> tuple[NewsItem, ...]:
         """Return the news that tells `node` why it is suspected or considered dead. One accusation is enough.
 
         For a dead node, its last record comes first: a node that has restarted must supersede that record instead.
@@ -81,7 +81,7 @@ class MessageSender:
             return tuple(member.suspicion.accusations.values())[:1]
         return (gone.record.raw, *gone.accusations[:1]) if gone is not None else ()
 
-    def _news(self, max_bytes: int, first: Iterable[Item], *, with_gossip: bool) -> News:
+    def _news(self, max_bytes: int, first: Iterable[NewsItem], *, with_gossip: bool) -> News:
         core = self._core
         queue = core.gossip_queue if with_gossip else _NO_GOSSIP
         return build_news(max_bytes, first, queue, transmissions(len(core.table)))

@@ -26,15 +26,15 @@ if TYPE_CHECKING:
 MAX_QUEUED: Final = 512  # items in the gossip queue
 _RECORD_OVERHEAD: Final = 3  # bytes of encoding overhead for each record in a message
 
-Key = tuple[bytes, bytes]  # the subject, and its accuser (empty for the subject's own record)
-Item = bytes | Accusation
+NewsKey = tuple[bytes, bytes]  # the subject, and its accuser (empty for the subject's own record)
+NewsItem = bytes | Accusation
 
 
 @dataclass(slots=True)
 class _QueuedNews:
     """An item in the gossip queue."""
 
-    item: Item
+    item: NewsItem
     sent: int = 0  # times that it has been sent
 
 
@@ -46,7 +46,7 @@ class NewsBuilder:
         self._records: list[bytes] = []
         self._accusations: list[Accusation] = []
 
-    def add(self, item: Item) -> bool:
+    def add(self, item: NewsItem) -> bool:
         """Add `item`, and return False if it does not fit."""
         items: list[bytes] | list[Accusation] = self._records if isinstance(item, bytes) else self._accusations
         if item in items:
@@ -62,7 +62,7 @@ class NewsBuilder:
         return News(tuple(self._records), tuple(self._accusations))
 
 
-def encoded_size(item: Item) -> int:
+def encoded_size(item: NewsItem) -> int:
     """Return an upper bound on the bytes that `item` takes up in a message."""
     return _RECORD_OVERHEAD + len(item) if isinstance(item, bytes) else len(encode_part(item))
 
@@ -75,7 +75,7 @@ class GossipQueue:
     """
 
     def __init__(self) -> None:
-        self._queue: dict[Key, _QueuedNews] = {}
+        self._queue: dict[NewsKey, _QueuedNews] = {}
 
     def __len__(self) -> int:
         return len(self._queue)
@@ -102,13 +102,13 @@ class GossipQueue:
                 if queued.sent >= limit:
                     del self._queue[key]
 
-    def _add(self, key: Key, item: Item) -> None:
+    def _add(self, key: NewsKey, item: NewsItem) -> None:
         if len(self._queue) >= MAX_QUEUED and key not in self._queue:
             del self._queue[max(self._queue, key=lambda k: self._queue[k].sent)]
         self._queue[key] = _QueuedNews(item)
 
 
-def build_news(max_bytes: int, first: Iterable[Item], gossip_queue: GossipQueue, limit: int) -> News:
+def build_news(max_bytes: int, first: Iterable[NewsItem], gossip_queue: GossipQueue, limit: int) -> News:
     """Return news of at most `max_bytes`: the items in `first`, which this receiver needs most, then gossip."""
     builder = NewsBuilder(max_bytes)
     for item in first:
@@ -166,8 +166,8 @@ class Timer(Enum):
     """The names of the singleton timers. In addition, each suspicion and each relayed probe has its own timer."""
 
     PROBE = auto()  # start the next probe
-    DIRECT = auto()  # the direct probe has timed out
-    END = auto()  # the whole probe has timed out
+    DIRECT_TIMEOUT = auto()  # the direct probe has timed out
+    PROBE_DEADLINE = auto()  # the whole probe has timed out
     GOSSIP = auto()  # send the next round of gossip
     REVIVE = auto()  # ping a dead member
     JOIN = auto()  # ping the addresses that have not answered

@@ -140,7 +140,7 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
-class Gone:
+class FormerMember:
     """A member that died, with the accusations against it, or that left, with the record that says so."""
 
     record: SignedRecord
@@ -171,7 +171,7 @@ class MemberTable:
     def __init__(self, *, max_per_host: int | None) -> None:
         self.own: SignedRecord | None = None
         self.members: dict[bytes, Member] = {}
-        self.gone: dict[bytes, Gone] = {}
+        self.gone: dict[bytes, FormerMember] = {}
         self._max_per_host = max_per_host
         self._sums = [0] * BUCKETS
         self._raws: set[bytes] = set()
@@ -220,7 +220,7 @@ class MemberTable:
         if not record.record.is_director:
             if member is None:
                 return OfferResult.IGNORED
-            self.mark_gone(node, Gone(record))
+            self.mark_gone(node, FormerMember(record))
             return OfferResult.LEFT
         if not record.record.endpoints:
             return OfferResult.IGNORED
@@ -236,7 +236,7 @@ class MemberTable:
         self._toggle(record)
         return OfferResult.JOINED
 
-    def mark_gone(self, node: bytes, gone: Gone) -> None:
+    def mark_gone(self, node: bytes, gone: FormerMember) -> None:
         """Move a member to the table of former members, which evicts its oldest entry when it is full."""
         self._toggle(self.members.pop(node).record)
         if len(self.gone) >= MAX_GONE:

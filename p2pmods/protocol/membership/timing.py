@@ -22,7 +22,7 @@ CONFIRMATIONS: Final = 3  # independent confirmations that reduce a suspicion's 
 # seconds; the minimum suspicion timeout with up to ten members
 _SUSPICION_FACTOR: Final = 4.0
 # the longest suspicion timeout, as a multiple of the shortest
-_SUSPICION_STRETCH: Final = 6.0
+_SUSPICION_MAX_MULTIPLIER: Final = 6.0
 _RETRANSMIT_FACTOR: Final = 4
 
 
@@ -42,7 +42,7 @@ def suspicion_timeout(members: int, confirmations: int) -> float:
     if wanted < 1 or confirmations >= wanted:
         return minimum
     shrunk = math.log(confirmations + 1) / math.log(wanted + 1)
-    return minimum * (_SUSPICION_STRETCH - (_SUSPICION_STRETCH - 1) * shrunk)
+    return minimum * (_SUSPICION_MAX_MULTIPLIER - (_SUSPICION_MAX_MULTIPLIER - 1) * shrunk)
 
 
 def transmissions(members: int) -> int:

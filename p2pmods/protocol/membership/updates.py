@@ -10,7 +10,7 @@ from p2pmods.protocol.membership.actions import Changed, ClonedIdentity, Died, J
 from p2pmods.protocol.membership.director_seats import rank
 from p2pmods.protocol.membership.messages import Accusation, accuse
 from p2pmods.protocol.membership.shared_state import MembershipCore, Timer
-from p2pmods.protocol.membership.table import Gone, Member, OfferResult, Suspicion
+from p2pmods.protocol.membership.table import FormerMember, Member, OfferResult, Suspicion
 from p2pmods.protocol.membership.timing import ALONE_REVIVE_INTERVAL
 from p2pmods.util.token_bucket import TokenBucket
 
@@ -44,15 +44,15 @@ class Updates:
         self._refutations = TokenBucket(_REFUTE_RATE, _REFUTE_BURST)
         self._cloned = False
 
-    def apply(self, records: Iterable[bytes], accused: Iterable[Accusation], now: float) -> None:
+    def apply(self, records: Iterable[bytes], accusations: Iterable[Accusation], now: float) -> None:
         """Apply news. Records go first, because an accusation may refer to one of them."""
         for raw in records:
             if not self._core.table.has_record(raw):
                 self._apply_record(raw, now)
-        for accusation in accused:
+        for accusation in accusations:
             self._apply_accusation(accusation, now)
 
-    def seed_members(self, records: Iterable[SignedRecord], now: float) -> None:
+    def add_known_members(self, records: Iterable[SignedRecord], now: float) -> None:
         """Add members that all other nodes already know, without gossiping them."""
         for record in records:
             self._offer(record)
@@ -106,7 +106,7 @@ class Updates:
         member = self._core.table.members.get(node)
         if member is None or member.suspicion is None:
             return
-        self._core.table.mark_gone(node, Gone(member.record, tuple(member.suspicion.accusations.values())))
+        self._core.table.mark_gone(node, FormerMember(member.record, tuple(member.suspicion.accusations.values())))
         self._core.gossip_queue.forget(node)
         self._core.events.append(Died(member.record.record.node_id))
         if not self._core.table.members:
@@ -188,7 +188,7 @@ class Updates:
             if own is not None and accusation.is_about(own.record) and self._is_signed(accusation):
                 # If every accusation counted, untrusted peers could make this node's probes eight times as slow.
                 if not core.distrust_accusations:
-                    self._awareness.worse()
+                    self._awareness.degrade()
                 self.refute(now)
             return
         member = core.table.members.get(accusation.subject)

@@ -19,9 +19,9 @@ from p2pmods.protocol.roles.messages import (
     MAX_RECORDS,
     TAG_SIZE,
     Directors,
+    LegacyListDirectors,
     ListDirectors,
     ListDirectorsReply,
-    WhoDirects,
 )
 
 if TYPE_CHECKING:
@@ -71,8 +71,8 @@ class DirectorList:
         key = public_key_from_id(node)
         return any(signed.record.public_key == key for signed in self.records.values())
 
-    def answer(self, request: ListDirectors | WhoDirects) -> ListDirectorsReply | Directors:
-        if isinstance(request, WhoDirects):
+    def respond(self, request: ListDirectors | LegacyListDirectors) -> ListDirectorsReply | Directors:
+        if isinstance(request, LegacyListDirectors):
             ordered = sorted(self.records.values(), key=lambda signed: signed.record.node_id != self._first)
             return Directors(tuple([signed.raw for signed in ordered[:MAX_RECORDS]]))
         wanted = [self.records[tag].raw for tag in _split(request.wanted) if tag in self.records]
@@ -94,26 +94,26 @@ class ListReader:
         self._missing_tags: list[bytes] = []
         self._rounds = 0
 
-    def next_request(self, own_record: bytes) -> ListDirectors | WhoDirects:
+    def next_request(self, own_record: bytes) -> ListDirectors | LegacyListDirectors:
         """Return the next request to send. `own_record` is this node's signed record."""
         if self.is_legacy:
-            return WhoDirects(own_record)
+            return LegacyListDirectors(own_record)
         record, self._sent_record = None if own_record == self._sent_record else own_record, own_record
         digest = b"" if self._tags is None else _digest(self._tags)
         return ListDirectors(record, digest, b"".join(self._missing_tags[:MAX_RECORDS]))
 
-    def receive(self, answer: ListDirectorsReply | Directors, known: Mapping[bytes, SignedRecord]) -> bool:
+    def receive(self, response: ListDirectorsReply | Directors, known: Mapping[bytes, SignedRecord]) -> bool:
         """Process a response. Return True if `list` is now current, or False if another request is needed.
 
         `known` maps tags to the records that this node already has.
         """
-        if isinstance(answer, Directors):
-            self.list = DirectorList(_parse_directors(answer.records))
+        if isinstance(response, Directors):
+            self.list = DirectorList(_parse_directors(response.records))
             return True
-        if answer.tags is None and not self._missing_tags:
+        if response.tags is None and not self._missing_tags:
             return True
-        self._tags = self._tags if answer.tags is None else answer.tags
-        self._found |= {record_tag(signed.raw): signed for signed in _parse_directors(answer.records)}
+        self._tags = self._tags if response.tags is None else response.tags
+        self._found |= {record_tag(signed.raw): signed for signed in _parse_directors(response.records)}
         self._rounds += 1
         have, tags = {**known, **self._found}, _split(self._tags or b"")
         self._missing_tags = [tag for tag in tags if tag not in have]

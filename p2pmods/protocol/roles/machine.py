@@ -38,9 +38,9 @@ from p2pmods.protocol.roles.messages import (
     DialBack,
     DialBackReply,
     Directors,
+    LegacyListDirectors,
     ListDirectors,
     ListDirectorsReply,
-    WhoDirects,
 )
 from p2pmods.protocol.wire.entropy import jitter, sample
 from p2pmods.util.bounded_dict import BoundedDict
@@ -128,7 +128,7 @@ class Roles:
         self._ask_ids = itertools.count(1)
         self._in_flight: dict[int, tuple[str, _Contact | None]] = {}  # by ask ID; None marks a dial-back
         self._asks: list[Ask] = []
-        self._timer = self._long_up_at = self._free_since = math.inf
+        self._timer = self._long_up_at = self._seat_free_since = math.inf
         self._crowded_until = self._promoted_at = -math.inf
         self._was_full = False  # there were enough directors for crowd mode at the last update
 
@@ -140,19 +140,19 @@ class Roles:
         """Start over with these addresses. The node is a leaf until a peer has dialed it back at one of them."""
         for table in (self._lists, self._contacts, self._dial_back_peers, self._unasked, self._in_flight):
             table.clear()
-        self._long_up_at, self._free_since, self._crowded_until = now + LONG_UP_AFTER, math.inf, -math.inf
+        self._long_up_at, self._seat_free_since, self._crowded_until = now + LONG_UP_AFTER, math.inf, -math.inf
         self._was_full, self._may_be_reached = False, bool(self._port)
         self.record = self._membership.set_own_record(endpoints, flags | SERVES_LEAVES, now=now)
         self._update_view(now)
 
-    def met(self, node: str, *, now: float, was_sought: bool = False) -> None:
+    def on_connected(self, node: str, *, now: float, always_ask: bool = False) -> None:
         """Handle a link to a new peer, which may know other directors.
 
         A node that is established in crowd mode meets too many peers to ask them all for their lists. Set
         `always_ask` if it dialed the peer for that purpose.
         """
         is_established = self.view.is_crowded and (self.is_director or self.view.via_directors)
-        if was_sought or not is_established:
+        if always_ask or not is_established:
             self._unasked[node] = None
             self._ask_new_peers(now)
 
@@ -178,31 +178,33 @@ class Roles:
             self._step_down(now)
         self._update_view(now)
 
-    def answer(self, peer: str, request: ListDirectors | WhoDirects, *, now: float) -> ListDirectorsReply | Directors:
+    def answer(
+        self, peer: str, request: ListDirectors | LegacyListDirectors, *, now: float
+    ) -> ListDirectorsReply | Directors:
         """Return the response to a request for the list. Raises MalformedData if it contains an invalid record."""
         if request.record is not None and (record := open_record(request.record)).record.node_id == peer:
             self._on_record(record)
             if record.record.is_director and peer not in self.directors and not self.view.is_crowded:
                 self._apply_list(peer, DirectorList([record]), now)
-        return self._list.answer(request)
+        return self._list.respond(request)
 
     def asks(self) -> list[Ask]:
         """Remove and return the queued requests, in order."""
         out, self._asks = self._asks, []
         return out
 
-    def answered(self, ask_id: int, answer: object, *, now: float) -> None:
+    def answered(self, ask_id: int, response: object, *, now: float) -> None:
         """Process the response to a request. `answer` is None if the request failed."""
         node, contact = self._in_flight.pop(ask_id, ("", None))
         if contact is None:
             if node:
-                self._dial_back_finished(node, answer, now)
+                self._dial_back_finished(node, response, now)
                 self._poll_candidates(now)
             return
         contact.is_asked = False
-        if not isinstance(answer, ListDirectorsReply | Directors):
+        if not isinstance(response, ListDirectorsReply | Directors):
             self._failed(contact, now)
-        elif contact.reader.receive(answer, self._list.records):
+        elif contact.reader.receive(response, self._list.records):
             self._list_received(node, contact, now)
         else:
             self._ask(node, contact)
@@ -256,7 +258,7 @@ class Roles:
             self._on_record(signed)
         if self.is_director:
             if listed.has(node):
-                self._membership.met(node, now=now)
+                self._membership.on_connected(node, now=now)
             self._join([signed for signed in new if signed.record.node_id not in self.directors], now)
         else:
             self._update_view(now)
@@ -410,18 +412,20 @@ class Roles:
         if self.is_director or not self._port:
             return False
         if not self._has_seat(self.directors.values()):
-            self._free_since = math.inf
+            self._seat_free_since = math.inf
             return False
         if self.record.record.flags & SEED or not self.view.is_crowded:
             return True
-        self._free_since = min(self._free_since, now)
+        self._seat_free_since = min(self._seat_free_since, now)
         return (
-            now >= self._free_since + SEAT_FILL_DURATION * int.from_bytes(tie_breaker(self.record.record)[:4]) / 2**32
+            now
+            >= self._seat_free_since
+            + SEAT_FILL_DURATION * int.from_bytes(tie_breaker(self.record.record)[:4]) / 2**32
         )
 
-    def _dial_back_finished(self, node: str, answer: object, now: float) -> None:
+    def _dial_back_finished(self, node: str, response: object, now: float) -> None:
         del self._dial_back_peers[node]
-        endpoint = answer.endpoint if isinstance(answer, DialBackReply) else None
+        endpoint = response.endpoint if isinstance(response, DialBackReply) else None
         if not self._is_candidate(now):
             self._dial_back_peers.clear()
         elif endpoint is not None and endpoint.port == self._port:
@@ -437,11 +441,11 @@ class Roles:
         endpoints = tuple(dict.fromkeys([endpoint, *own.endpoints]))[:MAX_ENDPOINTS]
         self.record = self._membership.set_own_record(endpoints, own.flags | DIRECTOR, now=now)
         for node in sorted(self._linked())[:JOIN_FANOUT]:
-            self._membership.met(node, now=now)
-        self._membership.seed_members(self.directors.values(), now=now)
+            self._membership.on_connected(node, now=now)
+        self._membership.add_known_members(self.directors.values(), now=now)
         self._join(list(self.directors.values()), now)
         self._lists.clear()
-        self._free_since, self._promoted_at = math.inf, now
+        self._seat_free_since, self._promoted_at = math.inf, now
         self._update_view(now)
 
     def _step_down(self, now: float) -> None:

@@ -32,7 +32,7 @@ class DialBackReply:
 
 
 @message(12)
-class WhoDirects:
+class LegacyListDirectors:
     """Request: the legacy form of ListDirectors. `record` is the requester's own. The response is Directors."""
 
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))

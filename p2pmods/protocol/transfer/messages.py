@@ -29,7 +29,7 @@ from p2pmods.protocol.wire.codec import (
     part,
     size,
 )
-from p2pmods.protocol.wire.sumdb_messages import MAX_SIZE, RecordBundle
+from p2pmods.protocol.wire.sumdb_messages import MAX_TREE_SIZE, RecordBundle
 from p2pmods.sumdb.tile_bundle import MAX_LEVELS
 
 if TYPE_CHECKING:
@@ -123,7 +123,7 @@ class GetMetadata(_FileFields):
 
     kind: int = attrs.field(validator=between(INFO, MOD))
     cached_only: bool
-    tree: int = attrs.field(validator=between(0, MAX_SIZE))
+    tree: int = attrs.field(validator=between(0, MAX_TREE_SIZE))
     levels: int = attrs.field(validator=between(0, MAX_LEVELS))
 
 
@@ -232,8 +232,8 @@ def unpack_metadata(data: bytes) -> MetadataBody:
 PIECE_SIZE: Final = 64 << 10  # bytes
 MAX_PIECES: Final = -(-MAX_ZIP // PIECE_SIZE)
 HASHES_PER_MESSAGE: Final = 512  # hashes in one message; a list is signed at every multiple of this
-MAX_SPAN: Final = 16  # pieces in one request
-MAX_OTHERS: Final = 16  # records in one OtherFollowers
+MAX_PIECES_PER_REQUEST: Final = 16  # pieces in one request
+MAX_OTHER_FOLLOWERS: Final = 16  # records in one OtherFollowers
 PUBLIC_KEY_SIZE: Final = 32
 
 
@@ -243,7 +243,7 @@ def piece_count(length: int) -> int:
 
 
 @part
-class ObjectName(_ModuleFields):
+class ZipName(_ModuleFields):
     """Identifies a zip, either by its `sha256` or by the `token` of the lease under which it is being downloaded."""
 
     sha256: bytes | None = attrs.field(validator=size(SHA256_SIZE))
@@ -274,7 +274,7 @@ class Follow:
     until the requester has the whole zip.
     """
 
-    name: ObjectName
+    name: ZipName
     known: int = attrs.field(validator=between(0, MAX_PIECES))
     record: bytes = attrs.field(validator=at_most(MAX_RECORD))
 
@@ -314,7 +314,7 @@ class Have:
 class OtherFollowers:
     """Announcement: the signed records of other nodes that follow the sender for this zip."""
 
-    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_OTHERS, at_most(MAX_RECORD)))
+    records: tuple[bytes, ...] = attrs.field(validator=each(MAX_OTHER_FOLLOWERS, at_most(MAX_RECORD)))
 
 
 Announcement = PieceHashes | Have | OtherFollowers
@@ -324,9 +324,9 @@ Announcement = PieceHashes | Have | OtherFollowers
 class GetPieces:
     """Request: send `count` announced pieces, starting at `first`. The response is Pieces."""
 
-    name: ObjectName
+    name: ZipName
     first: int = attrs.field(validator=between(0, MAX_PIECES - 1))
-    count: int = attrs.field(validator=between(1, MAX_SPAN))
+    count: int = attrs.field(validator=between(1, MAX_PIECES_PER_REQUEST))
 
 
 @message(83)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.transfer.bitfield import first_bits, pack, span, unpack
-from p2pmods.protocol.transfer.messages import MAX_OTHERS, MAX_PIECES, SHA256_SIZE, Have, OtherFollowers
+from p2pmods.protocol.transfer.messages import MAX_OTHER_FOLLOWERS, MAX_PIECES, SHA256_SIZE, Have, OtherFollowers
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -143,7 +143,7 @@ class PieceOffer:
         return self.have & self.distribution.shown_to(node)
 
     def _newest_followers(self, node: str, announced: Container[str]) -> list[str]:
-        return [other for other in self._followers if other != node and other not in announced][-MAX_OTHERS:]
+        return [other for other in self._followers if other != node and other not in announced][-MAX_OTHER_FOLLOWERS:]
 
     def _announce_followers(self, nodes: list[str]) -> list[Announcement]:
         return [OtherFollowers(tuple([self._followers[node].record for node in nodes]))] if nodes else []

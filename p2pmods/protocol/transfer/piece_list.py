@@ -18,8 +18,8 @@ from p2pmods.protocol.transfer.messages import (
     HASHES_PER_MESSAGE,
     MAX_PIECES,
     SHA256_SIZE,
-    ObjectName,
     PieceHashes,
+    ZipName,
     piece_count,
 )
 
@@ -38,7 +38,7 @@ class PieceList:
     `signer` is its creator's public key. If that is not known in advance, it is None until a part has been accepted.
     """
 
-    def __init__(self, name: ObjectName, signer: bytes | None = None) -> None:
+    def __init__(self, name: ZipName, signer: bytes | None = None) -> None:
         self.name = name
         self.signer = signer
         self.hashes: list[bytes] = []

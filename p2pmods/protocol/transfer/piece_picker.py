@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.transfer.bitfield import first_bits, random_piece, run_length, span
-from p2pmods.protocol.transfer.messages import MAX_SPAN
+from p2pmods.protocol.transfer.messages import MAX_PIECES_PER_REQUEST
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -180,7 +180,7 @@ class PiecePicker:
         first = self._rarest(candidates)
         available = max(1, sum(bool(other.has & candidates) for other in self._neighbors.values()))
         share = -(-candidates.bit_count() // (_SHARES * available))
-        return PieceRequest(node, first, run_length(candidates, first, max(1, min(MAX_SPAN, share))))
+        return PieceRequest(node, first, run_length(candidates, first, max(1, min(MAX_PIECES_PER_REQUEST, share))))
 
     def _rarest(self, candidates: int) -> int:
         """Return a random one of the rarest candidates. Pieces that six or more neighbors have are equally common."""

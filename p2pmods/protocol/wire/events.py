@@ -48,7 +48,7 @@ class RequestCanceled:
 
 
 @dataclass(frozen=True, slots=True)
-class AnswerArrived:
+class ResponseArrived:
     """The response to a request has arrived. If `has_body`, a body of `length` bytes (None if unknown) follows."""
 
     id: int
@@ -106,7 +106,7 @@ Event = (
     Opened
     | RequestArrived
     | RequestCanceled
-    | AnswerArrived
+    | ResponseArrived
     | DataArrived
     | BodyEnded
     | RequestFailed

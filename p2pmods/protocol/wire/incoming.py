@@ -102,13 +102,13 @@ class IncomingRequests:
         incoming = self.live.get(request)
         return None if incoming is None or incoming.is_ended else incoming
 
-    def answer(self, request: int, message: bytes) -> None:
+    def respond(self, request: int, message: bytes) -> None:
         """Send a complete response without a body."""
         if (incoming := self.get_open(request)) is not None:
             self._outbox.control(FrameKind.ANSWER, request, message, is_last=True)
             incoming.is_ended = True
 
-    def stream(self, request: int, message: bytes, length: int | None) -> None:
+    def respond_with_body(self, request: int, message: bytes, length: int | None) -> None:
         """Start a response with a body. `length` is the size of the body in bytes, if it is known."""
         if (incoming := self.get_open(request)) is not None:
             head = LENGTH.pack(UNKNOWN_LENGTH if length is None else length)

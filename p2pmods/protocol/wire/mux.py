@@ -18,7 +18,7 @@ from p2pmods.protocol.wire.events import Broken, Code, Event, GoingAway, NoticeA
 from p2pmods.protocol.wire.frames import LAST_ID, Frame, FrameDecoder, FrameKind, decode_text, encode_text
 from p2pmods.protocol.wire.incoming import IncomingRequests
 from p2pmods.protocol.wire.outbox import Outbox
-from p2pmods.protocol.wire.outgoing import Budget, OutgoingRequests
+from p2pmods.protocol.wire.outgoing import OutgoingRequests, ReceiveBudget
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -104,7 +104,7 @@ class Mux:
     """
 
     def __init__(
-        self, *, is_dialer: bool, budget: Budget, now: float, on_output: Callable[[], None] = lambda: None
+        self, *, is_dialer: bool, budget: ReceiveBudget, now: float, on_output: Callable[[], None] = lambda: None
     ) -> None:
         self.is_going_away = False  # either side has sent GOAWAY
         self.last_used = now  # when a request or a response last began, or a frame for one arrived
@@ -166,15 +166,15 @@ class Mux:
 
     # The peer's requests. These methods do nothing if the request has ended.
 
-    def answer(self, request: int, message: bytes, *, now: float) -> None:
+    def respond(self, request: int, message: bytes, *, now: float) -> None:
         """Send a complete response without a body."""
         self.last_used = now
-        self._incoming.answer(request, message)
+        self._incoming.respond(request, message)
 
-    def answer_stream(self, request: int, message: bytes, length: int | None, *, now: float) -> None:
+    def respond_with_body(self, request: int, message: bytes, length: int | None, *, now: float) -> None:
         """Start a response with a body of `length` bytes (None if unknown). Continue with `send` and `end`."""
         self.last_used = now
-        self._incoming.stream(request, message, length)
+        self._incoming.respond_with_body(request, message, length)
 
     def send(self, request: int, data: bytes | memoryview) -> None:
         """Send more of a body. `data` must not be modified afterward.

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import WireError
-from p2pmods.protocol.wire.events import AnswerArrived, BodyEnded, Code, DataArrived, RequestFailed
+from p2pmods.protocol.wire.events import BodyEnded, Code, DataArrived, RequestFailed, ResponseArrived
 from p2pmods.protocol.wire.frames import (
     CODE,
     CREDIT,
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 DEFAULT_BUDGET: Final = 16 << 20  # bytes
 
 
-class Budget:
+class ReceiveBudget:
     """The memory for received bodies, shared by all of a node's links.
 
     Bytes are reserved when they are granted to a peer as credit, not when they arrive.
@@ -102,14 +102,16 @@ class OutgoingRequest:
 class OutgoingRequests:
     """This side's requests on one link. `on_output` is called if a frame is queued outside a call to this object."""
 
-    def __init__(self, outbox: Outbox, budget: Budget, *, first_id: int, on_output: Callable[[], None]) -> None:
+    def __init__(
+        self, outbox: Outbox, budget: ReceiveBudget, *, first_id: int, on_output: Callable[[], None]
+    ) -> None:
         self.live: dict[int, OutgoingRequest] = {}
         self.is_over = False  # no more requests may be sent
         self.timer = math.inf  # when to call `expire`
         self._outbox = outbox
         self._budget = budget
         self._next_id = first_id
-        self._tails: dict[int, OutgoingRequest] = {}  # finished requests with bodies not yet fully consumed
+        self._unconsumed: dict[int, OutgoingRequest] = {}  # finished requests with bodies not yet fully consumed
         self._on_output = on_output
 
     @property
@@ -134,7 +136,7 @@ class OutgoingRequests:
 
     def cancel(self, request: int, now: float) -> None:
         """Cancel a request, and release its buffered body."""
-        if (tail := self._tails.pop(request, None)) is not None:
+        if (tail := self._unconsumed.pop(request, None)) is not None:
             self._budget.release(tail.buffered)
         outgoing = self.live.get(request)
         if outgoing is not None and not outgoing.is_closing:
@@ -142,10 +144,10 @@ class OutgoingRequests:
 
     def consumed(self, request: int, amount: int) -> None:
         """Record that `amount` body bytes have been consumed, and grant more credit if it is time."""
-        if (tail := self._tails.get(request)) is not None:
+        if (tail := self._unconsumed.get(request)) is not None:
             tail.buffered -= amount
             if not tail.buffered:
-                del self._tails[request]
+                del self._unconsumed[request]
             self._budget.release(amount)
             return
         outgoing = self.live.get(request)
@@ -159,7 +161,7 @@ class OutgoingRequests:
 
     # Frames from the peer.
 
-    def receive(self, frame: Frame) -> AnswerArrived | DataArrived | BodyEnded | RequestFailed | None:
+    def receive(self, frame: Frame) -> ResponseArrived | DataArrived | BodyEnded | RequestFailed | None:
         """Process an ANSWER, STREAM, DATA, END or RESET for one of this side's request IDs. Raises WireError."""
         outgoing = self.live.get(frame.id)
         if outgoing is None:
@@ -175,13 +177,13 @@ class OutgoingRequests:
             raise WireError(f"unexpected {frame.kind.name} frame")
         if frame.kind is FrameKind.ANSWER:
             self._finish(frame.id, outgoing, keep=0)
-            return None if outgoing.is_closing else AnswerArrived(frame.id, frame.payload)
+            return None if outgoing.is_closing else ResponseArrived(frame.id, frame.payload)
         if outgoing.length not in (outgoing.received, UNKNOWN_LENGTH):
             raise WireError(f"body has {outgoing.received} of the declared {outgoing.length} bytes")
         self._finish(frame.id, outgoing, keep=outgoing.buffered)
         return None if outgoing.is_closing else BodyEnded(frame.id)
 
-    def _stream(self, frame: Frame, outgoing: OutgoingRequest) -> AnswerArrived | None:
+    def _stream(self, frame: Frame, outgoing: OutgoingRequest) -> ResponseArrived | None:
         if outgoing.has_body:
             raise WireError("unexpected STREAM frame")
         outgoing.has_body = True
@@ -190,7 +192,7 @@ class OutgoingRequests:
             return None
         self._grow(frame.id, outgoing)
         length = None if outgoing.length == UNKNOWN_LENGTH else outgoing.length
-        return AnswerArrived(frame.id, frame.payload[LENGTH.size :], has_body=True, length=length)
+        return ResponseArrived(frame.id, frame.payload[LENGTH.size :], has_body=True, length=length)
 
     def _data(self, frame: Frame, outgoing: OutgoingRequest) -> DataArrived | None:
         size = len(frame.payload)
@@ -227,16 +229,16 @@ class OutgoingRequests:
                 raise WireError("timed out waiting for a cancellation to be acknowledged")
             failed.append(RequestFailed(request, Code.TOO_SLOW, "timed out"))
             self._close(request, outgoing, Code.CANCELLED, now)
-        failed += self._expire_tails(now)
+        failed += self._expire_unconsumed(now)
         self.timer = min(
-            (outgoing.deadline for outgoing in (*self.live.values(), *self._tails.values())), default=math.inf
+            (outgoing.deadline for outgoing in (*self.live.values(), *self._unconsumed.values())), default=math.inf
         )
         return failed
 
-    def _expire_tails(self, now: float) -> list[RequestFailed]:
-        late = [request for request, tail in self._tails.items() if tail.deadline <= now]
+    def _expire_unconsumed(self, now: float) -> list[RequestFailed]:
+        late = [request for request, tail in self._unconsumed.items() if tail.deadline <= now]
         for request in late:
-            self._budget.release(self._tails.pop(request).buffered)
+            self._budget.release(self._unconsumed.pop(request).buffered)
         return [
             RequestFailed(request, Code.TOO_SLOW, "timed out waiting for the body to be read") for request in late
         ]
@@ -251,9 +253,9 @@ class OutgoingRequests:
         lost = list(self.live.items())
         for request, outgoing in lost:
             self._finish(request, outgoing, keep=0)
-        for tail in self._tails.values():
+        for tail in self._unconsumed.values():
             self._budget.release(tail.buffered)
-        self._tails.clear()
+        self._unconsumed.clear()
         return [RequestFailed(request, code, reason) for request, outgoing in lost if not outgoing.is_closing]
 
     def _close(self, request: int, outgoing: OutgoingRequest, code: Code, now: float) -> None:
@@ -272,7 +274,7 @@ class OutgoingRequests:
             return  # its reservation has already been released
         self._budget.release(outgoing.reserved - keep)
         if keep:
-            self._tails[request] = outgoing
+            self._unconsumed[request] = outgoing
 
     def _grow(self, request: int, outgoing: OutgoingRequest) -> None:
         """Grant credit up to a full window, as far as the budget allows. If it is exhausted, wait for it."""

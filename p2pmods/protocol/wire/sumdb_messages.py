@@ -25,9 +25,9 @@ MAX_NOTE: Final = 16 << 10  # bytes in a signed tree head: 200 with the database
 # Tiles in one response: a chain each for the record, the requester's tree head and the responder's. See
 # `p2pmods/sumdb/tile_bundle.py`.
 MAX_TILES: Final = 3 * MAX_LEVELS
-MAX_SIZE: Final = (1 << 63) - 1  # records in a tree
+MAX_TREE_SIZE: Final = (1 << 63) - 1  # records in a tree
 
-_number = between(0, MAX_SIZE)
+_number = between(0, MAX_TREE_SIZE)
 
 
 def _check_hashes(_: object, attribute: attrs.Attribute[bytes], value: bytes) -> None:

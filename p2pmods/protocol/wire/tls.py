@@ -88,9 +88,9 @@ class TlsMachine:
         """Whether there are received bytes that have not been decrypted yet."""
         return self._incoming.pending > 0
 
-    def write(self, text: bytes) -> None:
+    def write(self, plaintext: bytes) -> None:
         """Encrypt `plaintext`, which must not be empty. Raises ssl.SSLError."""
-        self.object.write(text)
+        self.object.write(plaintext)
 
     @property
     def has_output(self) -> bool:

@@ -67,7 +67,7 @@ def _current_state(core: StoreCore) -> Iterator[bytes]:
 
 def _first_uploads(core: StoreCore) -> Iterator[bytes]:
     """Yield a line for the first upload of each private file to each node. Only the log has this information."""
-    first: BoundedDict[tuple[str, str, str, str], float] = BoundedDict(core.limits.max_receipts)
+    first: BoundedDict[tuple[str, str, str, str], float] = BoundedDict(core.limits.max_provenance_records)
     for entry in read_audit(core.layout.audit):
         stop_if_cancelled()
         if entry.get("event") == "given":

@@ -231,11 +231,11 @@ class FileRows:
         )
         return rows[0][-1] if rows else 0, [row[:-1] for row in rows]
 
-    def published(self) -> list[str]:
+    def published_paths(self) -> list[str]:
         """Return the module paths that have a version published on this node."""
         return [path for (path,) in self._read_separately(_PUBLISHED)]
 
-    def in_module_cache(self) -> Usage:
+    def module_cache_usage(self) -> Usage:
         """Return totals for the files that only the module cache has. This is slow, as it reads all of their rows."""
         return Usage(*self._read_separately(_IN_MODULE_CACHE)[0])
 
@@ -301,13 +301,13 @@ class FileRows:
         sql = f"UPDATE files SET last_requested = ?{_WHERE_KEY} AND place = 0"  # noqa: S608 (constants only)
         self._database.write(lambda connection: connection.executemany(sql, values))
 
-    def zips(self, after: FileKey | None, limit: int) -> list[StoredZip]:
+    def evictable_zips(self, after: FileKey | None, limit: int) -> list[StoredZip]:
         """Return up to `limit` verified zips in the store that may be evicted, in key order after `after`."""
         last = (after.module.path, after.module.version) if after else ("", "")
         sql = f"{_ZIPS} AND (path, version) > (?, ?) ORDER BY path, version LIMIT ?"
         return self._database.read_as(_decode_zip, sql, (*last, limit))
 
-    def zip(self, key: FileKey) -> StoredZip | None:
+    def evictable_zip(self, key: FileKey) -> StoredZip | None:
         """Return the zip `key` if it is in the store and may be evicted, or None."""
         sql = f"{_ZIPS} AND path = ? AND version = ?"
         return next(iter(self._database.read_as(_decode_zip, sql, (key.module.path, key.module.version))), None)

@@ -18,7 +18,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir.layout import VERSIONS_DIR, Layout, parse_names
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.files_table import put_row
-from p2pmods.store.index.side_tables import Mark, WithdrawnState, put_alarm, put_mark, put_refusal
+from p2pmods.store.index.side_tables import Mark, MarkState, put_alarm, put_mark, put_refusal
 from p2pmods.store.types import Alarm, RefusedFile, StoredFile
 from p2pmods.trust.evidence import Source, SourceKind, evidence_from_json, source_from_json
 
@@ -31,10 +31,10 @@ if TYPE_CHECKING:
 
 # The audit event that lifts each kind of mark. The event that sets a mark is named after its state.
 LIFT_EVENTS: Final = {
-    WithdrawnState.REMOVED: "allowed",
-    WithdrawnState.POISONED: "absolved",
-    WithdrawnState.MALWARE: "reinstated",
-    WithdrawnState.BLOCKED: "unblocked",
+    MarkState.REMOVED: "allowed",
+    MarkState.POISONED: "absolved",
+    MarkState.MALWARE: "reinstated",
+    MarkState.BLOCKED: "unblocked",
 }
 _STATES: Final = {event: state for state, lifted in LIFT_EVENTS.items() for event in (state.value, lifted)}
 
@@ -43,7 +43,7 @@ def rebuild(connection: sqlite3.Connection, layout: Layout, now: float, limits: 
     """Fill the empty tables of a new index. Raises sqlite3.Error, or OSError if the log cannot be read."""
     replay = _replay_log(layout)
     for key, _ in walk(layout.modules):
-        stored = replay.files.get(key) or unknown_file(layout, key, now)
+        stored = replay.files.get(key) or placeholder_row(layout, key, now)
         put_row(connection, stored)
     for mark in replay.marks.values():
         put_mark(connection, mark)
@@ -68,7 +68,7 @@ def _replay_log(layout: Layout) -> AuditReplay:
     return replay
 
 
-def unknown_file(layout: Layout, key: FileKey, now: float) -> StoredFile:
+def placeholder_row(layout: Layout, key: FileKey, now: float) -> StoredFile:
     """Return a placeholder row for a file that has not been verified yet."""
     source = Source(SourceKind.MODULE_CACHE, str(layout.modules), now)
     return StoredFile(key, layout.file(key), 0, "", None, source, (), "")
@@ -96,7 +96,7 @@ class AuditReplay:
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
         self.files: dict[FileKey, StoredFile] = {}
-        self.marks: dict[tuple[ModuleVersion, WithdrawnState], Mark] = {}
+        self.marks: dict[tuple[ModuleVersion, MarkState], Mark] = {}
         self.alarms: dict[str, Alarm] = {}
         self.refusals: list[RefusedFile] = []
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _REFUSALS: Final = "SELECT path, version, kind, source_kind, source_id, at, reason FROM refusals"
 
 
-class WithdrawnState(StrEnum):
+class MarkState(StrEnum):
     """The reason why a module version is not served."""
 
     # The checksum database lists two hashes for it.
@@ -34,10 +34,10 @@ class WithdrawnState(StrEnum):
     @property
     def kinds(self) -> tuple[FileKind, ...]:
         """The kinds of files that are not served. A module graph may still need the go.mod of a blocked version."""
-        return (FileKind.ZIP,) if self is WithdrawnState.BLOCKED else tuple(FileKind)
+        return (FileKind.ZIP,) if self is MarkState.BLOCKED else tuple(FileKind)
 
 
-UPSTREAM_STATES: Final = (WithdrawnState.MALWARE, WithdrawnState.BLOCKED)
+UPSTREAM_STATES: Final = (MarkState.MALWARE, MarkState.BLOCKED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class Mark:
     """
 
     module: ModuleVersion
-    state: WithdrawnState
+    state: MarkState
     kind: str
     reason: str
     at: float
@@ -68,7 +68,7 @@ class Marks:
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._marks: dict[ModuleVersion, dict[WithdrawnState, Mark]] = {}
+        self._marks: dict[ModuleVersion, dict[MarkState, Mark]] = {}
         for mark in database.query(_read_marks):
             self._marks.setdefault(mark.module, {})[mark.state] = mark
 
@@ -79,11 +79,11 @@ class Marks:
         again.
         """
         marks = {mark.state: mark for mark in self.lookup(subject)}
-        if mark := marks.get(WithdrawnState.POISONED):
+        if mark := marks.get(MarkState.POISONED):
             raise Poisoned(str(mark.module), mark.reason)
-        if mark := marks.get(WithdrawnState.MALWARE) or marks.get(WithdrawnState.BLOCKED):
-            raise Withdrawn(str(mark.module), mark.reason, is_malware=mark.state is WithdrawnState.MALWARE)
-        if (mark := marks.get(WithdrawnState.REMOVED)) and not is_republish:
+        if mark := marks.get(MarkState.MALWARE) or marks.get(MarkState.BLOCKED):
+            raise Withdrawn(str(mark.module), mark.reason, is_malware=mark.state is MarkState.MALWARE)
+        if (mark := marks.get(MarkState.REMOVED)) and not is_republish:
             raise Tombstoned(str(mark.module), mark.at)
 
     def lookup(self, subject: ModuleVersion | FileKey) -> tuple[Mark, ...]:
@@ -102,7 +102,7 @@ class Marks:
         self._marks.setdefault(mark.module, {})[mark.state] = mark
         self._database.write(lambda connection: put_mark(connection, mark))
 
-    def lift(self, module: ModuleVersion, state: WithdrawnState) -> bool:
+    def lift(self, module: ModuleVersion, state: MarkState) -> bool:
         """Remove a mark. Return False if there was none. Raises StoreError."""
         if state not in self._marks.get(module, {}):
             return False
@@ -122,7 +122,7 @@ def _read_marks(connection: sqlite3.Connection) -> list[Mark]:
         if row_checksum(*values) != seal:
             raise CorruptIndex("corrupt row in table marks")
         path, version, state, kind, reason, at = values
-        marks.append(Mark(ModuleVersion(path, version), WithdrawnState(state), kind, reason, at))
+        marks.append(Mark(ModuleVersion(path, version), MarkState(state), kind, reason, at))
     return marks
 
 
@@ -180,7 +180,9 @@ class SideTables:
         def put(connection: sqlite3.Connection) -> None:
             connection.execute(CREATE_PINNED_TABLE)
             added = connection.execute("INSERT OR REPLACE INTO pinned VALUES (?, ?, ?, ?, ?, ?)", values).lastrowid
-            connection.execute("DELETE FROM pinned WHERE rowid <= ?", ((added or 0) - self._limits.max_receipts,))
+            connection.execute(
+                "DELETE FROM pinned WHERE rowid <= ?", ((added or 0) - self._limits.max_provenance_records,)
+            )
 
         self._database.write(put)
 

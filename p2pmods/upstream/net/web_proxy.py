@@ -16,7 +16,7 @@ _PORTS: Final = {"http": 80, "https": 443}
 
 
 @dataclass(frozen=True, slots=True)
-class NetProxies:
+class WebProxies:
     """The web proxies to use for upstream requests. Loopback addresses are always reached directly."""
 
     http: str = ""
@@ -37,14 +37,14 @@ class NetProxies:
         return any(_matches_no_proxy(entry, host, port, address) for entry in self.no_proxy)
 
 
-def net_proxies(environ: Mapping[str, str]) -> NetProxies:
+def read_web_proxies(environ: Mapping[str, str]) -> WebProxies:
     """Read the proxy settings from `environ`. Uppercase names take precedence."""
 
     def value(name: str) -> str:
         return environ.get(name) or environ.get(name.lower()) or ""
 
     no_proxy = tuple(e.strip().lower() for e in value("NO_PROXY").split(",") if e.strip())
-    return NetProxies(value("HTTP_PROXY"), value("HTTPS_PROXY"), no_proxy)
+    return WebProxies(value("HTTP_PROXY"), value("HTTPS_PROXY"), no_proxy)
 
 
 def _parse_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:

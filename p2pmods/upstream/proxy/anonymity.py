@@ -42,7 +42,7 @@ class AnonymityRules:
             return False
         try:
             url = parse_request_url(base, "", credentials or {})
-            return not has_login(base, credentials or {}) and self._pool.sends_no_proxy_password(url)
+            return not carries_credentials(base, credentials or {}) and self._pool.sends_no_proxy_password(url)
         except UpstreamFailed:  # for example, a URL whose scheme is not HTTP
             return False
 
@@ -67,7 +67,7 @@ class AnonymityRules:
             raise UpstreamRefused(url.name, "internal hosts are not contacted on behalf of public swarm peers")
 
 
-def has_login(base: str, credentials: Mapping[str, Headers]) -> bool:
+def carries_credentials(base: str, credentials: Mapping[str, Headers]) -> bool:
     """Return whether requests under the URL `base` carry credentials for that upstream. Raises UpstreamRefused."""
     parts = parse_url(base)
     has_credentials = bool(parse_request_url(base, "", credentials).credentials) or has_credentials_below(

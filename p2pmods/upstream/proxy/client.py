@@ -43,7 +43,7 @@ from p2pmods.upstream.errors import (
 from p2pmods.upstream.limits import MinRateCheck, ResourceKind, UpstreamLimits
 from p2pmods.upstream.net.connect_watchdog import ConnectTimeout
 from p2pmods.upstream.net.sockets import ConnectFailed, ConnectionLost, root_cause_message
-from p2pmods.upstream.proxy.anonymity import AnonymityRules, credentials_refusal, has_login
+from p2pmods.upstream.proxy.anonymity import AnonymityRules, carries_credentials, credentials_refusal
 from p2pmods.upstream.proxy.goauth import GoAuth, Headers
 from p2pmods.upstream.proxy.host_check import HostChecker, unresponsive_error
 from p2pmods.upstream.proxy.hosts import HostStatistics, UpstreamHost
@@ -238,13 +238,13 @@ class ProxyClient:
             raise credentials_refusal(url)
         self._bases[url.authority] = base
         # Fail fast now, before waiting for a slot.
-        _raise_if_blocked(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
+        _raise_if_circuit_open(url, self.reachability.retry_delay(url.authority, now=trio.current_time()))
         slots = host.zip_slots if kind is ResourceKind.ZIP else host.peer_slots if anonymous else host.request_slots
         async with host.probe_slots if isinstance(transfer, RangeProbe) else slots:
             started = trio.current_time()
             if anonymous and self.reachability.is_in_outage(url.authority):
                 raise Unreachable(url.name, "unreachable")
-            _raise_if_blocked(url, self.reachability.begin_attempt(url.authority, now=started))
+            _raise_if_circuit_open(url, self.reachability.begin_attempt(url.authority, now=started))
             if anonymous:
                 check = partial(self._anonymity.check_not_internal, url)  # may have to resolve the name
                 # If there is a web proxy, the local resolver says nothing about whether the host is reachable.
@@ -267,11 +267,11 @@ class ProxyClient:
                 raise
             self._record_result(request, None, started)
 
-    async def sends_login(self, base: str, client_env: ClientEnvironment | None = None) -> bool:
+    async def sends_credentials(self, base: str, client_env: ClientEnvironment | None = None) -> bool:
         """Return whether requests to the proxy at `base` carry credentials for it. Raises UpstreamFailed."""
         url = parse_request_url(base, "", {})
         credentials = await self._credentials(url, self._goauth if client_env is None else client_env.goauth)
-        return has_login(base, credentials)
+        return carries_credentials(base, credentials)
 
     async def is_internal(self, base: str) -> bool:
         """Return whether the proxy at `base` is known to be on an internal network."""
@@ -360,7 +360,7 @@ class ProxyClient:
             # Under `fail_fast`, the connection attempt may still succeed for other requests.
             if not (isinstance(error, Unresponsive) and is_fail_fast()):
                 self.reachability.failed(authority, started=started, now=now)
-            self._pool.forget(authority)
+            self._pool.close_idle(authority)
         else:
             self.reachability.succeeded(authority, now=now)
         if error is None:
@@ -470,7 +470,9 @@ class ProxyClient:
                     await self._receive_body(request, head, connection)
                     return
                 with self._deadline(request, self.limits.read_timeout):
-                    await connection.read_start(MAX_ERROR_BODY)  # drain it, so that the connection can be reused
+                    await connection.read_body_prefix(
+                        MAX_ERROR_BODY
+                    )  # drain it, so that the connection can be reused
             finally:
                 self._pool.release(url, connection)
             url = resolve_redirect(url, head.headers.get("location", ""), request.url)
@@ -577,7 +579,7 @@ class ProxyClient:
         if head.status == 416:
             request.transfer.range_not_satisfiable()
         with self._deadline(request, self.limits.read_timeout):
-            text = await connection.read_start(MAX_ERROR_BODY)
+            text = await connection.read_body_prefix(MAX_ERROR_BODY)
         raise_for_status(
             request.url.name,
             head,
@@ -587,7 +589,7 @@ class ProxyClient:
         )
 
 
-def _raise_if_blocked(url: RequestUrl, retry_delay: float) -> None:
+def _raise_if_circuit_open(url: RequestUrl, retry_delay: float) -> None:
     if retry_delay:
         raise Unresponsive(url.name, f"unreachable (next attempt in {retry_delay:.0f} s)")
 

@@ -181,7 +181,7 @@ class UpstreamConnection:
         pieces, parser.pieces = parser.pieces, []
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
-    async def read_start(self, max_bytes: int) -> bytes:
+    async def read_body_prefix(self, max_bytes: int) -> bytes:
         """Return up to the first `max_bytes` bytes of the body. If it is longer, the connection cannot be reused."""
         start = bytearray()
         while len(start) < max_bytes and (piece := await self.read()):

@@ -27,7 +27,7 @@ from p2pmods.upstream.net.sockets import (
 )
 from p2pmods.upstream.net.socks import connect_through
 from p2pmods.upstream.net.tls import client_context
-from p2pmods.upstream.net.web_proxy import NetProxies, net_proxies
+from p2pmods.upstream.net.web_proxy import WebProxies, read_web_proxies
 from p2pmods.upstream.proxy.goauth import basic_auth
 from p2pmods.upstream.proxy.http1 import UpstreamConnection
 from p2pmods.upstream.proxy.response import THROTTLING_STATUSES, ResponseHead
@@ -50,7 +50,7 @@ class ConnectionPool:
     def __init__(self, environ: Mapping[str, str], idle_timeout: float) -> None:
         self._idle_timeout = idle_timeout
         self._environ = environ
-        self._proxies: NetProxies = net_proxies(environ)
+        self._proxies: WebProxies = read_web_proxies(environ)
         self._resolver = NameResolver()
         self._context: ssl.SSLContext | None = None
         self._idle: dict[tuple[str, str], list[UpstreamConnection]] = {}
@@ -164,7 +164,7 @@ class ConnectionPool:
             while idle and trio.current_time() - idle[0].idle_since >= self._idle_timeout:
                 idle.pop(0).close()
 
-    def forget(self, authority: str) -> None:
+    def close_idle(self, authority: str) -> None:
         """Close the idle connections to a host that could not be reached."""
         for scheme in _SCHEMES:
             for connection in self._idle.pop((scheme, authority), []):

@@ -45,8 +45,8 @@ class Transfer:
         self._sink = sink
         self._listener = listener
         # the first bytes of the body, or all of it for a `.info` file
-        self._start = bytearray()
-        self._total: int | None = None
+        self._body_start = bytearray()
+        self._total_size: int | None = None
         self._validator: str | None = None
         self._gunzip: Gunzip | None = None
         self._has_ranges = False
@@ -54,7 +54,7 @@ class Transfer:
     @property
     def is_cheap_to_resume(self) -> bool:
         """Whether a new connection would lose little, because the file is small or the server supports ranges."""
-        return self._kind is not ResourceKind.ZIP or (self._has_ranges and self._total is not None)
+        return self._kind is not ResourceKind.ZIP or (self._has_ranges and self._total_size is not None)
 
     def on_servers(self, servers: Sequence[str] | None) -> None:
         """See `TransferListener.on_servers`."""
@@ -66,7 +66,7 @@ class Transfer:
 
     def request_headers(self) -> list[tuple[bytes, bytes]]:
         """Return the Range headers for the rest of a zip, if part of it has arrived and its total length is known."""
-        if self._kind is not ResourceKind.ZIP or not self._sink.size or self._total is None:
+        if self._kind is not ResourceKind.ZIP or not self._sink.size or self._total_size is None:
             return []
         headers = [(b"Range", b"bytes=%d-" % self._sink.size)]
         if self._validator is not None:
@@ -87,25 +87,25 @@ class Transfer:
             self._resume(head)
         else:
             self._restart()
-            self._total = head.length
+            self._total_size = head.length
             self._validator = _validator(head)
         self._has_ranges = head.has_ranges
-        if (self._total or 0) > self._kind.max_size:
-            raise self._too_large(self._total)
-        self._listener.on_response(self._total)
+        if (self._total_size or 0) > self._kind.max_size:
+            raise self._too_large(self._total_size)
+        self._listener.on_response(self._total_size)
 
     def _resume(self, head: ResponseHead) -> None:
         match = _CONTENT_RANGE.fullmatch(head.headers.get("content-range", ""))
         first, _, total = map(int, match.groups()) if match else (-1, -1, -1)
-        if not self._sink.size or first != self._sink.size or total != self._total:
+        if not self._sink.size or first != self._sink.size or total != self._total_size:
             self._restart()
             raise Retryable(
                 UpstreamUnavailable(self.source, "cannot resume download: wrong Content-Range", status=206)
             )
 
     def _restart(self) -> None:
-        self._total = None
-        self._start.clear()
+        self._total_size = None
+        self._body_start.clear()
         self._sink.restart()
 
     def range_not_satisfiable(self) -> None:
@@ -125,13 +125,13 @@ class Transfer:
                 raise UpstreamUnavailable(self.source, "invalid response: malformed gzip data", status=200) from error
 
     def _append(self, data: bytes) -> None:
-        if len(self._start) < _SNIFF_SIZE or self._kind is ResourceKind.INFO:
-            self._start += data if self._kind is ResourceKind.INFO else data[:_SNIFF_SIZE]
-            check_body_start(self.source, self._kind, bytes(self._start[:_SNIFF_SIZE]))
+        if len(self._body_start) < _SNIFF_SIZE or self._kind is ResourceKind.INFO:
+            self._body_start += data if self._kind is ResourceKind.INFO else data[:_SNIFF_SIZE]
+            check_body_start(self.source, self._kind, bytes(self._body_start[:_SNIFF_SIZE]))
         size = self._sink.size + len(data)
         if size > self._kind.max_size:
             raise self._too_large(None)
-        if self._total is not None and size > self._total:
+        if self._total_size is not None and size > self._total_size:
             raise self._wrong_length(size)
         self._sink.write(data)
 
@@ -139,18 +139,20 @@ class Transfer:
         """Check that the file is complete, now that the body has ended."""
         if self._gunzip is not None and not self._gunzip.is_complete:
             raise Retryable(UpstreamUnavailable(self.source, "invalid response: truncated gzip data"))
-        if self._total is not None and self._sink.size != self._total:
+        if self._total_size is not None and self._sink.size != self._total_size:
             raise self._wrong_length(self._sink.size)
         if self._kind is ResourceKind.ZIP and self._sink.size < 4:
             raise UpstreamUnavailable(self.source, "invalid response: not a zip file", status=200)
         if self._kind is ResourceKind.INFO:
             try:
-                parse_info(bytes(self._start))
+                parse_info(bytes(self._body_start))
             except MalformedData as error:
                 raise UpstreamUnavailable(self.source, f"invalid response: {error}", status=200) from error
 
     def _wrong_length(self, size: int) -> Retryable:
-        return Retryable(UpstreamUnavailable(self.source, f"wrong length: got {size} bytes, expected {self._total}"))
+        return Retryable(
+            UpstreamUnavailable(self.source, f"wrong length: got {size} bytes, expected {self._total_size}")
+        )
 
     def _too_large(self, size: int | None) -> UpstreamFailed:
         """Return the error for an oversized file.

@@ -107,8 +107,8 @@ class VersionControl:
         self._reachability = reachability
         self._limits = limits or VcsLimits()
         self._environ = os.environ if environ is None else environ
-        self._hosts = hosts or InternalHostGuard(environ=self._environ)
-        self._credentials = vcs_credentials
+        self._host_guard = hosts or InternalHostGuard(environ=self._environ)
+        self._may_use_credentials = vcs_credentials
         self._extra_env = extra_env
         self._read_go_settings = settings
         self._node_url = node_url
@@ -136,7 +136,7 @@ class VersionControl:
                     if newer is None:
                         raise
                     await self._run(checkout, client_env, [*arguments, module], newer)
-            await self._deliver(file, ResourceKind[key.kind.name], sink)
+            await self._copy_to_sink(file, ResourceKind[key.kind.name], sink)
 
     async def versions(self, path: str) -> bytes:
         """Return the body of `@v/list`, including retracted versions."""
@@ -187,14 +187,14 @@ class VersionControl:
             if self._go is None:
                 raise UpstreamUnavailable(SOURCE, _NO_GO)
             self._check_reachable(self._reachability, path)
-            await self._run_checked(path, partial(self._hosts.check, path))
+            await self._run_checked(path, partial(self._host_guard.check, path))
         async with self._checkouts.use(path, client_env.number if client_env is not None else 0) as checkout:
             yield checkout, client_env
 
     async def _go_list(self, path: str, query: str, *flags: str) -> dict[str, Any]:
         async with self._checkout(path) as (checkout, client_env):
             result = await self._run(checkout, client_env, ["list", "-m", "-json", *flags, f"{path}@{query}"])
-        return _parse(result.stdout)
+        return _parse_json(result.stdout)
 
     async def _run(
         self,
@@ -204,7 +204,7 @@ class VersionControl:
         go: _GoCommand | None = None,
     ) -> Completed:
         host, reachability = (
-            _host_of(checkout.path),
+            _authority_for(checkout.path),
             self._reachability if client_env is None else client_env.reachability,
         )
         async with self._limiter if client_env is None else client_env.limiter:
@@ -213,7 +213,7 @@ class VersionControl:
             self.runs += 1
             self._run_started_at[checkout] = started
             try:
-                start = partial(self._start, checkout, client_env, arguments, go)
+                start = partial(self._run_process, checkout, client_env, arguments, go)
                 result = await (self._run_checked(checkout.path, start) if client_env is None else start())
                 await self._check_result(result, checkout, client_env)
             except UpstreamFailed as failure:
@@ -231,7 +231,7 @@ class VersionControl:
 
     def _check_reachable(self, reachability: HostReachability, path: str) -> None:
         """Raise Unresponsive if the circuit breaker for the host of module `path` is open."""
-        if delay := reachability.begin_attempt(_host_of(path), now=trio.current_time()):
+        if delay := reachability.begin_attempt(_authority_for(path), now=trio.current_time()):
             raise Unresponsive(SOURCE, f"{path.partition('/')[0]} is unreachable (next attempt in {delay:.0f} s)")
 
     async def _run_checked(self, path: str, work: Callable[[], Awaitable[T]]) -> T:
@@ -240,12 +240,14 @@ class VersionControl:
         The check is skipped if the user's Git configuration is in effect, because it may route the connection
         elsewhere.
         """
-        has_custom_route = self._credentials or any(key.lower().endswith("proxy") for key, _ in self._git_http)
+        has_custom_route = self._may_use_credentials or any(
+            key.lower().endswith("proxy") for key, _ in self._git_http
+        )
         if self._host_checker is None or has_custom_route:
             return await work()
         return await self._host_checker.run_external(path.partition("/")[0], work)
 
-    async def _start(
+    async def _run_process(
         self, checkout: Checkout, client_env: ClientEnvironment | None, arguments: list[str], go: _GoCommand | None
     ) -> Completed:
         settings = await self._read_settings(client_env)
@@ -261,7 +263,7 @@ class VersionControl:
                 settings=settings,
                 git_http=self._git_http,
                 is_insecure=Patterns(settings.get("GOINSECURE", "")).matches(checkout.path),
-                credentials=self._credentials,
+                credentials=self._may_use_credentials,
                 extra=self._extra_env,
             )
         timeout = self._limits.run_timeout
@@ -330,23 +332,23 @@ class VersionControl:
     ) -> None:
         directory = str(checkout.directory)
         if result.status != 0:
-            output = _parse(result.stdout) if result.stdout.strip() else {}
+            output = _parse_json(result.stdout) if result.stdout.strip() else {}
             error = output.get("Error")
             text = error if isinstance(error, str) else result.stderr.decode("utf-8", "replace")
-            has_login = client_env is not None or self._credentials
+            has_login = client_env is not None or self._may_use_credentials
             private = (self._settings or {}).get("GOPRIVATE", "")
             raise classify_error(
-                text, directory, "" if has_login else self._hosts.login_advice(checkout.path, private)
+                text, directory, "" if has_login else self._host_guard.login_advice(checkout.path, private)
             )
-        origin = _parse(result.stdout).get("Origin")
+        origin = _parse_json(result.stdout).get("Origin")
         if client_env is None and isinstance(origin, dict) and isinstance(origin.get("URL"), str):
             try:
-                await self._hosts.check_url(origin["URL"], checkout.path)
+                await self._host_guard.check_url(origin["URL"], checkout.path)
             except UpstreamFailed:
                 checkout.is_tainted = True  # the next request would find the refused content there
                 raise
 
-    async def _deliver(self, file: Path, kind: ResourceKind, sink: Sink) -> None:
+    async def _copy_to_sink(self, file: Path, kind: ResourceKind, sink: Sink) -> None:
         if not file.is_file():
             raise UpstreamUnavailable(SOURCE, f"the `go` command produced no {file.suffix} file")
         if file.stat().st_size > kind.max_size:
@@ -356,7 +358,7 @@ class VersionControl:
                 sink.write(data)
 
 
-def _host_of(path: str) -> str:
+def _authority_for(path: str) -> str:
     """Return the `host:port` at which the `go` command looks for module `path`."""
     return f"{path.partition('/')[0]}:443"
 
@@ -367,7 +369,7 @@ def _toolchain_version(toolchain: str) -> tuple[int, ...]:
     return tuple(int(number) for number in version[0].split(".") if number) if version else ()
 
 
-def _parse(output: bytes) -> dict[str, Any]:
+def _parse_json(output: bytes) -> dict[str, Any]:
     try:
         parsed = json.loads(output)
     except (ValueError, RecursionError) as error:

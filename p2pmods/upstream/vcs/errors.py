@@ -11,7 +11,7 @@ import trio
 
 from p2pmods.errors import printable
 from p2pmods.gomod.patterns import PathMatcher, Patterns
-from p2pmods.suggested_commands import hint
+from p2pmods.suggested_commands import suggest
 from p2pmods.upstream.errors import (
     Unreachable,
     UpstreamFailed,
@@ -20,7 +20,7 @@ from p2pmods.upstream.errors import (
     UpstreamUnavailable,
 )
 from p2pmods.upstream.net.local_network import is_fake_address, is_internal_address, is_internal_name
-from p2pmods.upstream.net.web_proxy import net_proxies
+from p2pmods.upstream.net.web_proxy import read_web_proxies
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -49,7 +49,7 @@ class InternalHostGuard:
         resolve: Callable[[str], Awaitable[Iterable[str]]] | None = None,
     ) -> None:
         self._allowed = allowed or Patterns()
-        self._proxies = net_proxies(os.environ if environ is None else environ)
+        self._proxies = read_web_proxies(os.environ if environ is None else environ)
         self._resolve = resolve or resolve_host
 
     async def check(self, path: str) -> None:
@@ -73,7 +73,9 @@ class InternalHostGuard:
         without the node, because the checksum database has no private modules.
         """
         if self._allowed.matches(path):
-            return f"to let git use your credentials, build with `{hint('run -- go ...')}` or enable vcs_credentials"
+            return (
+                f"to let git use your credentials, build with `{suggest('run -- go ...')}` or enable vcs_credentials"
+            )
         patterns = ",".join(filter(None, [patterns, "/".join(path.split("/")[:2])]))
         return f"if the repository is private, run `go env -w GOPRIVATE={patterns}`"
 

@@ -575,9 +575,9 @@ def test_demo_succeeds_and_prints_every_step(
 
 def test_demo_joins_only_its_own_swarm(tmp_path: Path) -> None:
     from p2pmods.cli.commands.demo import _config
-    from p2pmods.cli.demo.environment import make_world
+    from p2pmods.cli.demo.environment import make_environment
 
-    config = _config(tmp_path, make_world(), f"demo:{'5a' * 32}", ())
+    config = _config(tmp_path, make_environment(), f"demo:{'5a' * 32}", ())
     assert (config.swarm.name, config.swarm.secret) == ("demo", b"\x5a" * 32)
     assert config.mdns is False
     assert config.peer_listen is not None

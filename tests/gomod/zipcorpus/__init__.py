@@ -12,7 +12,7 @@ from tests.gomod.zipcorpus.accepted import accepted, accepted_headers, written_b
 from tests.gomod.zipcorpus.case import MODULE, Case
 from tests.gomod.zipcorpus.contents import contents, local_headers, sizes
 from tests.gomod.zipcorpus.names import names
-from tests.gomod.zipcorpus.wholes import directories, endings
+from tests.gomod.zipcorpus.structure import directories, endings
 
 __all__ = ["MODULE", "Case", "corpus"]
 

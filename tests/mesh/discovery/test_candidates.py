@@ -31,7 +31,7 @@ class Table(Candidates):
 
     def __init__(self) -> None:
         self.members: set[str] = set()
-        super().__init__(ANN, is_member=self.members.__contains__, entropy=random.Random(1))
+        super().__init__(ANN, needs_no_dial=self.members.__contains__, entropy=random.Random(1))
         self.on_network_changed(frozenset({at("10.0.0.1:4000")}), lambda host: host.startswith("10."), now=0.0)
 
     def hint(

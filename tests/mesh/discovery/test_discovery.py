@@ -53,7 +53,7 @@ class Network:
             ANN,
             self.dial,
             sources,
-            is_member=self.members.__contains__,
+            needs_no_dial=self.members.__contains__,
             entropy=random.Random(1),
         )
 

@@ -19,7 +19,7 @@ from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.messages import Gossip, News
-from p2pmods.protocol.roles.messages import Directors, WhoDirects
+from p2pmods.protocol.roles.messages import Directors, LegacyListDirectors
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.datagram_encryption import seal
 from tests.mesh.hostile_peer import TOKEN, digest, replying
@@ -68,7 +68,7 @@ async def test_home_cannot_redirect_nodes_to_a_third_party(scene, how):
 async def test_forged_director_list_causes_no_connection(scene):
     async with bystander() as (endpoint, connected):
         node, record = fake_node(endpoint)
-        scene.eve.handlers[WhoDirects] = replying(Directors((scene.eve.record, record)))
+        scene.eve.handlers[LegacyListDirectors] = replying(Directors((scene.eve.record, record)))
         await scene.ask_for_directors_again()
         with trio.fail_after(10):
             while node not in scene.mesh.members.machine.members():
@@ -78,7 +78,7 @@ async def test_forged_director_list_causes_no_connection(scene):
                         seal(scene.mesh.swarm.datagram_key, news, bytes(12)), ("127.0.0.1", scene.mesh.sockets.port)
                     )
                 await trio.sleep(0.05)
-        await scene.mesh.links.notify(node, WhoDirects(record))
+        await scene.mesh.links.notify(node, LegacyListDirectors(record))
         assert connected == []
 
 

@@ -40,9 +40,9 @@ from p2pmods.protocol.roles.messages import (
     DialBack,
     DialBackReply,
     Directors,
+    LegacyListDirectors,
     ListDirectors,
     ListDirectorsReply,
-    WhoDirects,
 )
 from p2pmods.protocol.wire.events import Code
 from simulations.virtual.directory_cluster import member
@@ -89,7 +89,7 @@ class FakeLinks:
         await trio.lowlevel.checkpoint()
         self.requests.append((node, message))
         response = self.responses.get((node, type(message)))
-        if response is None and isinstance(message, ListDirectors) and (node, WhoDirects) in self.responses:
+        if response is None and isinstance(message, ListDirectors) and (node, LegacyListDirectors) in self.responses:
             raise PeerRefused(node, Code.UNKNOWN, "a number that is not known here")
         if response is None:
             raise PeerError(node, "does not answer")
@@ -118,12 +118,12 @@ class Case:
     def link(self, *nodes: str) -> None:
         for node in nodes:
             self.links.hosts[node] = "10.9.0.2"
-            self.machine.met(node, now=trio.current_time())
+            self.machine.on_connected(node, now=trio.current_time())
         self.roles.wake()
 
     async def become_director(self, *records: SignedRecord) -> None:
         """Make Ann a director alongside the nodes with these records."""
-        self.links.responses[BOB, WhoDirects] = Directors(tuple(record.raw for record in records))
+        self.links.responses[BOB, LegacyListDirectors] = Directors(tuple(record.raw for record in records))
         self.links.responses[BOB, DialBack] = DialBackReply(Endpoint("10.9.0.1", 7000))
         self.link(BOB)
         await run(self)
@@ -156,7 +156,7 @@ async def test_failed_dial_back_is_reported(case: Case, host: str, port: int) ->
 async def test_own_record_is_first_in_the_list_for_older_nodes(autojump_clock: MockClock, case: Case) -> None:
     records = [signed_record(key) for key in KEYS[1:]]
     await case.become_director(*records)
-    response = await case.ask(WhoDirects(signed_record(KEYS[1], 0).raw))
+    response = await case.ask(LegacyListDirectors(signed_record(KEYS[1], 0).raw))
     assert isinstance(response, Directors)
     assert response.records[0] == case.machine.record.raw
     assert set(response.records[1:]) == {record.raw for record in records}
@@ -164,18 +164,18 @@ async def test_own_record_is_first_in_the_list_for_older_nodes(autojump_clock: M
 
 async def test_requesters_record_is_learned(case: Case) -> None:
     own = signed_record(KEYS[1], 0)
-    await case.ask(WhoDirects(own.raw))
+    await case.ask(LegacyListDirectors(own.raw))
     assert case.learned == [own]
 
 
 async def test_record_of_a_third_node_is_not_learned(case: Case) -> None:
-    assert isinstance(await case.ask(WhoDirects(signed_record(KEYS[2]).raw)), Directors)
+    assert isinstance(await case.ask(LegacyListDirectors(signed_record(KEYS[2]).raw)), Directors)
     assert case.learned == []
 
 
 @pytest.mark.parametrize("raw", [b"", b"\xc1", b"x" * 600])
 async def test_malformed_record_is_refused(case: Case, raw: bytes) -> None:
-    assert await case.ask(WhoDirects(raw)) == 64
+    assert await case.ask(LegacyListDirectors(raw)) == 64
     assert await case.ask(ListDirectors(raw, b"", b"")) == 64
     assert case.learned == []
 
@@ -219,14 +219,14 @@ async def test_only_signed_director_records_are_learned(autojump_clock: MockCloc
     good, leaf = signed_record(KEYS[3]), signed_record(KEYS[4], 0)
     forged = good.raw[:-1] + bytes([good.raw[-1] ^ 1])
     case.link(BOB)
-    case.links.responses[BOB, WhoDirects] = Directors((b"", b"\xc1", forged, leaf.raw, good.raw))
+    case.links.responses[BOB, LegacyListDirectors] = Directors((b"", b"\xc1", forged, leaf.raw, good.raw))
     await run(case)
     assert case.learned == [good]
 
 
 async def test_wrong_response_type_is_ignored(autojump_clock: MockClock, case: Case) -> None:
     case.link(BOB)
-    case.links.responses[BOB, WhoDirects] = DialBackReply(None)
+    case.links.responses[BOB, LegacyListDirectors] = DialBackReply(None)
     await run(case)
     assert case.learned == []
 
@@ -292,7 +292,7 @@ async def test_leaf_pins_links_by_rendezvous(autojump_clock: MockClock, case: Ca
     records = {node_id(key): signed_record(key) for key in KEYS[1:]}
     preferred = homes(ANN.encode(), records, 4)
     for node in preferred[1:]:  # The first one is unreachable.
-        case.links.responses[node, WhoDirects] = Directors(tuple(record.raw for record in records.values()))
+        case.links.responses[node, LegacyListDirectors] = Directors(tuple(record.raw for record in records.values()))
     case.link(preferred[3])
     await run(case)
     assert set(case.machine.required_links) == set(preferred[1:])
@@ -314,7 +314,7 @@ async def test_candidate_opens_no_link_for_a_list_until_its_dial_back_fails(
     records = {node_id(key): signed_record(key) for key in (Ed25519PrivateKey.generate() for _ in range(6))}
     preferred, failing = homes(ANN.encode(), records, 6), trio.Event()
     for node in preferred:
-        case.links.responses[node, WhoDirects] = Directors(tuple(record.raw for record in records.values()))
+        case.links.responses[node, LegacyListDirectors] = Directors(tuple(record.raw for record in records.values()))
         case.links.responses[node, DialBack] = failing
     case.link(*preferred[3:])
     async with trio.open_nursery() as nursery:
@@ -342,7 +342,9 @@ async def test_many_new_peers_are_all_queried_with_limited_concurrency(case: Cas
 
 
 async def test_leaf_forgets_directors_that_no_peer_lists(autojump_clock: MockClock, case: Case) -> None:
-    case.links.responses[BOB, WhoDirects] = Directors((signed_record(KEYS[1]).raw, signed_record(KEYS[0]).raw))
+    case.links.responses[BOB, LegacyListDirectors] = Directors(
+        (signed_record(KEYS[1]).raw, signed_record(KEYS[0]).raw)
+    )
     case.link(BOB)
     await run(case)
     assert case.machine.view.directors == {BOB}  # Ann's own old record does not count.
@@ -355,11 +357,11 @@ async def test_leaf_forgets_directors_that_no_peer_lists(autojump_clock: MockClo
 async def test_leaf_does_not_forward_directors_learned_from_another_leaf(
     autojump_clock: MockClock, case: Case
 ) -> None:
-    case.links.responses[BOB, WhoDirects] = Directors((signed_record(KEYS[3]).raw,))
+    case.links.responses[BOB, LegacyListDirectors] = Directors((signed_record(KEYS[3]).raw,))
     case.link(BOB)
     await run(case)
     assert case.machine.view.directors == {node_id(KEYS[3])}
-    assert await case.ask(WhoDirects(signed_record(KEYS[1], 0).raw)) == Directors(())
+    assert await case.ask(LegacyListDirectors(signed_record(KEYS[1], 0).raw)) == Directors(())
 
 
 async def test_long_uptime_flag_is_set_after_an_hour_on_one_network(autojump_clock, case: Case) -> None:
@@ -377,7 +379,7 @@ async def test_only_a_new_director_steps_down_when_all_seats_are_taken(autojump_
     await case.become_director(signed_record(KEYS[1]))
     await trio.sleep(after)
     records = [signed_record(key, DIRECTOR | SERVES_LEAVES).raw for key in KEYS[2:4]]
-    case.links.responses[EVE, WhoDirects] = Directors(tuple(records))
+    case.links.responses[EVE, LegacyListDirectors] = Directors(tuple(records))
     case.link(EVE)
     await run(case)
     assert case.machine.is_director is stays

@@ -14,7 +14,7 @@ from trio.testing import wait_all_tasks_blocked
 from p2pmods.errors import PeerError
 from p2pmods.mesh.membership.swim_driver import NOT_A_DIRECTOR, SwimDriver
 from p2pmods.protocol.identity.records import Endpoint
-from p2pmods.protocol.membership.actions import AskByLink, Datagram, Died, MeetByLink, ProbeByLink, TellByLink
+from p2pmods.protocol.membership.actions import AskByLink, Datagram, DialEndpoint, Died, ProbeByLink, TellByLink
 from p2pmods.protocol.membership.messages import Ack, BucketContents, Missing, News, Ping, TableDigests
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.datagram_encryption import MAX_DATAGRAM
@@ -142,9 +142,9 @@ async def test_request_over_a_link_succeeds_or_fails(case: Case) -> None:
 
 
 async def test_new_link_is_reported_to_the_machine(case: Case) -> None:
-    assert await case.act(MeetByLink(ENDPOINT)) == []
+    assert await case.act(DialEndpoint(ENDPOINT)) == []
     case.links.response = ACK
-    assert await case.act(MeetByLink(ENDPOINT)) == [("met", "bob")]
+    assert await case.act(DialEndpoint(ENDPOINT)) == [("met", "bob")]
 
 
 async def test_notice_is_sent_over_a_link(case: Case) -> None:

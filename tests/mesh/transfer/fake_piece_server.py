@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.mesh.links.request import Handler, PeerRequest
-    from p2pmods.protocol.transfer.messages import ObjectName
+    from p2pmods.protocol.transfer.messages import ZipName
     from tests.mesh.hostile_peer import Eve
 
 
@@ -54,14 +54,14 @@ class FakePieceServer:
 
         return follow
 
-    def list(self, name: ObjectName, key: Ed25519PrivateKey) -> PieceList:
+    def list(self, name: ZipName, key: Ed25519PrivateKey) -> PieceList:
         piece_list = PieceList(name, public_bytes(key))
         for at in range(0, len(self.listed), PIECE_SIZE):
             piece_list.append(hashlib.sha256(self.listed[at : at + PIECE_SIZE]).digest())
         piece_list.finish(len(self.listed))
         return piece_list
 
-    def announcements(self, name: ObjectName, key: Ed25519PrivateKey) -> bytes:
+    def announcements(self, name: ZipName, key: Ed25519PrivateKey) -> bytes:
         """Return the announcements of the complete piece list and of having every piece."""
         part = self.list(name, key).part(0, key)
         assert part is not None

@@ -10,12 +10,12 @@ import trio
 from p2pmods.errors import MalformedData
 from p2pmods.mesh.transfer.piece_client import follow
 from p2pmods.protocol.transfer.limits import DownloadLimits
-from p2pmods.protocol.transfer.messages import Follow, FollowAck, Have, ObjectName, pack_announcement
+from p2pmods.protocol.transfer.messages import Follow, FollowAck, Have, ZipName, pack_announcement
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
 
-WANTED = Follow(ObjectName("example.com/m", "v1.0.0", None, bytes(16)), 0, b"")
+WANTED = Follow(ZipName("example.com/m", "v1.0.0", None, bytes(16)), 0, b"")
 
 
 class FakeResponse:

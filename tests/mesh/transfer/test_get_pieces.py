@@ -12,12 +12,12 @@ from p2pmods.errors import PeerError
 from p2pmods.mesh.transfer.piece_client import get_pieces
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.transfer.limits import DownloadLimits
-from p2pmods.protocol.transfer.messages import PIECE_SIZE, FollowAck, GetPieces, ObjectName, Pieces
+from p2pmods.protocol.transfer.messages import PIECE_SIZE, FollowAck, GetPieces, Pieces, ZipName
 from p2pmods.protocol.transfer.piece_picker import PieceRequest
 from tests.mesh.world import KEYS
 
 PROVIDER = node_id(KEYS[1])
-NAME = ObjectName("example.org/acme/widget", "v1.0.0", bytes(32), None)
+NAME = ZipName("example.org/acme/widget", "v1.0.0", bytes(32), None)
 ONE, TWO, THREE = (bytes([number]) * PIECE_SIZE for number in (1, 2, 3))
 
 

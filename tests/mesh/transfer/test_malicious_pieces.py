@@ -29,10 +29,10 @@ from p2pmods.protocol.transfer.messages import (
     GetFile,
     GetPieces,
     Have,
-    ObjectName,
     OtherFollowers,
     PieceHashes,
     Pieces,
+    ZipName,
     pack_announcement,
     piece_count,
 )
@@ -327,12 +327,12 @@ async def read_until_whole(response: PeerResponse) -> list[object]:
     return announcements
 
 
-async def store_large_zip(scene: Scene) -> ObjectName:
+async def store_large_zip(scene: Scene) -> ZipName:
     """Put a large verified zip in Ann's store, and return its object name."""
     module = publish_large(scene)
     await scene.ann.file(module, "zip")
     await scene.ann.wait_proven()
-    return ObjectName(module.path, module.version, digest(scene.world.zips[module]), None)
+    return ZipName(module.path, module.version, digest(scene.world.zips[module]), None)
 
 
 async def test_only_followers_get_pieces(scene: Scene) -> None:
@@ -360,12 +360,12 @@ async def ask_until_refused(scene: Scene, request: GetPieces) -> None:
 
 
 @contextmanager
-def fetched_by_ann(scene: Scene) -> Iterator[tuple[ObjectName, IncomingFile]]:
+def fetched_by_ann(scene: Scene) -> Iterator[tuple[ZipName, IncomingFile]]:
     """Simulate a zip that Ann has started to download but has no bytes of yet."""
     module = scene.versions()
     growing = IncomingFile(InMemory(), open_gate())
     with scene.mesh.incoming_files.share(FileKey(module, FileKind.ZIP), TOKEN, growing):
-        yield ObjectName(module.path, module.version, None, TOKEN), growing
+        yield ZipName(module.path, module.version, None, TOKEN), growing
 
 
 @pytest.mark.parametrize("way", ["not a message", "another message"])

@@ -24,14 +24,14 @@ from p2pmods.protocol.transfer.bitfield import first_bits, pack
 from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
-    MAX_OTHERS,
+    MAX_OTHER_FOLLOWERS,
     PIECE_SIZE,
     Follow,
     FollowAck,
     Have,
-    ObjectName,
     OtherFollowers,
     Pieces,
+    ZipName,
     pack_announcement,
 )
 from p2pmods.protocol.transfer.piece_list import PieceList
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
 ME, *PROVIDERS = KEYS[:3]
 DATA = Random(1).randbytes(PIECE_SIZE)
-NAME = ObjectName("example.org/acme/widget", "v1.0.0", hashlib.sha256(DATA).digest(), None)
+NAME = ZipName("example.org/acme/widget", "v1.0.0", hashlib.sha256(DATA).digest(), None)
 
 
 @dataclass
@@ -125,7 +125,7 @@ class ScriptedPeers:
 
     def __init__(self, data: bytes, **named: bytes | None) -> None:
         self.node_id = node_id(ME)
-        self.name = ObjectName("example.org/acme/widget", "v1.0.0", named.get("sha256"), named.get("token"))
+        self.name = ZipName("example.org/acme/widget", "v1.0.0", named.get("sha256"), named.get("token"))
         self.honest = FakePieceServer(data)
         self.news: dict[str, bytes] = {}
         self.busy: dict[str, int] = {}  # how many requests each provider refuses as busy before it serves
@@ -203,8 +203,8 @@ async def test_followed_peers_are_limited(tmp_path: Path, autojump_clock: MockCl
         peers.announce(key)
     records = [sign_record(NodeRecord(public_bytes(key), bytes(8), 1, (), 0), key).raw for key in keys[1:]]
     named = b"".join(
-        pack_announcement(OtherFollowers(tuple(records[at : at + MAX_OTHERS])))
-        for at in range(0, len(records), MAX_OTHERS)
+        pack_announcement(OtherFollowers(tuple(records[at : at + MAX_OTHER_FOLLOWERS])))
+        for at in range(0, len(records), MAX_OTHER_FOLLOWERS)
     )
     peers.news[node_id(keys[0])] = named + peers.news[node_id(keys[0])]
     assert await peers.gather(tmp_path, keys[0]) == (LARGE, [])

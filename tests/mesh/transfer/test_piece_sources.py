@@ -11,9 +11,9 @@ from p2pmods.protocol.transfer.messages import (
     Follow,
     GetPieces,
     Have,
-    ObjectName,
     OtherFollowers,
     PieceHashes,
+    ZipName,
 )
 from p2pmods.protocol.transfer.piece_announcements import PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
@@ -23,7 +23,7 @@ from tests.mesh.world import KEYS
 
 
 async def test_closed_gate_hides_pieces_and_hashes() -> None:
-    name = ObjectName("example.org/acme/widget", "v1.0.0", bytes(32), None)
+    name = ZipName("example.org/acme/widget", "v1.0.0", bytes(32), None)
     gate = open_gate()
     pieces = PieceList(name, public_bytes(KEYS[0]))
     source = PieceSource(PieceOffer(pieces, KEYS[0]), lambda _offset, length: bytes(length), gate)
@@ -32,11 +32,11 @@ async def test_closed_gate_hides_pieces_and_hashes() -> None:
     pieces.append(bytes(32))
     pieces.finish(PIECE_SIZE)
     source.grew()
-    assert list(map(type, source.news(ANN))) == [PieceHashes, Have, OtherFollowers]
+    assert list(map(type, source.announcements(ANN))) == [PieceHashes, Have, OtherFollowers]
     assert source.has_announced(ANN, GetPieces(name, 0, 1))
     assert source.read(0) == bytes(PIECE_SIZE)
     gate.begin()  # Restart from a source that is still unknown.
-    assert list(map(type, source.news(BOB))) == [OtherFollowers]
+    assert list(map(type, source.announcements(BOB))) == [OtherFollowers]
     assert not source.has_announced(ANN, GetPieces(name, 0, 1))
     with pytest.raises(PieceSourceStopped):
         source.read(0)

@@ -23,7 +23,7 @@ from p2pmods.mesh.transfer import streaming_gate
 from p2pmods.protocol.directory import claimant
 from p2pmods.protocol.directory.messages import DONE, FAILED, ActiveDownload, Claim, Lookup, Release, Renew, Wait
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
-from p2pmods.protocol.transfer.messages import PIECE_SIZE, ZIP, Follow, GetFile, GetPieces, ObjectName
+from p2pmods.protocol.transfer.messages import PIECE_SIZE, ZIP, Follow, GetFile, GetPieces, ZipName
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.modzips import make_module_zip
 from p2pmods.upstream import file_url
@@ -73,12 +73,12 @@ class Spy:
     whole: bytes = b""
     news: bytes = b""
     pieces: bytes = b""
-    name: ObjectName | None = None
+    name: ZipName | None = None
     ends: list[str] = field(default_factory=list)  # how each finished attempt ended
 
     async def run(self) -> None:
         token = (await self._growing()).token
-        name = self.name = ObjectName(self.module.path, self.module.version, None, token)
+        name = self.name = ZipName(self.module.path, self.module.version, None, token)
         requests = [
             GetFile(self.module.path, self.module.version, ZIP, 0, None, token, in_pieces)
             for in_pieces in (False, True)
@@ -448,7 +448,7 @@ async def test_peers_zip_is_passed_on_only_with_its_record(scene: Scene, tmp_pat
         with trio.fail_after(20):
             await half.wait()
         with trio.move_on_after(1), suppress(PeerError):
-            name = ObjectName(module.path, module.version, None, TOKEN)
+            name = ZipName(module.path, module.version, None, TOKEN)
             async for piece in await dan.ask(scene.ann, Follow(name, 0, dan.record)):
                 news += piece
         nursery.cancel_scope.cancel()

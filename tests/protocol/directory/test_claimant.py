@@ -26,7 +26,7 @@ from p2pmods.protocol.directory.messages import (
     DONE,
     FAILED,
     LEFT,
-    MAX_SIZE,
+    MAX_ZIP_SIZE,
     PIECE_THRESHOLD,
     STOPPED,
     ActiveDownload,
@@ -153,8 +153,8 @@ def test_a_granted_lease_is_renewed_at_all_homes_every_two_seconds() -> None:
     tells = of_type(Tell, ann.wait(2))
     assert [tell.message for tell in tells] == [Renew(KEY, terms(), 77, True, ANN.record)] * 3
     assert len(of_type(Tell, ann.wait(20))) == 30
-    ann.claim.progress(2 * MAX_SIZE, 2 * MAX_SIZE, now=ann.now)
-    assert of_type(Tell, ann.wait(2))[0].message.received == MAX_SIZE
+    ann.claim.progress(2 * MAX_ZIP_SIZE, 2 * MAX_ZIP_SIZE, now=ann.now)
+    assert of_type(Tell, ann.wait(2))[0].message.received == MAX_ZIP_SIZE
 
 
 # Homes that do not help.

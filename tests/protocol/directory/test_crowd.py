@@ -142,7 +142,7 @@ def test_forgotten_leaf_readvertises_over_a_new_link():
     network.run_until_idle()
     network.nodes[DIRECTORS[0]].leaves.forget(leo.id, now=network.now)
     assert network.providers(1) == set()
-    leo.advertiser.linked(DIRECTORS[0])
+    leo.advertiser.on_connected(DIRECTORS[0])
     assert network.providers(1) == {leo.id}
 
 

@@ -22,7 +22,7 @@ from p2pmods.protocol.directory.messages import (
     MAX_NAME,
     MAX_REPLICATE_FILES,
     MAX_RETRY_AFTER,
-    MAX_SIZE,
+    MAX_ZIP_SIZE,
     ActiveDownload,
     Advert,
     AdvertAck,
@@ -56,8 +56,8 @@ from simulations.virtual.directory_cluster import CAN_VERIFY
 from tests.protocol.directory.parts import ANN, KEY, holding
 
 NODE = ANN.id
-HOLDER = Holder(NODE, bytes(32), MAX_SIZE, MAX_AGE)
-DOWNLOAD = ActiveDownload(NODE, bytes(16), MAX_SIZE)
+HOLDER = Holder(NODE, bytes(32), MAX_ZIP_SIZE, MAX_AGE)
+DOWNLOAD = ActiveDownload(NODE, bytes(16), MAX_ZIP_SIZE)
 TERMS = SignedLease(NODE, bytes(16), NODE, bytes(64))
 RECORD = bytes(MAX_RECORD)
 NAME = "x" * MAX_NAME
@@ -70,7 +70,7 @@ LARGEST = [
     FetchYourself(2000),
     GrantIntent(KEY, TERMS, RECORD, bytes(16)),
     GrantIntentReply(TERMS, (HOLDER,) * MAX_HOLDERS, (RECORD,) * MAX_HOLDERS),
-    Renew(KEY, TERMS, MAX_SIZE, True, RECORD),
+    Renew(KEY, TERMS, MAX_ZIP_SIZE, True, RECORD),
     Release(KEY, bytes(16), 3, holding()),
     Stop(KEY, bytes(16), DOWNLOAD, RECORD),
     Lookup((NAME,) * MAX_BATCH),
@@ -100,7 +100,7 @@ def test_every_message_of_the_directory_is_tested_here() -> None:
 REFUSED: list[tuple[str, list[Any]]] = [
     ("a holder with an invalid ID", [41, [["x" * 52, bytes(32), 1, 1]], []]),
     ("a long hash", [41, [[NODE, bytes(33), 1, 1]], []]),
-    ("a size above the largest zip", [41, [[NODE, bytes(32), MAX_SIZE + 1, 1]], []]),
+    ("a size above the largest zip", [41, [[NODE, bytes(32), MAX_ZIP_SIZE + 1, 1]], []]),
     ("a negative size", [41, [[NODE, bytes(32), -1, 1]], []]),
     ("a negative age", [41, [[NODE, bytes(32), 1, -1]], []]),
     ("33 holders", [41, [[NODE, bytes(32), 1, 1]] * 33, []]),
@@ -156,4 +156,4 @@ def test_corrupted_message_decodes_or_raises_malformed_data(message: object, at:
 
 def test_a_holding_is_bounded() -> None:
     with pytest.raises(ValueError):
-        Holding(KEY, bytes(32), MAX_SIZE + 1)
+        Holding(KEY, bytes(32), MAX_ZIP_SIZE + 1)

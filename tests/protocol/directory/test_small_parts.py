@@ -230,7 +230,7 @@ def test_after_a_change_of_network_a_node_waits_for_its_first_link() -> None:
     cold = ColdStart(started=10)
     cold.network_changed(now=100, was_alone=False)
     assert cold.warmed_up_at() == 100 + DirectoryLimits().max_warmup_duration
-    cold.linked()
+    cold.on_connected()
     assert cold.warmed_up_at() == 100 + DirectoryLimits().warmup_quiet_period
     cold.member_found(now=101)
     assert cold.warmed_up_at() == 101 + DirectoryLimits().warmup_quiet_period

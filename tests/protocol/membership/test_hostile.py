@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from p2pmods.protocol.identity.key import node_id, public_bytes, public_key_from_id
 from p2pmods.protocol.identity.records import sign_record
 from p2pmods.protocol.membership.actions import ClonedIdentity, Died, Suspected
-from p2pmods.protocol.membership.datagram_limits import BURST, UNVALIDATED_BURST, UNVALIDATED_RATE
+from p2pmods.protocol.membership.datagram_limits import HOST_BURST, UNVALIDATED_BURST, UNVALIDATED_RATE
 from p2pmods.protocol.membership.director_seats import Seats
 from p2pmods.protocol.membership.messages import (
     BUCKETS,
@@ -33,7 +33,7 @@ from p2pmods.protocol.membership.table import (
     MAX_GONE,
     MAX_MEMBERS,
     MAX_PER_HOST,
-    Gone,
+    FormerMember,
     MemberState,
     MemberTable,
     OfferResult,
@@ -234,7 +234,7 @@ def test_a_flood_from_one_source_is_dropped() -> None:
         for _ in range(300):
             attacker.ping("ann")
         cluster.run(1)
-    assert cluster["ann"].statistics().counters.over_rate >= 20 * 300 - BURST - 20 * 101
+    assert cluster["ann"].statistics().counters.over_rate >= 20 * 300 - HOST_BURST - 20 * 101
     assert cluster.events(Died) == cluster.events(Suspected) == []
 
 
@@ -282,7 +282,7 @@ def test_the_table_of_gone_nodes_is_bounded_and_drops_the_oldest() -> None:
         record = make_record(key_number(number))
         nodes.append(record.record.public_key)
         assert table.offer(record) is OfferResult.JOINED
-        table.mark_gone(nodes[-1], Gone(record))
+        table.mark_gone(nodes[-1], FormerMember(record))
         assert table.offer(record) is OfferResult.IGNORED
     assert len(table.gone) == MAX_GONE
     assert list(table.gone) == nodes[5:]

@@ -11,7 +11,7 @@ import pytest
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import DIRECTOR, Endpoint, NodeRecord, sign_record
-from p2pmods.protocol.membership.actions import AskByLink, MeetByLink, ProbeByLink
+from p2pmods.protocol.membership.actions import AskByLink, DialEndpoint, ProbeByLink
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.messages import (
     MAX_NEWS,
@@ -199,7 +199,7 @@ def test_address_is_pinged_five_times_and_dialed_if_datagrams_are_blocked(datagr
         driver.now = driver.ann.next_timer()
         driver.ann.handle_timer(now=driver.now)
         tries += [to for _, to in driver.sent() if to[0] == "198.18.0.1"]
-        met += [action for action in driver.ann.actions() if isinstance(action, MeetByLink)]
+        met += [action for action in driver.ann.actions() if isinstance(action, DialEndpoint)]
     assert len(tries) == 5 * MAX_CONTACTS
     assert len(met) == (0 if datagrams_pass else MAX_CONTACTS)
 
@@ -222,7 +222,7 @@ def test_a_leaf_neither_sends_nor_answers() -> None:
     leaf = Membership(BOB, SECRET, Random(1), now=0, distrust_accusations=True)
     leaf.set_own_record((Endpoint("192.0.2.1", 1),), 0, now=0)
     leaf.join([Endpoint("192.0.2.2", 1)], now=0)
-    leaf.met(node_id(EVE), now=0)
+    leaf.on_connected(node_id(EVE), now=0)
     leaf.wake(now=1)
     leaf.leave(now=1)
     ping = Ping(bytes(8), public_bytes(EVE), b"", bytes(8), News((make_record(EVE).raw,)))
@@ -238,9 +238,9 @@ def test_a_leaf_neither_sends_nor_answers() -> None:
 
 def test_a_node_met_over_a_link_is_pinged_unless_it_is_a_member() -> None:
     driver = MachineDriver()
-    driver.ann.met(node_id(BOB), now=driver.now)
+    driver.ann.on_connected(node_id(BOB), now=driver.now)
     assert driver.ann.actions() == []
-    driver.ann.met(node_id(key_number(9)), now=driver.now)
+    driver.ann.on_connected(node_id(key_number(9)), now=driver.now)
     [action] = driver.ann.actions()
     assert isinstance(action, ProbeByLink)
     new = make_record(key_number(9), "192.0.2.9")
@@ -248,7 +248,7 @@ def test_a_node_met_over_a_link_is_pinged_unless_it_is_a_member() -> None:
     driver.ann.link_probe_succeeded(action.node_id, answer, now=driver.now)
     assert action.node_id in driver.ann.members()
     with pytest.raises(MalformedData):
-        driver.ann.met("nobody", now=driver.now)
+        driver.ann.on_connected("nobody", now=driver.now)
 
 
 def test_the_number_of_peers_that_may_send_missing_records_is_bounded() -> None:

@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from p2pmods.protocol.membership import timing
 from p2pmods.protocol.membership.datagram_limits import (
-    BURST,
+    HOST_BURST,
+    HOST_RATE,
     MAX_SOURCES,
     MAX_VALIDATED,
-    RATE,
     UNVALIDATED_BURST,
     VALIDATION_TTL,
     SourceLimits,
@@ -61,13 +61,13 @@ def test_indirect_probes_get_as_long_as_the_direct_one(timeout: float, deadline:
 
 def test_local_health_stays_within_one_and_eight() -> None:
     health = Awareness()
-    health.better()
+    health.improve()
     assert health.multiplier == 1
-    health.worse(3)
+    health.degrade(3)
     assert health.multiplier == 4
-    health.worse(9)
+    health.degrade(9)
     assert health.multiplier == 8
-    health.better()
+    health.improve()
     assert health.multiplier == 7
 
 
@@ -172,8 +172,8 @@ def test_a_shift_moves_every_timer() -> None:
 
 def test_rate_limit_is_per_host_not_per_port() -> None:
     sources = SourceLimits(0)
-    assert sum(sources.admit(("10.0.0.1", port), 0) for port in range(1000)) == BURST
-    assert sum(sources.admit(("10.0.0.1", port), 1) for port in range(1000)) == RATE
+    assert sum(sources.admit(("10.0.0.1", port), 0) for port in range(1000)) == HOST_BURST
+    assert sum(sources.admit(("10.0.0.1", port), 1) for port in range(1000)) == HOST_RATE
     assert sources.admit(("10.0.0.2", 1), 0)
 
 

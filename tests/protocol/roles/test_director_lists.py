@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.roles.director_lists import DirectorList, ListReader, record_tag
-from p2pmods.protocol.roles.messages import MAX_LISTED, MAX_RECORDS, ListDirectorsReply, WhoDirects
+from p2pmods.protocol.roles.messages import MAX_LISTED, MAX_RECORDS, LegacyListDirectors, ListDirectorsReply
 from p2pmods.protocol.wire.codec import decode, encode
 from simulations.virtual.directory_cluster import member
 
@@ -17,7 +17,7 @@ def exchange(reader, listed):
     size, is_done = 0, False
     while not is_done:
         request = encode(reader.next_request(OWN_RECORD))
-        answer = encode(listed.answer(decode(request)))
+        answer = encode(listed.respond(decode(request)))
         size, is_done = size + len(request) + len(answer), reader.receive(decode(answer), reader.list.records)
     assert reader.list.records == listed.records
     return size
@@ -34,7 +34,7 @@ def test_longest_list_arrives_whole_and_is_truncated_for_legacy_nodes():
     listed = DirectorList(RECORDS)
     assert len(listed.records) == MAX_LISTED
     exchange(ListReader(is_legacy=False), listed)
-    assert len(listed.answer(WhoDirects(OWN_RECORD)).records) == MAX_RECORDS
+    assert len(listed.respond(LegacyListDirectors(OWN_RECORD)).records) == MAX_RECORDS
 
 
 def test_exchange_ends_if_the_peer_withholds_listed_records():

@@ -8,21 +8,21 @@ from p2pmods.errors import MalformedData, P2pmodsError
 from p2pmods.protocol.transfer.messages import (
     HASHES_PER_MESSAGE,
     MAX_PIECES,
-    MAX_SPAN,
+    MAX_PIECES_PER_REQUEST,
     AnnouncementReader,
     Follow,
     GetPieces,
     GetVersions,
     Have,
-    ObjectName,
     OtherFollowers,
     PieceHashes,
     Pieces,
+    ZipName,
     pack_announcement,
 )
 from p2pmods.protocol.wire.codec import MAX_MESSAGE, decode, encode
 
-NAME = ObjectName("example.org/acme/widget", "v1.0.0", None, bytes(16))
+NAME = ZipName("example.org/acme/widget", "v1.0.0", None, bytes(16))
 ANNOUNCEMENTS = [
     PieceHashes(0, bytes(64), None, bytes(32), bytes(64)),
     Have(b"\3"),
@@ -62,7 +62,7 @@ def test_the_longest_messages_fit() -> None:
     encode(PieceHashes(MAX_PIECES, bytes(HASHES_PER_MESSAGE * 32), 1, bytes(32), bytes(64)))
     encode(Have(bytes(MAX_PIECES // 8)))
     assert len(encode(OtherFollowers(tuple([bytes(640)] * 16)))) < MAX_MESSAGE
-    encode(Follow(ObjectName("a" * 1024, "v" * 256, bytes(32), None), MAX_PIECES, bytes(640)))
+    encode(Follow(ZipName("a" * 1024, "v" * 256, bytes(32), None), MAX_PIECES, bytes(640)))
 
 
 def raw(*fields: object) -> bytes:
@@ -79,7 +79,7 @@ PLAIN = ["example.org/m", "v1.0.0", None, bytes(16)]
 @pytest.mark.parametrize(
     "data",
     [
-        raw(82, PLAIN, 0, MAX_SPAN + 1),
+        raw(82, PLAIN, 0, MAX_PIECES_PER_REQUEST + 1),
         raw(82, PLAIN, 0, 0),
         raw(82, PLAIN, MAX_PIECES, 1),
         raw(82, PLAIN, -1, 1),
@@ -106,4 +106,4 @@ def test_the_name_of_an_object_is_a_file_key() -> None:
     assert len({NAME, decode(encode(GetPieces(NAME, 0, 1))).name}) == 1
     assert str(NAME.key) == "example.org/acme/widget@v1.0.0.zip"
     with pytest.raises(P2pmodsError):
-        _ = ObjectName("../x", "v1.0.0", None, bytes(16)).key
+        _ = ZipName("../x", "v1.0.0", None, bytes(16)).key

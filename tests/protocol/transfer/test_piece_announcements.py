@@ -6,21 +6,21 @@ from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.transfer.distribution import PieceDistribution
 from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import (
-    MAX_OTHERS,
+    MAX_OTHER_FOLLOWERS,
     PIECE_SIZE,
     Follow,
     GetPieces,
     Have,
-    ObjectName,
     OtherFollowers,
     PieceHashes,
+    ZipName,
 )
 from p2pmods.protocol.transfer.piece_announcements import PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.transfer.upload_slots import UploadSlots
 from simulations.virtual.directory_cluster import member
 
-NAME = ObjectName("example.org/acme/widget", "v1.0.0", None, bytes(16))
+NAME = ZipName("example.org/acme/widget", "v1.0.0", None, bytes(16))
 KEY = member(0).key
 
 
@@ -48,7 +48,7 @@ def test_everything_is_announced_to_a_follower_only_once():
 
 
 def test_node_beyond_the_follower_limit_gets_referrals_but_no_pieces():
-    nodes = [f"n{number}" for number in range(MAX_OTHERS + 2)]
+    nodes = [f"n{number}" for number in range(MAX_OTHER_FOLLOWERS + 2)]
     offer = offer_to(*nodes)
     assert not offer.follow("eve", Follow(NAME, 0, b"eve"), len(nodes), now=0)
     assert offer.referrals("eve") == [OtherFollowers(tuple(node.encode() for node in nodes[2:]))]

@@ -9,14 +9,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.key import public_bytes
-from p2pmods.protocol.transfer.messages import HASHES_PER_MESSAGE, MAX_PIECES, PIECE_SIZE, ObjectName, PieceHashes
+from p2pmods.protocol.transfer.messages import HASHES_PER_MESSAGE, MAX_PIECES, PIECE_SIZE, PieceHashes, ZipName
 from p2pmods.protocol.transfer.piece_list import PieceList
 from p2pmods.protocol.wire.codec import evolve
 
 CREATOR, OTHER = (Ed25519PrivateKey.from_private_bytes(bytes([n]) * 32) for n in (1, 2))
 SIGNER = public_bytes(CREATOR)
-GROWING = ObjectName("example.org/acme/widget", "v1.0.0", None, b"t" * 16)
-WHOLE = ObjectName("example.org/acme/widget", "v1.0.0", b"s" * 32, None)
+GROWING = ZipName("example.org/acme/widget", "v1.0.0", None, b"t" * 16)
+WHOLE = ZipName("example.org/acme/widget", "v1.0.0", b"s" * 32, None)
 
 
 def digest(number: int) -> bytes:
@@ -24,7 +24,7 @@ def digest(number: int) -> bytes:
 
 
 def make_list(
-    count: int, *, name: ObjectName = GROWING, complete: bool = False, key: Ed25519PrivateKey = CREATOR
+    count: int, *, name: ZipName = GROWING, complete: bool = False, key: Ed25519PrivateKey = CREATOR
 ) -> PieceList:
     pieces = PieceList(name, public_bytes(key))
     for number in range(count):

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pmods.protocol.transfer.bitfield import first_bits, span
-from p2pmods.protocol.transfer.messages import MAX_SPAN
+from p2pmods.protocol.transfer.messages import MAX_PIECES_PER_REQUEST
 from p2pmods.protocol.transfer.piece_picker import (
     BUSY_RETRY_DELAY,
     ENDGAME_HEDGE_DELAY,
@@ -57,7 +57,7 @@ def test_every_piece_is_downloaded_once_if_all_neighbors_deliver(known: int, nod
     while not picker.is_complete:
         in_flight += picker.next(now=0)
         assert in_flight
-        assert sum(request.count for request in in_flight) <= MAX_PIECES_IN_FLIGHT + MAX_SPAN
+        assert sum(request.count for request in in_flight) <= MAX_PIECES_IN_FLIGHT + MAX_PIECES_PER_REQUEST
         request = in_flight.pop(rng.randrange(len(in_flight)))
         assert not received & span(request.first, request.count)
         received |= span(request.first, request.count)
@@ -73,9 +73,13 @@ def test_the_number_of_requested_pieces_is_bounded() -> None:
         picker.joined(str(number))
         picker.has(str(number), everything)
     requests = picker.next(now=0)
-    assert MAX_PIECES_IN_FLIGHT <= sum(request.count for request in requests) < MAX_PIECES_IN_FLIGHT + MAX_SPAN
+    assert (
+        MAX_PIECES_IN_FLIGHT
+        <= sum(request.count for request in requests)
+        < MAX_PIECES_IN_FLIGHT + MAX_PIECES_PER_REQUEST
+    )
     deliver(picker, requests[0], 1)
-    assert sum(request.count for request in picker.next(now=1)) <= requests[0].count + MAX_SPAN
+    assert sum(request.count for request in picker.next(now=1)) <= requests[0].count + MAX_PIECES_PER_REQUEST
 
 
 def test_a_complete_download_has_no_timer() -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from p2pmods.protocol.wire.events import Broken, Event
 from p2pmods.protocol.wire.frames import PREFACE, FrameDecoder, FrameKind, encode_header
 from p2pmods.protocol.wire.mux import Mux
-from p2pmods.protocol.wire.outgoing import Budget
+from p2pmods.protocol.wire.outgoing import ReceiveBudget
 
 if TYPE_CHECKING:
     from p2pmods.protocol.wire.frames import Frame
@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 class Pair:
     """Two connected multiplexers with a manual clock. `ann` dialed `bob`. Each side's events are kept in order."""
 
-    def __init__(self, *, budget: Budget | None = None) -> None:
+    def __init__(self, *, budget: ReceiveBudget | None = None) -> None:
         self.now = 100.0
-        self.budget = budget or Budget()
+        self.budget = budget or ReceiveBudget()
         self.output_times: list[float] = []  # the times at which `on_output` was called
         self.ann = Mux(
             is_dialer=True, budget=self.budget, now=self.now, on_output=lambda: self.output_times.append(self.now)
         )
-        self.bob = Mux(is_dialer=False, budget=Budget(), now=self.now)
+        self.bob = Mux(is_dialer=False, budget=ReceiveBudget(), now=self.now)
         self.at_ann: list[Event] = []
         self.at_bob: list[Event] = []
 
@@ -66,7 +66,7 @@ class ScriptedPeer:
 
     def __init__(self, *, dialed: bool = False) -> None:
         self.now = 100.0
-        self.budget = Budget()
+        self.budget = ReceiveBudget()
         self.node = Mux(is_dialer=dialed, budget=self.budget, now=self.now)
         self._decoder = FrameDecoder()
         self.events = self.node.receive_data(PREFACE, now=self.now)

@@ -5,20 +5,20 @@ from __future__ import annotations
 import pytest
 
 from p2pmods.protocol.wire.events import (
-    AnswerArrived,
     BodyEnded,
     Code,
     DataArrived,
     NoticeArrived,
     RequestCanceled,
     RequestFailed,
+    ResponseArrived,
 )
 from p2pmods.protocol.wire.frames import CREDIT, LENGTH, MAX_CHUNK, UNKNOWN_LENGTH, FrameKind
-from p2pmods.protocol.wire.outgoing import DEFAULT_BUDGET, Budget
+from p2pmods.protocol.wire.outgoing import DEFAULT_BUDGET, ReceiveBudget
 from tests.protocol.wire.pair import Pair, ScriptedPeer
 
 
-def opened(budget: Budget | None = None) -> Pair:
+def opened(budget: ReceiveBudget | None = None) -> Pair:
     pair = Pair(budget=budget)
     pair.flush()
     return pair
@@ -27,7 +27,7 @@ def opened(budget: Budget | None = None) -> Pair:
 def body(pair: Pair, size: int, *, length: int | None = None) -> int:
     request = pair.ask()
     pair.flush()
-    pair.bob.answer_stream(request, b"here", length, now=pair.now)
+    pair.bob.respond_with_body(request, b"here", length, now=pair.now)
     pair.bob.send(request, bytes(size))
     pair.flush()
     return request
@@ -82,7 +82,7 @@ def test_many_bodies_never_hold_more_than_the_budget() -> None:
 
 def test_body_waits_while_the_budget_is_exhausted() -> None:
     notified: list[bool] = []
-    pair = opened(Budget(64 << 10))
+    pair = opened(ReceiveBudget(64 << 10))
     pair.ann._outgoing._on_output = lambda: notified.append(True)
     first = body(pair, 1 << 20)
     while pair.budget.free:
@@ -96,7 +96,7 @@ def test_body_waits_while_the_budget_is_exhausted() -> None:
 
 
 def test_canceled_request_stops_waiting_for_the_budget() -> None:
-    budget = Budget(MAX_CHUNK)
+    budget = ReceiveBudget(MAX_CHUNK)
     pair = opened(budget)
     holder, first, second = (body(pair, 1 << 20) for _ in range(3))
     pair.ann.cancel(first, now=pair.now)
@@ -107,7 +107,7 @@ def test_canceled_request_stops_waiting_for_the_budget() -> None:
 
 
 def test_reservations_shrink_as_the_budget_runs_low() -> None:
-    budget = Budget(1 << 20)
+    budget = ReceiveBudget(1 << 20)
     shares = list(iter(lambda: budget.reserve(1 << 20), 0))
     assert shares[0] == 64 << 10
     assert shares == sorted(shares, reverse=True)
@@ -131,7 +131,7 @@ def test_the_deadline_is_for_the_whole_body() -> None:
     pair = opened()
     request = pair.ask(deadline=pair.now + 5)
     pair.flush()
-    pair.bob.answer_stream(request, b"here", None, now=pair.now)
+    pair.bob.respond_with_body(request, b"here", None, now=pair.now)
     for _ in range(6):
         pair.bob.send(request, b"x")
         pair.flush()
@@ -144,7 +144,7 @@ def test_the_deadline_is_also_for_consuming_the_body() -> None:
     pair = opened()
     request = pair.ask(deadline=pair.now + 5)
     pair.flush()
-    pair.bob.answer_stream(request, b"here", 3, now=pair.now)
+    pair.bob.respond_with_body(request, b"here", 3, now=pair.now)
     pair.bob.send(request, b"abc")
     pair.bob.end(request)
     pair.flush()
@@ -188,7 +188,7 @@ def test_link_does_not_enforce_a_minimum_rate() -> None:
 def test_a_body_that_waits_for_credit_is_reset_after_a_minute() -> None:
     peer = ScriptedPeer()
     peer.send(FrameKind.REQUEST, 1, CREDIT.pack(10) + b"?")
-    peer.node.answer_stream(1, b"here", None, now=peer.now)
+    peer.node.respond_with_body(1, b"here", None, now=peer.now)
     peer.node.send(1, bytes(100))
     peer.receive()
     assert peer.node.handle_timer(peer.now) == []
@@ -204,7 +204,7 @@ def test_a_body_that_waits_for_credit_is_reset_after_a_minute() -> None:
 def test_send_capacity_tracks_the_queued_body() -> None:
     peer = ScriptedPeer()
     peer.send(FrameKind.REQUEST, 1, CREDIT.pack(0) + b"?")
-    peer.node.answer_stream(1, b"here", None, now=peer.now)
+    peer.node.respond_with_body(1, b"here", None, now=peer.now)
     assert peer.node.send_capacity(1) == 128 << 10
     peer.node.send(1, bytes(100 << 10))
     assert peer.node.send_capacity(1) == 28 << 10
@@ -220,13 +220,15 @@ def test_stream_frame_triggers_credit_for_a_full_window(length: int) -> None:
     (request_frame,) = (f for f in peer.receive() if f.kind is FrameKind.REQUEST)
     assert CREDIT.unpack_from(request_frame.payload) == (64 << 10,)
     (head,) = peer.send(FrameKind.STREAM, request, LENGTH.pack(length) + b"here")
-    assert head == AnswerArrived(request, b"here", has_body=True, length=None if length == UNKNOWN_LENGTH else length)
+    assert head == ResponseArrived(
+        request, b"here", has_body=True, length=None if length == UNKNOWN_LENGTH else length
+    )
     (more,) = peer.receive()
     assert CREDIT.unpack(more.payload) == (448 << 10,)
 
 
 def test_body_that_fails_while_waiting_reserves_nothing_later() -> None:
-    pair = opened(Budget(MAX_CHUNK))
+    pair = opened(ReceiveBudget(MAX_CHUNK))
     holder, waiting = body(pair, 1 << 20), body(pair, 1 << 20)
     pair.bob.refuse(waiting, Code.FAILED, "disk")
     pair.flush()

@@ -9,17 +9,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.protocol.wire.events import (
-    AnswerArrived,
     Broken,
     Code,
     Event,
     RequestArrived,
     RequestCanceled,
     RequestFailed,
+    ResponseArrived,
 )
 from p2pmods.protocol.wire.frames import CREDIT, LENGTH, MAX_CHUNK, PREFACE, UNKNOWN_LENGTH, FrameKind
 from p2pmods.protocol.wire.mux import Mux
-from p2pmods.protocol.wire.outgoing import Budget
+from p2pmods.protocol.wire.outgoing import ReceiveBudget
 from tests.protocol.wire.pair import ScriptedPeer
 
 NO_CREDIT = CREDIT.pack(0)
@@ -52,7 +52,7 @@ def streaming(length: int = UNKNOWN_LENGTH) -> tuple[ScriptedPeer, int]:
     ],
 )
 def test_another_protocol_is_recognized_by_its_first_bytes(data: bytes, reason: str) -> None:
-    mux = Mux(is_dialer=False, budget=Budget(), now=0)
+    mux = Mux(is_dialer=False, budget=ReceiveBudget(), now=0)
     (event,) = mux.receive_data(data, now=0)
     assert isinstance(event, Broken)
     assert reason in event.reason
@@ -118,7 +118,7 @@ def test_unexpected_frame_ends_the_link(kind: FrameKind, request_id: int, payloa
 def test_an_id_is_never_used_again() -> None:
     peer = ScriptedPeer()
     peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    peer.node.answer(1, b"!", now=peer.now)
+    peer.node.respond(1, b"!", now=peer.now)
     peer.receive()
     peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
     assert "ID 1, expected 3" in peer.close_reason
@@ -185,7 +185,7 @@ def test_credit_is_bounded_and_never_zero(amount: int, is_streaming: bool) -> No
     peer = ScriptedPeer()
     peer.send(FrameKind.REQUEST, 1, CREDIT_1K + b"?")
     if is_streaming:
-        peer.node.answer_stream(1, b"here", None, now=peer.now)
+        peer.node.respond_with_body(1, b"here", None, now=peer.now)
     peer.send(FrameKind.CREDIT, 1, CREDIT.pack(amount))
     assert peer.close_reason == f"invalid credit increment of {amount} bytes (current credit is 1024)"
 
@@ -194,7 +194,7 @@ def test_credit_that_comes_before_the_body_counts() -> None:
     peer = ScriptedPeer()
     peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
     peer.send(FrameKind.CREDIT, 1, CREDIT_1K)
-    peer.node.answer_stream(1, b"here", None, now=peer.now)
+    peer.node.respond_with_body(1, b"here", None, now=peer.now)
     peer.node.send(1, bytes(5000))
     assert [len(f.payload) for f in peer.receive() if f.kind is FrameKind.DATA] == [1024]
     peer.send(FrameKind.CREDIT, 1, CREDIT_1K)
@@ -266,7 +266,7 @@ def test_a_request_that_crossed_our_goaway_is_ignored() -> None:
 def test_frames_that_crossed_our_last_one_are_ignored(kind: FrameKind, payload: bytes) -> None:
     peer = ScriptedPeer()
     peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    peer.node.answer(1, b"!", now=peer.now)
+    peer.node.respond(1, b"!", now=peer.now)
     assert peer.send(kind, 1, payload) == []
     assert peer.kinds() == [FrameKind.ANSWER]
     assert peer.send(kind, 1, payload) == []
@@ -276,7 +276,7 @@ def test_frames_that_crossed_our_last_one_are_ignored(kind: FrameKind, payload: 
 def test_body_that_waits_for_credit_can_be_canceled() -> None:
     peer = ScriptedPeer()
     peer.send(FrameKind.REQUEST, 1, NO_CREDIT + b"?")
-    peer.node.answer_stream(1, b"here", 5, now=peer.now)
+    peer.node.respond_with_body(1, b"here", 5, now=peer.now)
     peer.node.send(1, b"12345")
     peer.node.end(1)
     peer.receive()
@@ -379,7 +379,7 @@ def test_arbitrary_frame_sequences_raise_nothing_and_leak_no_budget(
     for kind, request, payload in sequence:
         for event in peer.send(kind, request, payload):
             if isinstance(event, RequestArrived):
-                peer.node.answer_stream(event.id, b"here", None, now=peer.now)
+                peer.node.respond_with_body(event.id, b"here", None, now=peer.now)
                 peer.node.send(event.id, bytes(100))
         peer.receive()
     peer.node.lost("the end")
@@ -393,4 +393,4 @@ def test_broken_is_the_last_event() -> None:
     events = peer.node.receive_data(PREFACE, now=peer.now)
     assert [type(e) for e in events] == [RequestFailed, Broken]
     assert peer.send(FrameKind.ANSWER, request, b"!") == []
-    assert not any(isinstance(e, AnswerArrived | RequestCanceled) for e in peer.events)
+    assert not any(isinstance(e, ResponseArrived | RequestCanceled) for e in peer.events)

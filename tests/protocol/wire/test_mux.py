@@ -7,7 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.protocol.wire.events import (
-    AnswerArrived,
     BodyEnded,
     Broken,
     Code,
@@ -19,6 +18,7 @@ from p2pmods.protocol.wire.events import (
     RequestArrived,
     RequestCanceled,
     RequestFailed,
+    ResponseArrived,
 )
 from p2pmods.protocol.wire.frames import HEADER, MAX_CHUNK
 from tests.protocol.wire.pair import Pair
@@ -44,9 +44,9 @@ def test_a_request_is_answered() -> None:
     request = pair.ask(b"have you?")
     pair.flush()
     assert pair.at_bob[-1] == RequestArrived(request, b"have you?")
-    pair.bob.answer(request, b"yes", now=pair.now)
+    pair.bob.respond(request, b"yes", now=pair.now)
     pair.flush()
-    assert pair.at_ann[-1] == AnswerArrived(request, b"yes")
+    assert pair.at_ann[-1] == ResponseArrived(request, b"yes")
     assert pair.ann.is_idle
     assert pair.bob.is_idle
     assert pair.reserved() == 0
@@ -57,18 +57,18 @@ def test_both_sides_ask_at_once_and_answers_come_in_any_order() -> None:
     first, second = pair.ask(b"1"), pair.ask(b"2")
     bob_request = pair.bob.request(b"3", now=pair.now, deadline=200)
     pair.flush()
-    pair.bob.answer(second, b"two", now=pair.now)
-    pair.bob.answer(first, b"one", now=pair.now)
-    pair.ann.answer(bob_request, b"three", now=pair.now)
+    pair.bob.respond(second, b"two", now=pair.now)
+    pair.bob.respond(first, b"one", now=pair.now)
+    pair.ann.respond(bob_request, b"three", now=pair.now)
     pair.flush()
-    assert pair.at_ann[-2:] == [AnswerArrived(second, b"two"), AnswerArrived(first, b"one")]
-    assert pair.at_bob[-1] == AnswerArrived(bob_request, b"three")
+    assert pair.at_ann[-2:] == [ResponseArrived(second, b"two"), ResponseArrived(first, b"one")]
+    assert pair.at_bob[-1] == ResponseArrived(bob_request, b"three")
 
 
 def stream(pair: Pair, body: bytes, *, length: int | None) -> int:
     request = pair.ask()
     pair.flush()
-    pair.bob.answer_stream(request, b"here", length, now=pair.now)
+    pair.bob.respond_with_body(request, b"here", length, now=pair.now)
     pair.bob.send(request, body)
     pair.bob.end(request)
     return request
@@ -80,7 +80,7 @@ def test_body_arrives_complete_in_chunks(length: int | None) -> None:
     body = bytes(range(250)) * 200
     request = stream(pair, body, length=length)
     pair.flush()
-    assert AnswerArrived(request, b"here", has_body=True, length=length) in pair.at_ann
+    assert ResponseArrived(request, b"here", has_body=True, length=length) in pair.at_ann
     assert received_body(pair.at_ann, request) == body
     assert pair.at_ann[-1] == BodyEnded(request)
     assert max(len(e.data) for e in pair.at_ann if isinstance(e, DataArrived)) <= MAX_CHUNK
@@ -90,7 +90,7 @@ def test_an_empty_body_is_a_body() -> None:
     pair = opened()
     request = stream(pair, b"", length=0)
     pair.flush()
-    assert pair.at_ann[-2:] == [AnswerArrived(request, b"here", has_body=True, length=0), BodyEnded(request)]
+    assert pair.at_ann[-2:] == [ResponseArrived(request, b"here", has_body=True, length=0), BodyEnded(request)]
     assert pair.reserved() == 0
 
 
@@ -108,7 +108,7 @@ def test_bodies_are_interleaved_round_robin() -> None:
     first, second = pair.ask(), pair.ask()
     pair.flush()
     for request in (first, second):
-        pair.bob.answer_stream(request, b"here", None, now=pair.now)
+        pair.bob.respond_with_body(request, b"here", None, now=pair.now)
         pair.bob.send(request, bytes(60_000))
     pair.to_ann(pair.bob.data_to_send(4 * MAX_CHUNK))
     turns = [e.id for e in pair.at_ann if isinstance(e, DataArrived)]
@@ -142,7 +142,7 @@ def test_responder_is_notified_of_a_cancellation() -> None:
     pair.ann.cancel(request, now=pair.now)
     pair.flush()
     assert pair.at_bob[-1] == RequestCanceled(request)
-    pair.bob.answer(request, b"too late", now=pair.now)
+    pair.bob.respond(request, b"too late", now=pair.now)
     assert not pair.bob.has_output
 
 
@@ -185,7 +185,7 @@ def test_a_refusal_during_a_body_drops_what_is_queued() -> None:
 def stream_without_end(pair: Pair) -> int:
     request = pair.ask()
     pair.flush()
-    pair.bob.answer_stream(request, b"here", None, now=pair.now)
+    pair.bob.respond_with_body(request, b"here", None, now=pair.now)
     pair.bob.send(request, bytes(100_000))
     return request
 
@@ -194,7 +194,7 @@ def test_a_body_of_a_wrong_length_is_not_sent() -> None:
     pair = opened()
     request = pair.ask()
     pair.flush()
-    pair.bob.answer_stream(request, b"here", 10, now=pair.now)
+    pair.bob.respond_with_body(request, b"here", 10, now=pair.now)
     with pytest.raises(ValueError, match="longer than the declared 10"):
         pair.bob.send(request, bytes(11))
     pair.bob.send(request, bytes(9))
@@ -215,7 +215,7 @@ def test_at_most_128_requests_are_in_flight() -> None:
     requests = [pair.ask() for _ in range(128)]
     assert not pair.ann.can_request
     pair.flush()
-    pair.bob.answer(requests[5], b"!", now=pair.now)
+    pair.bob.respond(requests[5], b"!", now=pair.now)
     pair.flush()
     assert pair.ann.can_request
 
@@ -229,9 +229,9 @@ def test_go_away_finishes_requests_and_the_rest_can_go_elsewhere() -> None:
     pair.to_ann(pair.bob.data_to_send(1000))
     assert pair.at_ann[-2:] == [GoingAway("another link"), RequestFailed(late, Code.MOVED, "")]
     assert not pair.ann.can_request
-    pair.bob.answer(early, b"still here", now=pair.now)
+    pair.bob.respond(early, b"still here", now=pair.now)
     pair.flush()
-    assert pair.at_ann[-1] == AnswerArrived(early, b"still here")
+    assert pair.at_ann[-1] == ResponseArrived(early, b"still here")
     assert pair.ann.is_idle
     assert pair.bob.is_idle
     assert RequestArrived(late, b"late") not in pair.at_bob
@@ -325,11 +325,11 @@ def _act(pair: Pair, action: str, number: int, asked: list[int]) -> None:
     elif action == "cancel":
         pair.ann.cancel(request, now=pair.now)
     elif action == "answer":
-        pair.bob.answer(request, b"a" * (number % 500 + 1), now=pair.now)
+        pair.bob.respond(request, b"a" * (number % 500 + 1), now=pair.now)
     elif action == "refuse":
         pair.bob.refuse(request, 64, "no")
     elif action == "stream" and pair.bob._incoming.get_open(request):
-        pair.bob.answer_stream(request, b"s", number, now=pair.now)
+        pair.bob.respond_with_body(request, b"s", number, now=pair.now)
         pair.bob.send(request, b"b" * number)
         pair.bob.end(request)
 

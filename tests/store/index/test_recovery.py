@@ -161,8 +161,8 @@ def test_saved_responses_and_highest_version_survive_a_restart(data: Path) -> No
     reopened = Store.open(data)
     assert reopened.load_response(WIDGET.path, "list") == SavedResponse(b"v1.0.0\nv1.1.0\n", UPSTREAM)
     assert reopened.load_response(WIDGET.path, "@latest") is None
-    assert reopened.highest(WIDGET.path) == "v1.1.0"
-    assert reopened.highest("example.com/other") is None
+    assert reopened.highest_version(WIDGET.path) == "v1.1.0"
+    assert reopened.highest_version("example.com/other") is None
     reopened.close()
 
 
@@ -201,7 +201,7 @@ async def assert_store_is_consistent(store: Store) -> None:
     with pytest.raises(Poisoned):
         await store.get(key("mod", POISONED))
     assert store.load_response(WIDGET.path, "list") in (None, SavedResponse(b"v1.2.3\n", UPSTREAM))
-    assert store.highest(WIDGET.path) is None
+    assert store.highest_version(WIDGET.path) is None
     assert store.refusals(WIDGET) is not None
     assert store.unproven_due(100, lambda path: path == UNPROVEN.path) == [UNPROVEN]
     assert store.statistics().disk_error is None
@@ -264,7 +264,7 @@ async def test_a_flipped_bit_inside_a_value_is_noticed(data: Path, flip: str) ->
     with pytest.raises(Poisoned):
         reopened.get_nowait(key("mod", POISONED))
     assert reopened.load_response(WIDGET.path, "list") in (None, response)
-    assert reopened.highest(WIDGET.path) in (None, "v1.2.3")
+    assert reopened.highest_version(WIDGET.path) in (None, "v1.2.3")
     reopened.close()
 
 
@@ -284,7 +284,7 @@ async def test_a_value_that_cannot_be_decoded_rebuilds_the_index(store: Store, d
     fill(store)
     store.save_response(WIDGET.path, "list", SavedResponse(b"v1.2.3\n", UPSTREAM))
     assert store._core.database.write(lambda connection: connection.execute(f"UPDATE {damage}").rowcount)
-    assert WIDGET in [stored_file.key.module for stored_file in store._core.rows.zips(None, 10)]
+    assert WIDGET in [stored_file.key.module for stored_file in store._core.rows.evictable_zips(None, 10)]
     assert [refusal.key for refusal in store._core.side_tables.all_refusals()] == [key("zip")]
     await assert_store_is_consistent(store)
     assert (data / "index.sqlite.damaged").exists()

@@ -18,7 +18,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
 from p2pmods.upstream.limits import ResourceKind
 from p2pmods.upstream.net.reachability import HostReachability
-from p2pmods.upstream.net.web_proxy import NetProxies, net_proxies
+from p2pmods.upstream.net.web_proxy import WebProxies, read_web_proxies
 from p2pmods.upstream.proxy.client import ProxyClient
 from tests.upstream.world import QUICK, ZIP
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def via(environ: Mapping[str, str], host: str, scheme: str = "https", port: int | None = None) -> str | None:
-    return net_proxies(environ).proxy_for(scheme, host, port)
+    return read_web_proxies(environ).proxy_for(scheme, host, port)
 
 
 def test_each_scheme_has_its_own_proxy() -> None:
@@ -154,7 +154,7 @@ def server_context(tmp_path: Path) -> ssl.SSLContext:
 async def test_https_is_tunneled_end_to_end(
     tmp_path: Path, server_context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch, *, proxy_over_tls: bool
 ) -> None:
-    monkeypatch.setattr(NetProxies, "_is_direct", lambda *_: False)  # use the proxy even for loopback
+    monkeypatch.setattr(WebProxies, "_is_direct", lambda *_: False)  # use the proxy even for loopback
     proxy, upstream = WebProxy(), FakeUpstream(tls=server_context)
     upstream.files = {"/x/@v/v1.0.0.zip": ZIP, "/x/@v/v1.0.0.mod": b"module x\n"}
     async with upstream.running(), web_proxy(proxy, server_context if proxy_over_tls else None) as url:
@@ -170,7 +170,7 @@ async def test_https_is_tunneled_end_to_end(
 
 
 async def test_rejected_tunnel_is_reported_as_unreachable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(NetProxies, "_is_direct", lambda *_: False)
+    monkeypatch.setattr(WebProxies, "_is_direct", lambda *_: False)
     proxy = WebProxy(b"HTTP/1.1 407 Proxy Authentication Required\r\nContent-Length: 0\r\n\r\n")
     async with web_proxy(proxy, None) as url:
         client = ProxyClient(HostReachability(), limits=QUICK, environ={"HTTPS_PROXY": url}, netrc={})

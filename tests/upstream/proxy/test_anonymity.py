@@ -289,14 +289,14 @@ async def test_timeout_of_a_peer_request_does_not_mark_the_upstream_unreachable(
 
 
 async def test_peer_request_is_never_the_trial_after_an_outage(
-    fake: FakeUpstream, offline: HostReachability, client: ProxyClient, autojump_clock: trio.testing.MockClock
+    fake: FakeUpstream, reachability: HostReachability, client: ProxyClient, autojump_clock: trio.testing.MockClock
 ) -> None:
     now = trio.current_time()
-    offline.failed(f"127.0.0.1:{fake.port}", started=now, now=now)
+    reachability.failed(f"127.0.0.1:{fake.port}", started=now, now=now)
     await trio.sleep(5)  # the user's next request may now try the host
     with pytest.raises(Unavailable, match="unreachable"):
         await upstream(fake.url, client).fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
-    assert offline.begin_attempt(f"127.0.0.1:{fake.port}", now=trio.current_time()) == 0.0
+    assert reachability.begin_attempt(f"127.0.0.1:{fake.port}", now=trio.current_time()) == 0.0
     assert fake.log == []
 
 

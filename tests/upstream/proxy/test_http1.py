@@ -15,7 +15,7 @@ from p2pmods.upstream.limits import ResourceKind
 from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.http1 import MAX_HEAD_SIZE
-from tests.upstream.raw import RawServer
+from tests.upstream.raw_server import RawServer
 from tests.upstream.world import QUICK
 
 if TYPE_CHECKING:

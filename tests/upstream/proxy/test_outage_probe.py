@@ -12,7 +12,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
 from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
 from p2pmods.upstream.net.reachability import PROBE_DURATION, HostReachability
-from p2pmods.upstream.proxy.host_probe import HostProbe
+from p2pmods.upstream.proxy.outage_probe import OutageProbe
 
 if TYPE_CHECKING:
     from trio.testing import MockClock
@@ -52,7 +52,7 @@ class UnreachableClient:
 
 async def run_probes(stub: Any, seconds: float, *, fraction: float = 0.0) -> None:
     with trio.move_on_after(seconds):
-        await HostProbe(stub, lambda: fraction).run()
+        await OutageProbe(stub, lambda: fraction).run()
 
 
 async def test_host_is_probed_every_two_seconds_while_recently_requested(autojump_clock: MockClock) -> None:

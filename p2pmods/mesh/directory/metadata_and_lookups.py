@@ -110,7 +110,7 @@ class LookupClient:
         self._directory = directory
         self._context = claim_context
         self._tree_state = tree_state
-        self._turns = itertools.count()
+        self._route_counter = itertools.count()
         self._timeouts: dict[trio.CancelScope, float] = {}  # the start time of each metadata request in flight
         self._cached_responses: BoundedDict[ModuleVersion, tuple[str, MetadataBody]] = BoundedDict(
             _MAX_CACHED_RESPONSES
@@ -129,7 +129,7 @@ class LookupClient:
         """The known directors, excluding this node."""
         return frozenset(self._context.rendezvous.directors - {self._context.node})
 
-    def record_home(self, module: ModuleVersion) -> str | None:
+    def home_for_checksum_record(self, module: ModuleVersion) -> str | None:
         """Return the home to ask first for `module`'s checksum record, or None unless it is a nearby linked peer."""
         banned = self._context.home_bans.avoided(now=trio.current_time())
         for home in self._context.rendezvous.homes(self._mod_key(module), banned)[:1]:
@@ -250,7 +250,7 @@ class LookupClient:
         deadline = trio.current_time() + self._limits.max_metadata_timeout
         with (
             lag_tolerant_timeout(first_response_timeout) as scope,
-            self._directory.forwarding.route(node, request, next(self._turns)) as route,
+            self._directory.forwarding.route(node, request, next(self._route_counter)) as route,
         ):
             response = await self._links.request(*route, deadline=deadline)
         if scope.cancelled_caught:

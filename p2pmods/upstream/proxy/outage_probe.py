@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from p2pmods.upstream.proxy.client import ProxyClient
 
 
-class HostProbe:
+class OutageProbe:
     """The background task that detects the end of an outage.
 
     It probes one host per round, and only hosts that have had recent requests.
