@@ -145,7 +145,8 @@ class AlarmGroup(CommandGroup):
         if args and args[0] not in self.commands:
             raise UsageError(
                 f"unknown command {printable(args[0])!r}\n"
-                f"hint: show an alarm with `{suggest('alarms show ID')}`, or clear it with `{suggest('alarms clear ID')}`"
+                f"hint: show an alarm with `{suggest('alarms show ID')}`, "
+                f"or clear it with `{suggest('alarms clear ID')}`"
             )
         return super().resolve_command(ctx, args)
 

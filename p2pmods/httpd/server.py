@@ -13,7 +13,6 @@ import trio
 from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.httpd.connection import Connection, peek_head, reject_connection
 from p2pmods.httpd.listening import accept_from
-from p2pmods.httpd.parser import BodyLimit, ServerLimits
 from p2pmods.httpd.server_context import Admit, Handler, OnError, ServerContext
 
 if TYPE_CHECKING:
@@ -22,6 +21,7 @@ if TYPE_CHECKING:
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.httpd.fast_path import FastHandler
+    from p2pmods.httpd.parser import BodyLimit, ServerLimits
 
 log = structlog.get_logger()
 
@@ -71,7 +71,7 @@ class Server:
         self,
         handler: Handler,
         *,
-        limits: ServerLimits | None = None,
+        limits: ServerLimits,
         fast: FastHandler | None = None,
         admit: Admit = lambda _headers: None,
         body_limit: BodyLimit = lambda _method, _path, _headers: 0,
@@ -82,7 +82,7 @@ class Server:
         self._is_urgent = is_urgent
         self._downloaded = downloaded
         self._aborted = False
-        self._limits = limits or ServerLimits()
+        self._limits = limits
         self._context = ServerContext(handler, self._limits, fast, admit, body_limit, on_error)
         self._connections: dict[Connection, str] = {}  # each with its client's host, oldest first
         self._stopped = trio.Event()

@@ -39,7 +39,6 @@ from p2pmods.errors import (
 )
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
-from p2pmods.ingest.limits import ProofLimits
 from p2pmods.store.datadir import fs
 from p2pmods.trust.evidence import SumdbProof
 from p2pmods.trust.verified_files import ExpectedHash
@@ -50,6 +49,7 @@ if TYPE_CHECKING:
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.ingest.burst_detector import BurstDetector
+    from p2pmods.ingest.limits import ProofLimits
     from p2pmods.store.store import Store, StoredFile
     from p2pmods.sumdb_client.interface import Proof, SumdbClient
     from p2pmods.trust.verified_files import VerifiedFile
@@ -101,10 +101,10 @@ class Prover:
         *,
         is_public: Callable[[str], bool],
         nursery: Tasks,
-        limits: ProofLimits | None = None,
+        limits: ProofLimits,
         record_home: Callable[[ModuleVersion], str | None] = lambda _module: None,
     ) -> None:
-        self._limits = limits or ProofLimits()
+        self._limits = limits
         self._store = store
         self._sumdb = sumdb
         self._alarms = alarms

@@ -14,7 +14,6 @@ import trio
 
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.errors import PeerError, SourceError, SumdbError
-from p2pmods.ingest.limits import ProofLimits
 from p2pmods.ingest.prover import expected_hash_for
 from p2pmods.mesh.transfer import streaming_gate as gates
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate
@@ -25,6 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.singleflight import SharedWork
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.gomod.module import FileKey, ModuleVersion
+    from p2pmods.ingest.limits import ProofLimits
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.sumdb_client.interface import Proof, SumdbClient
 
@@ -85,9 +85,9 @@ class StreamProver:
         nursery: Tasks,
         *,
         wait_idle: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
-        limits: ProofLimits | None = None,
+        limits: ProofLimits,
     ) -> None:
-        self._limits = limits or ProofLimits()
+        self._limits = limits
         self._records = records
         self._nursery = nursery
         self._wait_idle = wait_idle

@@ -33,7 +33,6 @@ from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.concurrency.supervision import error_boundary, log_internal_error
 from p2pmods.errors import HashMismatch, Poisoned, StoreError, Tombstoned, describe_error
 from p2pmods.ingest.fetch_result import FetchResult
-from p2pmods.ingest.limits import CommitLimits
 from p2pmods.store.datadir.fs import SharedDescriptor
 from p2pmods.store.files.temp import TempFile
 from p2pmods.system.files import open_file
@@ -46,6 +45,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.gomod.module import FileKey
     from p2pmods.ingest.burst_detector import BurstDetector
+    from p2pmods.ingest.limits import CommitLimits
     from p2pmods.store.commit import Content
     from p2pmods.store.store import Store
     from p2pmods.trust.evidence import Pin
@@ -78,14 +78,14 @@ class WriteBehind:
         burst: BurstDetector,
         on_committed: Callable[[VerifiedFile], None],
         *,
-        limits: CommitLimits | None = None,
+        limits: CommitLimits,
         on_shortage: Callable[[], None] = lambda: None,
     ) -> None:
         self.unstored = 0
         self._on_shortage = on_shortage
         self._had_shortage = False
         self._failure_log = FailureLog("served a file but did not cache it", "caching new files again")
-        self._limits = limits or CommitLimits()
+        self._limits = limits
         self._store = store
         self._nursery = nursery
         self._burst = burst

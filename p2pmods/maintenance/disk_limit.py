@@ -16,7 +16,6 @@ import trio
 from p2pmods.concurrency.backoff import Backoff, Retry
 from p2pmods.concurrency.supervision import stop_if_cancelled
 from p2pmods.errors import StoreError
-from p2pmods.maintenance.limits import MaintenanceLimits
 from p2pmods.store.eviction import (
     bytes_to_evict,
     defer_last_copies,
@@ -31,6 +30,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config.values import DiskLimit
     from p2pmods.gomod.module import FileKey
+    from p2pmods.maintenance.limits import MaintenanceLimits
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredZip
@@ -83,12 +83,12 @@ class DiskLimiter:
         locate: Callable[[Iterable[FileKey]], Awaitable[Collection[FileKey]]],
         wait_idle: Callable[[], Awaitable[None]],
         clock: Callable[[], float],
-        limits: MaintenanceLimits | None = None,
+        limits: MaintenanceLimits,
         module_cache: ModuleCache | None = None,
     ) -> None:
         self._module_cache = module_cache
         self._wakeup = trio.Event()
-        self._limits = limits or MaintenanceLimits()
+        self._limits = limits
         self._store = store
         self._limit = limit
         self._is_offline = is_offline

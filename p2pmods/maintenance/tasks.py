@@ -14,13 +14,13 @@ import trio
 from p2pmods.concurrency.backoff import Backoff, Retry
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.errors import StoreError
-from p2pmods.maintenance.limits import MaintenanceLimits
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.ingest.prover import Prover
     from p2pmods.maintenance.disk_limit import DiskLimiter
+    from p2pmods.maintenance.limits import MaintenanceLimits
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
 
@@ -37,9 +37,9 @@ class Maintenance:
         module_cache: ModuleCache | None,
         prover: Prover,
         disk_limiter: DiskLimiter,
-        limits: MaintenanceLimits | None = None,
+        limits: MaintenanceLimits,
     ) -> None:
-        self._limits = limits or MaintenanceLimits()
+        self._limits = limits
         self._store = store
         self._module_cache = module_cache
         self._prover = prover

@@ -36,7 +36,6 @@ from p2pmods.store.free_space import low_space_message, using_reserved_space
 from p2pmods.store.index.audit_rotation import rotate_audit
 from p2pmods.store.index.side_tables import Mark, MarkState
 from p2pmods.store.index.upstream_verdicts import Verdicts
-from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
 from p2pmods.store.types import (
@@ -61,6 +60,7 @@ if TYPE_CHECKING:
 
     from p2pmods.store.datadir.prepare import Lock
     from p2pmods.store.index.database import Row
+    from p2pmods.store.limits import StoreLimits
     from p2pmods.trust.evidence import Evidence, Source
     from p2pmods.trust.manifest import Signers
     from p2pmods.trust.verified_files import ExpectedHash, VerifiedFile
@@ -139,14 +139,14 @@ class Store:
         self._logged_uploads: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
 
     @classmethod
-    def open(cls, data: Path, *, clock: Callable[[], float] = time.time, limits: StoreLimits | None = None) -> Store:
+    def open(cls, data: Path, *, clock: Callable[[], float] = time.time, limits: StoreLimits) -> Store:
         """Create or open the store in the directory `data`. Raises StoreError, with a hint for the user."""
         layout = Layout(data)
         prepare.prepare(layout)
         lock = prepare.lock(layout)
         try:
             prepare.clear_tmp(layout)
-            return cls(StoreCore(layout, clock, limits or StoreLimits()), lock)
+            return cls(StoreCore(layout, clock, limits), lock)
         except BaseException:
             lock.release()
             raise

@@ -21,7 +21,6 @@ from p2pmods.sumdb.records import Proof, format_lookup
 from p2pmods.sumdb.tiles import parse_tile_path
 from p2pmods.sumdb.tlog import HASH_SIZE, leaf_hash, open_head
 from p2pmods.sumdb_client.interface import DatabaseAlarm, SumdbStatistics
-from p2pmods.sumdb_client.limits import SumdbLimits
 from p2pmods.sumdb_client.local_go_state import LocalGoState
 from p2pmods.sumdb_client.log import VerifiedLog
 from p2pmods.sumdb_client.peer_heads import HeadChecker
@@ -42,6 +41,7 @@ if TYPE_CHECKING:
     from p2pmods.store.files.sumdb import SumdbDirectory
     from p2pmods.sumdb.record_dating import LogGrowth
     from p2pmods.sumdb.tiles import Tile
+    from p2pmods.sumdb_client.limits import SumdbLimits
     from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 
 
@@ -83,7 +83,7 @@ class CachingSumdbClient:
         memory_cache: SumdbDirectory | None = None,
         source_for_heads: SumdbSource | None = None,
         track_growth: bool = False,
-        limits: SumdbLimits | None = None,
+        limits: SumdbLimits,
     ) -> None:
         verifier = parse_verifier(key)
         files = files or SumdbFiles(data, verifier.name)
@@ -92,7 +92,7 @@ class CachingSumdbClient:
         cache = go_state.directory
         if memory_cache is not None:
             cache = memory_cache if cache is None else LayeredSumdbDirectory(memory_cache, cache)
-        log = VerifiedLog(verifier, files, cache, nursery=nursery, on_alarm=on_alarm, limits=limits or SumdbLimits())
+        log = VerifiedLog(verifier, files, cache, nursery=nursery, on_alarm=on_alarm, limits=limits)
         sources = LogSources(log, remote, peers, may_share_path, nursery)
         head_sources = sources
         if source_for_heads is not None:

@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.httpd.listening import listen
 from p2pmods.logs import configure_logs
+from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.links.sockets import tls_contexts
 from p2pmods.protocol.identity.key import node_id
@@ -69,7 +70,9 @@ async def _echo(call: PeerRequest) -> None:
 
 async def serve_node(directory: Path) -> None:
     listeners = await listen("127.0.0.1", 0)
-    links = Links(SWARM, SERVER, listeners=listeners, addresses=lambda _: [], directory=directory)
+    links = Links(
+        SWARM, SERVER, listeners=listeners, addresses=lambda _: [], directory=directory, limits=LinkLimits()
+    )
     links.on(Pull, _pull)
     links.on(SmallRequest, _echo)
     async with trio.open_nursery() as nursery:
@@ -79,7 +82,9 @@ async def serve_node(directory: Path) -> None:
 
 async def load_node(directory: Path, port: int, size: int, trips: int) -> dict[str, float]:
     endpoint = Endpoint("127.0.0.1", port)
-    links = Links(SWARM, CLIENT, listeners=[], addresses=lambda _: [endpoint], directory=directory)
+    links = Links(
+        SWARM, CLIENT, listeners=[], addresses=lambda _: [endpoint], directory=directory, limits=LinkLimits()
+    )
     peer = node_id(SERVER)
     async with trio.open_nursery() as nursery:
         await nursery.start(links.run)

@@ -54,7 +54,7 @@ async def test_a_missing_module_is_a_404_and_no_error(world: World) -> None:
 async def test_a_proxy_without_head_requests_causes_no_error(world: World) -> None:
     world.publish()
     world.upstream.fault(".zip", faults.only_if(lambda request: request.method != "HEAD", faults.status(501)))
-    client = ProxyClient(HostReachability(), environ={})
+    client = ProxyClient(HostReachability(), environ={}, limits=UpstreamLimits())
     with pytest.raises(UpstreamFailed, match="501"):
         await client.probe_zip(world.upstream.url, FileKey(WIDGET, FileKind.ZIP).url_path, b"HEAD", None)
     client.close()

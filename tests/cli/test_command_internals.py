@@ -37,6 +37,7 @@ from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKind
 from p2pmods.store.datadir.fs import remove_tree
 from p2pmods.store.datadir.node_leases import NodeLease, is_leased
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store, StoreStatistics
 from tests.cli.runner import is_one_error
 
@@ -398,7 +399,10 @@ def test_node_json_that_is_a_fifo_is_ignored_without_blocking(tmp_path: Path) ->
 def test_unresponsive_node_is_an_error_that_names_its_process(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         write_node(tmp_path, f"http://127.0.0.1:{server.getsockname()[1]}", os.getpid())
-        with closing(Store.open(tmp_path)), pytest.raises(UserError, match=f"process {os.getpid()}"):
+        with (
+            closing(Store.open(tmp_path, limits=StoreLimits())),
+            pytest.raises(UserError, match=f"process {os.getpid()}"),
+        ):
             find_node(tmp_path, CommandLimits(health_timeout=0.05))
 
 

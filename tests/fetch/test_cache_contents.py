@@ -4,6 +4,7 @@ import pytest
 
 from p2pmods.fetch.cache_contents import LocalFiles
 from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.store import Store
 from tests.world import WIDGET
@@ -22,7 +23,7 @@ async def test_lookups_by_version_and_by_module_agree(world, tmp_path):
     zip_path = cache.download / FileKey(other, FileKind.ZIP).url_path
     zip_path.parent.mkdir(parents=True)
     zip_path.write_bytes(world.zips[other])
-    store = Store.open(data)
+    store = Store.open(data, limits=StoreLimits())
     try:
         local_files = LocalFiles(store, cache)
         assert local_files.kinds_by_version(WIDGET.path) == {

@@ -16,6 +16,7 @@ from p2pmods.ingest.burst_detector import BurstDetector
 from p2pmods.ingest.limits import CommitLimits
 from p2pmods.ingest.write_behind import WriteBehind
 from p2pmods.store.index.database import Database
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.sumdb_client.sources import LogSources
 from p2pmods.trust.evidence import Source, SourceKind
@@ -72,12 +73,14 @@ async def test_request_that_missed_just_before_the_file_arrived_does_not_fetch_i
 async def test_write_behind_survives_duplicate_files_and_failing_commits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store = Store.open(tmp_path)
+    store = Store.open(tmp_path, limits=StoreLimits())
     done: list[str] = []
     text = b"module example.org/acme/widget\n"
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
-            write_behind = WriteBehind(store, nursery, BurstDetector(), lambda _: done.append("committed"))
+            write_behind = WriteBehind(
+                store, nursery, BurstDetector(), lambda _: done.append("committed"), limits=CommitLimits()
+            )
             await write_behind.put(verified_mod(text), text)
             await write_behind.put(verified_mod(text), text)
             write_behind.after_commit(MOD, lambda: done.append("then"))
@@ -204,7 +207,7 @@ async def test_client_lookup_of_a_private_path_is_not_sent_to_the_checksum_datab
 
 def test_postponed_verification_is_due_after_the_clock_is_set_back(tmp_path: Path) -> None:
     now = 2_000_000_000.0
-    store = Store.open(tmp_path, clock=lambda: now)
+    store = Store.open(tmp_path, clock=lambda: now, limits=StoreLimits())
     text = b"module example.org/acme/widget\n"
     store.commit(verified_mod(text), text)
     store.postpone_proofs({WIDGET: 24 * 3600.0})
@@ -261,9 +264,9 @@ async def test_failing_after_commit_callback_does_not_stop_the_next(tmp_path: Pa
     def fail() -> None:
         raise RuntimeError("a fault of ours")
 
-    with closing(Store.open(tmp_path)) as store:
+    with closing(Store.open(tmp_path, limits=StoreLimits())) as store:
         async with trio.open_nursery() as nursery:
-            write_behind = WriteBehind(store, nursery, BurstDetector(), lambda _verified: None)
+            write_behind = WriteBehind(store, nursery, BurstDetector(), lambda _verified: None, limits=CommitLimits())
             await write_behind.put(
                 verified_mod(b"module example.org/acme/widget\n"), b"module example.org/acme/widget\n"
             )

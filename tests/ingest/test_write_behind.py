@@ -14,6 +14,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.burst_detector import BURST_FETCHES, IDLE_TIMEOUT, BurstDetector
 from p2pmods.ingest.limits import CommitLimits
 from p2pmods.ingest.write_behind import WriteBehind
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.trust.verified_files import VerifiedFile, admit, check_mod, check_zip
@@ -36,7 +37,7 @@ def verified(number: int) -> VerifiedFile:
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[Store]:
-    store = Store.open(tmp_path)
+    store = Store.open(tmp_path, limits=StoreLimits())
     yield store
     store.close()
 

@@ -12,6 +12,7 @@ from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.upstream.goproxy_list import Upstream
+from p2pmods.upstream.limits import UpstreamLimits
 from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
@@ -32,7 +33,7 @@ async def upstream() -> AsyncIterator[Upstream]:
         pytest.skip("no go command")
     goproxy = (await trio.run_process([go, "env", "GOPROXY"], capture_stdout=True)).stdout.decode().strip()
     reachability = HostReachability()
-    client = ProxyClient(reachability)
+    client = ProxyClient(reachability, limits=UpstreamLimits())
     yield Upstream(parse_goproxy(goproxy), no_proxy=Patterns(), client=client, vcs=None, reachability=reachability)
     client.close()
 

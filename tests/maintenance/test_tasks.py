@@ -11,12 +11,13 @@ import trio
 from p2pmods.gomod.module import FileKey, ModuleVersion
 from p2pmods.maintenance import tasks
 from p2pmods.maintenance.limits import MaintenanceLimits
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.module_cache import ModuleCache
 from p2pmods.store.store import Store
 from tests.polling import wait_until
 from tests.store.samples import key, put_all
 from tests.store.test_module_cache import add_file
-from tests.store.test_scrub import rot
+from tests.store.test_scrub import flip_bit
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -27,9 +28,9 @@ LATER = ModuleVersion("example.com/later", "v0.1.0")
 
 
 async def test_scrub_runs_repeatedly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    store = Store.open(tmp_path / "data")
+    store = Store.open(tmp_path / "data", limits=StoreLimits())
     put_all(store)
-    rot(store, key("zip"))
+    flip_bit(store, key("zip"))
     sender, rounds = trio.open_memory_channel[int](1)
     scrub = store.scrub
 
@@ -52,7 +53,7 @@ async def test_scrub_runs_repeatedly(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 async def test_disabled_module_cache_is_removed_from_the_index(tmp_path: Path) -> None:
-    store = Store.open(tmp_path / "data")
+    store = Store.open(tmp_path / "data", limits=StoreLimits())
     put_all(store)
     cache = ModuleCache(tmp_path / "cache")
     add_file(cache, key("zip", LATER))
@@ -85,7 +86,7 @@ async def test_module_cache_scan_pauses_nine_tenths_of_the_time(
 
 
 async def test_shutdown_does_not_wait_for_the_module_cache_scan(tmp_path: Path) -> None:
-    store = Store.open(tmp_path / "data")
+    store = Store.open(tmp_path / "data", limits=StoreLimits())
     cache = ModuleCache(tmp_path / "cache")
     for kind in ("info", "mod", "zip"):
         add_file(cache, key(kind, LATER))

@@ -44,7 +44,7 @@ RESPONSE_TYPES: Final = {
     "GetMetadata": ("MetadataHead",),
     "Follow": ("FollowAck",),
     "GetPieces": ("Pieces",),
-    "WhoDirects": ("Directors",),
+    "LegacyListDirectors": ("Directors",),
     "DialBack": ("DialBackReply",),
     "AskRecord": ("RecordBundle", "NotHeld"),
     "AskTile": ("TileBytes", "NotHeld"),

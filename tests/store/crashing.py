@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from p2pmods.errors import StoreError
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from tests.store.samples import key, put
 
@@ -20,7 +21,7 @@ STEPS = ("open", "write", "fsync", "replace", "mkdir", "lstat", "fstat", "close"
 
 def commit_zip(data: Path) -> None:
     """Commit a zip to a store that has its `.mod`. Faults are injected between the two marker calls."""
-    store = Store.open(data)
+    store = Store.open(data, limits=StoreLimits())
     os.getppid()  # Nothing else makes this system call, so it serves as a marker for strace.
     try:
         put(store, key("zip"), proven=True)
@@ -66,7 +67,7 @@ def killed_in_child(template: Path, data: Path, step: str, count: int, after: bo
     copy_template(template, data)
     child = os.fork()
     if child == 0:
-        store = Store.open(data)
+        store = Store.open(data, limits=StoreLimits())
         kill_at(step, count, after=after)
         put(store, key("zip"), proven=True)
         os._exit(0)

@@ -73,7 +73,7 @@ async def test_unverified_zip_is_not_a_candidate(store: Store, data: Path) -> No
     store.close()
     for name in ("index.sqlite", "audit.jsonl"):
         (data / name).unlink()
-    reopened = Store.open(data)
+    reopened = Store.open(data, limits=StoreLimits())
     try:
         assert zips(reopened) == {}, "its size is still unknown"
         assert await reopened.get(key("zip")) is not None
@@ -300,7 +300,7 @@ async def test_kill_during_eviction_leaves_a_consistent_store(
         with pytest.raises(Killed):
             store.evict(found, "")
     store.close()
-    reopened = Store.open(data)
+    reopened = Store.open(data, limits=StoreLimits())
     try:
         assert await reopened.get(key("zip")) is None
         assert reopened.indexed_copies(key("zip")) == []
@@ -319,7 +319,7 @@ async def test_rebuilt_index_has_no_evidence_for_an_evicted_zip(store: Store, da
     (data / "index.sqlite").unlink()
     target = data / "modules" / key("zip").url_path
     target.write_bytes(content_of(key("zip")))
-    reopened = Store.open(data)
+    reopened = Store.open(data, limits=StoreLimits())
     try:
         found = await reopened.get(key("zip"))
         assert found is not None

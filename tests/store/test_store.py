@@ -65,7 +65,7 @@ async def test_unknown_file_is_not_found(store: Store) -> None:
 def test_committed_files_survive_a_restart(data: Path, store: Store) -> None:
     put_all(store, proven=True)
     store.close()
-    reopened = Store.open(data)
+    reopened = Store.open(data, limits=StoreLimits())
     assert read(reopened, key("zip")) == content_of(key("zip"))
     stored = reopened.get_nowait(key("mod"))
     assert stored is not None
@@ -80,7 +80,7 @@ def test_ctime_is_ignored_on_windows(data: Path, store: Store, monkeypatch: pyte
     store.close()
     stored.path.chmod(0o400)  # Change the ctime, as if lstat and fstat disagreed.
     monkeypatch.setattr(fs, "HAS_CTIME", False)
-    reopened = Store.open(data)
+    reopened = Store.open(data, limits=StoreLimits())
     assert read(reopened, key("zip")) == content_of(key("zip"))
     damage(stored.path)
     with pytest.raises(trio.WouldBlock):
@@ -343,7 +343,7 @@ async def test_removed_module_stays_blocked_until_allowed(store: Store, data: Pa
     with pytest.raises(Tombstoned):
         store.check_allowed(WIDGET)
     store.close()
-    reopened = Store.open(data)
+    reopened = Store.open(data, limits=StoreLimits())
     with pytest.raises(Tombstoned):
         reopened.get_nowait(key("mod"))
     assert reopened.lift_tombstone(WIDGET)
@@ -374,7 +374,7 @@ async def test_nothing_of_a_poisoned_version_is_served(store: Store, data: Path)
     with pytest.raises(Poisoned):
         put(store, key("mod"))
     store.close()
-    reopened = Store.open(data)
+    reopened = Store.open(data, limits=StoreLimits())
     with pytest.raises(Poisoned):
         reopened.get_nowait(key("mod"))
     assert reopened.unpoison(WIDGET)
@@ -426,7 +426,7 @@ def test_alarm_raised_after_acknowledgment_gets_a_new_start_time(store: Store, d
     assert since(store) == first_raised + 10
     store.close()
     (data / "index.sqlite").unlink()
-    reopened = Store.open(data)
+    reopened = Store.open(data, limits=StoreLimits())
     assert since(reopened) == first_raised + 10
     assert reopened.alarms()[0].evidence == "folder"
     reopened.close()
@@ -509,7 +509,7 @@ def test_every_mod_and_zip_without_a_proof_is_queued_and_survives_a_restart(
     store.postpone_proofs({WIDGET: 60.0})
     assert store.unproven_due(10) == [private]
     store.close()
-    reopened = Store.open(data, clock=clock)
+    reopened = Store.open(data, clock=clock, limits=StoreLimits())
     assert reopened.unproven_due(10) == [private]
     clock.now += 61
     assert set(reopened.unproven_due(10)) == {WIDGET, private}
@@ -524,7 +524,7 @@ def test_contents_and_traffic_are_counted_across_restarts(store: Store, data: Pa
     store.count_served(SourceKind.UPSTREAM, 100)
     store.count_upload(7)
     store.close()
-    reopened = Store.open(data, clock=clock)
+    reopened = Store.open(data, clock=clock, limits=StoreLimits())
     reopened.count_served(SourceKind.UPSTREAM, 50, files=2)
     statistics = reopened.statistics()
     assert (statistics.modules, statistics.files) == (1, 3)
@@ -541,7 +541,7 @@ def test_counters_reach_the_disk_within_seconds(store: Store, data: Path, clock:
     store.count_served(SourceKind.PEER, 10)
     store._core.database.close()  # Simulate kill -9: nothing more is written.
     store._lock.release()
-    reopened = Store.open(data, clock=clock)
+    reopened = Store.open(data, clock=clock, limits=StoreLimits())
     assert reopened.statistics().traffic["peer"].files == 2
     reopened.close()
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.terminal.output import warn
 from p2pmods.errors import UserError
+from p2pmods.store.limits import StoreLimits
 from p2pmods.suggested_commands import set_node_selector, suggest
 
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ def opened_store(data: Path) -> Iterator[Store]:
 
     if not (data / "modules").is_dir():
         raise NoStore(f"the cache is empty: no node has used {data} yet\nhint: start one with `{suggest('up')}`")
-    store = Store.open(data)
+    store = Store.open(data, limits=StoreLimits())
     try:
         yield store
     finally:

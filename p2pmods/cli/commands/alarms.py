@@ -46,7 +46,8 @@ def list_alarms(data: Path | None, *, as_json: bool) -> None:
     else:
         echo_with_names(_listing(report["alarms"]), directory)
         echo_err(
-            f"hint: run `{suggest('alarms show ID')}` for details, and `{suggest('alarms clear ID')}` when it is resolved"
+            f"hint: run `{suggest('alarms show ID')}` for details, "
+            f"and `{suggest('alarms clear ID')}` when it is resolved"
         )
 
 

@@ -109,7 +109,8 @@ def invite(name: str, data: Path | None) -> None:
     if swarm is None:
         raise UserError(
             f"this node is not in a team named {printable(name)}\n"
-            f"hint: list your teams with `{suggest('swarm list')}`, or create one with `{suggest('swarm create NAME')}`"
+            f"hint: list your teams with `{suggest('swarm list')}`, "
+            f"or create one with `{suggest('swarm create NAME')}`"
         )
     _print_lines(filter(None, [problem]))
     _print_invite(swarm)

@@ -13,7 +13,6 @@ from p2pmods.concurrency.supervision import call_soon, error_boundary
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.mesh.directory.keys import key_of_file
-from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import Holding
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.util.bounded_dict import BoundedDict
@@ -23,6 +22,7 @@ if TYPE_CHECKING:
 
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.directory.adverts import Advertiser
+    from p2pmods.protocol.directory.limits import SeedLimits
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile
@@ -50,7 +50,7 @@ class StoreAdvertiser:
         swarm: Swarm,
         wake: Callable[[], None],
         on_fetched: Callable[[FileKey], None],
-        limits: SeedLimits | None = None,
+        limits: SeedLimits,
     ) -> None:
         self._store = store
         self._policy = policy
@@ -61,7 +61,7 @@ class StoreAdvertiser:
         self._dirty: dict[FileKey, object] = {}
         self._woken = trio.Event()
         self._needs_full_scan = True
-        self._recent_cutoff = time.time() - (limits or SeedLimits()).max_backlog_age
+        self._recent_cutoff = time.time() - (limits).max_backlog_age
         self._on_fetched = on_fetched
         self._expected_from_home: BoundedDict[FileKey, None] = BoundedDict(MAX_EXPECTED_FILES)
 

@@ -17,7 +17,6 @@ from p2pmods.concurrency.backoff import Backoff, FailureLog
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import PeerError
 from p2pmods.mesh.directory.keys import directory_name, key_of_file
-from p2pmods.protocol.directory.limits import SeedLimits
 from p2pmods.protocol.directory.messages import MAX_NAME, MAX_REPLICATE_FILES, Replicate, ReplicateAck
 from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
 
@@ -28,6 +27,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.membership.node_records import NodeRecords
     from p2pmods.mesh.sharing_policy import SharingPolicy
+    from p2pmods.protocol.directory.limits import SeedLimits
     from p2pmods.protocol.identity.swarm import Swarm
 
 SEEDS_PER_FILE: Final = 2
@@ -52,9 +52,9 @@ class Replication:
         rendezvous: Rendezvous,
         is_local_or_internal: Callable[[str], bool],
         policy: SharingPolicy,
-        limits: SeedLimits | None = None,
+        limits: SeedLimits,
     ) -> None:
-        self._limits = limits or SeedLimits()
+        self._limits = limits
         self._swarm = swarm
         self._links = links
         self._records = records

@@ -19,7 +19,6 @@ from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import MalformedData, P2pmodsError, PeerError
 from p2pmods.protocol.directory.actions import Ask, Refuse, Reply, Tell
 from p2pmods.protocol.directory.home_query import LINK_SETUP_TIMEOUT
-from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     MAX_LOOKUP_HOLDERS,
     MAX_LOOKUP_RECORDS,
@@ -54,6 +53,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.directory.adverts import Advertiser
     from p2pmods.protocol.directory.home import LeaseHome
     from p2pmods.protocol.directory.leaf_index import LeafIndex
+    from p2pmods.protocol.directory.limits import DirectoryLimits
     from p2pmods.protocol.directory.providers import ProviderRecords
     from p2pmods.protocol.directory.rendezvous import Rendezvous
 
@@ -85,10 +85,10 @@ class DirectoryServer:
         key_of: Callable[[str], bytes],
         policy: SharingPolicy,
         leaves: LeafIndex,
-        limits: DirectoryLimits | None = None,
+        limits: DirectoryLimits,
     ) -> None:
         self._leaves = leaves
-        self._limits = limits or DirectoryLimits()
+        self._limits = limits
         self._node = node
         self._home = home
         self._provider_records = provider_records

@@ -23,7 +23,6 @@ import trio
 from p2pmods.concurrency.supervision import call_soon, error_boundary
 from p2pmods.config.values import Address
 from p2pmods.errors import MalformedData, describe_error
-from p2pmods.mesh.limits import DiscoveryLimits
 from p2pmods.protocol.identity.key import public_key_from_id
 from p2pmods.protocol.roles.discovery_effort import DiscoveryEffort
 from p2pmods.system import macos
@@ -36,6 +35,7 @@ if TYPE_CHECKING:
     from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
+    from p2pmods.mesh.limits import DiscoveryLimits
 
 
 SERVICE: Final = "_p2pmods._tcp.local."
@@ -323,11 +323,11 @@ class Mdns:
         self,
         node_id: str,
         tag: str,
-        limits: DiscoveryLimits | None = None,
+        limits: DiscoveryLimits,
         *,
         on_goodbye: Callable[[str], None] = lambda _node: None,
     ) -> None:
-        self._limits = limits or DiscoveryLimits()
+        self._limits = limits
         self._node_id = node_id
         self._tag = tag
         self._send, self.hints = trio.open_memory_channel["Hint"](MAX_QUEUED_HINTS)

@@ -17,7 +17,6 @@ from p2pmods.mesh.links.adaptive_timeout import LATE_RESPONSE_TIMEOUT, AdaptiveT
 from p2pmods.mesh.links.admission import Admission, LinkTable
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.dialer import Dialer
-from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
 from p2pmods.mesh.links.sockets import READ_SIZE, SecureSocket, connect, describe_connection_error, tls_contexts
 from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
@@ -35,6 +34,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.config.values import Address
+    from p2pmods.mesh.links.limits import LinkLimits
     from p2pmods.mesh.links.request import Handler
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.protocol.identity.swarm import Swarm
@@ -72,14 +72,14 @@ class Links:
         listeners: Sequence[socket.socket],
         addresses: Callable[[str], list[Endpoint]],
         directory: Path,
-        limits: LinkLimits | None = None,
+        limits: LinkLimits,
         budget: ReceiveBudget | None = None,
         on_linked: Callable[[str], None] = lambda _node_id: None,
         on_unlinked: Callable[[str], None] = lambda _node_id: None,
     ) -> None:
         self.node_id = id_of_key(key)
         self.port: int = listeners[0].getsockname()[1] if listeners else 0
-        self.limits = limits or LinkLimits()
+        self.limits = limits
         self.budget = budget or ReceiveBudget()
         self.addresses = addresses
         self._listeners = tuple(listeners)

@@ -17,7 +17,6 @@ import trio
 
 from p2pmods.concurrency.race import DEFAULT_HEAD_START, Attempt, race
 from p2pmods.errors import MalformedData, PeerError, PeerNotReached
-from p2pmods.mesh.limits import MemberLimits
 from p2pmods.mesh.messages import LINKED, NOT_CONNECTED, UNREACHABLE, DialFor, Introduce, Introduced
 from p2pmods.protocol.directory.rendezvous import homes
 from p2pmods.protocol.identity.records import Endpoint, open_record
@@ -27,6 +26,7 @@ from p2pmods.util.token_bucket import PeerRateLimiter
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from p2pmods.mesh.limits import MemberLimits
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.membership.bans import PeerBans
@@ -75,14 +75,14 @@ class Introductions:
         *,
         directors: Callable[[], frozenset[str]],
         record: Callable[[], bytes],
-        limits: MemberLimits | None = None,
+        limits: MemberLimits,
     ) -> None:
         self._links = links
         self._directors = directors
         self._record = record
         self._bans = bans
         self.relay_only_nodes = bans.relay_only_nodes
-        self._limits = IntroductionLimits(limits or MemberLimits())
+        self._limits = IntroductionLimits(limits)
         links.on(Introduce, self._handle_introduce)
         links.on(DialFor, self._handle_dial_for)
 

@@ -13,7 +13,6 @@ from p2pmods.errors import MalformedData, PeerError, PeerRefused, StoreError
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.piece_sources import PieceSource, PieceSources
 from p2pmods.protocol.transfer.download import PieceDownloadSession
-from p2pmods.protocol.transfer.limits import DownloadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
     PIECE_SIZE,
@@ -36,6 +35,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.mesh.membership.node_records import NodeRecords
     from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
+    from p2pmods.protocol.transfer.limits import DownloadLimits
     from p2pmods.protocol.transfer.piece_picker import PieceRequest
     from p2pmods.protocol.wire.entropy import Entropy
 
@@ -141,9 +141,9 @@ class PieceClient:
         records: NodeRecords,
         entropy: Entropy,
         ban: Callable[[str], None],
-        limits: DownloadLimits | None = None,
+        limits: DownloadLimits,
     ) -> None:
-        self.limits = limits or DownloadLimits()
+        self.limits = limits
         self.links = links
         self.piece_sources = piece_sources
         self.records = records

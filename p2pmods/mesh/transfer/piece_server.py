@@ -14,7 +14,6 @@ from p2pmods.mesh.transfer.incoming_files import FetchStopped
 from p2pmods.mesh.transfer.piece_client import follow
 from p2pmods.mesh.transfer.piece_sources import PieceLists, PieceSource, PieceSourceStopped
 from p2pmods.protocol.identity.records import open_record
-from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
     NOT_HELD,
@@ -37,6 +36,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.membership.node_records import NodeRecords
     from p2pmods.mesh.transfer.sender import FileSender
+    from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits
 
 
 log = structlog.get_logger()
@@ -55,11 +55,11 @@ class PieceServer:
         piece_lists: PieceLists,
         records: NodeRecords,
         ban: Callable[[str], None],
-        limits: UploadLimits | None = None,
-        download_limits: DownloadLimits | None = None,
+        limits: UploadLimits,
+        download_limits: DownloadLimits,
     ) -> None:
-        self._limits = limits or UploadLimits()
-        self._download_limits = download_limits or DownloadLimits()
+        self._limits = limits
+        self._download_limits = download_limits
         self._links = links
         self._sender = sender
         self._piece_lists = piece_lists

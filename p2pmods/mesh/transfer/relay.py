@@ -21,7 +21,6 @@ from p2pmods.errors import P2pmodsError, PeerError, PeerRefused
 from p2pmods.gomod.h1 import h1_text
 from p2pmods.mesh.messages import FetchFor, FindFor
 from p2pmods.protocol.directory.messages import ActiveDownload, Holder
-from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import BUSY, NOT_HELD, TOKEN_SIZE, ZIP, GetFile
 
 if TYPE_CHECKING:
@@ -34,6 +33,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.membership.introductions import Introductions
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.sender import FileSender, FilesForPeers
+    from p2pmods.protocol.transfer.limits import UploadLimits
 
 
 log = structlog.get_logger()
@@ -70,9 +70,9 @@ class ZipRelay:
         policy: SharingPolicy,
         peer_files: FilesForPeers,
         sender: FileSender,
-        limits: UploadLimits | None = None,
+        limits: UploadLimits,
     ) -> None:
-        self._limits = limits or UploadLimits()
+        self._limits = limits
         self.download: RelayDownload | None = None
         self.download_by_hash: Callable[[FileKey, str], Awaitable[None]] | None = None
         # Each hash maps to one lock, so that a file that many peers request is downloaded once.

@@ -18,7 +18,6 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE, FetchStopped, IncomingFile, IncomingFiles
 from p2pmods.protocol.transfer import bitfield
-from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
     FETCH_YOURSELF,
@@ -47,6 +46,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.upload_policy import UploadRateLimiter
+    from p2pmods.protocol.transfer.limits import UploadLimits
 
 
 log = structlog.get_logger()
@@ -150,9 +150,9 @@ class FileSender:
         policy: SharingPolicy,
         rate_limiter: UploadRateLimiter,
         on_uploaded: Callable[[str, FileKey, int, int], None],
-        limits: UploadLimits | None = None,
+        limits: UploadLimits,
     ) -> None:
-        self._limits = limits or UploadLimits()
+        self._limits = limits
         self.incoming_files = incoming_files
         self.peer_files = peer_files
         self.policy = policy

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask
 from p2pmods.protocol.directory.advert_log import AdvertLog, LeafHolding
-from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     MAX_DELTAS,
     AdvertAck,
@@ -24,6 +23,7 @@ from p2pmods.util.token_bucket import TokenBucket
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from p2pmods.protocol.directory.limits import DirectoryLimits
     from p2pmods.protocol.directory.rendezvous import Rendezvous
 
 ADVERT_TIMEOUT: Final = 5.0  # seconds; can be generous, because no build waits for an advert
@@ -48,11 +48,11 @@ class Advertiser:
         session: bytes,
         record: bytes,
         rendezvous: Rendezvous,
-        limits: DirectoryLimits | None = None,
+        limits: DirectoryLimits,
         *,
         on_home_recovered: Callable[[str], None] = lambda _home: None,
     ) -> None:
-        self._limits = limits or DirectoryLimits()
+        self._limits = limits
         self.record = record
         self.on_home_recovered = on_home_recovered
         self._session = session

@@ -10,10 +10,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.protocol.directory.limits import SeedLimits
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+
+    from p2pmods.protocol.directory.limits import SeedLimits
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,8 +47,8 @@ class CopyQueue:
     In all methods, `now` is monotonic time and `unix_time` is wall-clock time, which stays valid across a restart.
     """
 
-    def __init__(self, limits: SeedLimits | None = None) -> None:
-        self._limits = limits or SeedLimits()
+    def __init__(self, limits: SeedLimits) -> None:
+        self._limits = limits
         self._entries: dict[ModuleVersion, _Entry] = {}
         self._due: list[tuple[float, int, ModuleVersion]] = []  # a heap of the entries that are not in progress
         self._count_by_peer: Counter[str] = Counter()

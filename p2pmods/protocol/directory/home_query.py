@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask
-from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import CROWD_MODE, MAX_AVOIDED, Capabilities, Claim
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.protocol.directory.bans import BanList
+    from p2pmods.protocol.directory.limits import DirectoryLimits
     from p2pmods.protocol.directory.rendezvous import Rendezvous
     from p2pmods.protocol.directory.slow_peer import ReceiveRate
 
@@ -190,9 +190,9 @@ class ColdStart:
         started: float,
         listening_since: float | None = None,
         expects_peers: bool = True,
-        limits: DirectoryLimits | None = None,
+        limits: DirectoryLimits,
     ) -> None:
-        self._limits = limits or DirectoryLimits()
+        self._limits = limits
         self._quiet_since = started if listening_since is None else listening_since
         self._expects_peers = expects_peers
         self._deadline = started + self._limits.max_warmup_duration if expects_peers else started

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from p2pmods.errors import MalformedData
-from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     MAX_AGE,
     MAX_HOLDERS,
@@ -31,6 +30,7 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from p2pmods.protocol.directory.limits import DirectoryLimits
     from p2pmods.protocol.wire.entropy import Entropy
 
 
@@ -246,8 +246,7 @@ class AdvertReceiver:
 class ProviderRecords:
     """Everything that a home knows about providers: their files, their log positions and their node records."""
 
-    def __init__(self, entropy: Entropy, limits: DirectoryLimits | None = None) -> None:
-        limits = limits or DirectoryLimits()
+    def __init__(self, entropy: Entropy, limits: DirectoryLimits) -> None:
         self.book = AddressBook(limits)
         self.table = ProviderTable(entropy, limits)
         self.receiver = AdvertReceiver(self.table, self.book, limits)

@@ -145,7 +145,7 @@ class ProxyClient:
         self,
         reachability: HostReachability,
         *,
-        limits: UpstreamLimits | None = None,
+        limits: UpstreamLimits,
         environ: Mapping[str, str] | None = None,
         goauth: Callable[[], str] = str,
         netrc: Mapping[str, Headers] | None = None,
@@ -160,7 +160,7 @@ class ProxyClient:
         """
         environ = os.environ if environ is None else environ
         self.reachability = reachability
-        self.limits = limits or UpstreamLimits()
+        self.limits = limits
         self._pool = ConnectionPool(environ, self.limits.idle_timeout)
         self.host_checker = HostChecker(self._pool, reachability, self.limits)
         self._goauth = GoAuth(environ, goauth, netrc=netrc)

@@ -87,7 +87,7 @@ class VersionControl:
         temp_dir: Path,
         *,
         reachability: HostReachability,
-        limits: VcsLimits | None = None,
+        limits: VcsLimits,
         hosts: InternalHostGuard | None = None,
         vcs_credentials: bool = False,
         environ: Mapping[str, str] | None = None,
@@ -105,7 +105,7 @@ class VersionControl:
         """
         self._go = go
         self._reachability = reachability
-        self._limits = limits or VcsLimits()
+        self._limits = limits
         self._environ = os.environ if environ is None else environ
         self._host_guard = hosts or InternalHostGuard(environ=self._environ)
         self._may_use_credentials = vcs_credentials

@@ -14,6 +14,7 @@ from p2pmods.alarms.raising import Alarms, ChecksumMismatch, UnprovenDeliveries
 from p2pmods.cli.client.control_api import NodeRefused
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.store.types import Alarm
 from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
@@ -37,7 +38,7 @@ def data(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def change_store(data: Path, *steps: Callable[[Store], object]) -> None:
-    store = Store.open(data)
+    store = Store.open(data, limits=StoreLimits())
     for step in steps:
         step(store)
     store.close()

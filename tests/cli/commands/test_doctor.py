@@ -124,7 +124,7 @@ def test_remedy_works_wherever_the_value_comes_from(
     home: Path, go_command: Path, name: str, value: str, check: str, places: str
 ) -> None:
     """`go` reads the environment, the user's env file and GOROOT/go.env, which a distribution may have changed."""
-    real = Path(go_command).resolve().parents[1]
+    real = Path(subprocess.check_output([go_command, "env", "GOROOT"], text=True).strip())
     goroot = home / "goroot"
     goroot.mkdir()
     for path in real.iterdir():

@@ -121,7 +121,7 @@ class DirectoryHarness:
         self.links = FakeLinks()
         self.stops: list[tuple[str, Stop]] = []
         self.policy = SharingPolicy("sum.example.org", lambda _path: False, is_public=False)
-        rendezvous, holdings = Rendezvous(directors), ProviderRecords(Random(1))
+        rendezvous, holdings = Rendezvous(directors), ProviderRecords(Random(1), limits=DirectoryLimits())
         self.table, self.rendezvous = holdings.table, rendezvous
         home = LeaseHome(
             ANN,
@@ -132,8 +132,9 @@ class DirectoryHarness:
             lambda name: key_of_name(SWARM, name),
             ReceiveRate(SlowPeerLimits()).is_uplink_slow,
             BanList(duration=SHORT_BAN_DURATION),
+            limits=DirectoryLimits(),
         )
-        self.advertiser = Advertiser(bytes(8), record_of(0), rendezvous)
+        self.advertiser = Advertiser(bytes(8), record_of(0), rendezvous, limits=DirectoryLimits())
         self.server = DirectoryServer(
             ANN,
             self.links,  # type: ignore[arg-type]

@@ -99,7 +99,9 @@ async def test_piece_arrives_while_another_request_starts(
     links: Any = FakeLinks()
     own_record: Any = SimpleNamespace(learn=None, record=SimpleNamespace(raw=b"record"))
     banned: list[str] = []
-    piece_client = PieceClient(links, PieceSources(), own_record, Random(_round), banned.append)
+    piece_client = PieceClient(
+        links, PieceSources(), own_record, Random(_round), banned.append, limits=DownloadLimits()
+    )
     spool = Spool(lambda: TempFile(tmp_path))
     try:
         received: list[int] = []
@@ -162,7 +164,9 @@ class ScriptedPeers:
             SimpleNamespace(record=SimpleNamespace(raw=b"record"), learn=lambda _record: None),
         )
         banned: list[str] = []
-        piece_client = PieceClient(links, PieceSources(), own_record, Random(1), banned.append)  # type: ignore[arg-type]
+        piece_client = PieceClient(
+            links, PieceSources(), own_record, Random(1), banned.append, limits=DownloadLimits()
+        )  # type: ignore[arg-type]
         spool = Spool(lambda: TempFile(directory))
         try:
             signer_key = None if signer is None else public_bytes(signer)

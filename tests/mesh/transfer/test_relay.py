@@ -88,7 +88,7 @@ class RelayHarness:
         self.policy = policy
         self.answers: dict[str, Any] = {}
         self.requests: list[tuple[str, Any]] = []
-        self.relay = ZipRelay(links, introductions, policy, peer_files, sender)
+        self.relay = ZipRelay(links, introductions, policy, peer_files, sender, limits=UploadLimits())
         self.relay.download = self._download
         self.relay.download_by_hash = self._find
 

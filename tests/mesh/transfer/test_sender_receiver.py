@@ -17,6 +17,7 @@ from p2pmods.mesh.transfer.sender import FileSender, OpenFile
 from p2pmods.mesh.upload_policy import UploadRateLimiter
 from p2pmods.protocol.directory.messages import PIECE_THRESHOLD, Holder
 from p2pmods.protocol.identity.key import node_id
+from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import IN_PIECES, ZIP, FileHead, GetFile
 from tests.mesh.fakes import InMemory, open_gate
 from tests.mesh.world import KEYS
@@ -103,6 +104,7 @@ async def test_every_chunk_waits_for_the_upload_cap() -> None:
         SharingPolicy("sum.example.org", lambda _path: False, is_public=True),
         cap,  # type: ignore[arg-type]
         lambda *upload: uploads.append(upload),
+        limits=UploadLimits(),
     )
     call: Any = Call(GetFile(WIDGET.path, WIDGET.version, ZIP, 4), order)
     await sender.send_file(call)
@@ -123,6 +125,7 @@ async def test_large_incoming_file_is_sent_in_pieces(in_pieces: bool, answer: ob
         SharingPolicy("sum.example.org", lambda _path: False, is_public=True),
         UploadRateLimiter(None),
         lambda *_upload: None,
+        limits=UploadLimits(),
     )
     growing = IncomingFile(InMemory(), open_gate())
     growing.on_response(PIECE_THRESHOLD)

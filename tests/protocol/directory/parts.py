@@ -12,6 +12,7 @@ from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.actions import Ask, Reply
 from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
 from p2pmods.protocol.directory.home import LeaseHome
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import Claim, Holding
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous, homes
@@ -20,7 +21,6 @@ from simulations.virtual.directory_cluster import CAN_VERIFY, MODULE, member
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from p2pmods.protocol.directory.limits import DirectoryLimits
     from p2pmods.protocol.directory.messages import Capabilities
     from simulations.virtual.directory_node import ClusterMember
 
@@ -64,7 +64,7 @@ def make_home(
         node.id,
         node.key,
         Rendezvous(d.id for d in directors),
-        ProviderRecords(rng),
+        ProviderRecords(rng, limits=DirectoryLimits()),
         rng,
         key_for,
         is_uplink_slow,

@@ -129,7 +129,7 @@ def test_new_session_replaces_the_entries_of_the_old_one() -> None:
     network = AdvertNetwork(HOMES[:1])
     network.ann.advertise(holding(1))
     network.run_until_idle()
-    network.ann = Advertiser(b"session2", ANN.record, network.view)
+    network.ann = Advertiser(b"session2", ANN.record, network.view, limits=DirectoryLimits())
     network.ann.advertise(holding(2))
     network.run_until_idle()
     assert network.keys_at(HOMES[0]) == {holding(2).key}
@@ -196,7 +196,7 @@ def test_the_rate_limit_is_shared_by_all_homes() -> None:
     network = AdvertNetwork([node.id for node in MEMBERS])
     for number in range(200):
         network.ann.advertise(holding(number))
-    network.homes = {node.id: ProviderRecords(Random(1)) for node in MEMBERS}
+    network.homes = {node.id: ProviderRecords(Random(1), limits=DirectoryLimits()) for node in MEMBERS}
     network.step(0.0)
     assert len(network.sent) <= 8
     network.sent.clear()
@@ -227,7 +227,7 @@ def advert(sequence: int, number: int, *, session: bytes = b"session1", starts_l
 
 
 def test_sequence_gap_makes_the_home_ask_for_a_new_log() -> None:
-    receiver = ProviderRecords(Random(1)).receiver
+    receiver = ProviderRecords(Random(1), limits=DirectoryLimits()).receiver
     assert receiver.receive(ANN.id, advert(0, 0), now=0).next_sequence is None
     assert receiver.receive(ANN.id, advert(7, 0, starts_log=True), now=0).next_sequence == 8
     assert receiver.receive(ANN.id, advert(8, 1), now=0).next_sequence == 9
@@ -237,7 +237,7 @@ def test_sequence_gap_makes_the_home_ask_for_a_new_log() -> None:
 
 
 def test_a_repeated_advert_is_applied_once() -> None:
-    records = ProviderRecords(Random(1))
+    records = ProviderRecords(Random(1), limits=DirectoryLimits())
     records.receiver.receive(ANN.id, advert(0, 0, starts_log=True), now=0)
     for _ in range(2):
         assert records.receiver.receive(ANN.id, advert(1, 1), now=5).next_sequence == 2
@@ -245,7 +245,7 @@ def test_a_repeated_advert_is_applied_once() -> None:
 
 
 def test_an_advert_with_another_nodes_record_is_refused() -> None:
-    records = ProviderRecords(Random(1))
+    records = ProviderRecords(Random(1), limits=DirectoryLimits())
     with pytest.raises(MalformedData):
         records.receiver.receive(BOB.id, advert(0, 0, starts_log=True), now=0)
     assert not records.table._nodes
@@ -328,6 +328,6 @@ def test_home_that_left_and_returned_gets_everything_again():
     for directors in (HOMES[1:], HOMES):
         network.view.set_view(View(frozenset(directors)))
         network.ann.directors_changed()
-    network.homes[HOMES[0]] = ProviderRecords(Random(1))
+    network.homes[HOMES[0]] = ProviderRecords(Random(1), limits=DirectoryLimits())
     network.run_until_idle()
     assert network.keys_at(HOMES[0]) == network.keys_for(HOMES[0], [1])

@@ -22,6 +22,7 @@ from p2pmods.protocol.directory.claimant import (
 )
 from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart, WantedZip
 from p2pmods.protocol.directory.lease import sign_lease
+from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (
     DONE,
     FAILED,
@@ -68,7 +69,7 @@ class ClaimDriver:
         self.relay_only: frozenset[str] = frozenset()
         self.home_bans, self.provider_bans = BanList(ANN.id, lambda: self.relay_only), BanList(ANN.id)
         self.receive_rate = ReceiveRate(LIMITS)
-        self.cold = ColdStart(started=started)
+        self.cold = ColdStart(started=started, limits=DirectoryLimits())
         self.round_trip = 0.01
         self.context = ClaimContext(
             ANN.id,

@@ -29,7 +29,7 @@ def mod_key(number: int) -> FileKey:
 
 
 def filled(*keys: FileKey) -> CopyQueue:
-    queue = CopyQueue()
+    queue = CopyQueue(limits=SeedLimits())
     for key in keys:
         assert queue.put(key, ANN, now=0.0, unix_time=NOON)
     return queue
@@ -90,7 +90,7 @@ def test_copies_that_fail_are_retried_and_dropped_after_a_week() -> None:
 
 
 def test_the_queue_is_bounded_per_peer_and_in_total() -> None:
-    queue = CopyQueue()
+    queue = CopyQueue(limits=SeedLimits())
     for number in range(LIMITS.max_queued_per_peer):
         assert queue.put(mod_key(number), ANN, now=0.0, unix_time=NOON)
     assert not queue.put(mod_key(LIMITS.max_queued_per_peer), ANN, now=0.0, unix_time=NOON)
@@ -106,11 +106,11 @@ def test_the_queue_is_bounded_per_peer_and_in_total() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 9), st.booleans()), max_size=30))
 def test_the_queue_survives_a_restart(puts: list[tuple[int, bool]]) -> None:
-    queue = CopyQueue()
+    queue = CopyQueue(limits=SeedLimits())
     for number, with_zip in puts:
         queue.put(zip_key(number) if with_zip else mod_key(number), ANN, now=0.0, unix_time=NOON + number)
     queue.next(now=LIMITS.first_try_delay)  # a copy in progress is saved too
-    other = CopyQueue()
+    other = CopyQueue(limits=SeedLimits())
     other.restore(queue.entries(), now=100.0)
     assert other.entries() == queue.entries()
     assert other.next_timer() == (100.0 + LIMITS.first_try_delay if puts else math.inf)
@@ -123,7 +123,7 @@ def test_the_queue_survives_a_restart(puts: list[tuple[int, bool]]) -> None:
 
 
 def test_restore_respects_the_queue_limit() -> None:
-    queue = CopyQueue()
+    queue = CopyQueue(limits=SeedLimits())
     entries = [(zip_key(number), NOON) for number in range(LIMITS.max_queued + 5)]
     queue.restore([*entries[:2], *entries], now=0.0)
     assert len(queue) == LIMITS.max_queued - 2

@@ -179,7 +179,10 @@ def test_director_limits_keys_per_leaf_and_in_total():
 
 
 def test_director_cannot_withdraw_another_directors_entry_for_a_leaf():
-    home, held = ProviderRecords(Random(1)), (LeafFiles(LEAVES[0].record, (holding_for(KEY),)),)
+    home, held = (
+        ProviderRecords(Random(1), limits=DirectoryLimits()),
+        (LeafFiles(LEAVES[0].record, (holding_for(KEY),)),),
+    )
     for director in (FIRST, SECOND):
         home.receiver.receive(director.id, DirectorAdvert(bytes(8), 0, True, director.record, (), (), held), now=0)
     home.receiver.receive(SECOND.id, Advert(bytes(8), 1, False, SECOND.record, (), (KEY,)), now=0)
@@ -187,7 +190,7 @@ def test_director_cannot_withdraw_another_directors_entry_for_a_leaf():
 
 
 def test_leaf_with_an_invalid_record_is_not_listed():
-    home, forged = ProviderRecords(Random(1)), LEAVES[0].record[:-1] + b"?"
+    home, forged = ProviderRecords(Random(1), limits=DirectoryLimits()), LEAVES[0].record[:-1] + b"?"
     advert = DirectorAdvert(bytes(8), 0, True, FIRST.record, (), (), (LeafFiles(forged, (holding_for(KEY),)),))
     with pytest.raises(MalformedData):
         home.receiver.receive(FIRST.id, advert, now=0)

@@ -214,20 +214,20 @@ def test_consecutive_small_zips_do_not_mark_the_uplink_slow() -> None:
 
 
 def test_warmup_ends_half_a_second_after_the_last_new_member() -> None:
-    cold = ColdStart(started=10)
+    cold = ColdStart(started=10, limits=DirectoryLimits())
     assert cold.warmed_up_at() == 10.5
     cold.member_found(now=10.4)
     assert cold.warmed_up_at() == 10.9
 
 
 def test_warmup_lasts_at_most_two_seconds() -> None:
-    cold = ColdStart(started=10)
+    cold = ColdStart(started=10, limits=DirectoryLimits())
     cold.member_found(now=11.9)
     assert cold.warmed_up_at() == 12
 
 
 def test_after_a_change_of_network_a_node_waits_for_its_first_link() -> None:
-    cold = ColdStart(started=10)
+    cold = ColdStart(started=10, limits=DirectoryLimits())
     cold.network_changed(now=100, was_alone=False)
     assert cold.warmed_up_at() == 100 + DirectoryLimits().max_warmup_duration
     cold.on_connected()
@@ -237,14 +237,14 @@ def test_after_a_change_of_network_a_node_waits_for_its_first_link() -> None:
 
 
 def test_no_warmup_without_a_mesh() -> None:
-    cold = ColdStart(started=10, expects_peers=False)
+    cold = ColdStart(started=10, expects_peers=False, limits=DirectoryLimits())
     assert cold.warmed_up_at() == 10
     cold.network_changed(now=100, was_alone=True)
     assert cold.warmed_up_at() == 100
 
 
 def test_network_change_restarts_the_warmup() -> None:
-    cold = ColdStart(started=10)
+    cold = ColdStart(started=10, limits=DirectoryLimits())
     cold.network_changed(now=100, was_alone=True)
     assert cold.warmed_up_at() == 100.5
     cold.member_found(now=100.4)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from tests.store.samples import WIDGET, content_of, key, put, put_all
 
@@ -104,7 +105,7 @@ async def test_synthesized_info_is_recognized_after_an_index_rebuild(store: Stor
     (data / "index.sqlite").unlink()
     (data / "audit.jsonl").unlink()
     (data / "index.sqlite").write_bytes(b"nonsense")
-    reopened = Store.open(data)
+    reopened = Store.open(data, limits=StoreLimits())
     for module in (WIDGET, PSEUDO):
         assert await reopened.get(key("info", module)) is None
         assert info(reopened, module).exists()
