@@ -3,14 +3,6 @@
 The *first swarm* comes from the `swarm` setting. Only its mesh advertises the store, replicates to seeds and uses
 port 3071, and the node stays in it until it stops. The others are teams (`PrivateSwarm`) that `p2pmods swarm` created
 or joined. They are saved in DATA/swarms.json, and each has its own port and its own subdirectory of DATA/swarms.
-
-To the mesh, a team with a new secret is a different swarm. During a rotation the node therefore runs two meshes for
-the team:
-
-1. It starts a mesh with the new secret and saves that secret.
-2. The old mesh stops accepting new members, and disconnects the revoked one.
-3. The node sends the new secret to the remaining members over the old mesh. They switch too.
-4. Once those members are connected to the new mesh and their downloads have finished, the old mesh stops.
 """
 
 from __future__ import annotations
@@ -28,7 +20,6 @@ from p2pmods.config.joined_swarms import (
     MAX_ADDRESSES,
     MAX_SWARMS,
     PrivateSwarm,
-    new_secret,
     read_joined_swarms,
     with_joined_swarm,
     write_joined_swarms,
@@ -36,30 +27,26 @@ from p2pmods.config.joined_swarms import (
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, Address, SwarmSetting
 from p2pmods.control.mesh_commands import MeshCommands
-from p2pmods.errors import UserError, printable
+from p2pmods.errors import UserError
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.mesh.secret_rotation import connect_member, distribute_secret, own_addresses
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.upload_policy import UploadPolicy
+from p2pmods.node.rotation import ROTATED_REASON, Rotation
 from p2pmods.node.swarm_runner import SwarmRunner, has_custom_sumdb, mesh_disabled_reason
 from p2pmods.protocol.identity.swarm import Swarm
-from p2pmods.protocol.membership.messages import NewSecret, NewSecretAck
-from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 from p2pmods.store.datadir.fs import make_directories, remove_tree
-from p2pmods.suggested_commands import suggest
 from p2pmods.sumdb_client.peer_source import NoPeers, PeerSumdbSource
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.swarm_runner import MeshParts
     from p2pmods.protocol.identity.records import Endpoint
@@ -70,10 +57,6 @@ if TYPE_CHECKING:
 SWARMS_DIRECTORY: Final = "swarms"
 # The ports for teams. The range is fixed so that a firewall rule can allow it.
 TEAM_PORTS: Final = range(PEER_PORT + 1, PEER_PORT + 1 + MAX_SWARMS)
-# Seconds between checks of whether the members have connected with the new secret.
-ROTATION_POLL_INTERVAL: Final = 0.05
-ROTATED_REASON: Final = "the team's secret was rotated"
-SHORT_ID_LENGTH: Final = 8  # The number of characters of a node ID to show in error messages.
 
 log = structlog.get_logger()
 
@@ -152,7 +135,8 @@ class Swarms:
         self._runners: list[SwarmRunner] = []  # has two runners for a team that is rotating its secret
         # during a rotation, maps the old setting to the new one
         self._successors: dict[SwarmSetting, SwarmSetting] = {}
-        self._lock = trio.Lock()
+        self.lock = trio.Lock()
+        self.rotation = Rotation(self, config, nursery, limits)
 
     def build(self, parts: MeshParts, replicator: Replicator | None) -> None:
         """Create the mesh of the first swarm. Raises CannotListenForPeers.
@@ -212,9 +196,9 @@ class Swarms:
         """
         saved = {swarm.setting: swarm for swarm in self._saved.values()}
         settings = dict.fromkeys([*(runner.setting for runner in self._runners[:1]), *saved])
-        return [_report(setting.name, saved.get(setting), self._find_mesh(setting)) for setting in settings]
+        return [_report(setting.name, saved.get(setting), self.find_mesh(setting)) for setting in settings]
 
-    def _find_mesh(self, swarm: SwarmSetting) -> Mesh | None:
+    def find_mesh(self, swarm: SwarmSetting) -> Mesh | None:
         return next((runner.mesh for runner in self._runners if runner.setting == swarm), None)
 
     def patterns(self) -> str:
@@ -239,34 +223,35 @@ class Swarms:
                 await self._start_mesh(swarm)
             except UserError as error:
                 log.warning("failed to rejoin team", swarm=swarm.name, reason=str(error))
+        await self.rotation.start()
 
     async def join(self, swarm: PrivateSwarm) -> list[str]:
         """Join a team and save it for future starts. Raises UserError.
 
         Returns the addresses at which teammates can reach this node.
         """
-        async with self._lock:
+        async with self.lock:
             saved = with_joined_swarm(await self._load(), swarm, self._config.swarm)
             old, new = self._saved.get(swarm.name), saved[swarm.name]
             if old is not None and old.secret != new.secret:
-                await self._switch_secret(old, new, saved)
-                self._nursery.start_soon(self._retire_old_secret, old, new)
+                await self.rotation.adopt_invite(old, new)
             else:
                 await self._save(saved)
-                if new != old or self._find_mesh(new.setting) is None:
+                if new != old or self.find_mesh(new.setting) is None:
                     await self._stop_meshes(new.name)
                     await self._start_mesh(new)
             return list(map(str, self._endpoints(new)))
 
     async def leave(self, name: str) -> bool:
         """Leave a team and delete its secret. Return False if the node was not in it. Raises UserError."""
-        async with self._lock:
+        async with self.lock:
             saved = await self._load()
             swarm = saved.pop(name, None)
             if swarm is None:
                 return False
             await self._save(saved)
             await self._stop_meshes(name)
+            await self.rotation.forget(name)
             await trio.to_thread.run_sync(remove_tree, team_directory(self._config.data, swarm))
             return True
 
@@ -285,94 +270,22 @@ class Swarms:
 
     def _endpoints(self, swarm: PrivateSwarm) -> Sequence[Endpoint]:
         """Return the endpoints at which the members of `swarm` can reach this node."""
-        mesh = self._find_mesh(swarm.setting)
+        mesh = self.find_mesh(swarm.setting)
         return () if mesh is None else mesh.local_addresses.endpoints
 
-    # Secret rotation
+    # Secret rotation. See `Teams` in `p2pmods.node.rotation` for the methods that it calls.
 
     async def rotate(self, name: str, revoke_prefix: str | None) -> tuple[str | None, dict[str, str | None]]:
-        """Switch a team to a new secret, and send it to the connected members. Raises UserError.
+        """See `Rotation.rotate`."""
+        return await self.rotation.rotate(name, revoke_prefix)
 
-        The member whose ID starts with `revoke_prefix` is revoked: it does not get the secret. Returns that member's
-        full ID or None, and for each other member None or the reason why it did not accept the secret.
-        """
-        async with self._lock:
-            saved = await self._load()
-            old = saved.get(name)
-            if old is None:
-                raise UserError(
-                    f"cannot rotate the secret: this node has not joined a team named {printable(name)}"
-                    f"\nhint: list your teams with `{suggest('swarm list')}`"
-                )
-            mesh = self._find_mesh(old.setting)
-            members = frozenset[str]() if mesh is None else mesh.links.linked() | mesh.lookups.other_directors
-            revoked = _find_member(members, revoke_prefix) if revoke_prefix else None
-            new = replace(old, secret=new_secret(old.secret), peers=())
-            await self._switch_secret(old, new, {**saved, name: new}, revoked)
-        try:
-            new_mesh = self._find_mesh(new.setting)
-            if mesh is None or new_mesh is None:
-                return revoked, {}
-            return revoked, await distribute_secret(mesh, new_mesh, members - {revoked}, revoked, self._nursery)
-        finally:
-            self._nursery.start_soon(self._retire_old_secret, old, new)
+    def team(self, name: str) -> PrivateSwarm | None:
+        """Return the team `name` with its current secret, or None if the node is not in it."""
+        return self._saved.get(name)
 
-    async def _handle_new_secret(self, mesh: Mesh, call: PeerRequest) -> None:
-        with trio.CancelScope(shield=True):  # finish even if the sender disconnects
-            found = await self._adopt_secret(mesh, call.peer, call.message)
-        if isinstance(found, str):
-            await call.refuse(FIRST_MESSAGE_CODE, found)
-        else:
-            await call.reply(NewSecretAck(own_addresses(found)))
-
-    async def _adopt_secret(self, mesh: Mesh, sender: str, message: NewSecret) -> Mesh | str:
-        """Adopt a new secret that a teammate sent over `mesh`. Return the new mesh, or the reason for refusing."""
-        async with self._lock:
-            old = self._saved.get(mesh.swarm.name)
-            new_mesh = None if old is None else self._find_mesh(old.setting)
-            if old is None or new_mesh is None or old.secret not in (mesh.swarm.secret, message.secret):
-                return "it has left the team or already has a different secret"
-            if old.secret == message.secret:
-                return new_mesh
-            new = replace(old, secret=message.secret, peers=())
-            try:
-                await self._switch_secret(
-                    old, new, with_joined_swarm(await self._load(), new, self._config.swarm), message.revoked
-                )
-            except UserError as error:
-                return str(error).partition("\nhint: ")[0]  # the hint is useless on the sender's machine
-            new_mesh = self._find_mesh(new.setting)
-        assert new_mesh is not None
-        log.info("a teammate rotated the team's secret", swarm=new.name, without=printable(message.revoked or ""))
-        self._nursery.start_soon(connect_member, new_mesh, sender, message.addresses)
-        self._nursery.start_soon(self._forward_secret, mesh, new_mesh, old, new, message.revoked)
-        return new_mesh
-
-    async def _forward_secret(
-        self, mesh: Mesh, new_mesh: Mesh, old: PrivateSwarm, new: PrivateSwarm, revoked: str | None
-    ) -> None:
-        """Forward the new secret to the leaves connected to this node, and then stop the old mesh.
-
-        A leaf accepts no connections and is linked only to directors, so the rotating member may not reach it itself.
-        """
-        await distribute_secret(
-            mesh, new_mesh, mesh.links.linked() - mesh.lookups.other_directors, revoked, self._nursery
-        )
-        await self._retire_old_secret(old, new)
-
-    async def _switch_secret(
-        self, old: PrivateSwarm, new: PrivateSwarm, saved: dict[str, PrivateSwarm], revoked: str | None = None
-    ) -> None:
-        """Start a mesh with the new secret, and save the list `saved`, which contains it. Raises UserError.
-
-        The meshes with older secrets keep running, but accept no new members and disconnect `revoked`.
-        """
-        earlier = [mesh for mesh in self.meshes() if mesh.swarm.name == old.name]
-        if len(earlier) >= (max_secrets := self._limits.members.max_active_secrets):
-            raise UserError(
-                f"rate limited: the secret of {old.name} was just rotated {max_secrets} times"
-                "\nhint: try again in a minute"
-            )
+    async def switch_secret(self, old: PrivateSwarm, new: PrivateSwarm) -> None:
+        """Start a mesh for `new`, and save `new` in place of `old`, whose mesh keeps running. Raises UserError."""
+        saved = {**await self._load(), new.name: new}
         await self._start_mesh(new)
         self._successors[old.setting] = new.setting
         try:
@@ -381,16 +294,10 @@ class Swarms:
             del self._successors[old.setting]
             await self._stop_meshes(new.name, new.secret)
             raise
-        for mesh in earlier:
-            mesh.links.keep_only((mesh.links.linked() | mesh.lookups.other_directors) - {revoked}, ROTATED_REASON)
 
-    async def _retire_old_secret(self, old: PrivateSwarm, new: PrivateSwarm) -> None:
-        """Stop the old mesh once its members have connected to the new one and finished downloading."""
-        old_mesh, mesh = self._find_mesh(old.setting), self._find_mesh(new.setting)
-        if old_mesh is not None and mesh is not None:
-            with trio.move_on_after(self._limits.swarms.rotation_timeout):
-                while not old_mesh.links.linked() <= mesh.links.linked():  # noqa: ASYNC110 - either may change
-                    await trio.sleep(ROTATION_POLL_INTERVAL)
+    async def retire_secret(self, old: PrivateSwarm) -> None:
+        """Let the downloads in the mesh of `old` finish, and then stop it and delete its files."""
+        if (old_mesh := self.find_mesh(old.setting)) is not None:
             if old.setting == self._config.swarm and (latest := self._saved.get(old.name)) is not None:
                 self._runners.sort(key=lambda runner: runner.setting != latest.setting)
                 self._config = replace(self._config, swarm=self._runners[0].setting)
@@ -414,7 +321,7 @@ class Swarms:
 
     async def _start_mesh(self, swarm: PrivateSwarm) -> None:
         """Start the mesh for a team, unless it is running or the node has no meshes. Raises UserError."""
-        if self._parts is None or self._find_mesh(swarm.setting) is not None:
+        if self._parts is None or self.find_mesh(swarm.setting) is not None:
             return  # two meshes in one swarm would each see the other as a node with a duplicate key
         config = team_config(self._config, swarm)
         try:
@@ -440,7 +347,7 @@ class Swarms:
     def _on_new_mesh(self, runner: SwarmRunner) -> None:
         """Set up a runner's new mesh. Teammates cannot rotate a secret that comes only from the `swarm` setting."""
         if runner.mesh is not self.first or any(swarm.setting == runner.setting for swarm in self._saved.values()):
-            runner.mesh.links.on(NewSecret, partial(self._handle_new_secret, runner.mesh))
+            self.rotation.attach(runner.mesh)
         self._promote_first()
 
     def _promote_first(self) -> None:
@@ -543,21 +450,3 @@ def _report(name: str, swarm: PrivateSwarm | None, mesh: Mesh | None) -> SwarmRe
 
 def _peer_host(mesh: Mesh, node: str) -> str | None:
     return mesh.links.host(node) or next((endpoint.host for endpoint in mesh.records.addresses(node)), None)
-
-
-def _find_member(members: Iterable[str], prefix: str) -> str:
-    """Return the member whose ID starts with `prefix`. Raises UserError unless there is exactly one."""
-    found = [node for node in members if node.startswith(prefix)]
-    if len(found) == 1:
-        return found[0]
-    if found:
-        raise UserError(
-            f"secret not rotated: several teammates have a node ID that starts with {prefix}"
-            "\nhint: use a longer prefix"
-        )
-    connected = ", ".join(sorted(node[:SHORT_ID_LENGTH] for node in members)) or "none"
-    raise UserError(
-        f"secret not rotated: no connected teammate's node ID starts with {printable(prefix)}"
-        f" (connected: {connected})"
-        "\nhint: if that machine is offline, omit `--without`; only connected teammates receive the new secret"
-    )

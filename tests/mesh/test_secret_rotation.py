@@ -179,7 +179,7 @@ async def test_node_that_crashes_during_rotation_restarts_with_the_new_secret(
         written.set()
         await trio.sleep_forever()
 
-    monkeypatch.setattr("p2pmods.node.swarms.distribute_secret", hang)
+    monkeypatch.setattr("p2pmods.node.rotation.distribute_secret", hang)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(rotate, ann)
         await written.wait()
