@@ -154,7 +154,7 @@ class BuildWatcher:
                     await finished.wait()
                     return
         await self._cache.follow(
-            build, BuildProcess(running.earliest_start, partial(is_alive, running.process), finished)
+            build, BuildProcess(running.earliest_start, partial(is_alive, running.process), finished, lambda _: None)
         )
 
     async def _describe(self, go: Path, command: GoCommand) -> Build:

@@ -25,15 +25,20 @@ if TYPE_CHECKING:
     from p2pmods.buildcache.build_info import Build
     from p2pmods.buildcache.limits import BuildCacheLimits
     from p2pmods.mesh.mesh import Mesh
+    from p2pmods.mesh.transfer.byte_counts import ByteCounts
     from p2pmods.protocol.buildcache import Attestation, CompiledPackage
 
 
 @dataclass(frozen=True, slots=True)
 class BuildCacheClient:
-    """A client for one teammate's shared build cache. Its methods raise PeerError."""
+    """A client for one teammate's shared build cache. Its methods raise PeerError.
+
+    The compressed size of each package that it receives is added to `downloaded`.
+    """
 
     mesh: Mesh
     node: str
+    downloaded: ByteCounts
     limits: BuildCacheLimits
 
     async def attestations(self, build: Build) -> list[Attestation]:
@@ -61,6 +66,7 @@ class BuildCacheClient:
         if compiled.size > self.limits.max_package_size:
             raise PeerError(self.node, f"compiled package is too large ({compiled.size:,} bytes)")
         compressed = await self._request(GetCompiled(compiled.action, compiled.output), compiled.size + (1 << 10))
+        self.downloaded.add(self.node, len(compressed))
         try:
             return await trio.to_thread.run_sync(FAST.start().decompress, compressed, compiled.size)
         except FAST.error as error:

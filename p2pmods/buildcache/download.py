@@ -125,11 +125,13 @@ class BuildDownload:
     """The download of packages for one build. A teammate that fails or sends bad data is not asked again.
 
     `attestations` lists everything that teammates attested. `may_write` is called from worker threads, and nothing is
-    written while it returns False.
+    written while it returns False. `on_downloaded` is called for each package that was added to the cache, with the
+    ID of the teammate that sent it.
     """
 
     build: Build
     may_write: Callable[[], bool]
+    on_downloaded: Callable[[str], None]
     teammates: Mapping[str, BuildCacheClient] = field(default_factory=dict)
     attestations: list[Attestation] = field(default_factory=list)
     downloaded: list[AttestedPackage] = field(default_factory=list)
@@ -180,7 +182,9 @@ class BuildDownload:
                 log.warning("failed to download a compiled package", peer=node, reason=str(error))
                 self._failed.add(node)
             else:
-                self.downloaded += [package] if is_cached else []
+                if is_cached:
+                    self.downloaded.append(package)
+                    self.on_downloaded(node)
                 return
             finally:
                 self._in_flight[node] -= 1

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
 
     from p2pmods.buildcache.build_info import Package
-    from p2pmods.reports.status import BuildCacheReport, PackageCounts
+    from p2pmods.reports.build_cache import BuildCacheReport, PackageCounts
 
 FILE_NAME: Final = "compiled.sqlite"
 # The column `words` has the attestations that justified a download, and is empty for a package compiled here. `place`
@@ -142,13 +142,15 @@ class BuildCacheIndex:
 
     def count(self) -> BuildCacheReport:
         """Return the number and total size of the packages compiled here ("own") and downloaded ("taken")."""
+        midnight = time.mktime((*time.localtime()[:3], 0, 0, 0, 0, 0, -1))
         sums = "SELECT count(*), total(size) FROM (SELECT DISTINCT action, cache, size FROM packages WHERE "
 
-        def totals(condition: str) -> PackageCounts:
-            ((count, size),) = self._execute(f"{sums}{condition})", [()]) or [(0, 0)]
+        def totals(condition: str, *values: float) -> PackageCounts:
+            ((count, size),) = self._execute(f"{sums}{condition})", [values]) or [(0, 0)]
             return {"packages": count, "bytes": int(size)}
 
-        return {"own": totals(_OFFERED), "taken": totals(_DOWNLOADED)}
+        today = totals(f"{_DOWNLOADED} AND at >= ?", midnight)
+        return {"own": totals(_OFFERED), "taken": totals(_DOWNLOADED), "today": today}
 
     def evict(
         self,

@@ -1,4 +1,7 @@
-"""The build cache sections of `p2pmods status` and `p2pmods why`. These functions block and need no running node."""
+"""The build cache sections of `p2pmods status`, `p2pmods why` and the dashboard.
+
+The functions that take a data directory block, and need no running node.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +16,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.buildcache.index import IndexRow
+    from p2pmods.mesh.transfer.byte_counts import ByteCounts
+    from p2pmods.reports.build_cache import BuildCacheReport, BuildCacheTraffic, PackageCounts
     from p2pmods.reports.modules import CompiledPackage
-    from p2pmods.reports.status import BuildCacheReport
+    from p2pmods.store.types import FileTraffic
 
 
 def build_cache_status(data: Path) -> BuildCacheReport | None:
@@ -23,6 +28,22 @@ def build_cache_status(data: Path) -> BuildCacheReport | None:
         if is_on(data):
             return BuildCacheIndex(data).count()
     return None
+
+
+def traffic_report(uploaded: ByteCounts, downloaded: ByteCounts) -> BuildCacheTraffic:
+    """Return the JSON form of the compiled packages that a running node has exchanged."""
+
+    def counts(traffic: FileTraffic) -> PackageCounts:
+        return {"packages": traffic.files, "bytes": traffic.bytes}
+
+    return {
+        "given": counts(uploaded.total),
+        "received": counts(downloaded.total),
+        "peers": {
+            node: {"given": counts(uploaded.for_peer(node)), "received": counts(downloaded.for_peer(node))}
+            for node in sorted(uploaded.nodes() | downloaded.nodes())
+        },
+    }
 
 
 def who_compiled(data: Path, name: str) -> list[CompiledPackage]:

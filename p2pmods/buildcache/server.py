@@ -17,6 +17,7 @@ import trio
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.inflate import compress_fast
+from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.mesh.transfer.incoming_files import CHUNK_SIZE
 from p2pmods.protocol.buildcache import (
     CompiledFollows,
@@ -54,6 +55,7 @@ class BuildCacheServer:
         is_on: Callable[[], bool],
         limits: BuildCacheLimits,
     ) -> None:
+        self.uploaded = ByteCounts()  # compiled packages, without the attestations
         self._index = index
         self._key = key
         self._is_on = is_on
@@ -79,6 +81,8 @@ class BuildCacheServer:
                 await mesh.sender.rate_limiter.acquire(len(part := body[at : at + CHUNK_SIZE]))
                 await call.send(part)
             await call.end()
+            if isinstance(call.message, GetCompiled):
+                self.uploaded.add(call.peer, len(body), files=1)
 
         if self._is_on():
             await mesh.sender.upload(call, send)

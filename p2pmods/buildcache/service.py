@@ -21,11 +21,13 @@ from p2pmods.buildcache.command_history import CommandHistory
 from p2pmods.buildcache.conflicts import ConflictHandler
 from p2pmods.buildcache.download import BuildDownload, choose_downloads, request_attestations
 from p2pmods.buildcache.index import BuildCacheIndex
+from p2pmods.buildcache.report import traffic_report
 from p2pmods.buildcache.server import BuildCacheServer
 from p2pmods.buildcache.source_checks import SourceChecker, Verdict
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.errors import StoreError, UserError
 from p2pmods.mesh.membership.fallback_peers import neighbors
+from p2pmods.mesh.transfer.byte_counts import ByteCounts
 from p2pmods.protocol.buildcache import STDLIB, AttestationConflict
 from p2pmods.protocol.wire.codec import evolve
 from p2pmods.store.datadir.layout import Layout
@@ -47,6 +49,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.buildcache import CompiledPackage
+    from p2pmods.reports.build_cache import BuildCacheTraffic
     from p2pmods.reports.sessions import CompiledCounts
     from p2pmods.trust.manifest import Signers
 
@@ -60,12 +63,14 @@ class BuildProcess:
     """The `go` command behind a build.
 
     It started after `earliest_start`, in nanoseconds since the epoch. `is_running` asks the system, and may be called
-    from any thread. `finished` is set shortly after the command has stopped compiling.
+    from any thread. `finished` is set shortly after the command has stopped compiling. `record_package` is called
+    with the sender's node ID for each package that is downloaded for the command.
     """
 
     earliest_start: int
     is_running: Callable[[], bool]
     finished: trio.Event
+    record_package: Callable[[str], None]
 
 
 class BuildCache:
@@ -99,6 +104,7 @@ class BuildCache:
         self._tasks = tasks
         self._index = BuildCacheIndex(data)
         self._server = BuildCacheServer(self._index, key, self.is_on, limits)
+        self._downloaded = ByteCounts()
         self._conflicts = ConflictHandler(self._index, alarms, key, self._teammates, self._evict_distrusted, limits)
         self._attester = Attester(self._index, self.history, limits)
         self._lock = trio.Lock()  # Concurrent builds need mostly the same packages.
@@ -112,6 +118,10 @@ class BuildCache:
     def is_on(self) -> bool:
         return is_on(self._data)
 
+    def traffic(self) -> BuildCacheTraffic:
+        """Return the compiled packages exchanged since the node started, in all teams. This is cheap to poll."""
+        return traffic_report(self._server.uploaded, self._downloaded)
+
     def serve(self, mesh: Mesh) -> None:
         """Handle build cache requests in `mesh`. In the public swarm, the node acts as if it did not know them."""
         if not mesh.policy.is_public:
@@ -124,7 +134,12 @@ class BuildCache:
         at, last = self._listed.get(build, (-math.inf, None))
         is_fresh = trio.current_time() < at + self.limits.listing_ttl
         is_complete = is_fresh and last is not None and await in_thread(build.cache.has_action, last.action)
-        download = BuildDownload(build, lambda: self.is_on() and activity.is_running())
+
+        def count_download(node: str) -> None:
+            self._count_download(node)
+            activity.record_package(node)
+
+        download = BuildDownload(build, lambda: self.is_on() and activity.is_running(), count_download)
         try:
             async with trio.open_nursery() as nursery:
                 if not is_complete:
@@ -153,7 +168,7 @@ class BuildCache:
             raise UserError(f"the shared build cache is disabled\nhint: enable it with `{suggest('build-cache on')}`")
         if not await trio.to_thread.run_sync(build.cache.exists):
             await build.create_cache()
-        download = BuildDownload(build, self.is_on)
+        download = BuildDownload(build, self.is_on, self._count_download)
         try:
             await self._download(
                 download, only=(await build.list_packages()).missing if await self._is_metered() else None
@@ -223,6 +238,9 @@ class BuildCache:
         )
         return (await trio.to_thread.run_sync(evict)).busy
 
+    def _count_download(self, node: str) -> None:
+        self._downloaded.add(node, 0, files=1)
+
     def _withdrawn(self) -> set[str]:
         return {module for mesh in self._meshes() for module in mesh.blocked_versions()}
 
@@ -250,7 +268,7 @@ class BuildCache:
             if not mesh.policy.is_public:
                 await mesh.zip_claims.wait_warmed_up()
                 for node in neighbors(mesh.links, mesh.lookups.other_directors):
-                    teammates.setdefault(node, BuildCacheClient(mesh, node, self.limits))
+                    teammates.setdefault(node, BuildCacheClient(mesh, node, self._downloaded, self.limits))
         return teammates
 
     async def _is_metered(self) -> bool:

@@ -17,7 +17,7 @@ from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from p2pmods.config.build_cache_switch import GoflagsEdit
 
@@ -47,14 +47,11 @@ def on(data: Path | None, *, trimpath: bool | None, skip_confirmation: bool = Fa
     if may_ask and not is_on(directory) and not confirm("Enable the shared build cache?"):
         raise UserError("canceled: the shared build cache was not enabled")
     wants_trimpath = False
-    if not _has_trimpath(os.environ):
+    if not has_trimpath(os.environ):
         echo(f"{TRIMPATH_NOTICE}\n")
         wants_trimpath = may_ask and confirm("Add -trimpath to GOFLAGS?") if trimpath is None else trimpath
-    if wants_trimpath and not _has_trimpath({**os.environ, "GOFLAGS": ""}):
-        _enable_with_trimpath(directory)
-    elif not is_on(directory):
-        _save_enabled(directory, None)
-    if _has_trimpath(os.environ):
+    turn_on(directory, trimpath=wants_trimpath)
+    if has_trimpath(os.environ):
         echo("The shared build cache is enabled for the standard library and dependencies.")
         echo(f"hint: to disable it, run `{suggest('build-cache off')}`")
         return
@@ -73,6 +70,45 @@ def off(data: Path | None) -> None:
         echo("The shared build cache is already disabled.")
 
 
+def turn_on(data: Path, *, trimpath: bool) -> Callable[[], None]:
+    """Enable sharing without printing or asking, and add -trimpath to Go's env file if requested and missing.
+
+    Return a function that reverts exactly what this call changed, which may be nothing. Both raise UserError and
+    StoreError. If this call fails or is interrupted, it changes nothing.
+    """
+    was_on, had_added_trimpath, earlier_edit = is_on(data), wrote_trimpath(data), goflags_edit(data)
+    edit = plan_trimpath(os.environ) if trimpath and not has_trimpath({**os.environ, "GOFLAGS": ""}) else None
+    if was_on and edit is None:
+        return lambda: None
+
+    def restore_switch() -> None:
+        if was_on:
+            _save_enabled(data, earlier_edit, trimpath=had_added_trimpath)
+        else:
+            _save_disabled(data)
+
+    def revert() -> None:
+        if not was_on:
+            undo(data)
+            return
+        remove_trimpath(edit, os.environ)
+        restore_switch()
+
+    try:
+        # Record the edit first, so that `off` can undo it even after a crash.
+        _save_enabled(data, edit, trimpath=edit is not None)
+        if edit is not None:
+            add_trimpath(edit, os.environ)
+    except BaseException:
+        if edit is not None:
+            with suppress(UserError):
+                remove_trimpath(edit, os.environ)
+        with suppress(UserError):
+            restore_switch()
+        raise
+    return revert
+
+
 def undo(data: Path) -> str:
     """Undo everything that resulted from `on`, and return a description of it. Raises UserError and StoreError."""
     from p2pmods.api.build_processes import caches_in_use
@@ -80,37 +116,26 @@ def undo(data: Path) -> str:
 
     if added_trimpath := wrote_trimpath(data):
         remove_trimpath(goflags_edit(data), os.environ)
-    try:
-        disable(data)
-    except OSError as error:
-        raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
+    _save_disabled(data)
     evicted = BuildCacheIndex(data).evict(0, caches_in_use).evicted
     removed = f"removed {plural(evicted, 'downloaded package')} from the build cache"
     return f"{removed}, and removed -trimpath from GOFLAGS" if added_trimpath else removed
 
 
-def _enable_with_trimpath(data: Path) -> None:
-    """Enable sharing and edit GOFLAGS. If the edit fails, leave both as they were."""
-    was_on, edit = is_on(data), plan_trimpath(os.environ)
-    _save_enabled(data, edit)  # Record the edit first, so that `off` can undo it even after a crash.
+def _save_enabled(data: Path, edit: GoflagsEdit | None, *, trimpath: bool) -> None:
     try:
-        add_trimpath(edit, os.environ)
-    except UserError:
-        with suppress(UserError):
-            remove_trimpath(edit, os.environ)
-        if was_on:
-            _save_enabled(data, None)
-        else:
-            disable(data)
-        raise
-
-
-def _save_enabled(data: Path, edit: GoflagsEdit | None) -> None:
-    try:
-        enable(data, trimpath=edit is not None, edit=edit)
+        enable(data, trimpath=trimpath, edit=edit)
     except OSError as error:
         raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
 
 
-def _has_trimpath(environ: Mapping[str, str]) -> bool:
+def _save_disabled(data: Path) -> None:
+    try:
+        disable(data)
+    except OSError as error:
+        raise UserError(f"cannot write to {data}: {describe_error(error)}") from error
+
+
+def has_trimpath(environ: Mapping[str, str]) -> bool:
+    """Return whether `go` builds with -trimpath in this environment, so that dependencies are shared too."""
     return GoCommand(Path(), (), environ).is_set("trimpath")
