@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.gomod.h1 import h1_digest
-from p2pmods.mesh.report import mesh_report, peer_reports
+from p2pmods.mesh.report import merged_peer_reports, mesh_report, peer_reports
 from p2pmods.protocol.transfer.messages import KINDS, GetByHash
 
 if TYPE_CHECKING:
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.directory.messages import Holding
-    from p2pmods.reports.common import TrafficReport
     from p2pmods.reports.dashboard import UploadTotals
     from p2pmods.reports.mesh import (
         MeshReport,
@@ -62,12 +61,7 @@ class MeshCommands:
 
     def peers_in_all_swarms(self) -> list[PeerReport]:
         """Return the peers of all swarms, each machine once."""
-        found = {peer["node_id"]: peer for peer in self.peers()["peers"]}
-        for mesh in self._meshes()[1:]:
-            for peer in peer_reports(mesh):
-                known = found.get(peer["node_id"])
-                found[peer["node_id"]] = peer if known is None else _merge_peer_reports(known, peer)
-        return list(found.values())
+        return merged_peer_reports(self._meshes())
 
     def upload_totals(self) -> UploadTotals:
         """Return the bytes uploaded in all swarms since the node started, and the number of recipients."""
@@ -102,11 +96,20 @@ class MeshCommands:
         return {"copied": statistics.copied, "waiting": statistics.waiting, "problem": statistics.problem}
 
     async def offered(self) -> OfferedReport:
-        """Return `offered --json`: the files that peers can download from this node."""
-        mesh = self._first()
-        files = {} if mesh is None else mesh.store_advertiser.offered()
+        """Return the part of `offered --json` that lists the verified public files."""
+        meshes = self._meshes()
+        files = {key: holding for mesh in meshes for key, holding in mesh.store_advertiser.offered().items()}
         listed = await trio.to_thread.run_sync(_list_files, files)
-        return {"mesh": self.mesh(), "files": listed, "bytes": sum(file["bytes"] for file in listed)}
+        return {
+            "mesh": self.mesh(),
+            "files": listed,
+            "bytes": sum(file["bytes"] for file in listed),
+            "swarms": list(dict.fromkeys(mesh.swarm.name for mesh in meshes)),
+        }
+
+    def uploading_teams(self) -> list[Mesh]:
+        """Return the meshes of the teams that this node is uploading to."""
+        return [mesh for mesh in self._meshes() if not mesh.policy.is_public and mesh.policy.is_uploading]
 
     def pause(self, paused: bool) -> PauseReport:
         """Pause or resume all uploads and advertising, until the node stops. Downloads from peers continue."""
@@ -145,22 +148,6 @@ class MeshCommands:
                 for key, nodes in (await mesh.by_hash.locate(wanted)).items():
                     located.setdefault(key, []).extend(nodes)
         return located
-
-
-def _merge_peer_reports(first: PeerReport, second: PeerReport) -> PeerReport:
-    """Merge the two reports on a machine that is in two swarms."""
-    return {
-        **(first if first["linked"] else second),
-        "name": second["name"] or first["name"],
-        "given": _add_traffic(first["given"], second["given"]),
-        "received": _add_traffic(first["received"], second["received"]),
-        "giving": second["giving"] or first["giving"],
-        "receiving": second["receiving"] or first["receiving"],
-    }
-
-
-def _add_traffic(first: TrafficReport, second: TrafficReport) -> TrafficReport:
-    return {"files": first["files"] + second["files"], "bytes": first["bytes"] + second["bytes"]}
 
 
 def _list_files(files: dict[FileKey, Holding]) -> list[OfferedFile]:

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.buildcache.report import build_cache_status
 from p2pmods.control.store_commands import StoreCommands
+from p2pmods.control.store_reports import private_files
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKind, ModuleVersion
 from p2pmods.mesh.report import traffic_report
@@ -21,9 +23,11 @@ if TYPE_CHECKING:
     from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.reports.dashboard import LiveReport
+    from p2pmods.reports.mesh import OfferedReport
     from p2pmods.reports.modules import CooldownReport
     from p2pmods.reports.sessions import CommandReport
     from p2pmods.reports.status import StatusReport
+    from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import SumdbClient
     from p2pmods.upstream.goproxy_list import Upstream
@@ -32,7 +36,7 @@ MAX_LISTED_DOWNLOADS: Final = 10  # downloads in progress that `live` lists, zip
 
 
 class NodeCommands(StoreCommands):
-    """A running node as commands see it. See `StoreCommands` for the last three arguments."""
+    """A running node as commands see it. See `StoreCommands` for `is_scanned` and the two callbacks."""
 
     def __init__(
         self,
@@ -47,6 +51,7 @@ class NodeCommands(StoreCommands):
         is_scanned: Callable[[], bool],
         build_status: Callable[[StoreCommands], StatusReport],
         cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]],
+        module_cache: ModuleCache | None = None,
     ) -> None:
         super().__init__(
             store,
@@ -61,6 +66,7 @@ class NodeCommands(StoreCommands):
         self._sumdb = sumdb
         self._upstream = upstream
         self._write_behind = write_behind
+        self._module_cache = module_cache
         self.mesh_commands = mesh_commands
 
     async def wait_written(self, timeout: float = math.inf) -> None:
@@ -101,6 +107,21 @@ class NodeCommands(StoreCommands):
             },
             "commands": commands,
         }
+
+    async def offered(self) -> OfferedReport:
+        """Return `offered --json`: everything that peers can download from this node. Raises StoreError."""
+        teams, in_thread = self.mesh_commands.uploading_teams(), trio.to_thread.run_sync
+        report = await self.mesh_commands.offered()
+        report["private"], report["compiled"] = [], None
+        if teams:
+
+            def team_for(path: str) -> str | None:
+                return next((mesh.swarm.name for mesh in teams if mesh.policy.is_team_module(path)), None)
+
+            report["private"] = await in_thread(private_files, self.store, self._module_cache, team_for)
+            if (build_cache := await in_thread(build_cache_status, self.store.data)) is not None:
+                report["compiled"] = build_cache["own"]
+        return report
 
     def frozen(self) -> str | None:
         return self._sumdb.name if self._sumdb.statistics().state == "frozen" else None

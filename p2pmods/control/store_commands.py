@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import trio
@@ -53,6 +55,7 @@ class StoreCommands:
         self.is_scanned = is_scanned
         self.cooldown_report = cooldown_report
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
+        self._private: int | None = None  # the number of private modules at the last `count_held`
 
     async def count_held(self) -> None:
         """Count the cache's contents in a thread, so that a report built right afterward does not block."""
@@ -60,6 +63,10 @@ class StoreCommands:
 
     def _count(self) -> tuple[int | None]:
         self.store.refresh_counts()
+        with suppress(StoreError):
+            if self.is_scanned():
+                paths = Counter(path for path, _ in self.store.unproven_zips())
+                self._private = sum(count for path, count in paths.items() if not self.is_public(path))
         return (self._count_unproven(),)
 
     def status(self) -> StatusReport:
@@ -69,7 +76,9 @@ class StoreCommands:
     def store_status(self, disk_limit: int | None) -> StatusReport:
         """Return the status as far as the store alone can tell it. `disk_limit` is in bytes."""
         statistics, usage = self.store.statistics(), self._in_module_cache()  # These also refresh the zip counts.
-        return status_report(statistics, self.unproven(), disk_limit, usage, self.store.zip_counts())
+        report = status_report(statistics, self.unproven(), disk_limit, usage, self.store.zip_counts())
+        report["held"]["private"] = self._private
+        return report
 
     def frozen(self) -> str | None:
         """Return the name of the checksum database if the node has frozen it. For a stopped node this is None."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.alarms.kinds import alarm_kind, alarm_subject
@@ -12,8 +13,11 @@ from p2pmods.store.types import FileTraffic
 from p2pmods.trust.evidence import source_to_json
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from p2pmods.reports.alarms import AlarmSummary
     from p2pmods.reports.dashboard import RefusedReport
+    from p2pmods.reports.mesh import PrivateFile
     from p2pmods.reports.modules import (
         CooldownReport,
         FileReport,
@@ -25,6 +29,7 @@ if TYPE_CHECKING:
         WhyReport,
     )
     from p2pmods.reports.status import StatusReport, UsageReport
+    from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store, StoreStatistics
     from p2pmods.store.types import Alarm, StoredFile, Usage
 
@@ -44,6 +49,7 @@ def status_report(
     the result of `Store.zip_counts`. Both are None while they are unknown.
     """
     stored_zips, module_cache_zips = zips or (None, None)
+    saved = statistics.saved_today
     over = limit is not None and is_above_high_water(statistics.bytes, limit)
     return {
         "node_id": None,
@@ -58,6 +64,7 @@ def status_report(
             "files": statistics.files,
             "bytes": statistics.bytes,
             "unproven": unproven,
+            "private": None,
             "limit": limit,
             "over": over,
             "module_cache": None if module_cache is None else _usage(module_cache, module_cache_zips),
@@ -68,11 +75,13 @@ def status_report(
         "today": {
             name: traffic_report(statistics.traffic_today.get(name, FileTraffic())) for name in statistics.traffic
         },
+        "saved_today": {"peers": traffic_report(saved.peers), "cache": traffic_report(saved.cache)},
         "commands": [],
         "upstream": {"state": "offline"},
         "peers": [],
         "mesh": {"state": "off", "problem": "the node is not running"},
         "swarms": [],
+        "all_peers": [],
         "failures": [],
         "alarms": [alarm_json(alarm) for alarm in statistics.alarms if not alarm.acknowledged],
         "trouble": statistics.disk_error,
@@ -115,16 +124,42 @@ def why_report(store: Store, module: ModuleVersion, cooldown: CooldownReport | N
     }
 
 
-def held_report(store: Store, text: str) -> SearchReport:
+def held_report(store: Store, text: str, is_public: Callable[[str], bool] = lambda _path: True) -> SearchReport:
     """Return the cached versions whose PATH@VERSION contains `text`, or the newest if it is empty. Blocks."""
     count, rows = store.search(text, MAX_LISTED)
     return {
         "count": count,
         "modules": [
-            {"module": path, "version": version, "bytes": size, "proven": proven, "zip": has_zip}
+            {"module": path, "version": version, "bytes": size, "proven": proven, "zip": has_zip, "private": not is_public(path)}
             for path, version, size, proven, has_zip in rows
         ],
     }
+
+
+def private_files(
+    store: Store, module_cache: ModuleCache | None, team_for: Callable[[str], str | None]
+) -> list[PrivateFile]:
+    """Return the cached zips and go.mod files of the paths that `team_for` assigns to a team. Blocks.
+
+    Go's module cache is read directly, because the index learns of new files there only at the next scan.
+    """
+    sizes: dict[FileKey, int] = {}
+    if module_cache is not None:
+        sizes |= module_cache.sizes(lambda path: team_for(path) is not None)
+    pinned = [file for module in store.pinned.modules() for file in store.pinned.files_for(module)]
+    for files in itertools.chain([pinned], store.pages()):
+        sizes |= {file.key: file.size for file in files if team_for(file.key.module.path)}
+    return [
+        {
+            "module": key.module.path,
+            "version": key.module.version,
+            "kind": key.kind.value,
+            "bytes": size,
+            "team": team,
+        }
+        for key, size in sorted(sizes.items())
+        if key.kind is not FileKind.INFO and (team := team_for(key.module.path)) and not store.marks(key)
+    ]
 
 
 def refused_report(store: Store) -> RefusedReport:

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from p2pmods.mesh.links.statistics import PeerStatistics
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.identity.records import SignedRecord
     from p2pmods.reports.common import TrafficReport
-    from p2pmods.reports.mesh import MeshReport, PeerReport, PeerSummary
+    from p2pmods.reports.mesh import MeshReport, PeerReport, PeerSummary, SwarmReport, UnreachedPeer
     from p2pmods.store.types import FileTraffic
+
+_OFFLINE_STATES: Final = ("dead", "left")
 
 
 def peer_reports(mesh: Mesh) -> list[PeerReport]:
@@ -24,7 +28,7 @@ def peer_reports(mesh: Mesh) -> list[PeerReport]:
 
 def peer_summary(peer: PeerReport) -> PeerSummary:
     """Return the part of a peer's report that `status` lists."""
-    return {
+    summary: PeerSummary = {
         "node_id": peer["node_id"],
         "name": peer["name"],
         "version": peer["version"],
@@ -33,6 +37,80 @@ def peer_summary(peer: PeerReport) -> PeerSummary:
         "swarm": peer["swarm"],
         "rtt_ms": peer["rtt_ms"],
     }
+    if "swarms" in peer:
+        summary["swarms"], summary["teammate"] = peer["swarms"], peer["teammate"]
+    return summary
+
+
+def merged_peer_reports(meshes: Iterable[Mesh]) -> list[PeerReport]:
+    """Return the peers of all `meshes`, each machine once, with its traffic in all of them.
+
+    Only the swarms in which a machine is online count. A revoked machine that is still in the public swarm is
+    therefore no teammate, although the team may remember it for a while.
+    """
+    by_node: dict[str, list[tuple[PeerReport, bool]]] = {}
+    for mesh in meshes:
+        for peer in peer_reports(mesh):
+            by_node.setdefault(peer["node_id"], []).append((peer, not mesh.policy.is_public))
+    return list(map(_merge, by_node.values()))
+
+
+def _merge(entries: list[tuple[PeerReport, bool]]) -> PeerReport:
+    """Merge the reports on one machine. Each is paired with whether it comes from a team."""
+    reports = [peer for peer, _ in entries]
+    current = [(peer, is_team) for peer, is_team in entries if peer["state"] not in _OFFLINE_STATES] or entries
+    best, _ = max(current, key=lambda entry: (entry[0]["linked"], entry[1]))
+    return {
+        **best,
+        "name": next(filter(None, (peer["name"] for peer in (best, *reports))), None),
+        "given": _total([peer["given"] for peer in reports]),
+        "received": _total([peer["received"] for peer in reports]),
+        "giving": next(filter(None, (peer["giving"] for peer in (best, *reports))), None),
+        "receiving": next(filter(None, (peer["receiving"] for peer in (best, *reports))), None),
+        "swarms": list(dict.fromkeys(peer["swarm"] for peer, _ in current)),
+        "teammate": any(is_team for _, is_team in current),
+    }
+
+
+def _total(counts: list[TrafficReport]) -> TrafficReport:
+    return {"files": sum(count["files"] for count in counts), "bytes": sum(count["bytes"] for count in counts)}
+
+
+def swarm_report(name: str, mesh: Mesh | None, *, is_team: bool, patterns: str) -> SwarmReport:
+    """Return one item of `swarms`. `mesh` is None if the node is not connected to that swarm."""
+    report: SwarmReport = {
+        "name": name,
+        "members": 0,
+        "nodes": [],
+        "address": None,
+        "patterns": patterns,
+        "team": is_team,
+    }
+    if mesh is None:
+        return report
+    nodes = sorted(mesh.connected())
+    names = mesh.context.names.display_names(nodes)
+    return {
+        **report,
+        "members": len(nodes),
+        "nodes": [{"node_id": node, "name": names.get(node), "address": _host(mesh, node)} for node in nodes],
+        "address": mesh.address,
+        "role": _role(mesh),
+        "crowded": mesh.roles.machine.view.is_crowded,
+        "unreached": _unreached(mesh),
+    }
+
+
+def _host(mesh: Mesh, node: str) -> str | None:
+    return mesh.links.host(node) or next((endpoint.host for endpoint in mesh.records.addresses(node)), None)
+
+
+def _role(mesh: Mesh) -> str:
+    return "director" if mesh.records.is_director else "leaf"
+
+
+def _unreached(mesh: Mesh) -> list[UnreachedPeer]:
+    return [{"address": str(address), "reason": reason} for address, reason in mesh.unreachable_addresses]
 
 
 def _peer_report(
@@ -78,11 +156,11 @@ def mesh_report(mesh: Mesh) -> MeshReport:
         "problem": None,
         "swarm": mesh.swarm.name,
         "database": mesh.policy.database,
-        "role": "director" if mesh.records.is_director else "leaf",
+        "role": _role(mesh),
         "mdns": mesh.has_mdns,
         # The JSON keys are frozen: "unreached" lists failing configured addresses, "reluctance" is why uploads are
         # suspended, and "given" counts uploads.
-        "unreached": [{"address": str(address), "reason": reason} for address, reason in mesh.unreachable_addresses],
+        "unreached": _unreached(mesh),
         "reluctance": mesh.policy.suspend_reason,
         "upload_limit": mesh.sender.rate_limiter.rate,
         "offered": len(mesh.store_advertiser),

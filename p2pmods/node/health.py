@@ -9,7 +9,7 @@ import time
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.reports.status import HealthReport
@@ -37,7 +37,7 @@ class CheckedClock:
         return time.time() - min(clock_error(self._upstream()) or 0, 0)
 
 
-def health_report(upstream: UpstreamStatistics, mesh: Mesh | None) -> HealthReport:
+def health_report(upstream: UpstreamStatistics, meshes: Sequence[Mesh]) -> HealthReport:
     """Return `health` of `status --json`."""
     error = clock_error(upstream)
     failing = {host.host: host.last_failure for host in upstream.hosts if host.last_failure is not None}
@@ -46,12 +46,13 @@ def health_report(upstream: UpstreamStatistics, mesh: Mesh | None) -> HealthRepo
         "failing": [{"host": host, "reason": reason} for host, reason in failing.items()],
         "captive": upstream.is_captive,
     }
-    if mesh is None:
+    if not meshes:
         return report
-    vpn = (
-        ("alone" if mesh.local_addresses.is_loopback_only else "beside")
-        if mesh.local_addresses.vpn_addresses
-        else None
-    )
-    outdated = sorted(mesh.links.outdated.keys() & mesh.links.linked())
-    return {**report, "mdns": mesh.mdns_problem, "silent": mesh.unresponsive_count, "vpn": vpn, "outdated": outdated}
+    addresses = meshes[0].local_addresses  # All meshes use the same interfaces.
+    return {
+        **report,
+        "mdns": next(filter(None, (mesh.mdns_problem for mesh in meshes)), None),
+        "silent": max(mesh.unresponsive_count for mesh in meshes),  # A machine may be in several swarms.
+        "vpn": ("alone" if addresses.is_loopback_only else "beside") if addresses.vpn_addresses else None,
+        "outdated": sorted({node for mesh in meshes for node in mesh.links.outdated.keys() & mesh.links.linked()}),
+    }

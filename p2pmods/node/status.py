@@ -62,10 +62,11 @@ class StatusReporter:
             "peers": [peer_summary(peer) for peer in peers["peers"]],
             "mesh": peers["mesh"],
             "swarms": core.swarms.report(),
+            "all_peers": [peer_summary(peer) for peer in core.swarms.commands.peers_in_all_swarms()],
             "failures": [failure.to_json() for failure in failures],
             "private": core.privacy.to_json(),
             "share": None if share is None else share.report(),
-            "health": health_report(upstream, core.swarms.first),
+            "health": health_report(upstream, core.swarms.meshes()),
             "sumdb": {
                 "name": sumdb.name,
                 "state": sumdb.state,

@@ -2,6 +2,7 @@
 
 from typing import NotRequired, TypedDict
 
+from p2pmods.reports.build_cache import BuildCacheTraffic, PackageCounts
 from p2pmods.reports.common import TrafficReport
 
 
@@ -15,6 +16,10 @@ class PeerSummary(TypedDict):
     state: str  # "alive", "suspect", "dead", "left", "leaf" or "linked"
     swarm: str
     rtt_ms: float | None  # None without a link
+
+    # Only the lists that cover all swarms have these.
+    swarms: NotRequired[list[str]]  # the swarms in which the peer is online; if there is none, those that know it
+    teammate: NotRequired[bool]  # whether one of those swarms is a team
 
 
 class PeerReport(PeerSummary):
@@ -43,7 +48,10 @@ class SeedReport(TypedDict):
 
 
 class MeshReport(TypedDict):
-    """The node's first swarm, which the `swarm` setting names. If `state` is "off", the optional keys are missing."""
+    """The node's mesh in one swarm. If `state` is "off", the optional keys are missing.
+
+    A report's top-level `mesh` and `peers` describe only the first entry of its `swarms`.
+    """
 
     state: str  # "on", "paused" or "off"
     problem: str | None  # why the mesh is off
@@ -79,6 +87,10 @@ class SwarmReport(TypedDict):
     nodes: NotRequired[list[SwarmMember]]
     address: str | None  # this node's address in the swarm; None if it is not connected
     patterns: NotRequired[str]  # the private patterns that the team shares, separated by commas
+    team: NotRequired[bool]  # False for the public swarm
+    role: NotRequired[str]  # as in `MeshReport`; missing if this node is not connected
+    crowded: NotRequired[bool]  # as in `MeshReport`
+    unreached: NotRequired[list[UnreachedPeer]]  # includes the addresses in the invite
 
 
 class PeersReport(TypedDict):
@@ -87,6 +99,8 @@ class PeersReport(TypedDict):
     mesh: MeshReport
     peers: list[PeerReport]
     swarms: NotRequired[list[SwarmReport]]
+    all_peers: NotRequired[list[PeerReport]]  # of all swarms, each machine once
+    compiled: NotRequired[BuildCacheTraffic]
 
 
 class PauseReport(TypedDict):
@@ -104,12 +118,21 @@ class OfferedFile(TypedDict):
     bytes: int
 
 
+class PrivateFile(OfferedFile):
+    """A file of a private module, which only the members of one team can download."""
+
+    team: str
+
+
 class OfferedReport(TypedDict):
     """`offered --json`."""
 
     mesh: MeshReport
-    files: list[OfferedFile]
-    bytes: int
+    files: list[OfferedFile]  # verified public files, which every swarm can download
+    bytes: int  # the total size of `files`
+    swarms: NotRequired[list[str]]  # the names of the node's swarms
+    private: NotRequired[list[PrivateFile]]
+    compiled: NotRequired[PackageCounts | None]  # what teammates can download; None if the build cache is off
 
 
 class SwarmsReport(TypedDict):

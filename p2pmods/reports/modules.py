@@ -115,6 +115,7 @@ class CachedVersion(TypedDict):
     bytes: int  # the size of its largest file
     proven: bool
     zip: NotRequired[bool]  # False if only its go.mod is cached
+    private: NotRequired[bool]
 
 
 class SearchReport(TypedDict):

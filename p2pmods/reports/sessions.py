@@ -2,6 +2,8 @@
 
 from typing import NotRequired, TypedDict
 
+from p2pmods.reports.build_cache import CommandPackages
+
 
 class OpenedSession(TypedDict):
     """The response to `POST sessions`."""
@@ -117,6 +119,7 @@ class CommandReport(DownloadSummary):
     count: int  # an editor's commands in one directory are merged
     at: float
     running: bool
+    compiled: NotRequired[CommandPackages]  # only if any were downloaded
 
 
 class CompiledCounts(TypedDict):

@@ -8,6 +8,7 @@ node is running, is filled in by `p2pmods/control/store_reports.py`.
 from typing import NotRequired, TypedDict
 
 from p2pmods.reports.alarms import AlarmSummary
+from p2pmods.reports.build_cache import BuildCacheReport, BuildCacheTraffic
 from p2pmods.reports.common import TrafficReport
 from p2pmods.reports.mesh import MeshReport, PeerSummary, SwarmReport
 from p2pmods.reports.sessions import CommandReport
@@ -26,6 +27,7 @@ class CacheReport(UsageReport):
     """The contents and the limit of the node's cache."""
 
     unproven: int | None  # unverified files; None until counted
+    private: NotRequired[int | None]  # versions of private modules with a zip; None until counted
     limit: int | None
     over: bool  # whether the cache is full enough for eviction
     module_cache: NotRequired[UsageReport | None]  # what only Go's module cache has; None until counted
@@ -106,18 +108,35 @@ class ShareReport(TypedDict):
     clients: list[GuestReport]  # the most recent one last
 
 
-class PackageCounts(TypedDict):
-    """A number of compiled packages and their total size."""
+class SavedReport(TypedDict):
+    """The downloads that this machine has avoided since midnight. `build_cache` counts the compilations."""
 
-    packages: int
-    bytes: int
+    peers: TrafficReport  # files that came from peers instead of the upstream
+    cache: TrafficReport  # files that a build got from the cache
 
 
-class BuildCacheReport(TypedDict):
-    """The contents of the shared build cache."""
+class GoReport(TypedDict):
+    """Whether the `go` command uses the node without `p2pmods run`."""
 
-    own: PackageCounts  # compiled on this machine
-    taken: PackageCounts  # downloaded from teammates
+    set_up: bool  # whether `p2pmods setup` has been run and not undone
+    uses_node: bool  # whether the node is the first entry of GOPROXY
+    strict: bool  # whether it is the only entry
+    bypassed: str  # the teams' private patterns that `go` does not request from the node, separated by commas
+
+
+class AttentionItem(TypedDict):
+    """A problem that the user should look into."""
+
+    text: str
+    hint: str  # may be empty
+
+
+class VerdictReport(TypedDict):
+    """The summary with which `status` and the dashboard begin."""
+
+    ok: bool  # whether the node is running, `go` uses it and nothing needs attention
+    text: str
+    attention: list[AttentionItem]  # the most important first
 
 
 class StatusReport(TypedDict):
@@ -134,18 +153,23 @@ class StatusReport(TypedDict):
     traffic: dict[str, TrafficReport]  # files served to clients, by source kind, over all runs
     given: TrafficReport  # files uploaded to peers, over all runs
     today: NotRequired[dict[str, TrafficReport]]  # `traffic` since midnight
+    saved_today: NotRequired[SavedReport]
     commands: NotRequired[list[CommandReport]]  # newest first
     upstream: UpstreamReport
     peers: list[PeerSummary]
     mesh: MeshReport
     swarms: NotRequired[list[SwarmReport]]
+    all_peers: NotRequired[list[PeerSummary]]  # of all swarms, each machine once
     failures: list[FailureReport]
     alarms: list[AlarmSummary]
     trouble: str | None  # why new files are not being cached
     build_cache: NotRequired[BuildCacheReport]  # only while the shared build cache is on
+    go: NotRequired[GoReport]  # as the node sees it; `status --json` also considers the variables of its own shell
+    verdict: NotRequired[VerdictReport]  # likewise
 
     # Only a running node reports these.
     private: NotRequired[PrivacyReport]
     share: NotRequired[ShareReport | None]
     health: NotRequired[HealthReport]
     sumdb: NotRequired[SumdbReport]
+    compiled: NotRequired[BuildCacheTraffic]

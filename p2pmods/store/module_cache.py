@@ -76,6 +76,15 @@ class ModuleCache:
                 if stat.S_ISREG(os.lstat(name).st_mode):
                     yield key, Path(name)
 
+    def sizes(self, is_wanted: Callable[[str], bool]) -> dict[FileKey, int]:
+        """Return the size of each file whose module path `is_wanted` accepts. This lists the whole cache."""
+        found = {}
+        for key, name in walk(self.download):
+            with suppress(OSError):
+                if is_wanted(key.module.path) and stat.S_ISREG((status := os.lstat(name)).st_mode):
+                    found[key] = status.st_size
+        return found
+
     def versions(self, path: str) -> list[CachedVersion]:
         """Return the versions that have at least one file here, in semver order.
 

@@ -139,15 +139,15 @@ class PinnedFiles:
         except OSError:
             return True
 
-    def modules(self) -> set[ModuleVersion]:
-        """Return the versions that have a pinned file that a local build requested. Raises StoreError."""
+    def modules(self, kind: FileKind | None = None) -> set[ModuleVersion]:
+        """Return the versions that have a pinned file (of this `kind`) that a local build requested. Raises StoreError."""
         try:
             names = {path.name for path in self._directory.iterdir() if not self.is_expendable(path)}
         except OSError:
             return set()
         recorded = self._side_tables.all_pinned() if names else []
         return {
-            key.module for key, h1 in recorded if (path := self._path(key, h1)) is not None and path.name in names
+            key.module for key, h1 in recorded if kind in (None, key.kind) and (path := self._path(key, h1)) is not None and path.name in names
         }
 
     def _path(self, key: FileKey, h1: str) -> Path | None:

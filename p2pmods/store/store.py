@@ -38,6 +38,7 @@ from p2pmods.store.index.side_tables import Mark, MarkState
 from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
+from p2pmods.store.savings import DailySavings, Savings
 from p2pmods.store.types import (
     Alarm,
     CachedVersion,
@@ -104,6 +105,7 @@ class StoreStatistics:
     uploaded_since_start: FileTraffic = field(default_factory=FileTraffic)
     disk_error: str | None = None
     traffic_today: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
+    saved_today: DailySavings = field(default_factory=DailySavings)
 
 
 class Store:
@@ -123,6 +125,7 @@ class Store:
         self._is_counted = False  # whether the next `statistics` may use the counts of `refresh_counts`
         self._stored_zips = self._module_cache_zips = 0
         self._unproven: tuple[int, dict[str, int]] = (-1, {})
+        self._unproven_zips: tuple[int, set[tuple[str, str]]] = (-1, set())
         self._in_module_cache: tuple[int, Usage] = (-1, Usage())
         self._next_count_at = 0.0  # monotonic time before which the module cache is not recounted
         self._lock = lock
@@ -134,6 +137,7 @@ class Store:
         self._scrubber = Scrubber(core, self._verifier)
         self._limiter = trio.CapacityLimiter(core.limits.max_verify_threads)
         self.pinned = PinnedFiles(core.layout, core.side_tables, core.limits.max_pinned_bytes)
+        self.savings = Savings(core.counters)
         self.manifests = ManifestFiles(core.layout)
         self._logged_refusals: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
         self._logged_uploads: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
@@ -613,6 +617,14 @@ class Store:
             self._unproven = writes, self._core.rows.unproven_by_path()
         return self._unproven[1]
 
+    def unproven_zips(self) -> set[tuple[str, str]]:
+        """Return the path and version of each zip without a proof, including pinned ones. Raises StoreError."""
+        writes = self._core.database.writes
+        if self._unproven_zips[0] != writes:
+            pinned = {(module.path, module.version) for module in self.pinned.modules(FileKind.ZIP)}
+            self._unproven_zips = writes, pinned.union(self._core.rows.unproven_zips())
+        return self._unproven_zips[1]
+
     def refresh_counts(self) -> None:
         """Count the files now, so that the next calls to `statistics` and `module_cache_usage` are quick.
 
@@ -649,6 +661,11 @@ class Store:
     def count_upload(self, size: int, files: int = 1) -> None:
         self._core.counters.add(_UPLOAD_COUNTER, files, size)
         self._flush_if_due()
+
+    @property
+    def has_unsaved_counts(self) -> bool:
+        """Whether a crash would lose traffic counts. Requests flush them only while more requests keep coming."""
+        return self._core.counters.has_unsaved
 
     def flush(self) -> None:
         """Save the counters, verdicts and request times. Blocks. Raises StoreError."""
@@ -708,6 +725,7 @@ class Store:
             uploaded_since_start=core.counters.since_start().get(_UPLOAD_COUNTER, FileTraffic()),
             disk_error=core.disk_error or self.low_space_message(),
             traffic_today={name: core.counters.today(name) for name in _SOURCES},
+            saved_today=self.savings.today(),
         )
 
     def module_cache_usage(self) -> Usage:

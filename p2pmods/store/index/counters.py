@@ -25,7 +25,9 @@ _UPSERT: Final = (
 
 
 class TrafficCounters:
-    """Counts files and bytes by name: a `SourceKind` value, "given" (uploaded to peers) or "quarantined".
+    """Counts files and bytes by name: a `SourceKind` value, "given" (uploaded), "quarantined" or a kind of saving.
+
+    Every release keeps the rows whose names it does not know, so a new name needs no migration.
 
     The constructor raises StoreError if the index cannot be read.
     """
@@ -48,6 +50,10 @@ class TrafficCounters:
             self._since_start[name] += increment
             self._by_day[row] += increment
             self._unsaved.add(row)
+
+    @property
+    def has_unsaved(self) -> bool:
+        return bool(self._unsaved)
 
     def since_start(self) -> dict[str, FileTraffic]:
         """Return the counts since the store was opened."""

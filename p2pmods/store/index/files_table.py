@@ -277,6 +277,11 @@ class FileRows:
         )
         return dict(rows)
 
+    def unproven_zips(self) -> list[tuple[str, str]]:
+        """Return the path and version of each zip that has no proof, in the store or the module cache."""
+        rows = self._read_separately("SELECT DISTINCT path, version FROM files WHERE proven = 0 AND kind = 'zip'")
+        return [(path, version) for path, version in rows]
+
     def due_for_scrub(self, limit: int, before: float, after: float) -> list[StoredFile]:
         """Return up to `limit` stored files that were last read in full before the Unix time `before`.
 
