@@ -1,7 +1,4 @@
-"""Implements `p2pmods peers`, `offered`, `pause` and `resume`, and finds the peers that have a file.
-
-The first swarm is the one that the `swarm` setting names; see `p2pmods.node.swarms`.
-"""
+"""Implements `p2pmods peers`, `offered`, `pause` and `resume`, and finds the peers that have a file."""
 
 from __future__ import annotations
 
@@ -41,21 +38,22 @@ class MeshCommands:
 
     def __init__(self, meshes: Callable[[], list[Mesh]], problem: str | None) -> None:
         self._meshes = meshes
-        self._problem = problem
+        self.problem = problem
+        self.paused = False  # also applies to meshes that start later
         self.replicator: Replicator | None = None  # set if the node is a seed
 
     def _first(self) -> Mesh | None:
         return next(iter(self._meshes()), None)
 
     def mesh(self) -> MeshReport:
-        """Return the state of the node's first swarm."""
+        """Return `mesh` of the reports: the state of the node's first mesh."""
         mesh = self._first()
         if mesh is None:
-            return {"state": "off", "problem": self._problem}
+            return {"state": "off", "problem": self.problem}
         return {**mesh_report(mesh), "seed": self._seed()}
 
     def peers(self) -> PeersReport:
-        """Return `mesh` and `peers` of `peers --json`, which describe the node's first swarm."""
+        """Return `mesh` and `peers` of `peers --json`, which describe the node's first mesh."""
         mesh = self._first()
         return {"mesh": self.mesh(), "peers": [] if mesh is None else peer_reports(mesh)}
 
@@ -113,6 +111,7 @@ class MeshCommands:
 
     def pause(self, paused: bool) -> PauseReport:
         """Pause or resume all uploads and advertising, until the node stops. Downloads from peers continue."""
+        self.paused = paused
         for mesh in self._meshes():
             if mesh.policy.paused != paused:
                 mesh.policy.paused = paused
@@ -124,16 +123,21 @@ class MeshCommands:
 
         Files that no peer has are left out. Private paths are not looked up.
         """
-        mesh = self._first()
-        if mesh is None or mesh.lookups.is_alone:
-            return {}
-        may_look_up = mesh.policy.may_look_up
-        wanted = await trio.to_thread.run_sync(lambda: [key for key in keys if may_look_up(key.module.path)])
-        found = await mesh.lookups.locate_all(wanted)
-        nodes = {
-            key: [holder.node for holder in holders if holder.node != mesh.node_id] for key, holders in found.items()
-        }
-        return {key: names for key, names in nodes.items() if names}
+        keys = list(keys)
+        holders: dict[FileKey, dict[str, None]] = {}
+
+        async def locate_in(mesh: Mesh) -> None:
+            may_look_up = mesh.policy.may_look_up
+            wanted = await trio.to_thread.run_sync(lambda: [key for key in keys if may_look_up(key.module.path)])
+            for key, found in (await mesh.lookups.locate_all(wanted)).items():
+                if nodes := dict.fromkeys(holder.node for holder in found if holder.node != mesh.node_id):
+                    holders.setdefault(key, {}).update(nodes)
+
+        async with trio.open_nursery() as nursery:
+            for mesh in self._meshes():
+                if not mesh.lookups.is_alone:
+                    nursery.start_soon(locate_in, mesh)
+        return {key: list(nodes) for key, nodes in holders.items()}
 
     async def locate_by_hash(self, hashes: Mapping[FileKey, str]) -> dict[FileKey, list[str]]:
         """Return the teammates that can send each file when it is requested by hash, whether verified or not."""

@@ -130,7 +130,14 @@ def held_report(store: Store, text: str, is_public: Callable[[str], bool] = lamb
     return {
         "count": count,
         "modules": [
-            {"module": path, "version": version, "bytes": size, "proven": proven, "zip": has_zip, "private": not is_public(path)}
+            {
+                "module": path,
+                "version": version,
+                "bytes": size,
+                "proven": proven,
+                "zip": has_zip,
+                "private": not is_public(path),
+            }
             for path, version, size, proven, has_zip in rows
         ],
     }

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from p2pmods import __version__
 from p2pmods.control.get_and_check import is_now_cached
+from p2pmods.control.verdict import go_report, verdict
+from p2pmods.gocmd.settings import GoSettings
 from p2pmods.maintenance.disk_limit import limit_in_bytes
 from p2pmods.mesh.report import peer_summary
 from p2pmods.node.health import health_report
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
     from p2pmods.reports.status import StatusReport
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class StatusReporter:
     """Builds `status --json`. It is given the results of all builders, so that a new field needs no new wiring."""
 
@@ -38,13 +40,18 @@ class StatusReporter:
     sharing: SharingParts
     go_sessions: GoSessions
 
+    @cached_property
+    def _saved_go_settings(self) -> GoSettings:
+        """Go's settings in a new shell. A GOPROXY variable in the node's own environment only names its upstream."""
+        return GoSettings({name: value for name, value in self.context.environ.items() if name != "GOPROXY"})
+
     def report(self, commands: StoreCommands) -> StatusReport:
         """Return the status of the store, completed with the fields that only a running node knows."""
         config, core, share = self.context.config, self.core, self.sharing.share
         upstream, sumdb = self.upstream.client.statistics(), self.sumdb.client.statistics()
         peers = core.swarms.commands.peers()
         failures = self.fetch.failures.recent(partial(is_now_cached, self.fetch.local_files))
-        return {
+        report: StatusReport = {
             **commands.store_status(limit_in_bytes(config.disk_limit, config.data)),
             "node_id": core.key.node_id,
             "name": core.names.own_name or None,
@@ -75,3 +82,6 @@ class StatusReporter:
                 "problem": sumdb.problem,
             },
         }
+        report["go"] = go_report(config.data, self._saved_go_settings.get("GOPROXY"), self.context.url)
+        report["verdict"] = verdict(report, report["go"])
+        return report

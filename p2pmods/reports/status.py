@@ -121,7 +121,6 @@ class GoReport(TypedDict):
     set_up: bool  # whether `p2pmods setup` has been run and not undone
     uses_node: bool  # whether the node is the first entry of GOPROXY
     strict: bool  # whether it is the only entry
-    bypassed: str  # the teams' private patterns that `go` does not request from the node, separated by commas
 
 
 class AttentionItem(TypedDict):

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import MalformedData, StoreError, ZipRefused
 from p2pmods.gomod.h1 import h1_digest
-from p2pmods.gomod.module import FileKey, ModuleVersion
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.corruption_checks import check_file
 from p2pmods.store.datadir import fs
 from p2pmods.store.files.temp import TempFile
@@ -140,14 +140,19 @@ class PinnedFiles:
             return True
 
     def modules(self, kind: FileKind | None = None) -> set[ModuleVersion]:
-        """Return the versions that have a pinned file (of this `kind`) that a local build requested. Raises StoreError."""
+        """Return the versions that have a pinned file that a local build requested. Raises StoreError.
+
+        If `kind` is given, only files of that kind count.
+        """
         try:
             names = {path.name for path in self._directory.iterdir() if not self.is_expendable(path)}
         except OSError:
             return set()
         recorded = self._side_tables.all_pinned() if names else []
         return {
-            key.module for key, h1 in recorded if kind in (None, key.kind) and (path := self._path(key, h1)) is not None and path.name in names
+            key.module
+            for key, h1 in recorded
+            if kind in (None, key.kind) and (path := self._path(key, h1)) is not None and path.name in names
         }
 
     def _path(self, key: FileKey, h1: str) -> Path | None:

@@ -308,7 +308,11 @@ class Store:
 
         It may be called from any thread.
         """
-        self._core.rows.on_change = on_change
+        self._core.rows.watchers = () if on_change is None else (*self._core.rows.watchers, on_change)
+
+    def unwatch(self, on_change: Callable[[Iterable[FileKey]], None]) -> None:
+        """Stop calling `on_change`."""
+        self._core.rows.watchers = tuple(other for other in self._core.rows.watchers if other != on_change)
 
     def proven_page(self, after: FileKey | None, *, in_module_cache: bool) -> tuple[list[StoredFile], FileKey | None]:
         """Return the next page of files that have a proof, from either the store or the module cache.

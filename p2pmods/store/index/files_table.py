@@ -72,7 +72,7 @@ class FileRows:
         self._recent: dict[FileKey, StoredFile | None] = {}
         self._recent_as_of = -1
         # Called after each write, in the writing thread.
-        self.on_change: Callable[[Iterable[FileKey]], None] | None = None
+        self.watchers: tuple[Callable[[Iterable[FileKey]], None], ...] = ()
 
     def get(self, key: FileKey, *, in_module_cache: bool = False) -> StoredFile | None:
         if in_module_cache:
@@ -139,7 +139,7 @@ class FileRows:
     def put_many(self, stored: Iterable[StoredFile], *, changed: Collection[FileKey] = ()) -> None:
         """Write many rows in one transaction.
 
-        Only the keys in `changed` are passed to `on_change`, because no listener cares about new rows that are not
+        Only the keys in `changed` are passed to `watchers`, because no listener cares about new rows that are not
         verified yet.
         """
         rows = [_encode_row(item) for item in stored]
@@ -147,8 +147,10 @@ class FileRows:
         self._notify(changed)
 
     def _notify(self, keys: Iterable[FileKey]) -> None:
-        if self.on_change is not None:
-            self.on_change(keys)
+        if watchers := self.watchers:
+            changed = tuple(keys)
+            for watcher in watchers:
+                watcher(changed)
 
     def update(
         self, key: FileKey, change: Callable[[StoredFile], StoredFile], *, in_module_cache: bool = False

@@ -1,0 +1,132 @@
+"""Sums up a status report: whether p2pmods is working, and what needs the user's attention.
+
+The node calls this for the dashboard. `p2pmods status` and `p2pmods doctor` call it too, because their shell may
+override Go's settings and the node may be stopped or older. It therefore imports little and needs no new keys.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from p2pmods.config.self_address import SelfAddresses
+from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.values import Address
+from p2pmods.errors import MESH_OFF, SUMDB_OFF, UserError, printable
+from p2pmods.suggested_commands import suggest
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from p2pmods.reports.mesh import SwarmReport
+    from p2pmods.reports.status import AttentionItem, GoReport, StatusReport, VerdictReport
+
+PUBLIC: Final = "public"
+DISK_HINT: Final = "free up disk space, or set P2PMODS_DATA to a directory on another disk"
+RECENT_FAILURE_AGE: Final = 600.0  # Seconds for which a failed download needs attention.
+_OTHER_SWARM: Final = "different swarm"  # in the reason why a connection to a node with another secret failed
+
+
+def go_report(data: Path, goproxy: str, api: str | None) -> GoReport:
+    """Return whether the value `goproxy` leads to the node of `data`. `api` is the node's URL if it is running."""
+    record = None
+    with suppress(UserError):  # `doctor` reports a damaged record.
+        record = read_setup_record(data)
+    first, *fallbacks = re.split("[,|]", goproxy.strip(" ,|"))
+    if api is not None:
+        url = urlsplit(api)
+        uses_node = SelfAddresses(Address(url.hostname or "", url.port or 0)).matches(first.strip())
+    else:
+        uses_node = record is not None and SelfAddresses(Address("", 0), record.node).matches(first.strip())
+    return {"set_up": record is not None, "uses_node": uses_node, "strict": uses_node and not fallbacks}
+
+
+def teams(swarms: list[SwarmReport]) -> list[SwarmReport]:
+    """Return the swarms other than the public one."""
+    return [swarm for swarm in swarms if swarm["name"] != PUBLIC]
+
+
+def verdict(report: StatusReport, go: GoReport, *, starts_on_demand: bool = False) -> VerdictReport:
+    """Sum up `report`. `starts_on_demand` means that the next request starts the node if it is stopped."""
+    is_available = report["api"] is not None or starts_on_demand
+    attention = list(_problems(report, go, is_available=is_available))
+    if not is_available:
+        is_new = report["node_id"] is None and not go["set_up"] and not teams(report.get("swarms", []))
+        text = "p2pmods is not set up yet." if is_new else "p2pmods is not running."
+        return {"ok": False, "text": text, "attention": attention}
+    state = "is running" if report["api"] else "starts on demand"
+    if not go["uses_node"]:
+        text = f"p2pmods {state}, but `go` does not use it."
+    elif count := len(attention):
+        text = f"p2pmods {state}, but {count} {'thing needs' if count == 1 else 'things need'} attention."
+    else:
+        text = f"p2pmods {state}, and `go` uses it."
+    return {"ok": go["uses_node"] and not attention, "text": text, "attention": attention}
+
+
+def team_problem(team: SwarmReport) -> AttentionItem | None:
+    """Return why a running node has no teammate in `team`, or None if it has one."""
+    name, unreached = printable(team["name"]), team.get("unreached", [])
+    if team["members"]:
+        return None
+    if team["address"] is None:
+        return _item(f"the node is not connected to team {name}", f"run `{suggest('logs')}` to see why")
+    rejoin = f"get a new invite with `p2pmods swarm invite {name}` on a teammate's machine, and join again"
+    if rejected := [entry for entry in unreached if _OTHER_SWARM in entry["reason"]]:
+        address = printable(rejected[0]["address"])
+        return _item(f"the secret of team {name} seems outdated: the node at {address} does not accept it", rejoin)
+    if unreached:
+        address, reason = printable(unreached[0]["address"]), _item(unreached[0]["reason"])["text"]
+        return _item(
+            f"no teammate in {name} is reachable ({address}: {reason})",
+            f"check that a teammate's node is running; if one is, {rejoin}",
+        )
+    return _item(
+        f"no teammate in {name} is online",
+        f"start p2pmods on a teammate's machine, or invite one with `{suggest(f'swarm invite {name}')}`",
+    )
+
+
+def _problems(report: StatusReport, go: GoReport, *, is_available: bool) -> Iterator[AttentionItem]:
+    """Yield the problems in `report`, the most important first."""
+    if count := len(report["alarms"]):
+        text = f"{count:,} security alarms, the latest" if count > 1 else "security alarm"
+        yield _item(f"{text}: {report['alarms'][-1]['text']}", f"run `{suggest('alarms')}` to see what to do")
+    if go["strict"] and not is_available:
+        yield _item("`go` cannot download modules, because the node is its only proxy")
+    if go["set_up"] and not go["uses_node"]:
+        yield _item("GOPROXY no longer points to the node", f"run `{suggest('doctor')}` to find out why")
+    if trouble := report["trouble"]:
+        yield _item(trouble, DISK_HINT)
+    if report["api"] is not None:
+        yield from _node_problems(report)
+
+
+def _node_problems(report: StatusReport) -> Iterator[AttentionItem]:
+    mesh, diagnose = report["mesh"], f"run `{suggest('doctor')}` for details"
+    if (sumdb := report.get("sumdb")) and sumdb["problem"]:
+        yield _item(f"checksum database: {sumdb['problem']}")
+    if private := report.get("private"):
+        yield from map(_item, private["problems"])
+    if report["upstream"]["state"] == "offline":
+        yield _item("the upstream is unreachable, so only cached modules and those of peers are available", diagnose)
+    if mesh["state"] != "off":
+        yield from filter(None, map(team_problem, teams(report.get("swarms", []))))
+    elif (problem := _item(mesh["problem"] or ""))["text"] not in ("", MESH_OFF, SUMDB_OFF):
+        yield _item(f"peer sharing is off: {problem['text']}", problem["hint"] or diagnose)
+    if mesh["state"] == "paused":
+        yield _item("uploads are paused", f"resume uploads with `{suggest('resume')}`")
+    if failures := [entry for entry in report["failures"] if time.time() - entry["at"] < RECENT_FAILURE_AGE]:
+        yield _item(
+            f"a download failed recently: {failures[-1]['name']}", f"run `{suggest('status --verbose')}` for details"
+        )
+
+
+def _item(message: str, default_hint: str = "") -> AttentionItem:
+    """Return the item for a message, which may end with a `hint:` line of its own."""
+    text, _, hint = message.partition("\nhint: ")
+    return {"text": printable(text, 500), "hint": printable(hint or default_hint, 500)}
