@@ -36,6 +36,9 @@ class LinkOwner(Protocol):
     def budget(self) -> ReceiveBudget: ...
     @property
     def adaptive_timeout(self) -> AdaptiveTimeout: ...
+    async def divert(self, link: Link) -> None:
+        """Pass an accepted connection to another pool if it is meant for that one, and then raise PeerError."""
+
     def admit(self, link: Link) -> None:
         """Accept or reject a link whose peer has just been authenticated as `link.peer`.
 
@@ -70,7 +73,7 @@ class Link:
         self._owner = owner
         self._dispatcher = Dispatcher(self, owner.handler_for, owner.limits.max_handlers)
         self._expect = expect
-        self._is_secure = False
+        self.is_secure = False  # whether the peer has been authenticated and admitted
         self._is_blocked = False
         self._is_half_closed = False
         self._scope = trio.CancelScope()
@@ -94,7 +97,7 @@ class Link:
     @property
     def is_usable(self) -> bool:
         """Whether the link accepts new requests."""
-        return self._is_secure and not self.mux.is_going_away and not self.reason
+        return self.is_secure and not self.mux.is_going_away and not self.reason
 
     @property
     def idle_since(self) -> float:
@@ -133,9 +136,11 @@ class Link:
             self._owner.limits.handshake_timeout * self._owner.adaptive_timeout.factor(now=self.created_at)
         ) as scope:
             try:
+                if not self.is_dialer:
+                    await self._owner.divert(self)
                 await self.socket.handshake()
                 self._identify()
-                self._is_secure = True
+                self.is_secure = True
                 self.flush()
                 while not self.mux.is_open and await self._read():
                     pass
@@ -215,7 +220,7 @@ class Link:
 
     def flush(self) -> None:
         """Send as much output as the kernel accepts. `_write` sends the rest later."""
-        if not self._is_secure or self._is_blocked or self.reason:
+        if not self.is_secure or self._is_blocked or self.reason:
             return
         try:
             while self.socket.send():

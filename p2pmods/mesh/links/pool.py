@@ -18,9 +18,17 @@ from p2pmods.mesh.links.admission import Admission, LinkTable
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.dialer import Dialer
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
-from p2pmods.mesh.links.sockets import READ_SIZE, SecureSocket, connect, describe_connection_error, tls_contexts
+from p2pmods.mesh.links.sockets import (
+    FORMER_SECRET_ALPN,
+    READ_SIZE,
+    SecureSocket,
+    connect,
+    describe_connection_error,
+    tls_contexts,
+)
 from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
 from p2pmods.protocol.identity.key import node_id as id_of_key
+from p2pmods.protocol.identity.swarm import PUBLIC
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code
 from p2pmods.protocol.wire.outgoing import ReceiveBudget
@@ -44,6 +52,7 @@ log = structlog.get_logger()
 # nodes that `Links.outdated` remembers
 MAX_OUTDATED: Final = 1000
 _MAX_RETRIES: Final = 4  # attempts at a request whose link closes before the peer handles it
+STALE_SECRET_REASON: Final = "the team's secret was rotated, so this node is not in this swarm anymore"  # noqa: S105
 
 
 @dataclass(slots=True)
@@ -62,6 +71,9 @@ class Links:
 
     `on_linked` is called for every new link, whichever side dialed, and `on_unlinked` when the last link to a node
     has ended.
+
+    A team's port also serves its former secrets, each in a separate pool (see `for_former_secret`). A dialer names
+    its secret by sending the swarm's discovery tag as the TLS server name.
     """
 
     def __init__(
@@ -83,7 +95,16 @@ class Links:
         self.budget = budget or ReceiveBudget()
         self.addresses = addresses
         self._listeners = tuple(listeners)
+        self._listening = trio.CancelScope()
+        self._key, self._directory = key, directory
         self._contexts = tls_contexts(swarm, key, directory)
+        self._server_name = None if swarm == PUBLIC else swarm.discovery_tag
+        # The running pools that get the connections for the team's former secrets, by discovery tag.
+        self.former_pools: dict[str, Links] = {}
+        # Whether a teammate has refused this node because the team has replaced the secret.
+        self.is_secret_stale = False
+        # Called with a peer's ID and IP address when a link to it opens, and again when it ends.
+        self.on_seen: Callable[[str, str], None] = lambda _node_id, _host: None
         self._buffer = bytearray(READ_SIZE)
         self._handlers: dict[type, Handler] = {}
         self.table = LinkTable[Link](self.node_id, self.limits)
@@ -101,8 +122,7 @@ class Links:
         # Decides whether an address that another node supplied may be dialed.
         self.may_dial: Callable[[Endpoint], Awaitable[bool]] = self._allow_any
         self.outdated: BoundedDict[str, None] = BoundedDict(MAX_OUTDATED)  # nodes that refused a message as unknown
-        # the only nodes that may have links, or None for all; see `keep_only`
-        self._allowed_nodes: frozenset[str] | None = None
+        self._is_allowed: Callable[[str], bool] = lambda _node_id: True  # decides which nodes may have links
         self._nursery: trio.Nursery | None = None
         self._context = contextvars.copy_context()
         self._on_linked = on_linked
@@ -113,8 +133,7 @@ class Links:
         """Run until canceled. The task counts as started once it accepts connections and can send requests."""
         try:
             async with trio.open_nursery() as self._nursery:
-                for listener in self._listeners:
-                    self._nursery.start_soon(self._accept, listener)
+                self._nursery.start_soon(self._listen)
                 task_status.started()
                 try:
                     await self._close_idle_periodically()
@@ -259,14 +278,38 @@ class Links:
 
     def keep_only(self, nodes: frozenset[str], reason: str) -> None:
         """Allow links only to `nodes` from now on, and close all others."""
-        self._allowed_nodes = nodes if self._allowed_nodes is None else self._allowed_nodes & nodes
+        self._is_allowed = frozenset(filter(self._is_allowed, nodes)).__contains__
         for link in self.table:
             if link.peer not in nodes:
                 link.end(reason)
 
+    def stop_listening(self) -> None:
+        """Accept no more connections, because another pool takes over the port. Open links are not affected."""
+        self._listening.cancel()
+
+    def for_former_secret(
+        self, swarm: Swarm, is_allowed: Callable[[str], bool], on_linked: Callable[[str], None]
+    ) -> Links:
+        """Return a new pool for a former secret of this team, without listeners or handlers. Raise OSError.
+
+        It has links only to the nodes for which `is_allowed` is true. Add it to `former_pools` while it runs.
+        """
+        pool = Links(
+            swarm,
+            self._key,
+            listeners=(),
+            addresses=lambda _node_id: [],
+            directory=self._directory,
+            limits=self.limits,
+            on_linked=on_linked,
+        )
+        pool._contexts.server.set_alpn_protocols([FORMER_SECRET_ALPN])
+        pool._is_allowed = is_allowed
+        return pool
+
     async def drain(self, reason: str) -> None:
         """Stop opening links and accepting requests, and return when the requests in flight have finished."""
-        self._allowed_nodes = frozenset()
+        self._is_allowed = lambda _node_id: False
         links = list(self.table)
         for link in links:
             link.retire(reason)
@@ -293,8 +336,17 @@ class Links:
 
     # Interface for links (LinkOwner)
 
+    async def divert(self, link: Link) -> None:
+        if not self.former_pools:
+            return
+        hello = await link.socket.peek()  # The tag only selects the pool, whose own handshake authenticates the peer.
+        for tag, pool in self.former_pools.items():
+            if tag.encode() in hello and pool._nursery is not None:
+                pool._on_accepted(link.socket.detach(), link.host)
+                raise PeerError(link.host, "it uses a former secret")
+
     def admit(self, link: Link) -> None:
-        if self._allowed_nodes is not None and link.peer not in self._allowed_nodes:
+        if not self._is_allowed(link.peer):
             raise PeerError(link.peer, "the team's secret was rotated")
         loser = self.table.admit(link)
         if loser is not None:
@@ -305,6 +357,7 @@ class Links:
         if not link.is_dialer:
             self._dialer.on_inbound_link(link.peer, link)
         self._on_linked(link.peer)
+        self.on_seen(link.peer, link.host.removeprefix("::ffff:"))
 
     def handler_for(self, message_class: type) -> Handler | None:
         return self._handlers.get(message_class)
@@ -338,7 +391,9 @@ class Links:
         except OSError as error:
             raise PeerError(expect or str(endpoint), describe_connection_error(error)) from error
         self._dialed += 1
-        secure = SecureSocket(sock, self._contexts.client, server_side=False, buffer=self._buffer)
+        secure = SecureSocket(
+            sock, self._contexts.client, server_side=False, buffer=self._buffer, server_name=self._server_name
+        )
         link = Link(self, secure, endpoint.host, is_dialer=True, expect=expect)
         self.table.add(link)
         # Start the link in the pool's own context. Otherwise, the peer's requests would inherit the context variables
@@ -349,9 +404,19 @@ class Links:
         except trio.Cancelled:
             link.end("dial canceled")
             raise
-        if not link.mux.is_open:
-            raise PeerError(expect or str(endpoint), link.reason)
-        return link
+        if link.mux.is_open:
+            return link
+        # The peer sets the protocol name before it is authenticated, so the name counts only after the handshake.
+        if link.is_secure and secure.tls.selected_alpn_protocol() == FORMER_SECRET_ALPN:
+            self.is_secret_stale = True
+            raise PeerError(expect or str(endpoint), STALE_SECRET_REASON)
+        raise PeerError(expect or str(endpoint), link.reason)
+
+    async def _listen(self) -> None:
+        with self._listening:
+            async with trio.open_nursery() as nursery:
+                for listener in self._listeners:
+                    nursery.start_soon(self._accept, listener)
 
     async def _accept(self, listener: socket.socket) -> None:
         await accept_from(
@@ -385,6 +450,7 @@ class Links:
             log.debug("peer connection closed", peer=link.peer or link.host, reason=link.reason)
             if link.mux.is_open and self._nursery is not None and self.table.find(link.peer) is None:
                 with error_boundary("peer disconnect handler", peer=link.peer):
+                    self.on_seen(link.peer, link.host.removeprefix("::ffff:"))
                     self._on_unlinked(link.peer)
 
     def _require_nursery(self) -> trio.Nursery:

@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 
 
 ALPN: Final = "p2pmods/1"
+# The same protocol. A server selects this name to tell the client that the team has replaced the link's secret.
+FORMER_SECRET_ALPN: Final = "p2pmods-former/1"  # noqa: S105 - a protocol name
+_PEEK_SIZE: Final = 2048  # bytes of a TLS ClientHello that are searched for the server name
 _PREFIX: Final = ".link-"
 _SUFFIX: Final = ".pem"
 
@@ -55,8 +58,8 @@ def tls_contexts(swarm: Swarm, key: Ed25519PrivateKey, directory: Path) -> TlsCo
     try:
         with os.fdopen(descriptor, "wb") as file:
             file.write(certificate.chain_pem + certificate.key_pem)
-        server = _context(ssl.PROTOCOL_TLS_SERVER, certificate, name)
-        client = _context(ssl.PROTOCOL_TLS_CLIENT, certificate, name)
+        server = _context(ssl.PROTOCOL_TLS_SERVER, certificate, name, [ALPN])
+        client = _context(ssl.PROTOCOL_TLS_CLIENT, certificate, name, [ALPN, FORMER_SECRET_ALPN])
     finally:
         with contextlib.suppress(FileNotFoundError):
             Path(name).unlink()
@@ -64,7 +67,7 @@ def tls_contexts(swarm: Swarm, key: Ed25519PrivateKey, directory: Path) -> TlsCo
     return TlsContexts(server, client)
 
 
-def _context(protocol: ssl._SSLMethod, certificate: Certificate, file: str) -> ssl.SSLContext:
+def _context(protocol: ssl._SSLMethod, certificate: Certificate, file: str, alpn: list[str]) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)  # Unlike create_default_context, this trusts no CA.
     reject_truncation(context)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -72,13 +75,13 @@ def _context(protocol: ssl._SSLMethod, certificate: Certificate, file: str) -> s
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(cadata=certificate.ca_pem.decode("ascii"))
     context.load_cert_chain(file)
-    context.set_alpn_protocols([ALPN])
+    context.set_alpn_protocols(alpn)
     return context
 
 
 def peer_node_id(tls: ssl.SSLObject, address: str) -> str:
     """Return the peer's node ID after the handshake. Raise PeerError, naming `address`, if it is not a valid peer."""
-    if tls.selected_alpn_protocol() != ALPN:
+    if tls.selected_alpn_protocol() not in (ALPN, FORMER_SECRET_ALPN):
         raise PeerError(address, "it is in this swarm but uses an incompatible protocol")
     try:
         return node_id_from_certificate(tls.getpeercert(binary_form=True) or b"")
@@ -132,13 +135,22 @@ def keep_queue_short(sock: socket.socket) -> None:
 class SecureSocket:
     """A TLS connection over a non-blocking socket.
 
-    `buffer` is scratch space for reads, which all sockets in a thread may share.
+    `buffer` is scratch space for reads, which all sockets in a thread may share. A client sends `server_name`
+    unencrypted, as the TLS server name (SNI).
     """
 
-    def __init__(self, sock: socket.socket, context: ssl.SSLContext, *, server_side: bool, buffer: bytearray) -> None:
+    def __init__(
+        self,
+        sock: socket.socket,
+        context: ssl.SSLContext,
+        *,
+        server_side: bool,
+        buffer: bytearray,
+        server_name: str | None = None,
+    ) -> None:
         self.received = 0  # bytes on the wire
         self._sock = sock
-        self._tls = TlsMachine(context, server_side=server_side)
+        self._tls = TlsMachine(context, server_side=server_side, server_hostname=server_name)
         self._buffer = buffer
         self._unsent = memoryview(b"")
         keep_queue_short(sock)
@@ -158,6 +170,20 @@ class SecureSocket:
     @property
     def has_unsent(self) -> bool:
         return bool(self._unsent) or self._tls.has_output
+
+    async def peek(self) -> bytes:
+        """Return the first bytes that the client sent, without consuming them. Raise OSError."""
+        while True:
+            await trio.lowlevel.wait_readable(self._sock)
+            with contextlib.suppress(BlockingIOError):
+                return self._sock.recv(_PEEK_SIZE, socket.MSG_PEEK)
+
+    def detach(self) -> socket.socket:
+        """Return the connection for another owner, and close this object. Call this only before the handshake."""
+        trio.lowlevel.notify_closing(self._sock)
+        sock = socket.socket(fileno=self._sock.detach())
+        sock.setblocking(False)
+        return sock
 
     async def handshake(self) -> None:
         """Perform the TLS handshake. Raise OSError, which includes ssl.SSLError, on failure."""
