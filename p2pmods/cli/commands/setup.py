@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
@@ -14,7 +14,14 @@ from p2pmods.cli.client.load_settings import load_settings
 from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.doctor.finding import go_set_command
-from p2pmods.cli.go.goprivate import add_to_go, read_added, remove_from_go, route_private, team_patterns
+from p2pmods.cli.go.goprivate import (
+    add_to_go,
+    private_route_warning,
+    read_added,
+    remove_from_go,
+    route_private,
+    team_patterns,
+)
 from p2pmods.cli.go.goproxy import (
     manual_undo_command,
     overriding_variable,
@@ -50,29 +57,32 @@ if TYPE_CHECKING:
 MAX_LINE: Final = 4096  # Characters in a printed line. A team's patterns can take 2,000.
 
 
+@dataclass(frozen=True, slots=True)
+class GoProxyChange:
+    """The current GOPROXY and setup record, and the `wanted` record, which includes the new GOPROXY."""
+
+    setting: GoProxySetting
+    record: SetupRecord | None
+    wanted: SetupRecord
+
+    @property
+    def is_done(self) -> bool:
+        return self.setting.in_file == self.wanted.written and self.record == self.wanted
+
+
 def setup(flags: Mapping[str, object], *, strict: bool) -> None:
     """Put the node first in GOPROXY and record the old value."""
     ensure_free_port(flags)
     config = load_settings(flags, show_notices=False)
-    setting, record = read_goproxy(os.environ), read_setup_record(config.data)
-    wanted = _plan(config, setting, record, strict=strict)
-    if (variable := overriding_variable(wanted.written, os.environ)) is not None:
-        raise UserError(
-            f"cannot set GOPROXY: the environment variable GOPROXY={redacted_value(variable, config)} overrides "
-            "`go env -w`\nhint: unset it (check your shell's startup files), then run this command again"
-        )
+    change = plan_goproxy(config, strict=strict)
+    setting, wanted = change.setting, change.wanted
     # Stop routing private modules to the proxy list before a fallback proxy is added to it.
     private = [] if strict else route_private(config.data, os.environ, is_only_proxy=False)
-    if _is_set_up(setting, record, wanted):
+    if change.is_done:
         echo("The `go` command is already set up to use p2pmods.")
         rows = [("GOPROXY", redacted_value(wanted.written, config))]
     else:
-        write_setup_record(config.data, wanted)
-        try:
-            _write_and_check(setting, wanted, config)
-        except UserError:
-            _restore_record(config.data, setting, record)
-            raise
+        apply_goproxy(config, change)
         echo("The `go` command now uses p2pmods.")
         rows = [
             ("Old GOPROXY", redacted_value(setting.effective, config)),
@@ -86,7 +96,32 @@ def setup(flags: Mapping[str, object], *, strict: bool) -> None:
         manual = manual_undo_command(wanted, config, private_settings_to_restore(setting, current, strict=strict))
         _print_rows([*rows, ("Undo", f"`{suggest('setup --undo')}`, or without p2pmods: {manual}")])
     echo()
-    _print_lines([*sharing_lines(config), *node_lines(config), *private])
+    if (bypass := private_route_warning(config.data, os.environ)) is not None:
+        private.append(f"warning: {bypass}")
+    print_messages([*sharing_lines(config), *node_lines(config), *private])
+
+
+def plan_goproxy(config: Config, *, strict: bool) -> GoProxyChange:
+    """Return the change that puts the node first in GOPROXY. Raises UserError if it could not take effect."""
+    setting, record = read_goproxy(os.environ), read_setup_record(config.data)
+    wanted = _plan(config, setting, record, strict=strict)
+    if (variable := overriding_variable(wanted.written, os.environ)) is not None:
+        raise UserError(
+            f"cannot set GOPROXY: the environment variable GOPROXY={redacted_value(variable, config)} overrides "
+            "`go env -w`\nhint: unset it (check your shell's startup files), then run this command again; "
+            "to keep using that proxy, first save it with `go env -w GOPROXY=…`"
+        )
+    return GoProxyChange(setting, record, wanted)
+
+
+def apply_goproxy(config: Config, change: GoProxyChange) -> None:
+    """Write the new GOPROXY, and record the old one. Raises UserError."""
+    write_setup_record(config.data, change.wanted)
+    try:
+        _write_and_check(change.setting, change.wanted, config)
+    except UserError:
+        _restore_record(config.data, change.setting, change.record)
+        raise
 
 
 def _print_rows(rows: Iterable[tuple[str, str]]) -> None:
@@ -94,7 +129,7 @@ def _print_rows(rows: Iterable[tuple[str, str]]) -> None:
         echo(line)
 
 
-def _print_lines(texts: Iterable[str]) -> None:
+def print_messages(texts: Iterable[str]) -> None:
     """Print texts that may contain external input, each hint on its own line."""
     for text in texts:
         line, *hints = text.split("\nhint: ")
@@ -184,7 +219,7 @@ def undo(flags: Mapping[str, object], *, everything: bool = False) -> None:
                 f"warning: `go` can now send your team's private module paths ({paths}) to public servers\n"
                 f"hint: keep them private with `{go_set_command('GOPRIVATE', private)}`"
             )
-        _print_lines(removed)
+        print_messages(removed)
 
 
 def is_in_go_settings(data: Path) -> bool:
@@ -245,7 +280,7 @@ def show(flags: Mapping[str, object], *, strict: bool, as_json: bool) -> None:
         }
         echo_json(report)
         return
-    is_done = _is_set_up(setting, record, wanted)
+    is_done = GoProxyChange(setting, record, wanted).is_done
     echo("This is a preview. Nothing was changed.")
     _print_rows(
         [
@@ -270,10 +305,6 @@ def _command(
     is_printable = value is None or redacted_value(value, config) == value
     first, *more = restore_commands({"GOPROXY": value, **others})
     return first if is_printable and not more else ["p2pmods", *fallback_args]
-
-
-def _is_set_up(setting: GoProxySetting, record: SetupRecord | None, wanted: SetupRecord) -> bool:
-    return setting.in_file == wanted.written and record == wanted
 
 
 def _plan(config: Config, setting: GoProxySetting, record: SetupRecord | None, *, strict: bool) -> SetupRecord:

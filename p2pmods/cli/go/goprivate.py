@@ -155,6 +155,28 @@ def route_private(data: Path, environ: Mapping[str, str], *, is_only_proxy: bool
     ]
 
 
+def strict_mode_obstacle(environ: Mapping[str, str]) -> str | None:
+    """Return why `setup --strict` would not make `go` request private modules from the node, or None if it would."""
+    if sys.platform == "darwin":
+        return "macOS may hide your Git credentials from the node"
+    if GoSettings(environ).get("GONOPROXY") not in ("", VIA_NODE):
+        return "you have set GONOPROXY"
+    return None
+
+
+def private_route_warning(data: Path, environ: Mapping[str, str]) -> str | None:
+    """Return a message with a hint if the `go` command bypasses the node for private paths that a team shares."""
+    go, shared = GoSettings(environ), team_patterns(data)
+    routed = subtract_patterns(shared, Patterns(go.get("GONOPROXY") or go.get("GOPRIVATE")))
+    if not (direct := subtract_patterns(shared, routed)):
+        return None
+    problem = f"`go` downloads {direct} only from your Git host, not from teammates"
+    wrapper = f"build with `{suggest('run -- go build ./...')}`"
+    if (obstacle := strict_mode_obstacle(environ)) is not None:
+        return f"{problem}, because {obstacle}\nhint: {wrapper}"
+    return f"{problem}\nhint: run `{suggest('setup --strict')}` once, or {wrapper}"
+
+
 def _saved_values(environ: Mapping[str, str]) -> dict[str, str]:
     """Return GOPROXY and the three private pattern lists from Go's env files, ignoring environment variables."""
     names = ("GOPROXY", *GO_NAMES)

@@ -1,0 +1,63 @@
+"""Work out which team a command creates or joins, and reject bad input, before anything is changed."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from p2pmods.cli.go.team_pattern_check import reject_public_patterns
+from p2pmods.cli.terminal.output import HINT, split_hint
+from p2pmods.config.joined_swarms import PrivateSwarm, new_secret, parse_invite, read_joined_swarms
+from p2pmods.config.team_paths import SharedPaths
+from p2pmods.config.team_patterns import parse_team_patterns, subtract_patterns, team_patterns_from_goprivate
+from p2pmods.errors import UsageError, printable
+from p2pmods.gocmd.settings import GoSettings
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def team_to_create(directory: Path, name: str, private: str | None) -> tuple[PrivateSwarm, list[str]]:
+    """Return a new team, or the existing one of that name, and notes on patterns that it does not share.
+
+    `private` has the patterns of the module paths that the team shares. If it is None, a new team takes them from
+    GOPRIVATE and an existing team keeps its own. Raises UserError.
+    """
+    existing = read_joined_swarms(directory)
+    swarm, notes = existing.get(name), list[str]()
+    if swarm is None:
+        try:
+            swarm = PrivateSwarm(name, new_secret())
+        except ValueError as error:
+            raise UsageError(
+                f"invalid team name {printable(name)!r}\n"
+                "hint: use up to 63 lowercase letters, digits and hyphens; the name `public` is reserved"
+            ) from error
+        if private is None:
+            patterns, notes = team_patterns_from_goprivate(GoSettings(os.environ).get("GOPRIVATE"))
+            swarm = replace(swarm, patterns=patterns)
+    if private is not None:
+        try:
+            swarm = replace(swarm, patterns=parse_team_patterns(private))
+        except ValueError as error:
+            problem = HINT.join(filter(None, split_hint(str(error))))
+            raise UsageError(f"invalid value for --private: {problem}") from error
+        reject_public_patterns(directory, swarm.patterns, os.environ)
+    if swarm != existing.get(name):
+        others = [team for team in existing.values() if team.name != name]
+        notes += SharedPaths(swarms=(*others, swarm)).pattern_warnings(name)
+        for other in others:
+            swarm = replace(swarm, patterns=subtract_patterns(swarm.patterns, other.patterns))
+    return swarm, notes
+
+
+def team_to_join(directory: Path, invite_text: str) -> PrivateSwarm:
+    """Return the team of a pasted invite. Raises UserError."""
+    swarm = parse_invite(invite_text)
+    old = read_joined_swarms(directory).get(swarm.name)
+    if old is not None and not swarm.patterns:  # The invite is from an older version, or is `NAME:SECRET`.
+        swarm = replace(swarm, patterns=old.patterns)
+    if old is None or swarm.patterns != old.patterns:
+        reject_public_patterns(directory, swarm.patterns, os.environ)
+    return swarm
