@@ -20,13 +20,14 @@ from p2pmods.suggested_commands import suggest
 
 # The sections of `--help`. A command that is in none of them is listed in the last one.
 SECTIONS: Final = {
+    "Get started": ("init", "join", "status", "open", "doctor", "uninstall"),
     "Build": ("run", "get", "check", "export", "import"),
-    "Share": ("up", "swarm", "build-cache", "publish", "share", "pause", "resume"),
-    "Inspect": ("status", "open", "peers", "offered", "why", "alarms", "doctor", "config"),
-    "Manage": ("setup", "service", "stop", "rm", "verify", "hash", "uninstall", "demo", "help"),
+    "Share": ("swarm", "build-cache", "publish", "share", "pause", "resume"),
+    "Inspect": ("peers", "offered", "why", "alarms", "logs", "config", "version"),
+    "Manage": ("up", "stop", "restart", "service", "setup", "rm", "verify", "hash", "demo", "help"),
 }
 # These commands start or stop the node, or report its version themselves.
-_WITHOUT_VERSION_WARNING: Final = ("up", "stop", "service", "uninstall", "doctor")
+_WITHOUT_VERSION_WARNING: Final = ("init", "join", "up", "stop", "restart", "service", "uninstall", "doctor")
 
 
 @click.group(
@@ -46,14 +47,12 @@ def app(ctx: click.Context, version: bool, licences: bool) -> None:
     against the Go checksum database.
 
     Examples:
-      p2pmods demo                   # see it work with three local nodes
-      p2pmods run -- go build ./...  # build through p2pmods
-      p2pmods help run               # show the help for a command
+      p2pmods init office            # set up this machine and create a team
+      p2pmods join INVITE            # set up each of the other machines
+      p2pmods run -- go build ./...  # or try it without changing any settings
     """
     if version:
-        from p2pmods import __version__
-
-        click.echo(f"p2pmods {__version__}")
+        ctx.invoke(version_)
         ctx.exit()
     if licences:
         from p2pmods.system.onefile import licenses as all_licences
@@ -561,6 +560,21 @@ def demo() -> int:
     from p2pmods.cli.commands.demo import demo
 
     return demo()
+
+
+@app.command(name="version")
+def version_() -> None:
+    """Print the version of p2pmods.
+
+    This is the version of the installed program. After an upgrade, a running node keeps its old version until you
+    restart it.
+
+    Examples:
+      p2pmods version
+    """
+    from p2pmods import __version__
+
+    click.echo(f"p2pmods {__version__}")
 
 
 @app.command(name="help")

@@ -19,6 +19,10 @@ if TYPE_CHECKING:
 _COMMAND_HINTS: Final = {
     **dict.fromkeys(("down", "quit"), ("stop the node", "stop")),
     **dict.fromkeys(("start", "serve"), ("start a node", "up")),
+    "install": ("set up this machine", "init"),
+    "invite": ("print a team's invite", "swarm invite NAME"),
+    "leave": ("leave a team", "swarm leave NAME"),
+    "log": ("read the node's log", "logs"),
     **dict.fromkeys(("go", "build"), ("build through p2pmods", "run -- go build ./...")),
 }
 # The effect of the node flags on the commands that reuse a running node.
@@ -57,7 +61,8 @@ class NodeCommand(DocumentedCommand):
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         if hasattr(self.callback, "takes_settings") and not isinstance(self.params[-1], SettingOption):
-            self.params += setting_options()
+            own = {name for param in self.params for name in param.opts}
+            self.params += [option for option in setting_options() if own.isdisjoint(option.opts)]
         return super().get_params(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -76,15 +76,16 @@ def setting_options() -> Iterator[SettingOption]:
 def with_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     """Make NodeCommand add the flags of all settings to `command`, which receives them as the parameter `flags`.
 
-    `flags` maps each setting's key to the given value, or None, as `load_config` expects.
+    `flags` maps each setting's key to the given value, or None, as `load_config` expects. A flag that the command
+    defines itself, such as `init --private`, takes the place of the setting's flag.
     """
 
     @functools.wraps(command)
     def wrapper(data: Path | None, **kwargs: Any) -> Any:
         flags: dict[str, object] = {"data": None if data is None else str(data)}
         for option in setting_options():
-            value = kwargs.pop(option.name)
-            flags[option.name] = (list(value) or None) if option.multiple else value
+            value = kwargs.pop(option.name, None)
+            flags[option.name] = (list(value or ()) or None) if option.multiple else value
         return command(flags=flags, **kwargs)
 
     vars(wrapper)["takes_settings"] = True
