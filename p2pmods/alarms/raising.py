@@ -1,8 +1,8 @@
-"""Raises alarms and saves their evidence.
+"""Raises, lists and clears alarms, and saves their evidence.
 
-An alarm is raised when a file contradicts the checksum database, when the database contradicts itself, when
-teammates' signatures conflict, or when the upstream withdraws a version. `kinds.py` reads the evidence back and
-describes each kind.
+An alarm is raised when a file contradicts the checksum database or a signed manifest, when the database contradicts
+itself, when teammates' signatures conflict, or when the upstream withdraws a version. `kinds.py` reads the evidence
+back and describes each kind.
 """
 
 from __future__ import annotations

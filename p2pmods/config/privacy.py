@@ -11,7 +11,8 @@ GOPRIVATE. `Privacy` therefore combines four sources:
 
 A path that is private in a command's environment stays private after the command exits, and across restarts. Its
 files are in the store or in Go's module cache by then, and background work such as fetching proofs must not reveal
-its name. It becomes public again only when it is requested while no running command treats it as private.
+its name. It counts as public, until the next restart, only once it is requested while no running command treats it as
+private.
 
 When in doubt, everything is private: if the saved lists are unreadable or too numerous, they are replaced by `*`.
 """

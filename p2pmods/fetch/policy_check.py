@@ -1,4 +1,4 @@
-"""Ensures that `go` gets no zip from a peer or the cache that the upstream would have refused.
+"""Asks the upstream whether it still allows a zip, before the zip is served from a peer or the cache.
 
 The checksum database proves that a zip is authentic, not that it is harmless: it keeps listing a version that the
 public mirror has withdrawn as malware, or that a corporate proxy blocks. So before a zip is served, the node needs a
@@ -107,7 +107,8 @@ class PolicyCheck:
         """
         key = result.key
         if key.kind is FileKind.ZIP and result.source not in (SourceKind.UPSTREAM, SourceKind.VCS):
-            is_probed = key.module in self._probes  # a private module from a peer is probed without being due
+            # `needs_probe` ignores private modules, but those from peers are probed
+            is_probed = key.module in self._probes
             if has_waiting_client() and (is_probed or self.needs_probe(key)):
                 await self._wait(key.module)
             try:

@@ -37,8 +37,8 @@ class KnownProject:
     """A project directory and the module files that its last build needed.
 
     `needs` are the files that the build uses and go.sum lists, and `at` is the Unix time of that build. For a project
-    that has not been built for a while, only `zips` is kept: the PATH@VERSION names of its zips as one string, which
-    is cheap to load.
+    that is not among the `max_projects` most recent, only `zips` is kept: the PATH@VERSION names of its zips as one
+    string, which is cheap to load.
     """
 
     directory: str
@@ -102,7 +102,9 @@ class Projects:
         return sorted(project.directory for project in self._projects.copy().values() if project.uses(module))
 
     def report(self) -> ProjectsReport:
-        """Return the `projects` report, newest first, without deleted directories. Blocks. Raises StoreError."""
+        """Return the `projects` report, newest first. It omits deleted directories and projects that have only
+        `zips`. Blocks. Raises StoreError.
+        """
         recent = [known for known in self._projects.copy().values() if known.zips is None]
         existing = [known for known in reversed(recent) if _is_directory(known.directory)]
         return {"projects": list(map(self._report, existing))}

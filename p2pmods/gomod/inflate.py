@@ -1,12 +1,12 @@
-"""Raw deflate decompression and CRC-32, in two variants: EXACT for untrusted files, and FAST for the rest.
+"""Raw deflate and CRC-32. Decompression has two variants: EXACT for untrusted module zips, and FAST for the rest.
 
 EXACT uses zlib. FAST uses isal, which is twice as fast, and libdeflate, which is another quarter faster for streams
 that are completely in memory. All return the same bytes for every stream that Go's compress/flate accepts.
 
 But isal and libdeflate also accept streams that Go and zlib reject (incomplete Huffman codes). A malicious peer could
-therefore distribute a zip with the correct hash that no `go` command can read. So FAST is only for files that the
-`go` command would have received without p2pmods. zlib and Go agreed on all of 140,000 mutated and specially
-constructed streams.
+therefore distribute a zip with the correct hash that no `go` command can read. So a module zip may be read with FAST
+only if `go` would have received the same bytes without p2pmods. zlib and Go agreed on all of 140,000 mutated and
+specially constructed streams.
 """
 
 from __future__ import annotations

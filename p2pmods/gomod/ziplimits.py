@@ -11,7 +11,7 @@ class ZipLimits:
     """Limits for the strict zip reader. Sizes are in bytes."""
 
     # A zip that exceeds one of the next three limits is rejected. To reach them, a zip of Go's maximum size needs
-    # files of 2 kB on average, or names of 200 bytes.
+    # files smaller than 2 kB on average, or names longer than 200 bytes.
     max_entries: int = 1 << 18
     max_directory_size: int = 64 << 20
     # Memory for all file and directory names. Deep paths imply very many directories.

@@ -2,7 +2,7 @@
 
 `Mesh` calls the builders in the order of this file. Each takes the results of earlier ones. Events travel the other
 way, from a lower layer to a higher one, through callbacks that `Mesh` passes in as keyword arguments. The builders
-only store these callbacks, because the components that they use may not exist yet.
+must not call these callbacks, which may use components that do not exist yet.
 """
 
 from __future__ import annotations

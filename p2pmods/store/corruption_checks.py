@@ -223,7 +223,7 @@ _SCRUB_BATCH_SIZE: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class ScrubReport:
-    """The files and bytes read in one scrub, and the number of corrupt files that were quarantined."""
+    """The files and bytes read in one scrub, and the number of files that were corrupt or missing."""
 
     files: int
     bytes: int

@@ -37,7 +37,8 @@ class LogGrowth:
         """Return the first day on which `record` is known to have existed, or None if there is none up to `today`.
 
         A log only grows. So a day that has a larger tree than a later day was recorded by a wrong clock, as was any
-        day after `today`. Such days are ignored.
+        day after `today`. Days after `today` are ignored, and the search backward stops at the first inconsistent
+        day.
         """
         found, size_after = None, math.inf
         for day in sorted((day for day in self.sizes if day <= today), reverse=True):

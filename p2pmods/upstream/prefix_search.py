@@ -54,8 +54,8 @@ _current: ContextVar[PrefixProbe | None] = ContextVar("probe", default=None)
 class _ProbeResult:
     """The result of one request to a proxy.
 
-    `is_found` is None until the request ends, and stays None after any error other than "not found". A canceled
-    request counts as not found.
+    `is_found` is None until the request ends, and stays None after any error other than "not found" or an invalid
+    path. A canceled request counts as not found.
     """
 
     started: float
@@ -234,10 +234,10 @@ class PrefixProbe:
         for prefix in _prefixes(import_path):
             is_found = prefix != self.path and await self._proxy_has(step, prefix, request)
             if len(prefix) > len(self.path):
-                # Before a comma, an error ends the search too.
+                # If a comma follows this GOPROXY entry, an error ends the search too.
                 if is_found or (is_found is None and not step.fall_through_any):
                     return prefix
-            # Before a pipe, `go` moves on if the module that it found does not contain the package.
+            # If a pipe follows it, `go` moves on if the module that it found does not contain the package.
             elif is_found and (not step.fall_through_any or await self._is_package()):
                 return prefix
         return None

@@ -41,8 +41,8 @@ Content = tuple[bytes, int, IO[bytes]]  # A file's name, size and data.
 class ModuleTree(Protocol):
     """The source files of a module.
 
-    `files` are all the files in the tree. `time` is the commit time, or else the current time, in the format of an
-    `.info` file.
+    `files` are the candidates for the module's zip. `time` is the commit time, or else the current time, in the
+    format of an `.info` file.
     """
 
     files: list[SourceFile]
@@ -180,8 +180,8 @@ class GitTree:
     def _archive(self) -> Iterator[tarfile.TarFile]:
         """Run `git archive` with the settings that `go` uses, and yield the archive.
 
-        Only attributes in the repository's own directory override those in the tree. To leave the user's repository
-        unchanged, this creates a temporary one that borrows its objects.
+        `export-subst` and `export-ignore` must be turned off, which only $GIT_DIR/info/attributes can do. To leave
+        the user's repository unchanged, this creates a temporary one that borrows its objects.
         """
         objects = self._directory / os.fsdecode(self._git("rev-parse", "--git-path", "objects").removesuffix(b"\n"))
         object_format = "sha256" if len(self._commit) == 64 else "sha1"
@@ -269,7 +269,7 @@ class GitTree:
 def _environment() -> dict[str, str]:
     """Return the environment in which the `go` command and its proxies run Git.
 
-    Without it, a user who has Git LFS would get different files than they do.
+    Without it, a user who has Git LFS would get different files than a module proxy does.
     """
     inherited = {name: value for name, value in os.environ.items() if name not in _HOOK_VARIABLES}
     return {**inherited, "GIT_LFS_SKIP_SMUDGE": "1", "GIT_OPTIONAL_LOCKS": "0", "LC_ALL": "C"}

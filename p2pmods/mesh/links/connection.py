@@ -106,7 +106,9 @@ class Link:
     # Lifetime
 
     async def run(self) -> None:
-        """Perform the handshake, then serve until the link ends. Only cancellation propagates."""
+        """Perform the handshake, then serve until the link ends. Connection errors end the link and are not
+        raised.
+        """
         try:
             with self._scope:
                 async with trio.open_nursery() as self._nursery:

@@ -145,7 +145,7 @@ class Claim:
     - `avoid` lists the nodes that did not help.
     - `stalled` is the token of a lease whose fetcher delivers too little, or of the sender's own lease if it has
       given that up.
-    - `urgent` means that the sender will wait no longer, which makes the claim a complaint.
+    - `urgent` means that the sender will wait no longer, so the home considers replacing the fetcher (see `home.py`).
     - `claimant` is the original sender, if a home is forwarding the claim to a better one.
     """
 

@@ -1,7 +1,8 @@
 """A zip's piece list: the SHA-256 of each piece, signed by the node that creates the list.
 
 The creator extends the list while it downloads the zip. Each signature covers the length of the list so far and a
-hash chain over all of it, so any node can forward the list but only its creator can extend it.
+hash chain over all of it, so any node can forward the list but only its creator can extend it. (A finished zip has no
+token, and any provider may sign a list for it, as long as it agrees with the known hashes.)
 
 The list lets a node verify each piece separately. Whether the zip itself is the right one is verified once it is
 complete.

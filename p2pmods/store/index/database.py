@@ -1,7 +1,8 @@
 """The index's SQLite file: its schema, its connections, and recovery from corruption.
 
-There is one connection for reading and one for writing. The database uses a write-ahead log (WAL), so readers never
-wait for the writer, and the trio thread can do quick lookups while a worker commits.
+There is one connection for reading and one for writing; slow queries open a temporary one. The database uses a
+write-ahead log (WAL), so readers never wait for the writer, and the trio thread can do quick lookups while a worker
+commits.
 
 Any query may reveal corruption. The file is then set aside, a new index is built from the module files and the audit
 log, and the query is retried once.
@@ -14,10 +15,10 @@ lists the versions that must not be served, `answers` has saved upstream respons
 version seen of each module.
 
 SQLite does not notice a flipped bit inside a value. One such bit could poison a good version (through the `h1` of a
-file with a proof), release a poisoned one, or give the `go` command the wrong version. The rows of these four tables
-therefore carry a CRC-32 in the column `seal`, and a mismatch triggers a rebuild. The CRC does not cover three Unix
-times in `files`: `proof_next` (when to retry getting a proof), `last_requested`, and `last_read` (when the whole file
-was last read to verify it).
+file with a proof), release a poisoned one, or give the `go` command the wrong version. The rows of these four tables,
+unlike those of the others, therefore carry a CRC-32 in the column `seal`, and a mismatch triggers a rebuild. The CRC
+does not cover three Unix times in `files`: `proof_next` (when to retry getting a proof), `last_requested`, and
+`last_read` (when the whole file was last read to verify it).
 """
 
 from __future__ import annotations
