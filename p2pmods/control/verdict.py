@@ -50,13 +50,17 @@ def teams(swarms: list[SwarmReport]) -> list[SwarmReport]:
     return [swarm for swarm in swarms if swarm["name"] != PUBLIC]
 
 
+def is_untouched(report: StatusReport, go: GoReport) -> bool:
+    """Return whether nothing is set up: no node has run, `go` is unchanged, and no team has been joined."""
+    return report["node_id"] is None and not go["set_up"] and not teams(report.get("swarms", []))
+
+
 def verdict(report: StatusReport, go: GoReport, *, starts_on_demand: bool = False) -> VerdictReport:
     """Sum up `report`. `starts_on_demand` means that the next request starts the node if it is stopped."""
     is_available = report["api"] is not None or starts_on_demand
     attention = list(_problems(report, go, is_available=is_available))
     if not is_available:
-        is_new = report["node_id"] is None and not go["set_up"] and not teams(report.get("swarms", []))
-        text = "p2pmods is not set up yet." if is_new else "p2pmods is not running."
+        text = "p2pmods is not set up yet." if is_untouched(report, go) else "p2pmods is not running."
         return {"ok": False, "text": text, "attention": attention}
     state = "is running" if report["api"] else "starts on demand"
     if not go["uses_node"]:
@@ -75,7 +79,7 @@ def team_problem(team: SwarmReport) -> AttentionItem | None:
         return None
     if team["address"] is None:
         return _item(f"the node is not connected to team {name}", f"run `{suggest('logs')}` to see why")
-    rejoin = f"get a new invite with `p2pmods swarm invite {name}` on a teammate's machine, and join again"
+    rejoin = f"ask a teammate for a new invite, and run `{suggest('swarm join INVITE')}`"
     if rejected := [entry for entry in unreached if _OTHER_SWARM in entry["reason"]]:
         address = printable(rejected[0]["address"])
         return _item(f"the secret of team {name} seems outdated: the node at {address} does not accept it", rejoin)

@@ -36,7 +36,8 @@ class DoctorCheck(TypedDict):
     """The result of one check."""
 
     name: str
-    ok: bool
+    ok: bool  # False if the check found a problem
+    checked: bool  # False if there was nothing to check, or no way to check it
     text: str
     cure: str | None  # the suggested fix
 
@@ -45,6 +46,7 @@ class DoctorReport(TypedDict):
     """`doctor --json`."""
 
     checks: list[DoctorCheck]
+    set_up: bool  # False until a node has run, `go` has been pointed at it, or a team has been joined
 
 
 class HashReport(TypedDict):

@@ -13,18 +13,20 @@ from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.load_settings import data_directory
 from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.version_check import restart_hint
-from p2pmods.cli.commands.status import status_report_for
+from p2pmods.cli.commands.status import next_step, status_report_for, with_verdict
 from p2pmods.cli.doctor.disk_checks import check_disk
-from p2pmods.cli.doctor.finding import Finding, failed, fixable, go_reset_command, go_set_command, passed
+from p2pmods.cli.doctor.finding import Finding, failed, fixable, go_reset_command, go_set_command, passed, skipped
 from p2pmods.cli.doctor.node_checks import node_findings, sumdb_disabled
+from p2pmods.cli.go.goprivate import private_route_warning, team_patterns
 from p2pmods.cli.go.goproxy import redacted_value
-from p2pmods.cli.terminal.output import HINT, FailureLine, echo, echo_json, plural
+from p2pmods.cli.terminal.output import HINT, FailureLine, echo, echo_json, hint_lines, plural
 from p2pmods.config.load import GO_KEYS, load_config
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.private_patterns import VIA_NODE, go_pattern_problem, normalize_patterns
 from p2pmods.config.saved_port import LISTEN_PORT_FILE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_patterns import overbroad_pattern_error
+from p2pmods.control.verdict import is_untouched, teams
 from p2pmods.errors import P2pmodsError, UserError, printable
 from p2pmods.gocmd.env import go_env_reader
 from p2pmods.gocmd.settings import GoSettings
@@ -35,7 +37,10 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
-    from p2pmods.reports.local import DoctorReport
+    from p2pmods.reports.local import DoctorCheck, DoctorReport
+    from p2pmods.reports.status import GoReport, StatusReport
+
+NO_GO: Final = "not checked (the `go` command was not found)"
 
 # The label of each check, keyed by its name in the JSON output. A check that is not listed is shown by that name.
 _LABELS: Final = {
@@ -49,6 +54,8 @@ _LABELS: Final = {
     "upstream": "Upstream",
     "checksums": "Checksum database",
     "clock": "Clock",
+    "team": "Team",
+    "private": "Private modules",
     "peers": "Peers",
     "firewall": "Firewall",
     "network": "LAN",
@@ -59,70 +66,94 @@ _LABELS: Final = {
 
 def doctor(data: Path | None, *, as_json: bool) -> int:
     """Run the checks and print the results. Return 1 if any fails. Never starts a node."""
-    findings = list(_findings(data))
-    if as_json:
-        report: DoctorReport = {
-            "checks": [
-                {"name": finding.name, "ok": finding.remedy is None, "text": finding.text, "cure": finding.remedy}
-                for finding in findings
-            ]
-        }
-        echo_json(report)
-    else:
-        for line in format_findings(findings, sys.stdout.encoding):
-            echo(line)
-    return int(any(finding.remedy is not None for finding in findings))
-
-
-def format_findings(findings: Sequence[Finding], encoding: str | None) -> list[str]:
-    """Return a line for each check, a `hint:` line below each that failed, and a summary."""
-    tick, cross = _result_symbols(encoding)
-    labels = [_LABELS.get(finding.name, finding.name) for finding in findings]
-    width, lines = max(map(len, labels)), list[str]()
-    for label, finding in zip(labels, findings, strict=True):
-        if finding.remedy is None:
-            lines.append(f"{tick} {label:{width}}  {finding.text}")
-        else:
-            lines.append(FailureLine(f"{cross} {label:{width}}  {finding.text}"))
-            lines.append(f"{' ' * (len(cross) + width)}   hint: {finding.advice}")
-    problems = sum(finding.remedy is not None for finding in findings)
-    lines += ["", f"Found {plural(problems, 'problem')}." if problems else "No problems found."]
-    if {"node", "upstream", "versions"}.isdisjoint(finding.name for finding in findings):
-        lines.append("The network checks were skipped because the node is not running.")
-        lines.append(f"hint: start it with `{suggest('up')}`, then run `{suggest('doctor')}` again")
-    return lines
-
-
-def _result_symbols(encoding: str | None) -> tuple[str, str]:
-    try:
-        "✓✗".encode(encoding or "ascii")
-    except (UnicodeError, LookupError):
-        return "ok  ", "FAIL"
-    return "✓", "✗"
-
-
-def _findings(data: Path | None) -> Iterator[Finding]:
     directory, go = data_directory(data), _go_env()
     try:
         config = load_config({"data": str(directory)}, os.environ, lambda: go)
         node = find_node(directory)
-        report = status_report_for(directory)
+        status = with_verdict(status_report_for(directory), directory)
     except P2pmodsError as error:  # An invalid setting, an unresponsive node, or a locked or damaged store.
-        yield failed("node", str(error), f"fix this first, then run `{suggest('doctor')}` again")
-        return
+        findings = [failed("node", str(error), f"fix this first, then run `{suggest('doctor')}` again")]
+        is_set_up, closing = True, list[str]()
+    else:
+        findings = list(_findings(config, go, node, status))
+        is_set_up, closing = not is_untouched(status, status["go"]), _closing_lines(status, directory)
+    if as_json:
+        report: DoctorReport = {"checks": list(map(_check_report, findings)), "set_up": is_set_up}
+        echo_json(report)
+    else:
+        for line in format_findings(findings, sys.stdout.encoding, closing):
+            echo(line)
+    return int(any(finding.remedy is not None for finding in findings))
+
+
+def _check_report(finding: Finding) -> DoctorCheck:
+    return {
+        "name": finding.name,
+        "ok": finding.remedy is None,
+        "checked": finding.is_checked,
+        "text": finding.text,
+        "cure": finding.remedy,
+    }
+
+
+def _closing_lines(status: StatusReport, data: Path) -> list[str]:
+    """Return what the user still has to do before `go` uses a running node, if anything."""
+    advice = hint_lines(next_step(status, data))
+    if status["api"] is None and not is_untouched(status, status["go"]):
+        return ["The network checks were skipped because the node is not running.", *advice]
+    return [status["verdict"]["text"], *advice] if advice else []
+
+
+def format_findings(findings: Sequence[Finding], encoding: str | None, closing: Sequence[str] = ()) -> list[str]:
+    """Return a line for each check, a `hint:` line below each that failed, a summary and the `closing` lines.
+
+    If there are such lines, the summary does not say that all is well.
+    """
+    tick, cross, dash = _result_symbols(encoding)
+    labels = [_LABELS.get(finding.name, finding.name) for finding in findings]
+    width, lines = max(map(len, labels)), list[str]()
+    for label, finding in zip(labels, findings, strict=True):
+        if finding.remedy is None:
+            lines.append(f"{tick if finding.is_checked else dash} {label:{width}}  {finding.text}")
+        else:
+            lines.append(FailureLine(f"{cross} {label:{width}}  {finding.text}"))
+            lines.append(f"{' ' * (len(cross) + width)}   hint: {finding.advice}")
+    if problems := sum(finding.remedy is not None for finding in findings):
+        return [*lines, "", f"Found {plural(problems, 'problem')}.", *closing]
+    return [*lines, "", *(closing or ["No problems found."])]
+
+
+def _result_symbols(encoding: str | None) -> tuple[str, str, str]:
+    """Return the symbols for a check that passed, failed and was skipped."""
+    try:
+        "✓✗".encode(encoding or "ascii")
+    except (UnicodeError, LookupError):
+        return "ok  ", "FAIL", "-   "
+    return "✓", "✗", "-"
+
+
+def _findings(
+    config: Config, go: Mapping[str, str] | None, node: RunningNode | None, report: StatusReport
+) -> Iterator[Finding]:
     yield check_notices(config.notices)
     yield check_port(config, node)
-    yield check_goproxy(config, go or {}, node)
-    yield check_goflags(go or {})
-    yield check_private(go or {})
+    if go is None:
+        yield from (skipped(name, NO_GO) for name in ("GOPROXY", "GOFLAGS", "GOPRIVATE"))
+    else:
+        yield check_goproxy(config, go, node, uses_node=report["go"]["uses_node"])
+        yield check_goflags(go)
+        yield check_private(go)
+        yield from check_private_route(config.data, report["go"])
     yield check_certificates(os.environ)
-    yield check_disk(directory, report["trouble"])
-    alarms = len(report["alarms"])
-    yield fixable("alarms", plural(alarms, "active alarm"), suggest("alarms")) if alarms else passed("alarms", "none")
+    yield check_disk(config.data, report["trouble"])
+    yield check_alarms(report)
     if node is not None:
         yield from node_findings(report, config)
-    elif config.sumdb is None:
+        return
+    if config.sumdb is None:
         yield sumdb_disabled(config)
+    for team in teams(report["swarms"]):
+        yield skipped("team", f"{printable(team['name'])}: not checked (the node is not running)")
 
 
 def _go_env() -> Mapping[str, str] | None:
@@ -145,7 +176,9 @@ def check_port(config: Config, node: RunningNode | None) -> Finding:
     """Check that the node is listening on its proxy port, or would be able to."""
     if node is not None:
         return passed("port", f"the node is listening on {node.api}")
-    holder = find_listener(config.listen.host, config.listen.port) if config.listen.port else None
+    if not config.listen.port:
+        return skipped("port", "the node will pick a free port")
+    holder = find_listener(config.listen.host, config.listen.port)
     if holder is not None and config.origins["listen"] in ("default", LISTEN_PORT_FILE):
         return passed("port", f"{config.listen} is in use by {holder}; the node will pick a free port")
     if holder is not None:
@@ -155,8 +188,13 @@ def check_port(config: Config, node: RunningNode | None) -> Finding:
     return passed("port", f"{config.listen} is free")
 
 
-def check_goproxy(config: Config, go: Mapping[str, str], node: RunningNode | None) -> Finding:
-    """Check that GOPROXY is usable and, after `setup`, that it lists the running node first."""
+def check_goproxy(
+    config: Config, go: Mapping[str, str], node: RunningNode | None, *, uses_node: bool = False
+) -> Finding:
+    """Check that GOPROXY is usable and, after `setup`, that it lists the running node first.
+
+    `uses_node` says that it does so although `setup` may not have been run, as inside `p2pmods run`.
+    """
     record, value = read_setup_record(config.data), go.get("GOPROXY", "")
     shown = printable(redacted_value(value, config), 300)
     if go.get("GONOPROXY") == VIA_NODE and (record is None or not record.strict or value != record.written):
@@ -166,12 +204,15 @@ def check_goproxy(config: Config, go: Mapping[str, str], node: RunningNode | Non
         return fixable(
             "GOPROXY", "GOPROXY=off disables all module downloads", go_reset_command("GOPROXY", "off".__eq__)
         )
-    if record is None and not shown:
-        return passed("GOPROXY", "not checked (the `go` command was not found)")
+    if record is None and uses_node:
+        return passed("GOPROXY", "`go` uses the node first")
     if record is None:
-        return passed("GOPROXY", f"{shown} (run `{suggest('setup')}` to make `go` use the node first)")
-    if go and value != record.written:
-        return fixable("GOPROXY", f"`go` uses {shown} instead of the node", suggest("setup"))
+        return skipped("GOPROXY", f"`go` uses {shown or 'its default proxy'}, not the node")
+    if value != record.written:
+        text = f"`go` uses {shown} instead of the node"
+        if os.environ.get("GOPROXY"):
+            return fixable("GOPROXY", f"{text}, because the variable overrides Go's settings", "unset GOPROXY")
+        return fixable("GOPROXY", text, suggest(f"setup{' --strict' * record.strict}"))
     if node is None:
         start = f"start it with `{suggest('up')}`, or at every login with `{suggest('service install')}`"
         return failed("GOPROXY", f"`go` uses {record.node} first, but the node is not running", start)
@@ -216,6 +257,28 @@ def check_private(go: Mapping[str, str]) -> Finding:
     return passed("GOPRIVATE", printable(go.get("GOPRIVATE", "")) or "not set")
 
 
+def check_private_route(data: Path, go: GoReport) -> Iterator[Finding]:
+    """Check that `go` can get the teams' private modules from teammates. Yield nothing if no team shares any."""
+    try:
+        patterns, warning = printable(str(team_patterns(data)), 300), private_route_warning(data, os.environ)
+    except UserError as error:
+        yield failed("team", str(error), "join your teams again")
+        return
+    if not patterns:
+        return
+    if warning is None and go["uses_node"]:
+        yield passed("private", f"`go` requests {patterns} from the node")
+    else:
+        text = warning or f"`go` does not get {patterns} from teammates, because it does not use the node"
+        yield failed("private", text, f"run `{suggest('setup --strict')}`")
+
+
+def check_alarms(report: StatusReport) -> Finding:
+    if count := len(report["alarms"]):
+        return fixable("alarms", plural(count, "active alarm"), suggest("alarms"))
+    return passed("alarms", "none") if report["node_id"] else skipped("alarms", "not checked (no node has run yet)")
+
+
 def _pattern_problem(name: str, text: str) -> tuple[str, str] | None:
     """Return the problem with a list of private patterns and the probable intended value, or None if it is fine."""
     if (problem := go_pattern_problem(name, text)) is not None:
@@ -235,4 +298,6 @@ def check_certificates(environ: Mapping[str, str]) -> Finding:
             if not Path(path).exists():
                 text = f"{name} points to {printable(path)}, which does not exist, so TLS verification will fail"
                 return fixable(name, text, f"unset {name}")
-    return passed("SSL_CERT_FILE", printable(environ.get("SSL_CERT_FILE", "")) or "system trust store")
+    if paths := environ.get("SSL_CERT_FILE") or environ.get("SSL_CERT_DIR"):
+        return passed("SSL_CERT_FILE", printable(paths))
+    return skipped("SSL_CERT_FILE", "not checked (the system trust store is used)")

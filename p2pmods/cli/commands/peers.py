@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import math
 import sys
+from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.load_settings import data_directory
 from p2pmods.cli.report.mesh import (
     NOT_RUNNING,
+    ONLINE_STATES,
+    PUBLIC,
+    all_peers,
     mesh_advice,
     mesh_rows,
-    online_peers,
     peer_name,
     resume_hint,
     start_hint,
 )
+from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import (
     HINT,
     echo,
@@ -30,12 +35,13 @@ from p2pmods.cli.terminal.output import (
 from p2pmods.errors import UserError, printable
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.reports.build_cache import PackageTraffic
     from p2pmods.reports.common import TrafficReport
-    from p2pmods.reports.mesh import OfferedReport, PeerReport, PeersReport
+    from p2pmods.reports.mesh import OfferedFile, OfferedReport, PeerReport, PeersReport, PeerSummary
 
 # The displayed form of each peer state. A leaf is a node that keeps no part of the swarm's directory.
 _STATES: Final = {
@@ -64,23 +70,39 @@ def format_peers(report: PeersReport, own_address: str | None, width: int | None
 
     `own_address` is this node's peer address. The table is shortened to fit in `width`.
     """
-    mesh, peers = report["mesh"], report["peers"]
+    mesh, peers = report["mesh"], all_peers(report)
     if mesh["state"] == "off" and mesh["problem"] == NOT_RUNNING:
         return ["p2pmods is not running.", *hint_lines(start_hint())]
     lines, advice = table(mesh_rows(report, own_address)), hint_lines(*mesh_advice(report))
     if not peers:
         return [*lines, *advice]
-    head = ("PEER", "STATE", "ADDRESS", "LATENCY", "SENT", "RECEIVED", "VERSION")
-    ordered = sorted(
-        peers, key=lambda peer: (peer not in online_peers(peers), peer["rtt_ms"] is None, peer["rtt_ms"])
+    peers.sort(key=_peer_order)
+    traffic = {peer["node_id"]: peer for peer in report.get("all_peers", report["peers"])}
+    compiled = report["compiled"]["peers"] if "compiled" in report else {}
+    head = ("PEER", "STATE", "SWARM", "ADDRESS", "LATENCY", "SENT", "RECEIVED", "COMPILED PACKAGES", "VERSION")
+
+    def layout(format_traffic: Callable[[TrafficReport], str], *omitted: str) -> list[str]:
+        rows = [head] + [
+            _peer_row(peer, traffic.get(peer["node_id"]), compiled.get(peer["node_id"]), format_traffic)
+            for peer in peers
+        ]
+        shown = [title not in omitted and (title != "COMPILED PACKAGES" or bool(compiled)) for title in head]
+        return table(list(compress(row, shown)) for row in rows)
+
+    layouts = (
+        layout(_bytes_and_files_text),
+        layout(_bytes_text),
+        layout(_bytes_text, "VERSION"),
+        layout(_bytes_text, "VERSION", "LATENCY"),
     )
-    full, brief = (
-        [head, *(_peer_row(peer, format_traffic) for peer in ordered)]
-        for format_traffic in (_bytes_and_files_text, _bytes_text)
-    )
-    layouts = table(full), table(brief), table(row[:-1] for row in brief)
     rows = next((rows for rows in layouts if width is None or max(map(len, rows)) <= width), layouts[-1])
     return [*lines, "", *rows, *advice]
+
+
+def _peer_order(peer: PeerSummary) -> tuple[bool, bool, float]:
+    """Sort online peers first, among them teammates, and then the nearest."""
+    latency = math.inf if peer["rtt_ms"] is None else peer["rtt_ms"]
+    return peer["state"] not in ONLINE_STATES, not peer["teammate"], latency
 
 
 def _bytes_and_files_text(counts: TrafficReport) -> str:
@@ -91,14 +113,24 @@ def _bytes_text(counts: TrafficReport) -> str:
     return size(counts["bytes"]) if counts["bytes"] else "-"
 
 
-def _peer_row(peer: PeerReport, format_traffic: Callable[[TrafficReport], str]) -> tuple[str, ...]:
+def _peer_row(
+    peer: PeerSummary,
+    traffic: PeerReport | None,
+    compiled: PackageTraffic | None,
+    format_traffic: Callable[[TrafficReport], str],
+) -> tuple[str, ...]:
+    """Return a peer's cells. `traffic` is None for a teammate whose traffic an older node does not report."""
+    swarms = sorted(peer["swarms"], key=PUBLIC.__eq__)
+    packages = () if compiled is None else (("sent", compiled["given"]), ("received", compiled["received"]))
     return (
         peer_name(peer),
         _STATES.get(peer["state"], printable(peer["state"])),
+        ", ".join(name if name == PUBLIC else f"team {printable(name)}" for name in swarms),
         printable(peer["address"] or "-"),
         "-" if peer["rtt_ms"] is None else f"{peer['rtt_ms']:.1f} ms",
-        format_traffic(peer["given"]),
-        format_traffic(peer["received"]),
+        "unknown" if traffic is None else format_traffic(traffic["given"]),
+        "unknown" if traffic is None else format_traffic(traffic["received"]),
+        ", ".join(f"{counts['packages']:,} {verb}" for verb, counts in packages if counts["packages"]) or "-",
         printable(peer.get("version") or "-"),
     )
 
@@ -114,7 +146,7 @@ def offered(data: Path | None, *, as_json: bool) -> None:
 
 
 def format_offered(report: OfferedReport) -> list[str]:
-    """Format a line for each offered module version and a total, or the reason why nothing is offered."""
+    """Format a line for each offered module version and the totals, or the reason why nothing is offered."""
     mesh, files = report["mesh"], report["files"]
     if mesh["state"] == "off":
         problem, advice = split_hint(mesh["problem"] or "")
@@ -123,24 +155,54 @@ def format_offered(report: OfferedReport) -> list[str]:
         return ["Nothing is offered because uploads are paused.", *hint_lines(resume_hint())]
     if reason := mesh.get("reluctance"):
         return [f"Nothing is offered because uploads are suspended ({printable(reason)})."]
-    database = printable(mesh["database"])
-    if not files:
-        return [f"Nothing is offered yet because no cached module has been verified against {database}."]
-    kinds: dict[tuple[str, str], list[str]] = {}
-    sizes: dict[tuple[str, str], int] = {}
+    swarms = report.get("swarms", [mesh["swarm"]])
+    teams = [f"team {printable(name)}" for name in swarms if name != PUBLIC]
+    database, audience = printable(mesh["database"]), "anyone" if PUBLIC in swarms else join_with_and(teams)
+    groups: dict[str, list[OfferedFile]] = {}
+    for file in report.get("private", []):
+        groups.setdefault(f"team {printable(file['team'])}", []).append(file)
+    rows = _module_rows(files, audience)
+    totals = [f"Offering {_total_text(files, 'module')} to {audience}, verified against {database}."] * bool(files)
+    for team, private in groups.items():
+        rows += _module_rows(private, f"{team} (private)")
+        totals.append(f"Offering {_total_text(private, 'private module')} to {team} only.")
+    if (compiled := report.get("compiled")) and compiled["packages"]:
+        packages = f"{plural(compiled['packages'], 'compiled package')} ({size(compiled['bytes'])})"
+        totals.append(f"Offering {packages} to {join_with_and(teams)} only.")
+    if not totals:
+        totals.append(f"Nothing is offered yet because no cached module has been verified against {database}.")
+    if teams:
+        totals.append("A teammate can also download any cached public module whose hash is in their go.sum.")
+    if "private" not in report:
+        totals.append("The running node is too old to list the private modules and compiled packages that it offers.")
+    return [*table([("MODULE", "FILES", "SIZE", "OFFERED TO"), *rows]), "", *totals] if rows else totals
+
+
+def _by_module(files: Sequence[OfferedFile]) -> dict[str, list[OfferedFile]]:
+    modules: dict[str, list[OfferedFile]] = {}
     for file in files:
-        module = (file["module"], file["version"])
-        kinds.setdefault(module, []).append(file["kind"])
-        sizes[module] = sizes.get(module, 0) + file["bytes"]
-    rows = [
-        (printable("@".join(module)), ", ".join(names).replace("mod", "go.mod"), size(sizes[module]))
-        for module, names in kinds.items()
+        modules.setdefault(f"{file['module']}@{file['version']}", []).append(file)
+    return modules
+
+
+def _module_rows(files: Sequence[OfferedFile], audience: str) -> list[tuple[str, ...]]:
+    return [
+        (
+            printable(name),
+            ", ".join(file["kind"] for file in group).replace("mod", "go.mod"),
+            size(sum(file["bytes"] for file in group)),
+            audience,
+        )
+        for name, group in _by_module(files).items()
     ]
-    modules = sum("zip" in names for names in kinds.values())
-    others = len(kinds) - modules
+
+
+def _total_text(files: Sequence[OfferedFile], noun: str) -> str:
+    """Count the versions that have a zip, and separately those with only a go.mod file."""
+    modules = sum(file["kind"] == "zip" for file in files)
+    others = len(_by_module(files)) - modules
     bare = f" and the go.mod file{'s' * (others > 1)} of {plural(others, 'other version')}" if others else ""
-    total = f"{plural(modules, 'module')}{bare} ({size(report['bytes'])})"
-    return [*table([("MODULE", "FILES", "SIZE"), *rows]), "", f"Offering {total}, verified against {database}."]
+    return f"{plural(modules, noun)}{bare} ({size(sum(file['bytes'] for file in files))})"
 
 
 def pause(data: Path | None, *, paused: bool, as_json: bool) -> None:

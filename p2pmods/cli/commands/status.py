@@ -1,4 +1,7 @@
-"""`p2pmods status`: report on the node's cache, peers and traffic. Without a running node, read from disk."""
+"""`p2pmods status`: say whether p2pmods is working. Without a running node, read from disk.
+
+`cli/report/status_summary.py` formats the default output, and this file that of `--verbose`.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +10,14 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.client.load_settings import NoStore, data_directory
+from p2pmods.cli.client.load_settings import NoStore, data_directory, load_settings
 from p2pmods.cli.client.node_or_disk import connect_to_node
-from p2pmods.cli.doctor.disk_checks import DISK_HINT
+from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.report.failures import display_name
-from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, start_hint
+from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, start_hint, swarm_text, swarms_of
 from p2pmods.cli.report.session_summary import missing_text, sources_text
+from p2pmods.cli.report.status_summary import go_text, node_text, problem_lines, saved_text, summary_lines
 from p2pmods.cli.terminal.output import (
-    HINT,
     FailureLine,
     ago,
     date,
@@ -31,7 +34,10 @@ from p2pmods.cli.terminal.output import (
     table,
     upstream_text,
 )
-from p2pmods.errors import printable
+from p2pmods.config.joined_swarms import read_joined_swarms
+from p2pmods.control.verdict import go_report, is_untouched, verdict
+from p2pmods.errors import UserError, printable
+from p2pmods.gocmd.settings import GoSettings
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
@@ -39,6 +45,7 @@ if TYPE_CHECKING:
 
     from p2pmods.reports.alarms import AlarmSummary
     from p2pmods.reports.common import TrafficReport
+    from p2pmods.reports.mesh import SwarmReport
     from p2pmods.reports.sessions import CommandReport
     from p2pmods.reports.status import CacheReport, FailureReport, PrivacyReport, StatusReport, SumdbReport
 
@@ -47,14 +54,22 @@ MAX_SHOWN = 5  # Maximum number of commands, failures and alarms to print. --jso
 _SUMDB_STATES = {"unreached": "not contacted yet", "frozen": "frozen because it signed conflicting trees"}
 
 
-def status(data: Path | None, *, as_json: bool) -> None:
+def status(data: Path | None, *, as_json: bool, verbose: bool = False) -> None:
     """Print the status. Never starts a node."""
     directory = data_directory(data)
     report = status_report_for(directory)
+    shown = with_verdict(report, directory)
     if as_json:
-        echo_json(report)
+        echo_json({**report, "go": shown["go"], "verdict": shown["verdict"]})
         return
-    for line in format_status(report, directory):
+    advice = next_step(shown, directory)
+    if verbose:
+        lines = format_status(shown, directory, advice)
+    elif is_untouched(shown, shown["go"]):
+        lines = [shown["verdict"]["text"], *hint_lines(advice)]
+    else:
+        lines = summary_lines(shown, advice, bypasses_teams=_bypasses_teams(directory))
+    for line in lines:
         echo(line)
 
 
@@ -68,27 +83,59 @@ def status_report_for(data: Path) -> StatusReport:
     return status_report(StoreStatistics(), None, None)
 
 
-def format_status(report: StatusReport, data: Path) -> list[str]:
-    """Format `report` for a person: a headline, sections of labeled rows, recent activity, alarms and advice."""
-    if report["api"]:
-        headline = f"p2pmods is running at {report['api']} (uptime {duration(report['uptime_s'] or 0)})."
+def with_verdict(report: StatusReport, data: Path) -> StatusReport:
+    """Return `report` with `go` and `verdict` as they are in this shell, and with the swarms of a stopped node."""
+    report = report.copy()
+    if report["api"] is None:
+        report["swarms"] = _saved_swarms(data)
     else:
-        headline = "p2pmods is not running. This report was read from its data directory."
+        report["swarms"] = swarms_of(report)
+    report["go"] = go_report(data, GoSettings(os.environ).get("GOPROXY"), report["api"])
+    report["verdict"] = verdict(report, report["go"])
+    return report
+
+
+def _saved_swarms(data: Path) -> list[SwarmReport]:
+    """Return the swarms that the node will join when it starts, or none if its settings cannot be read."""
+    try:
+        config = load_settings({"data": str(data)}, show_notices=False)
+        patterns = {config.swarm.name: ""} | {name: str(t.patterns) for name, t in read_joined_swarms(data).items()}
+    except UserError:
+        return []
+    return [{"name": name, "members": 0, "address": None, "patterns": text} for name, text in patterns.items()]
+
+
+def _bypasses_teams(data: Path) -> bool:
+    try:
+        return private_route_warning(data, os.environ) is not None
+    except UserError:  # The list of teams is damaged, so the report has no private patterns to comment on.
+        return False
+
+
+def next_step(report: StatusReport, data: Path) -> str:
+    """Return the advice that goes with the verdict of `report`, or "" if the node is running and in use."""
+    go = report["go"]
+    if is_untouched(report, go):
+        return f"run `{suggest('init')}` to set it up, or `{suggest('join INVITE')}` to join a team"
+    if report["api"] is None:
+        return start_hint()
+    return "" if go["uses_node"] or go["set_up"] else f"run `{suggest('setup')}` to make `go` use it"
+
+
+def format_status(report: StatusReport, data: Path, advice: str = "") -> list[str]:
+    """Format `status --verbose` for a report from `with_verdict`. `advice` goes with the verdict."""
     groups = {
         "Node": _node_rows(report, data),
         "Cache": _cache_rows(report),
-        "Network": _network_rows(report) if report["api"] else [],
+        "Network": _network_rows(report) if report["api"] else _saved_swarm_rows(report),
         "Traffic (all time)": _traffic_rows(report),
-        "Today": _today_rows(report.get("today")),
+        "Today": [("Saved", saved_text(report))],
     }
-    problems = _problems(report)
-    footer = [
-        *(FailureLine(f"warning: {problem}") for problem, _ in problems),
-        *hint_lines(*(advice for _, advice in problems), *(mesh_advice(report) if report["api"] else [])),
-    ]
+    footer = problem_lines(report["verdict"]["attention"])
+    footer += [line for line in hint_lines(*(mesh_advice(report) if report["api"] else [])) if line not in footer]
     return [
-        headline,
-        *hint_lines("" if report["api"] else start_hint()),
+        report["verdict"]["text"],
+        *hint_lines(advice),
         *sections(groups),
         *(["", *footer] if footer else []),
         *_command_lines(report.get("commands", [])),
@@ -99,16 +146,23 @@ def format_status(report: StatusReport, data: Path) -> list[str]:
 
 def _node_rows(report: StatusReport, data: Path) -> list[tuple[str, str]]:
     return [
+        ("State", node_text(report) if report["api"] else "stopped (this report was read from its data directory)"),
         *([("Name", printable(name))] if (name := report.get("name")) else []),
         ("ID", report["node_id"] or "not assigned yet"),
         ("Data directory", str(data)),
+        ("Go", go_text(report["go"])),
     ]
+
+
+def _saved_swarm_rows(report: StatusReport) -> list[tuple[str, str]]:
+    return labeled("Swarms", [swarm_text(swarm["name"]) for swarm in report.get("swarms", [])])
 
 
 def _cache_rows(report: StatusReport) -> list[tuple[str, str]]:
     held = report["held"]
     rows = [
         ("Modules", _modules_text(held)),
+        *([("Private modules", f"{private:,}")] if (private := held.get("private")) else []),
         ("Disk usage", _disk_usage(held)),
         ("Unverified files", _unproven_text(held["unproven"])),
     ]
@@ -184,27 +238,8 @@ def _traffic_rows(report: StatusReport) -> list[tuple[str, str]]:
     ]
 
 
-def _today_rows(today: dict[str, TrafficReport] | None) -> list[tuple[str, str]]:
-    """Return a row with the bytes that peers and the cache supplied since midnight. Older nodes send None."""
-    if not today:
-        return []
-    peers, local = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]
-    saved = f"{size(peers + local)} ({size(peers)} from peers, {size(local)} from the cache)"
-    return [("Downloads saved", saved)] if peers + local else []
-
-
 def _traffic_text(traffic: TrafficReport) -> str:
     return f"{size(traffic['bytes'])} ({plural(traffic['files'], 'file')})" if traffic["files"] else "none"
-
-
-def _problems(report: StatusReport) -> list[tuple[str, str]]:
-    """Return the warnings about the disk, the checksum database and the private patterns, each with its advice."""
-    texts = list(private["problems"]) if (private := report.get("private")) else []
-    if trouble := report.get("trouble"):
-        texts.insert(0, f"{trouble}{HINT}{DISK_HINT}")
-    if (sumdb := report.get("sumdb")) and (problem := sumdb.get("problem")):
-        texts.append(f"checksum database: {problem}")
-    return [split_hint(text) for text in texts if text]
 
 
 def _command_lines(commands: list[CommandReport]) -> list[str]:
@@ -217,7 +252,7 @@ def _command_lines(commands: list[CommandReport]) -> list[str]:
         name = printable(command["command"], 60) + f" ({command['count']:,} commands)" * (command["count"] > 1)
         directory = f"~{os.sep}{directory.removeprefix(home)}" if directory.startswith(home) else directory
         waited = "running" if command["running"] else duration(command["waited_s"])
-        rows.append((when, name, printable(directory), waited, sources_text(command)))
+        rows.append((when, name, printable(directory), waited, _downloads_text(command)))
     if not rows:
         return []
     head, *lines = table([("TIME", "COMMAND", "DIRECTORY", "WAITED", "DOWNLOADED"), *rows], indent="  ")
@@ -227,6 +262,16 @@ def _command_lines(commands: list[CommandReport]) -> list[str]:
         if command["missing"]:
             result.append(FailureLine(margin + missing_text(command["missing"])))
     return result
+
+
+def _downloads_text(command: CommandReport) -> str:
+    parts = [sources_text(command)]
+    if (zips := command.get("zips")) and (private := zips.get("private")):
+        parts[0] += f" ({private:,} private)"
+    if compiled := command.get("compiled"):
+        packages = plural(compiled["packages"], "compiled package")
+        parts.append(f"{packages} from {plural(compiled['peers'], 'teammate')}")
+    return "; ".join(parts)
 
 
 def _failure_lines(failures: list[FailureReport]) -> list[str]:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.doctor.finding import Finding, failed, passed
 from p2pmods.cli.terminal.output import size
+from p2pmods.control.verdict import DISK_HINT
 from p2pmods.errors import printable
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import network_file_system_type, sync
@@ -18,7 +19,6 @@ if TYPE_CHECKING:
 
 MIN_FREE_BYTES: Final = 1 << 30  # Free bytes below which the disk counts as full.
 MAX_WRITE_DURATION: Final = 0.5  # Seconds allowed to write and sync a small file. A hard disk needs a few hundredths.
-DISK_HINT: Final = "free up disk space, or set P2PMODS_DATA to a directory on another disk"
 
 
 def check_disk(data: Path, write_problem: str | None) -> Finding:

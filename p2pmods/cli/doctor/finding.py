@@ -22,13 +22,15 @@ _DEFAULTS: Final = {"GOPROXY": "direct", "GOSUMDB": "sum.golang.org"}
 class Finding:
     """The result of one check.
 
-    `remedy` is None if the check passed. Otherwise it is advice, or a bare shell command if `is_command` is set.
+    `remedy` is None if the check found no problem. Otherwise it is advice, or a bare shell command if `is_command` is
+    set. `is_checked` is False if there was nothing to check, or no way to check it.
     """
 
     name: str
     text: str
     remedy: str | None
     is_command: bool = False
+    is_checked: bool = True
 
     @property
     def advice(self) -> str | None:
@@ -39,6 +41,11 @@ class Finding:
 def passed(name: str, text: str) -> Finding:
     """Return a check that passed."""
     return Finding(name, text, None)
+
+
+def skipped(name: str, text: str) -> Finding:
+    """Return a check that neither passed nor failed. `text` says why."""
+    return Finding(name, text, None, is_checked=False)
 
 
 def failed(name: str, text: str, remedy: str) -> Finding:

@@ -7,23 +7,28 @@ to the label that users see, such as "Uploads" for `metered`.
 from __future__ import annotations
 
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods import __version__
 from p2pmods.cli.client.version_check import describe_mismatch, restart_hint
-from p2pmods.cli.doctor.finding import Finding, failed, fixable, go_reset_command, passed
+from p2pmods.cli.doctor.finding import Finding, failed, fixable, go_reset_command, passed, skipped
 from p2pmods.cli.report.mesh import (
     UNREACHABLE_PEER_HINT,
-    is_large_swarm,
+    all_peers,
     online_peers,
     peer_name,
     peers_text,
     short_node_id,
+    swarms_of,
+    teammates_text,
     unreachable_lines,
     uploads_text,
 )
 from p2pmods.cli.terminal.output import duration, plural, split_hint, upstream_text
-from p2pmods.errors import MESH_OFF, SUMDB_OFF, printable
+from p2pmods.config.joined_swarms import read_joined_swarms
+from p2pmods.control.verdict import team_problem, teams
+from p2pmods.errors import MESH_OFF, SUMDB_OFF, UserError, printable
 from p2pmods.suggested_commands import suggest
 from p2pmods.system import macos
 
@@ -31,7 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from p2pmods.config import Config
-    from p2pmods.reports.mesh import MeshReport, PeerSummary
+    from p2pmods.reports.mesh import MeshReport, PeerSummary, SwarmReport
     from p2pmods.reports.status import HealthReport, StatusReport, UpstreamReport
 
 MAX_CLOCK_ERROR: Final = 300.0  # Seconds. A larger error breaks certificate checks and file ages.
@@ -53,14 +58,16 @@ def node_findings(report: StatusReport, config: Config) -> Iterator[Finding]:
     if mesh["state"] == "off":
         yield check_mesh_off(mesh["problem"] or "", config)
         return
-    online = online_peers(report["peers"])
-    yield check_peers(mesh, online)
-    yield check_firewall(report, online)
-    yield check_client_isolation(health)
+    swarms, peers = swarms_of(report), all_peers(report)
+    online = online_peers(peers)
+    yield from map(check_team, teams(swarms))
+    yield check_peers(swarms, online, _invite_addresses(config))
+    yield check_firewall(swarms, report["uptime_s"] or 0)
+    yield check_client_isolation(health, has_discovered=mesh["mdns"] and bool(online))
     yield check_mdns(mesh, health["mdns"])
     yield check_vpn(health["vpn"])
     yield check_uploads(mesh, config)
-    yield check_versions(health["outdated"], report["peers"])
+    yield check_versions(health["outdated"], peers)
 
 
 def _connection_failure(subject: str, text: str, remedy: str) -> Finding:
@@ -90,7 +97,8 @@ def check_upstream(upstream: UpstreamReport, health: HealthReport) -> Finding:
         return _connection_failure(
             "upstream", text, "check the internet connection, and set HTTPS_PROXY if your network requires it"
         )
-    return passed("upstream", upstream_text(upstream))
+    text = upstream_text(upstream)
+    return passed("upstream", text) if text == "online" else skipped("upstream", text)
 
 
 def check_sumdb(report: StatusReport, config: Config) -> Finding:
@@ -105,7 +113,7 @@ def check_sumdb(report: StatusReport, config: Config) -> Finding:
         return failed("checksums", f"{name} has not been reached, so new modules cannot be verified", advice)
     if state == "off":
         return sumdb_disabled(config)
-    return passed("checksums", f"{name}{' (not contacted yet)' * (state == 'unreached')}")
+    return skipped("checksums", f"{name} (not contacted yet)") if state == "unreached" else passed("checksums", name)
 
 
 def sumdb_disabled(config: Config) -> Finding:
@@ -121,7 +129,7 @@ def sumdb_disabled(config: Config) -> Finding:
 def check_clock(error: float | None) -> Finding:
     """Check the system clock. `error` is the number of seconds that it is ahead of the upstream's, if known."""
     if error is None:
-        return passed("clock", "not checked (the upstream has not reported the time yet)")
+        return skipped("clock", "not checked (the upstream has not reported the time yet)")
     if abs(error) > MAX_CLOCK_ERROR:
         side = "ahead of" if error > 0 else "behind"
         remedy = f"enable time synchronization{' with `timedatectl set-ntp true`' * (sys.platform == 'linux')}"
@@ -133,43 +141,70 @@ def check_mesh_off(problem: str, config: Config) -> Finding:
     reason, advice = split_hint(problem)
     text = f"peer sharing is off: {reason}"
     if reason in (MESH_OFF, SUMDB_OFF) or not config.mesh or config.sumdb is None:
-        return passed("peers", text)
+        return skipped("peers", text)
     return failed("peers", text, advice or f"run `{suggest('config')}` and check `mesh`, `sumdb` and `swarm`")
 
 
-def check_peers(mesh: MeshReport, online: list[PeerSummary]) -> Finding:
-    if lines := unreachable_lines(mesh):
-        return _connection_failure("peers", lines[0], UNREACHABLE_PEER_HINT)
-    return passed("peers", peers_text(online))
+def check_team(team: SwarmReport) -> Finding:
+    """Check that a teammate is connected."""
+    if (problem := team_problem(team)) is not None:
+        return _connection_failure("team", problem["text"], problem["hint"])
+    return passed("team", f"{printable(team['name'])}: {teammates_text(team)}")
 
 
-def check_firewall(report: StatusReport, online: list[PeerSummary]) -> Finding:
-    """Check that peers can connect to this node. Only a reachable node gets the role `director`."""
-    address = printable(report["peer"] or "")
-    if report["mesh"]["role"] == "director":
-        return passed("firewall", f"peers can connect to {address}")
-    if is_large_swarm(report["mesh"]):
-        return passed("firewall", "not checked (not every node needs incoming connections in a swarm this large)")
-    if not online or (report["uptime_s"] or 0) < FIREWALL_CHECK_DELAY:
-        return passed("firewall", "not checked (no peer has tried to connect yet)")
-    port = address.rpartition(":")[2]
-    advice = f"allow incoming TCP and UDP on port {port} in this machine's firewall"
-    return failed("firewall", f"peers are online, but none can connect to {address}", advice)
+def _invite_addresses(config: Config) -> set[str]:
+    """Return the addresses that the node knows only from invites."""
+    with suppress(UserError):  # `check_private_route` reports a damaged list of teams.
+        invited = {address for team in read_joined_swarms(config.data).values() for address in team.peers}
+        return set(map(str, invited.difference(config.peers)))
+    return set()
 
 
-def check_client_isolation(health: HealthReport) -> Finding:
+def check_peers(swarms: list[SwarmReport], online: list[PeerSummary], optional: set[str]) -> Finding:
+    """Check that the configured peers respond, except at the `optional` addresses: an invite's author may be away."""
+    for swarm in swarms:
+        unreached = [entry for entry in swarm.get("unreached", []) if entry["address"] not in optional]
+        # A configured address is tried in every swarm, but its node may be in only one of them.
+        if unreached and swarm is swarms[0]:
+            text = unreachable_lines({**swarm, "unreached": unreached})[0]
+            return _connection_failure("peers", text, UNREACHABLE_PEER_HINT)
+    return (passed if online else skipped)("peers", peers_text(online))
+
+
+def check_firewall(swarms: list[SwarmReport], uptime: float) -> Finding:
+    """Check that peers can connect to this node in each swarm. Only a reachable node stays a `director`."""
+    reachable, skip_reason = [], "no peer has tried to connect yet"
+    for swarm in swarms:
+        address = printable(swarm["address"] or "")
+        if not swarm["members"] or "role" not in swarm:
+            continue
+        if swarm["role"] == "director":
+            reachable.append(address)
+        elif swarm.get("crowded"):
+            skip_reason = "not every node needs incoming connections in a swarm this large"
+        elif uptime >= FIREWALL_CHECK_DELAY:
+            advice = f"allow incoming TCP and UDP on port {address.rpartition(':')[2]} in this machine's firewall"
+            return failed("firewall", f"peers are online, but none can connect to {address}", advice)
+    if not reachable:
+        return skipped("firewall", f"not checked ({skip_reason})")
+    return passed("firewall", f"peers can connect to {' and '.join(reachable)}")
+
+
+def check_client_isolation(health: HealthReport, *, has_discovered: bool) -> Finding:
     """Check that every peer discovered by mDNS responds. `silent` in the report counts those that do not."""
     if count := health["silent"]:
         text = f"cannot connect to {plural(count, 'peer')} discovered by mDNS; the network may isolate its clients"
         if health["vpn"]:
             return failed("network", text, "allow local network access in your VPN's settings")
         return failed("network", text, "start every node with `--peer HOST`, where HOST is a node on a wired network")
+    if not has_discovered:
+        return skipped("network", "not checked (mDNS has discovered no peer)")
     return passed("network", "no connection problems detected")
 
 
 def check_mdns(mesh: MeshReport, problem: str | None) -> Finding:
     if not mesh["mdns"]:
-        return passed("mDNS", "off (peers must be configured with --peer)")
+        return skipped("mDNS", "off (peers must be configured with --peer)")
     if problem is not None:
         return _connection_failure(
             "mDNS", split_hint(problem)[0], "allow UDP port 5353, or connect with `--peer HOST`"
@@ -194,7 +229,7 @@ def check_uploads(mesh: MeshReport, config: Config) -> Finding:
     if reason and "metered" in reason and config.metered is None:
         advice = "if this connection has no data cap, restart the node with `--metered no`"
         return failed("metered", f"suspended ({printable(reason)})", advice)
-    return passed("metered", uploads_text(mesh))
+    return (skipped if reason or mesh["state"] == "paused" else passed)("metered", uploads_text(mesh))
 
 
 def check_versions(outdated: list[str], peers: list[PeerSummary]) -> Finding:
@@ -204,6 +239,8 @@ def check_versions(outdated: list[str], peers: list[PeerSummary]) -> Finding:
         listed = ", ".join(names.get(node, short_node_id(node)) for node in outdated[:4])
         text = f"{plural(len(outdated), 'peer')} too old to support some requests: {listed}"
         return failed("versions", text, "upgrade p2pmods on those machines")
+    if not online_peers(peers):
+        return skipped("versions", f"{__version__}, no peers to compare with")
     others = [
         f"{peer_name(peer)} {printable(version)}"
         for peer in online_peers(peers)

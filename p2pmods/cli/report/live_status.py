@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.cli.report.mesh import online_peers, peer_names_text, seed_text
+from p2pmods.cli.report.mesh import all_peers, online_peers, peer_names_text, seed_text
 from p2pmods.cli.terminal.output import cached_text, plural, size, upstream_text
 from p2pmods.logs import CLEAR_LINE, BestEffortStream
 from p2pmods.suggested_commands import suggest
@@ -50,10 +50,10 @@ def status_line(status: StatusReport, width: int | None = None) -> str:
     held, traffic, mesh = status["held"], status["traffic"], status["mesh"]
     served = sum(kind["bytes"] for kind in traffic.values())
     from_upstream = sum(traffic[kind]["bytes"] for kind in ("upstream", "vcs") if kind in traffic)
-    parts = []
+    parts, online = [], online_peers(all_peers(status))
     if status["alarms"]:
         parts.append(f"{plural(len(status['alarms']), 'ALARM', 'ALARMS')} (run `{suggest('alarms')}`)")
-    parts.append("peer sharing off" if mesh["state"] == "off" else plural(len(online_peers(status["peers"])), "peer"))
+    parts.append("peer sharing off" if mesh["state"] == "off" else plural(len(online), "peer"))
     if mesh["state"] == "paused":
         parts.append("uploads paused")
     parts.append(cached_text(held))
@@ -63,7 +63,7 @@ def status_line(status: StatusReport, width: int | None = None) -> str:
         parts.append(f"seed: {seed_text(seed)}")
     if held["unproven"]:
         parts.append(plural(held["unproven"], "unverified file"))
-    if names := peer_names_text(online_peers(status["peers"])):
+    if names := peer_names_text(online):
         parts.append(f"online: {names}")
     line = parts[0]
     for part in parts[1:]:

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural, split_hint
 from p2pmods.config.machine_names import read_names, short_id, with_names
+from p2pmods.control.verdict import PUBLIC as PUBLIC  # noqa: PLC0414 - re-exported
+from p2pmods.control.verdict import team_problem, teams
 from p2pmods.errors import printable
 from p2pmods.suggested_commands import suggest
 
@@ -18,15 +20,14 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.reports.common import SourceReport
-    from p2pmods.reports.mesh import MeshReport, PeersReport, PeerSummary, SeedReport
+    from p2pmods.reports.mesh import MeshReport, PeersReport, PeerSummary, SeedReport, SwarmMember, SwarmReport
     from p2pmods.reports.status import StatusReport
 
 MAX_PEERS_NAMED: Final = 4  # Maximum number of peers named in one line.
 ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")
-PUBLIC: Final = "public"
 NOT_RUNNING: Final = "the node is not running"
 UNREACHABLE_PEER_HINT: Final = (
-    "check that `p2pmods status` on that machine shows this peer address, and that its firewall allows the port"
+    "check that `p2pmods peers` on that machine shows this peer address, and that its firewall allows the port"
 )
 _SOURCE_NAMES: Final = {
     "store": "the cache",
@@ -73,7 +74,7 @@ def echo_with_names(lines: Iterable[str], data: Path) -> None:
         echo(FailureLine(text) if isinstance(line, FailureLine) else text)
 
 
-def peer_names_text(peers: Sequence[PeerSummary]) -> str:
+def peer_names_text(peers: Sequence[PeerSummary | SwarmMember]) -> str:
     """Return the first few peer names, as in `ada-laptop, build-server and 3 more`, or "" if no peer has a name."""
     named = [printable(name) for peer in peers if (name := peer.get("name"))][:MAX_PEERS_NAMED]
     more = len(peers) - len(named)
@@ -85,35 +86,88 @@ def online_peers(peers: Sequence[PeerSummary]) -> list[PeerSummary]:
     return [peer for peer in peers if peer["state"] in ONLINE_STATES]
 
 
+def swarms_of(report: StatusReport | PeersReport) -> list[SwarmReport]:
+    """Return the node's swarms. An older node describes its role and its unreachable peers only in `mesh`."""
+    mesh, swarms = report["mesh"], list(report.get("swarms", []))
+    if mesh["state"] == "off":
+        return swarms
+    if not swarms:
+        swarms = [{"name": mesh["swarm"], "members": len(online_peers(report["peers"])), "address": None}]
+    first: SwarmReport = {"role": mesh["role"], "crowded": mesh.get("crowded", False), **swarms[0]}
+    first.setdefault("unreached", mesh.get("unreached", []))
+    return [first, *swarms[1:]] if first["name"] == mesh["swarm"] else swarms
+
+
+def all_peers(report: StatusReport | PeersReport) -> list[PeerSummary]:
+    """Return the peers of all swarms, each machine once and with the keys `swarms` and `teammate`.
+
+    An older node lists only the peers of its first swarm in full, and the others as the members of its teams.
+    """
+    if (peers := report.get("all_peers")) is not None:
+        return list(peers)
+    found: list[PeerSummary] = [{**peer, "swarms": [peer["swarm"]]} for peer in report["peers"]]
+    by_id = {peer["node_id"]: peer for peer in found}
+    for team in teams(report.get("swarms", [])):
+        for member in team.get("nodes", []):
+            if (peer := by_id.get(member["node_id"])) is None:
+                peer = {**member, "state": "alive", "swarm": team["name"], "rtt_ms": None, "swarms": []}
+                found.append(by_id.setdefault(member["node_id"], peer))
+            peer["swarms"] = list(dict.fromkeys([*peer["swarms"], team["name"]]))
+            peer["state"] = peer["state"] if peer["state"] in ONLINE_STATES else "alive"
+    return [{**peer, "teammate": peer["swarms"] != [PUBLIC]} for peer in found]
+
+
 def mesh_rows(report: StatusReport | PeersReport, address: str | None) -> list[tuple[str, str]]:
-    """Return the rows for `status` and `peers`: swarms, peers and this node's `address`, or why sharing is off."""
-    mesh = report["mesh"]
+    """Return the rows for `status --verbose` and `peers`: swarms, peers and addresses, or why sharing is off.
+
+    `address` is this node's address in its first swarm.
+    """
+    mesh, swarms = report["mesh"], swarms_of(report)
     if mesh["state"] == "off":
         return [("Peer sharing", f"off: {split_hint(mesh['problem'] or '')[0]}")]
+    swarms[0] = {**swarms[0], "address": swarms[0]["address"] or address}
+    addresses = [_address_text(swarm, is_named=len(swarms) > 1) for swarm in swarms if swarm["address"]]
+    unreachable = dict.fromkeys(line for swarm in swarms for line in unreachable_lines(swarm))
     return [
-        ("Swarm", swarm_text(mesh["swarm"])),
-        *labeled("Teams", team_lines(report)),
-        *labeled("Peers", [peers_text(report["peers"]), *unreachable_lines(mesh)]),
-        ("Peer address", f"{printable(address)} ({reachability_text(mesh)})" if address else "none"),
+        *labeled("Swarms" if len(swarms) > 1 else "Swarm", map(_swarm_details, swarms)),
+        *labeled("Peers", [peers_text(all_peers(report)), *unreachable]),
+        *labeled("Peer address", addresses or ["none"]),
         ("Uploads", uploads_text(mesh)),
         *([("Seed", seed_text(seed))] if (seed := mesh.get("seed")) else []),
     ]
 
 
+def _swarm_details(swarm: SwarmReport) -> str:
+    if swarm["name"] == PUBLIC:
+        return swarm_text(PUBLIC)
+    patterns = swarm.get("patterns")
+    private = f"; private modules: {printable(patterns, 300)}" if patterns else ""
+    return f"{swarm_text(swarm['name'])}: {teammates_text(swarm)}{private}"
+
+
+def _address_text(swarm: SwarmReport, *, is_named: bool) -> str:
+    details = [printable(swarm["name"])] * is_named + ([reachability_text(swarm)] if "role" in swarm else [])
+    return f"{printable(swarm['address'] or '')} ({'; '.join(details)})"
+
+
 def mesh_advice(report: StatusReport | PeersReport) -> list[str]:
     """Return what the user can do about the state that `mesh_rows` shows."""
-    mesh, advice = report["mesh"], []
+    mesh, swarms, advice = report["mesh"], swarms_of(report), []
     if mesh["state"] == "off":
         return [split_hint(mesh["problem"] or "")[1]]
     if mesh["state"] == "paused":
         advice.append(resume_hint())
     has_mdns: bool = mesh.get("mdns", True)
-    if unreachable_lines(mesh):
+    if problems := list(filter(None, map(team_problem, teams(swarms)))):
+        advice += [problem["hint"] for problem in problems]
+    elif any(map(unreachable_lines, swarms)):
         advice.append(UNREACHABLE_PEER_HINT)
-    elif not online_peers(report["peers"]) and has_mdns:
-        advice.append("start p2pmods on another machine on this LAN, or connect to one elsewhere with `--peer HOST`")
-    elif not online_peers(report["peers"]):
-        advice.append("restart the node with `--peer HOST` to connect to a peer, since mDNS discovery is off")
+    elif not online_peers(all_peers(report)):
+        advice.append(
+            "start p2pmods on another machine on this LAN, or connect to one elsewhere with `--peer HOST`"
+            if has_mdns
+            else "restart the node with `--peer HOST` to connect to a peer, since mDNS discovery is off"
+        )
     return advice
 
 
@@ -127,12 +181,11 @@ def swarm_text(name: str) -> str:
     return "public (open to any node that can reach this one)" if name == PUBLIC else f"{printable(name)} (team)"
 
 
-def team_lines(report: StatusReport | PeersReport) -> list[str]:
-    """Describe the swarms other than the one in the `swarm` setting, each as `office (2 teammates online)`."""
-    first_swarm: str | None = report["mesh"].get("swarm")
-    # Older nodes omit the key.
-    others = [swarm for swarm in report.get("swarms", []) if swarm["name"] != first_swarm]
-    return [f"{printable(swarm['name'])} ({plural(swarm['members'], 'teammate')} online)" for swarm in others]
+def teammates_text(team: SwarmReport) -> str:
+    """Describe who is online in a team: `2 teammates online (ada-laptop, build-server)`."""
+    names = peer_names_text(team.get("nodes", []))
+    count = plural(team["members"], "teammate") if team["members"] else "no teammates"
+    return f"{count} online{f' ({names})' * bool(names)}"
 
 
 def uploads_text(mesh: MeshReport) -> str:
@@ -151,13 +204,16 @@ def seed_text(seed: SeedReport) -> str:
 
 
 def peers_text(peers: Sequence[PeerSummary]) -> str:
-    """Describe how many peers are online and offline."""
+    """Describe how many peers are online, how many of those are teammates if only some are, and how many are not."""
     online = online_peers(peers)
     offline, names = len(peers) - len(online), peer_names_text(online)
-    return f"{len(online) or 'none'} online{f' ({names})' * bool(names)}{f', {offline} offline' * bool(offline)}"
+    parts = [f"{len(online) or 'none'} online{f' ({names})' * bool(names)}"]
+    if 0 < (teammates := sum(peer.get("teammate", False) for peer in online)) < len(online):
+        parts.append(f"including {plural(teammates, 'teammate')}")
+    return ", ".join(parts + [f"{offline} offline"] * bool(offline))
 
 
-def unreachable_lines(mesh: MeshReport) -> list[str]:
+def unreachable_lines(mesh: MeshReport | SwarmReport) -> list[str]:
     """Describe each configured peer address that the node cannot connect to, with the reason."""
     return [
         f"cannot connect to peer {printable(entry['address'])}: {split_hint(entry['reason'], 300)[0]}"
@@ -165,17 +221,10 @@ def unreachable_lines(mesh: MeshReport) -> list[str]:
     ]
 
 
-def is_large_swarm(mesh: MeshReport) -> bool:
-    """Report whether the swarm is so large that only some of its reachable nodes are directors."""
-    return mesh.get("crowded", False)
-
-
-def reachability_text(mesh: MeshReport) -> str:
-    """Describe whether other nodes can connect to this node."""
-    if mesh["role"] == "director":
+def reachability_text(swarm: SwarmReport) -> str:
+    """Describe whether the other nodes of a swarm can connect to this node."""
+    if swarm["role"] == "director" and swarm["members"]:
         return "reachable by peers"
-    return (
-        "reachability not checked, because the swarm is large"
-        if is_large_swarm(mesh)
-        else "no incoming connection yet"
-    )
+    if swarm.get("crowded"):
+        return "reachability not checked, because the swarm is large"
+    return "no incoming connection yet"

@@ -1,0 +1,130 @@
+"""The short form of `p2pmods status`: a verdict, one row for each thing a user asks about, and the problems."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.cli.report.mesh import all_peers, online_peers, peer_names_text, swarms_of, teammates_text
+from p2pmods.cli.terminal.module_counts import join_with_and
+from p2pmods.cli.terminal.output import (
+    FailureLine,
+    cached_text,
+    duration,
+    hint_lines,
+    labeled,
+    plural,
+    size,
+    split_hint,
+    table,
+)
+from p2pmods.control.verdict import teams
+from p2pmods.errors import printable
+from p2pmods.suggested_commands import suggest
+
+if TYPE_CHECKING:
+    from p2pmods.reports.status import AttentionItem, GoReport, StatusReport
+
+MAX_PROBLEMS: Final = 2  # `--verbose` lists all of them.
+MAX_PATTERNS_LENGTH: Final = 60
+
+
+def summary_lines(report: StatusReport, next_step: str, *, bypasses_teams: bool) -> list[str]:
+    """Format a report that has `go` and `verdict`.
+
+    `next_step` is the advice that goes with the verdict. `bypasses_teams` means that `go` does not request the teams'
+    private modules from the node.
+    """
+    verdict = report["verdict"]
+    rows = [
+        *([("Node", node_text(report))] if report["api"] else []),
+        ("Go", go_text(report["go"])),
+        *labeled("Team", _team_texts(report)),
+        *_private_rows(report, bypasses_teams=bypasses_teams),
+        ("LAN", _lan_text(report)),
+        ("Cache", _cache_text(report)),
+        ("Saved today", saved_text(report)),
+    ]
+    problems = problem_lines(verdict["attention"][:MAX_PROBLEMS])
+    if (more := len(verdict["attention"]) - MAX_PROBLEMS) > 0:
+        problems.append(f"Run `{suggest('status --verbose')}` to see {plural(more, 'more problem')}.")
+    return [verdict["text"], *hint_lines(next_step), "", *table(rows), *(["", *problems] if problems else [])]
+
+
+def problem_lines(problems: list[AttentionItem]) -> list[str]:
+    """Return a warning for each problem, followed by its hint."""
+    return [
+        line for item in problems for line in (FailureLine(f"warning: {item['text']}"), *hint_lines(item["hint"]))
+    ]
+
+
+def node_text(report: StatusReport) -> str:
+    """Describe a running node."""
+    return f"running at {report['api']} (uptime {duration(report['uptime_s'] or 0)})"
+
+
+def go_text(go: GoReport) -> str:
+    """Describe whether the `go` command uses the node."""
+    if not go["uses_node"]:
+        return f"uses the node only through `{suggest('run')}`"
+    return "uses the node as its only proxy" if go["strict"] else "tries the node first, then your previous proxy"
+
+
+def saved_text(report: StatusReport) -> str:
+    """Describe the downloads and compilations that were avoided since midnight."""
+    from_peers = from_cache = 0
+    if saved := report.get("saved_today"):
+        from_peers, from_cache = saved["peers"]["bytes"], saved["cache"]["bytes"]
+    elif today := report.get("today"):  # An older node counts only what it served.
+        from_peers, from_cache = today["peer"]["bytes"], today["store"]["bytes"] + today["module-cache"]["bytes"]
+    parts = []
+    if from_peers and from_cache:
+        sources = f"{size(from_peers)} from peers, {size(from_cache)} from the cache"
+        parts.append(f"{size(from_peers + from_cache)} of downloads ({sources})")
+    elif from_peers or from_cache:
+        parts.append(f"{size(from_peers + from_cache)} of downloads (from {'peers' if from_peers else 'the cache'})")
+    if (builds := report.get("build_cache")) and (compiled := builds.get("today")) and compiled["packages"]:
+        parts.append(f"{plural(compiled['packages'], 'compiled package')} from teammates")
+    return join_with_and(parts) or "nothing yet"
+
+
+def _team_texts(report: StatusReport) -> list[str]:
+    is_connected = report["mesh"]["state"] != "off"
+    return [
+        printable(team["name"]) + (f": {teammates_text(team)}" if is_connected else " (not connected)")
+        for team in teams(swarms_of(report))
+    ] or ["none"]
+
+
+def _private_rows(report: StatusReport, *, bypasses_teams: bool) -> list[tuple[str, str]]:
+    patterns = ",".join(filter(None, (team.get("patterns") for team in teams(swarms_of(report)))))
+    if not patterns:
+        return []
+    is_routed = report["go"]["uses_node"] and not bypasses_teams
+    route = "shared with teammates" if is_routed else f"from teammates only with `{suggest('run')}`"
+    return [("Private modules", f"{printable(patterns, MAX_PATTERNS_LENGTH)} ({route})")]
+
+
+def _lan_text(report: StatusReport) -> str:
+    """Describe which machines can download from this node."""
+    mesh, swarms = report["mesh"], swarms_of(report)
+    is_open = len(teams(swarms)) < len(swarms)
+    if report["api"] is None:
+        return "open to any machine while the node runs" if is_open else "closed to machines outside your team"
+    if mesh["state"] == "off":
+        return f"closed (peer sharing is off: {split_hint(mesh['problem'] or '')[0]})"
+    if not is_open:
+        return "closed to machines outside your team"
+    others = [peer for peer in online_peers(all_peers(report)) if not peer["teammate"]]
+    noun, names = "other peer" if teams(swarms) else "peer", peer_names_text(others)
+    online = f"{plural(len(others), noun)} online{f' ({names})' * bool(names)}" if others else f"no {noun}s online"
+    return f"open to any machine for public modules; {online}"
+
+
+def _cache_text(report: StatusReport) -> str:
+    held = report["held"]
+    parts = [cached_text(held).replace(" cached", "")]
+    if private := held.get("private"):
+        parts.append(plural(private, "private module"))
+    if builds := report.get("build_cache"):
+        parts.append(plural(builds["own"]["packages"] + builds["taken"]["packages"], "compiled package"))
+    return ", ".join(parts)
