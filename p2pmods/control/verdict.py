@@ -73,16 +73,18 @@ def verdict(report: StatusReport, go: GoReport, *, starts_on_demand: bool = Fals
 
 
 def team_problem(team: SwarmReport) -> AttentionItem | None:
-    """Return why a running node has no teammate in `team`, or None if it has one."""
+    """Return why a running node is cut off from `team`, or None if it is not."""
     name, unreached = printable(team["name"]), team.get("unreached", [])
+    rejoin = f"ask a teammate for a new invite, and run `{suggest('join INVITE')}`"
+    if team.get("is_secret_stale"):  # Other machines that missed the change may still be connected.
+        return _item(f"team {name} has changed its secret, and this node did not get the new one", rejoin)
     if team["members"]:
         return None
     if team["address"] is None:
         return _item(f"the node is not connected to team {name}", f"run `{suggest('logs')}` to see why")
-    rejoin = f"ask a teammate for a new invite, and run `{suggest('swarm join INVITE')}`"
     if rejected := [entry for entry in unreached if _OTHER_SWARM in entry["reason"]]:
         address = printable(rejected[0]["address"])
-        return _item(f"the secret of team {name} seems outdated: the node at {address} does not accept it", rejoin)
+        return _item(f"the secret of team {name} may be outdated: the node at {address} does not accept it", rejoin)
     if unreached:
         address, reason = printable(unreached[0]["address"]), _item(unreached[0]["reason"])["text"]
         return _item(

@@ -4,6 +4,7 @@ from typing import NotRequired, TypedDict
 
 from p2pmods.reports.build_cache import BuildCacheTraffic, PackageCounts
 from p2pmods.reports.common import TrafficReport
+from p2pmods.reports.rotation import RosterReport
 
 
 class PeerSummary(TypedDict):
@@ -79,7 +80,7 @@ class SwarmMember(TypedDict):
     address: str | None
 
 
-class SwarmReport(TypedDict):
+class SwarmReport(RosterReport):
     """One of the node's swarms."""
 
     name: str

@@ -131,7 +131,7 @@ def format_status(report: StatusReport, data: Path, advice: str = "") -> list[st
         "Traffic (all time)": _traffic_rows(report),
         "Today": [("Saved", saved_text(report))],
     }
-    footer = problem_lines(report["verdict"]["attention"])
+    footer = [line for line in problem_lines(report["verdict"]["attention"]) if "status --verbose" not in line]
     footer += [line for line in hint_lines(*(mesh_advice(report) if report["api"] else [])) if line not in footer]
     return [
         report["verdict"]["text"],

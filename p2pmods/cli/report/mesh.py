@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural, split_hint
 from p2pmods.config.machine_names import read_names, short_id, with_names
-from p2pmods.control.verdict import PUBLIC as PUBLIC  # noqa: PLC0414 - re-exported
+from p2pmods.control.verdict import PUBLIC as PUBLIC
 from p2pmods.control.verdict import team_problem, teams
 from p2pmods.errors import printable
 from p2pmods.suggested_commands import suggest
@@ -105,16 +105,17 @@ def all_peers(report: StatusReport | PeersReport) -> list[PeerSummary]:
     """
     if (peers := report.get("all_peers")) is not None:
         return list(peers)
-    found: list[PeerSummary] = [{**peer, "swarms": [peer["swarm"]]} for peer in report["peers"]]
-    by_id = {peer["node_id"]: peer for peer in found}
+    found: dict[str, PeerSummary] = {peer["node_id"]: {**peer, "swarms": [peer["swarm"]]} for peer in report["peers"]}
     for team in teams(report.get("swarms", [])):
         for member in team.get("nodes", []):
-            if (peer := by_id.get(member["node_id"])) is None:
-                peer = {**member, "state": "alive", "swarm": team["name"], "rtt_ms": None, "swarms": []}
-                found.append(by_id.setdefault(member["node_id"], peer))
-            peer["swarms"] = list(dict.fromkeys([*peer["swarms"], team["name"]]))
+            node, name = member["node_id"], team["name"]
+            peer = found.setdefault(
+                node, {"node_id": node, "address": member["address"], "state": "", "swarm": name, "rtt_ms": None}
+            )
+            peer["name"] = peer.get("name") or member["name"]
+            peer["swarms"] = list(dict.fromkeys([*peer.get("swarms", []), name]))
             peer["state"] = peer["state"] if peer["state"] in ONLINE_STATES else "alive"
-    return [{**peer, "teammate": peer["swarms"] != [PUBLIC]} for peer in found]
+    return [{**peer, "teammate": peer["swarms"] != [PUBLIC]} for peer in found.values()]
 
 
 def mesh_rows(report: StatusReport | PeersReport, address: str | None) -> list[tuple[str, str]]:
@@ -185,7 +186,8 @@ def teammates_text(team: SwarmReport) -> str:
     """Describe who is online in a team: `2 teammates online (ada-laptop, build-server)`."""
     names = peer_names_text(team.get("nodes", []))
     count = plural(team["members"], "teammate") if team["members"] else "no teammates"
-    return f"{count} online{f' ({names})' * bool(names)}"
+    offline = len(team.get("offline", []))
+    return f"{count} online{f' ({names})' * bool(names)}{f', {offline:,} offline' * bool(offline)}"
 
 
 def uploads_text(mesh: MeshReport) -> str:
