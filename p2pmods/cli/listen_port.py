@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.load_settings import data_directory_from_flags
+from p2pmods.cli.client.load_settings import data_directory_from_flags, inherited_flags
 from p2pmods.cli.go.goproxy import read_goproxy, write_goproxy
+from p2pmods.cli.service.activation import held_address
 from p2pmods.cli.terminal.output import echo_err, warn
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.saved_port import LISTEN_PORT_FILE, read_port
@@ -64,7 +65,9 @@ def replacement_port(flags: Mapping[str, object]) -> int | None:
     """
     data = data_directory_from_flags(flags)
     current = _current_port(data)
-    if "listen" in collect(flags, os.environ)[0] or is_free(current):
+    if _is_listen_given(flags) or is_free(current):
+        return None
+    if (held := held_address(data)) is not None and held.port == current:
         return None
     if is_locked(data):
         node = None
@@ -78,6 +81,15 @@ def replacement_port(flags: Mapping[str, object]) -> int | None:
     # Each data directory starts at its own offset, so that one user rarely takes the port of another's stopped node.
     start = zlib.crc32(os.fsencode(data)) % len(SPARE_PORTS)
     return next(filter(is_free, (*SPARE_PORTS[start:], *SPARE_PORTS[:start])), None)
+
+
+def has_default_address(flags: Mapping[str, object]) -> bool:
+    """Return whether neither a setting nor an earlier change of port determines the node's address."""
+    return not _is_listen_given(flags) and read_port(data_directory_from_flags(flags) / LISTEN_PORT_FILE) is None
+
+
+def _is_listen_given(flags: Mapping[str, object]) -> bool:
+    return "listen" in collect(flags, os.environ)[0] or "listen" in inherited_flags(flags)
 
 
 def is_free(port: int) -> bool:

@@ -17,7 +17,7 @@ from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.errors import P2pmodsError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
 _ACCEPTS_PER_TURN: Final = 64  # connections to accept before other tasks get to run
 _FATAL_ACCEPT_ERRORS: Final = frozenset({errno.EBADF, errno.EINVAL, errno.ENOTSOCK})
@@ -68,6 +68,14 @@ async def listen(host: str, port: int, *, backlog: int = 512) -> list[socket.soc
         reason = _REASONS.get(error.errno or 0) or (error.strerror or str(error))
         raise CannotListen(host, port, reason, error.errno) from error
     return listeners
+
+
+def adopt(inherited: Sequence[socket.socket]) -> list[socket.socket]:
+    """Return duplicates of the sockets that a service manager passed (see `inherited.py`), ready for serving."""
+    for listener in inherited:
+        if ipaddress.ip_address(listener.getsockname()[0]).is_loopback:
+            _disable_pacing(listener)
+    return [listener.dup() for listener in inherited]
 
 
 async def accept_from(

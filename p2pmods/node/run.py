@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.httpd.listening import listen, listener_url
+from p2pmods.httpd.listening import adopt, listen, listener_url
 from p2pmods.httpd.server import shield
 from p2pmods.node.assembly import build_node, serve
 from p2pmods.node.build_core import NodeContext, effective_config
@@ -19,7 +19,8 @@ from p2pmods.store.store import Store
 from p2pmods.upstream.net.dial import use_resolver_threads
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Mapping
+    import socket
+    from collections.abc import AsyncIterator, Mapping, Sequence
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
@@ -31,12 +32,16 @@ async def run_node(
     *,
     environ: Mapping[str, str] | None = None,
     limits: NodeLimits | None = None,
+    inherited: Sequence[socket.socket] = (),
     task_status: trio.TaskStatus[Node] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Run a node until canceled.
 
     Passes the Node to `task_status` once it accepts requests and node.json is written. Raises StoreError or
     CannotListen, with a message that tells the user what to do.
+
+    `inherited` are listening sockets from a service manager, which stay open. The node serves them, and also the
+    `listen` address if that has another port.
     """
     environ = os.environ if environ is None else environ
     limits = limits or NodeLimits()
@@ -45,7 +50,10 @@ async def run_node(
     with ExitStack() as cleanup:
         cleanup.callback(store.close)
         async with trio.open_nursery() as nursery, _open_background_tasks(nursery) as background:
-            listeners = await listen(config.listen.host, config.listen.port)
+            ports = [listener.getsockname()[1] for listener in inherited]
+            is_covered = bool(inherited) and config.listen.port in (0, *ports)
+            listeners = [] if is_covered else await listen(config.listen.host, config.listen.port)
+            listeners += adopt(inherited)
             for listener in listeners:
                 cleanup.enter_context(listener)
             host, port = listeners[0].getsockname()[:2]

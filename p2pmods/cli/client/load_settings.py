@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.terminal.output import warn
 from p2pmods.errors import UserError
@@ -13,12 +14,14 @@ from p2pmods.store.limits import StoreLimits
 from p2pmods.suggested_commands import set_node_selector, suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
+    from p2pmods.cli.service.settings import ServiceSettings
     from p2pmods.config import Config
     from p2pmods.store.store import Store
 
+SERVICE_ORIGIN: Final = "service.json"
 # If true, the next lookup of the data directory also warns if the node's version differs from this program's.
 version_check_pending: ContextVar[bool] = ContextVar("version_check_pending", default=False)
 
@@ -26,16 +29,45 @@ version_check_pending: ContextVar[bool] = ContextVar("version_check_pending", de
 def load_settings(flags: Mapping[str, object], *, show_notices: bool = True) -> Config:
     """Return the effective settings for `flags` and this process's environment.
 
-    Warnings about the settings are printed on stderr unless `show_notices` is false.
+    On the service's data directory, its saved settings apply to whatever these leave open. Otherwise a command could
+    put that directory into the public swarm, or shrink its cache. Warnings about the settings are printed on stderr
+    unless `show_notices` is false.
     """
-    from p2pmods.config.load import GO_KEYS, load_config
-    from p2pmods.gocmd.env import go_env_reader
-
-    data_directory_from_flags(flags)  # First, because messages about the settings may contain hints.
-    config = load_config(flags, os.environ, go_env_reader(GO_KEYS, os.environ))
+    inherited = inherited_flags(flags)
+    config = _mark_saved(_load({**flags, **inherited}, os.environ), inherited)
     for text in config.notices if show_notices else ():
         warn(text)
     return config
+
+
+def inherited_flags(flags: Mapping[str, object]) -> dict[str, object]:
+    """Return the service's settings that apply to a command with `flags`, in the form of flags."""
+    from p2pmods.cli.service.settings import settings_for
+    from p2pmods.config.sources import from_environment, from_flags
+
+    settings = settings_for(data_directory_from_flags(flags))
+    if settings is None:
+        return {}
+    given = {"data", *from_flags(flags), *from_environment(os.environ)[0]}
+    return {key: value for key, value in settings.all_flags.items() if key not in given}
+
+
+def load_service_settings(settings: ServiceSettings, flags: Mapping[str, object] | None = None) -> Config:
+    """Return the effective settings of a service's node, with `flags` added. This shell's variables do not apply."""
+    given = {key: value for key, value in (flags or {}).items() if value is not None}
+    config = _load({**settings.flags, **given}, settings.node_environment(os.environ))
+    return _mark_saved(config, settings.all_flags.keys() - given.keys())
+
+
+def _load(flags: Mapping[str, object], environ: Mapping[str, str]) -> Config:
+    from p2pmods.config.load import GO_KEYS, load_config
+    from p2pmods.gocmd.env import go_env_reader
+
+    return load_config(flags, environ, go_env_reader(GO_KEYS, environ))
+
+
+def _mark_saved(config: Config, keys: Iterable[str]) -> Config:
+    return replace(config, origins={**config.origins, **dict.fromkeys(keys, SERVICE_ORIGIN)})
 
 
 def data_directory(data: Path | None) -> Path:

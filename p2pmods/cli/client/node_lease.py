@@ -26,6 +26,8 @@ import p2pmods
 from p2pmods.cli.client.control_api import RunningNode, find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
 from p2pmods.cli.client.load_settings import data_directory_from_flags
+from p2pmods.cli.service.activation import activate
+from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import warn
 from p2pmods.cli.terminal.progress import waiting
 from p2pmods.config.settings import BY_KEY
@@ -53,11 +55,15 @@ def leased_node(flags: Mapping[str, object]) -> Iterator[RunningNode]:
     process: subprocess.Popen[bytes] | None = None
     try:
         node = find_node(data)
-        if node is not None:
-            _warn_of_ignored_flags(flags)
-        else:
+        is_own = False
+        if node is None:
             with waiting("starting the node"):
-                node, process = _start_or_find(data, flags)
+                node = activate(data)  # A second node would keep the service's node from answering `go`.
+                if is_own := node is None:
+                    node, process = _start_or_find(data, flags)
+        assert node is not None
+        if not is_own:
+            _warn_of_ignored_flags(data, flags)
         yield replace(node, outlives_command=process is None)
     finally:
         lease.release()
@@ -66,7 +72,7 @@ def leased_node(flags: Mapping[str, object]) -> Iterator[RunningNode]:
                 _stop(data, process)
 
 
-def _warn_of_ignored_flags(flags: Mapping[str, object]) -> None:
+def _warn_of_ignored_flags(data: Path, flags: Mapping[str, object]) -> None:
     applied = ("data", "private", "offline")  # The session passes the last two to the node.
     ignored = [
         BY_KEY[key].flag.replace("--", "--no-" if value is False else "--")
@@ -75,6 +81,8 @@ def _warn_of_ignored_flags(flags: Mapping[str, object]) -> None:
     ]
     if ignored:
         advice = f"to change the node's settings, run `{suggest('stop')}` first"
+        if (settings := settings_for(data)) is not None and settings.socket is not None:
+            advice = f"to change the node's settings, edit config.toml and run `{suggest('restart')}`"
         warn(f"ignoring {', '.join(ignored)} because the node is already running\nhint: {advice}")
 
 

@@ -19,20 +19,24 @@ if TYPE_CHECKING:
 
 def warn_if_node_differs(data: Path) -> None:
     """Print a warning if a node of another version is running on `data`. No request is sent if the versions match."""
-    # The command reports these errors itself.
-    with suppress(OSError, ValueError, AttributeError, RecursionError, UserError):
-        if not (data / NODE_FILE).is_file():
-            return
-        with open_for_reading(data / NODE_FILE) as file:
-            running = str(json.loads(file.read(MAX_NODE_FILE_SIZE)).get("version", "0.1.0"))
-        if running == installed_version():
-            return
-        from p2pmods.cli.client.control_api import (
-            find_node,  # Importing the HTTP client would slow down every command.
-        )
+    running = other_running_version(data)
+    if running is None:
+        return
+    from p2pmods.cli.client.control_api import find_node  # Importing the HTTP client would slow down every command.
 
+    with suppress(OSError, UserError):  # The command reports these errors itself.
         if find_node(data) is not None:
-            warn(f"{describe_mismatch(running)}\nhint: {restart_hint()}")
+            warn(f"{describe_mismatch(running)}\nhint: {restart_hint(data)}")
+
+
+def other_running_version(data: Path) -> str | None:
+    """Return the version in the node.json of `data` if it is not the installed one."""
+    with suppress(OSError, ValueError, AttributeError, RecursionError, UserError):
+        if (data / NODE_FILE).is_file():
+            with open_for_reading(data / NODE_FILE) as file:
+                running = str(json.loads(file.read(MAX_NODE_FILE_SIZE)).get("version", "0.1.0"))
+            return None if running == installed_version() else running
+    return None
 
 
 def describe_mismatch(running: str) -> str:
@@ -46,5 +50,10 @@ def describe_mismatch(running: str) -> str:
     return f"the running node ({printable(running, 40)}) is {relation} the installed program ({installed})"
 
 
-def restart_hint() -> str:
+def restart_hint(data: Path | None = None) -> str:
+    """Return the advice on restarting the node of `data`, which is simpler if the service runs it."""
+    from p2pmods.cli.service.settings import settings_for
+
+    if data is not None and settings_for(data) is not None:
+        return f"restart the node with `{suggest('restart')}`"
     return f"stop the node with `{suggest('stop')}`, then start it again"

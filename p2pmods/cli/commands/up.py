@@ -7,21 +7,29 @@ import errno
 import os
 import sys
 import threading
+import time
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
+import structlog
 import trio
 
+from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.load_settings import load_settings
 from p2pmods.cli.client.node_lease import EXIT_BUSY, READY_PREFIX
 from p2pmods.cli.client.port_holder import describe_listener
+from p2pmods.cli.listen_port import ensure_free_port, has_default_address
 from p2pmods.cli.report.live_status import show_live_status
 from p2pmods.cli.report.mesh import swarm_text
+from p2pmods.cli.service.activation import held_address
 from p2pmods.cli.signals import cancel_on_signal
 from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size, split_hint
 from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.config.settings import LOG_VARIABLE
 from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.values import Address
 from p2pmods.errors import StoreInUse, UserError, leaf_exceptions, printable
 from p2pmods.httpd.listening import CannotListen
 from p2pmods.logs import configure_logs, may_rewrite_lines
@@ -30,33 +38,73 @@ from p2pmods.node import NODE_FILE, run_node
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import rename, unlink
+from p2pmods.version import installed_version
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    import socket
+    from collections.abc import Callable, Mapping, Sequence
 
     from p2pmods.config import Config
     from p2pmods.node import Node
     from p2pmods.reports.mesh import MeshReport
     from p2pmods.reports.status import CacheReport, StatusReport
 
+log = structlog.get_logger()
+
 MAX_NAMED: Final = 4  # Maximum number of configured peers to print.
 SCAN_TIMEOUT: Final = 0.5  # Seconds to wait for the module cache scan before printing the introduction.
 LEASE_POLL_INTERVAL: Final = 0.5  # Seconds between checks for leases, once the parent command has exited.
+LOCK_TIMEOUT: Final = 3.0  # Seconds that a service's node waits for a command to release the data directory.
+LOCK_RETRY_DELAY: Final = 0.1  # seconds
 
 
-def up(flags: Mapping[str, object], *, with_parent: bool) -> int:
+def up(
+    flags: Mapping[str, object],
+    *,
+    with_parent: bool,
+    is_service: bool = False,
+    inherited: Sequence[socket.socket] = (),
+    on_ready: Callable[[], object] = lambda: None,
+) -> int:
     """Run a node until SIGTERM or Ctrl-C, and return 0.
 
     With `with_parent`, the node also stops once the command that started it has exited and no other is using it.
+    `inherited` are the sockets from socket activation, and `on_ready` is called once the node serves them.
     """
-    config = load_settings(flags)
+    config = _settings_for_sockets(flags, inherited) if inherited else _settings_with_free_port(flags)
     configure_logs(verbose=os.environ.get(LOG_VARIABLE) == "debug")
     sys.setswitchinterval(SWITCH_INTERVAL)
-    try:
-        trio.run(_main, config, with_parent)
-    except BaseExceptionGroup as group:
-        raise _user_error(config, group, with_parent=with_parent) from group
-    return 0
+    deadline = time.monotonic() + (LOCK_TIMEOUT if is_service or inherited else 0)
+    while True:
+        try:
+            trio.run(partial(_main, config, inherited, on_ready, with_parent=with_parent, is_service=is_service))
+        except BaseExceptionGroup as group:
+            # Commands such as `status` lock the data directory briefly while no node is running.
+            is_busy = group.subgroup(StoreInUse) is not None and time.monotonic() < deadline
+            if not is_busy or find_node(config.data) is not None:
+                raise _user_error(config, group, with_parent=with_parent) from group
+            time.sleep(LOCK_RETRY_DELAY)
+        else:
+            return 0
+
+
+def _settings_with_free_port(flags: Mapping[str, object]) -> Config:
+    ensure_free_port(flags)
+    return load_settings(flags)
+
+
+def _settings_for_sockets(flags: Mapping[str, object], inherited: Sequence[socket.socket]) -> Config:
+    """Return the settings of a node that serves these sockets. Raises UserError if the settings forbid that."""
+    addresses = [Address(*listener.getsockname()[:2]) for listener in inherited]
+    config = load_settings({**flags, "listen": str(addresses[0])} if has_default_address(flags) else flags)
+    for address in addresses:
+        if not address.is_loopback and not (config.allow_remote and config.api_token):
+            raise UserError(
+                f"cannot serve {address}, on which the service manager listens: not a loopback address\n"
+                f"hint: run `{suggest('restart')}` to apply the listen setting, or set allow_remote and an api_token"
+            )
+    others = [str(address) for address in addresses if address.port != config.listen.port]
+    return replace(config, allowed_hosts=(*config.allowed_hosts, *others))
 
 
 class DataDirectoryBusy(UserError):
@@ -79,7 +127,14 @@ def _user_error(config: Config, group: BaseExceptionGroup, *, with_parent: bool)
 SWITCH_INTERVAL: Final = 0.0005
 
 
-async def _main(config: Config, with_parent: bool) -> None:
+async def _main(
+    config: Config,
+    inherited: Sequence[socket.socket],
+    on_ready: Callable[[], object],
+    *,
+    with_parent: bool,
+    is_service: bool,
+) -> None:
     node: Node | None = None
 
     def abort_requests() -> None:
@@ -87,9 +142,12 @@ async def _main(config: Config, with_parent: bool) -> None:
             node.server.abort()
 
     async with cancel_on_signal(abort_requests), trio.open_nursery() as nursery:
-        node = cast("Node", await nursery.start(run_node, config))
+        node = cast("Node", await nursery.start(partial(run_node, config, inherited=inherited)))
+        on_ready()
         if with_parent:
             nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)
+        elif is_service:
+            log.info("node started", version=installed_version(), pid=os.getpid(), data=str(config.data))
         else:
             await _wait_for_scan(node)
             await node.commands.count_held()
@@ -248,6 +306,11 @@ def _cannot_listen(config: Config, error: CannotListen) -> str:
     """Return the error message. For a port that is in use, add which program has it and what to do."""
     if error.errno != errno.EADDRINUSE:
         return str(error)
+    if (held := held_address(config.data)) is not None and held.port == config.listen.port:
+        return (
+            f"cannot listen on {error.address}: the port belongs to the p2pmods service\n"
+            f"hint: start the service's node with `{suggest('restart')}`, or run `p2pmods service remove` first"
+        )
     holder = describe_listener(config.listen.host, config.listen.port)
     return (
         f"cannot listen on {error.address}: the port is in use by {holder}\n"

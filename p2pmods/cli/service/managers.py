@@ -1,6 +1,8 @@
 """The programs that start a user's services: systemd, launchd, and Task Scheduler on Windows.
 
-Each starts the node when the user logs in and restarts it after a failure, but not after a clean exit.
+Each starts the node when the user logs in and restarts it after a failure, but not after a clean exit. systemd
+and launchd can also listen on the node's port and start it for the first request. Where there is no such program,
+`Background` starts the node as a detached process.
 """
 
 from __future__ import annotations
@@ -12,13 +14,16 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import IO, TYPE_CHECKING, Any, ClassVar, Final, Protocol
 from xml.sax.saxutils import escape
 
-from p2pmods.cli.service.settings import LOG_FILE, settings_file
+from p2pmods.cli.service.log_file import LOG_FILE
+from p2pmods.cli.service.settings import settings_file
+from p2pmods.config.data_directory import make_data_directory
 from p2pmods.errors import UserError, printable
+from p2pmods.httpd.inherited import LAUNCHD_SOCKET_NAME
 from p2pmods.suggested_commands import suggest
 from p2pmods.system import macos
 from p2pmods.system.onefile import p2pmods_arguments, standalone_binary
@@ -27,7 +32,11 @@ from p2pmods.system.programs import invocation, look_path, windows_program
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from p2pmods.cli.service.settings import ServiceSettings
+    from p2pmods.config.values import Address
+
 NAME: Final = "p2pmods"
+SOCKET_UNIT: Final = f"{NAME}.socket"
 UNIT_MARKER: Final = "# written by p2pmods service install"
 COMMAND_TIMEOUT: Final = 60.0  # Seconds for `systemctl` and similar commands.
 UNLOAD_TIMEOUT: Final = 20.0  # Seconds. `bootout` returns before launchd has released the agent (ExitTimeOut).
@@ -37,9 +46,12 @@ DESCRIPTION: Final = "p2pmods: peer-to-peer Go module proxy"
 
 
 class ServiceManager(Protocol):
-    """The operating system's manager for user services. `start_command` is what a user types to start the service."""
+    """The operating system's manager for user services. `can_hold_socket` means that it has socket activation."""
 
-    start_command: str
+    can_hold_socket: bool
+
+    def is_available(self) -> bool:
+        """Return whether the manager is running for this user."""
 
     def check(self) -> None:
         """Raise UserError, with advice on what to do instead, if no service can be installed."""
@@ -47,14 +59,20 @@ class ServiceManager(Protocol):
     def installed(self) -> str | None:
         """Return where the service is defined, or None if it is not installed."""
 
-    def install(self, program: Path) -> str:
-        """Install or replace the service, start it, and return where it is defined. Raises UserError."""
+    def install(self, program: Path, socket: Address | None = None) -> str:
+        """Install or replace the service, start it, and return where it is defined. Raises UserError.
+
+        If `socket` is given, the manager listens on that address and passes the socket to the node.
+        """
+
+    def holds_socket(self) -> bool:
+        """Return whether the manager is listening for a service that was installed with a socket."""
+
+    def restart(self) -> None:
+        """Start the node, ending any process that the service still has. Raises UserError."""
 
     def remove(self) -> None:
         """Remove the service, or whatever a failed `install` left. The node must have stopped. Raises UserError."""
-
-    def log(self, data: Path) -> str:
-        """Return the log file of the node on `data`, or the command that shows its log."""
 
     def advice(self) -> list[str]:
         """Return the hints to print after `install`, without the `hint:` prefix."""
@@ -69,6 +87,11 @@ def service_manager(platform: str = sys.platform) -> ServiceManager:
         raise UserError("cannot find your home directory\nhint: set HOME") from error
 
 
+def manager_of(settings: ServiceSettings | None) -> ServiceManager:
+    """Return whatever runs the service that has these settings."""
+    return Background(settings) if settings is not None and settings.is_background else service_manager()
+
+
 def node_arguments() -> list[str]:
     """Return the arguments with which `sys.executable` runs the service's node."""
     return [*p2pmods_arguments(), "up", "--service", str(settings_file())]
@@ -77,14 +100,15 @@ def node_arguments() -> list[str]:
 class Systemd:
     """A systemd user unit. See https://www.freedesktop.org/software/systemd/man/latest/systemd.service.html."""
 
-    start_command = f"systemctl --user start {NAME}"
+    can_hold_socket = True
 
     def __init__(self) -> None:
         home = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config")
         self._unit = home / "systemd" / "user" / f"{NAME}.service"
+        self._socket_unit = self._unit.with_name(SOCKET_UNIT)
 
     def check(self) -> None:
-        if not self._is_running():
+        if not self.is_available():
             in_wsl = ", or set systemd=true under [boot] in /etc/wsl.conf" * ("WSL_DISTRO_NAME" in os.environ)
             raise UserError(
                 "cannot install the service: systemd is not running for your user "
@@ -93,51 +117,68 @@ class Systemd:
             )
 
     def installed(self) -> str | None:
-        return str(self._unit) if self._is_our_unit() else None
+        return str(self._unit) if _is_our_unit(self._unit) else None
 
-    def install(self, program: Path) -> str:
-        if self._unit.exists() and not self._is_our_unit():
-            raise UserError(
-                f"cannot install the service: {self._unit} was not created by p2pmods\n"
-                "hint: move that file, then run this command again"
-            )
+    def install(self, program: Path, socket: Address | None = None) -> str:
+        for unit in (self._unit, self._socket_unit) if socket else (self._unit,):
+            if unit.exists() and not _is_our_unit(unit):
+                raise UserError(
+                    f"cannot install the service: {unit} was not created by p2pmods\n"
+                    "hint: move that file, then run this command again"
+                )
         if _UNSAFE_IN_PROGRAM_PATH.search(str(program)):
             raise UserError(
                 "cannot install the service: systemd does not allow a quote, a backslash or a control character in "
                 f"a program's path\nhint: install p2pmods outside {printable(str(program.parent), 500)}"
             )
         self._unit.parent.mkdir(parents=True, exist_ok=True)
-        self._unit.write_text(systemd_unit([str(program), *node_arguments()]), "utf-8")
+        if _is_our_unit(self._socket_unit):  # A socket unit that is listening would keep its old address.
+            _run("systemctl", "--user", "stop", SOCKET_UNIT, NAME)
+            self._delete(self._socket_unit)
+        if socket is not None:
+            self._socket_unit.write_text(systemd_socket_unit(socket), "utf-8")
+        self._unit.write_text(systemd_unit([str(program), *node_arguments()], has_socket=socket is not None), "utf-8")
         _run_checked("systemctl", "--user", "daemon-reload")
         _run_checked("systemctl", "--user", "enable", "--quiet", NAME)
-        _run_checked("systemctl", "--user", "restart", NAME)
+        self.restart()
         return str(self._unit)
 
+    def holds_socket(self) -> bool:
+        try:
+            return _run("systemctl", "--user", "is-active", "--quiet", SOCKET_UNIT).returncode == 0
+        except UserError:
+            return False
+
+    def restart(self) -> None:
+        _run("systemctl", "--user", "reset-failed", NAME, SOCKET_UNIT)  # Lifts the limit on repeated starts.
+        _run_checked("systemctl", "--user", "restart", NAME)
+
     def remove(self) -> None:
-        if not self._is_our_unit():
+        units = [unit for unit in (self._socket_unit, self._unit) if _is_our_unit(unit)]
+        if not units:
             return
-        is_running = self._is_running()  # If systemd is not running, there are only files to remove.
+        is_running = self.is_available()  # If systemd is not running, there are only files to remove.
         if is_running:
-            _run("systemctl", "--user", "disable", "--quiet", "--now", NAME)
-        self._unit.unlink()
-        wants_directories = list(self._unit.parent.glob("*.wants"))
-        for directory in wants_directories:
-            (directory / self._unit.name).unlink(missing_ok=True)
-        for directory in (*wants_directories, self._unit.parent, self._unit.parents[1]):
+            _run("systemctl", "--user", "disable", "--quiet", "--now", *(unit.name for unit in units))
+            _run("systemctl", "--user", "reset-failed", *(unit.name for unit in units))
+        for unit in units:
+            self._delete(unit)
+        for directory in (*self._unit.parent.glob("*.wants"), self._unit.parent, self._unit.parents[1]):
             with suppress(OSError):  # Keep the directory if it is not empty.
                 directory.rmdir()
         if is_running:
             _run_checked("systemctl", "--user", "daemon-reload")
 
-    def _is_running(self) -> bool:
-        """Return whether systemd is running for this user."""
+    def _delete(self, unit: Path) -> None:
+        unit.unlink()
+        for directory in unit.parent.glob("*.wants"):
+            (directory / unit.name).unlink(missing_ok=True)
+
+    def is_available(self) -> bool:
         return (
             look_path("systemctl", os.environ) is not None
             and _run("systemctl", "--user", "show-environment").returncode == 0
         )
-
-    def log(self, data: Path) -> str:
-        return f"journalctl --user -u {NAME}"
 
     def advice(self) -> list[str]:
         import getpass
@@ -146,26 +187,49 @@ class Systemd:
             return []
         return ["run `loginctl enable-linger` to start the node at boot and keep it running after you log out"]
 
-    def _is_our_unit(self) -> bool:
-        try:
-            return self._unit.read_text("utf-8", "replace").startswith(UNIT_MARKER)
-        except OSError:
-            return False
+
+def _is_our_unit(unit: Path) -> bool:
+    try:
+        return unit.read_text("utf-8", "replace").startswith(UNIT_MARKER)
+    except OSError:
+        return False
 
 
-def systemd_unit(command: Sequence[str]) -> str:
-    """Return the text of the unit file that runs `command`."""
+def systemd_unit(command: Sequence[str], *, has_socket: bool = False) -> str:
+    """Return the text of the unit file that runs `command`.
+
+    With a socket, requests would wait during a pause between restarts, so there is none (see `node_process.py`). If
+    the program cannot even run, the start limit makes systemd close the port. The socket is wanted and not required,
+    so that the node can move to a free port if another user has taken its own.
+    """
+    dependencies = f"Wants={SOCKET_UNIT}\nAfter={SOCKET_UNIT}\nStartLimitIntervalSec=30\nStartLimitBurst=10\n"
+    also = f"Also={SOCKET_UNIT}\n"
     return f"""{UNIT_MARKER}
 [Unit]
 Description={DESCRIPTION}
-
+{dependencies if has_socket else ""}
 [Service]
 ExecStart=:{" ".join(map(_quoted, command))}
 Restart=on-failure
-RestartSec=10
+RestartSec={"100ms" if has_socket else 10}
 
 [Install]
 WantedBy=default.target
+{also if has_socket else ""}"""
+
+
+def systemd_socket_unit(socket: Address) -> str:
+    """Return the text of the unit file that listens on `socket` for the service. See systemd.socket(5)."""
+    return f"""{UNIT_MARKER}
+[Unit]
+Description={DESCRIPTION} (socket)
+
+[Socket]
+ListenStream={socket}
+BindIPv6Only=ipv6-only
+
+[Install]
+WantedBy=sockets.target
 """
 
 
@@ -190,7 +254,11 @@ class Launchd:
     def __init__(self) -> None:
         self._plist = Path.home() / "Library" / "LaunchAgents" / f"{NAME}.plist"
         self._domain = f"gui/{os.getuid() if sys.platform != 'win32' else 0}"
-        self.start_command = f"launchctl kickstart {self._domain}/{NAME}"
+        # launchd gives a socket only to the process that it started, and the standalone binary runs in a child.
+        self.can_hold_socket = standalone_binary() is None
+
+    def is_available(self) -> bool:
+        return _run("launchctl", "print", self._domain).returncode == 0  # It fails without a graphical login.
 
     def check(self) -> None:
         """Do nothing, because launchd is available to every user."""
@@ -198,15 +266,22 @@ class Launchd:
     def installed(self) -> str | None:
         return str(self._plist) if self._plist.exists() else None
 
-    def install(self, program: Path) -> str:
+    def install(self, program: Path, socket: Address | None = None) -> str:
         retry_timeout = 0.0
         if self._plist.exists():
             self._unload()
             retry_timeout = UNLOAD_TIMEOUT
         self._plist.parent.mkdir(parents=True, exist_ok=True)
-        self._plist.write_bytes(launchd_agent([str(program), *node_arguments()]))
+        self._plist.write_bytes(launchd_agent([str(program), *node_arguments()], socket))
         _run_checked("launchctl", "bootstrap", self._domain, str(self._plist), retry_timeout=retry_timeout)
         return str(self._plist)
+
+    def holds_socket(self) -> bool:
+        return _run("launchctl", "print", f"{self._domain}/{NAME}").returncode == 0
+
+    def restart(self) -> None:
+        _run("launchctl", "bootstrap", self._domain, str(self._plist))  # Fails if the agent is loaded.
+        _run_checked("launchctl", "kickstart", "-k", f"{self._domain}/{NAME}")
 
     def remove(self) -> None:
         self._unload()
@@ -215,22 +290,23 @@ class Launchd:
     def _unload(self) -> None:
         _run("launchctl", "bootout", f"{self._domain}/{NAME}")  # Fails if the agent is not loaded.
 
-    def log(self, data: Path) -> str:
-        return str(data / LOG_FILE)
-
     def advice(self) -> list[str]:
         text = f"if `{suggest('doctor')}` reports that macOS blocks the LAN, {macos.ALLOW_HINT}"
         return [text] if macos.restricts_local_network() else []
 
 
-def launchd_agent(command: Sequence[str]) -> bytes:
+def launchd_agent(command: Sequence[str], socket: Address | None = None) -> bytes:
     """Return the agent's property list. Raises UserError for a path that a property list cannot represent."""
-    agent = {
+    agent: dict[str, Any] = {
         "Label": NAME,
         "ProgramArguments": list(command),
         "RunAtLoad": True,
         "KeepAlive": {"SuccessfulExit": False},  # launchd waits ten seconds between starts.
     }
+    if socket is not None:
+        family = "IPv6" if ":" in socket.host else "IPv4"
+        listener = {"SockNodeName": socket.host, "SockServiceName": str(socket.port), "SockFamily": family}
+        agent["Sockets"] = {LAUNCHD_SOCKET_NAME: listener}
     try:
         return plistlib.dumps(agent)
     except ValueError as error:
@@ -246,7 +322,10 @@ class TaskScheduler:
     does.
     """
 
-    start_command = f"schtasks /Run /TN {NAME}"
+    can_hold_socket = False
+
+    def is_available(self) -> bool:
+        return look_path("schtasks", os.environ) is not None
 
     def check(self) -> None:
         """Do nothing, because Task Scheduler is available to every user."""
@@ -254,7 +333,7 @@ class TaskScheduler:
     def installed(self) -> str | None:
         return f"the task {NAME}" if _run("schtasks", "/Query", "/TN", NAME).returncode == 0 else None
 
-    def install(self, program: Path) -> str:
+    def install(self, program: Path, socket: Address | None = None) -> str:
         starter, arguments = program.with_name("pythonw.exe"), [*p2pmods_arguments(), "service", "run"]
         if standalone_binary() is not None or not starter.exists():
             starter, arguments = Path(windows_program("conhost")), ["--headless", str(program), *arguments]
@@ -267,15 +346,83 @@ class TaskScheduler:
         _run_checked("schtasks", "/Run", "/TN", NAME)
         return f"the task {NAME}"
 
+    def holds_socket(self) -> bool:
+        return False
+
+    def restart(self) -> None:
+        _run("schtasks", "/End", "/TN", NAME)
+        _run_checked("schtasks", "/Run", "/TN", NAME)
+
     def remove(self) -> None:
         if self.installed() is not None:
             _run_checked("schtasks", "/Delete", "/F", "/TN", NAME)
 
-    def log(self, data: Path) -> str:
-        return str(data / LOG_FILE)
-
     def advice(self) -> list[str]:
         return []
+
+
+class Background:
+    """A detached process in place of a service, as in containers and WSL. Nothing restarts it."""
+
+    can_hold_socket = False
+    _started: ClassVar[list[subprocess.Popen[bytes]]] = []  # The nodes that this command has started.
+
+    def __init__(self, settings: ServiceSettings) -> None:
+        self._settings = settings
+
+    def is_available(self) -> bool:
+        return True
+
+    def check(self) -> None:
+        """Do nothing, because any user can start a process."""
+
+    def installed(self) -> str | None:
+        return "a background process"
+
+    def install(self, program: Path, socket: Address | None = None) -> str:
+        data = self._settings.data
+        make_data_directory(data)
+        flags = getattr(subprocess, "CREATE_NO_WINDOW", 0) | getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)
+        with ExitStack() as stack:
+            output: IO[bytes] | int = subprocess.DEVNULL
+            with suppress(OSError):  # The node opens the log itself. This catches only the errors before that.
+                output = stack.enter_context((data / LOG_FILE).open("ab"))
+            process = subprocess.Popen(
+                [program, *node_arguments()],
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                cwd=data.anchor,  # Do not keep the current directory in use.
+                env=self._settings.node_environment(os.environ),
+                start_new_session=os.name != "nt",
+                creationflags=flags,
+            )
+        self._started.append(process)
+        return "a background process"
+
+    @classmethod
+    def has_exited(cls) -> bool:
+        """Return whether the node that this command started last has exited."""
+        return bool(cls._started) and cls._started[-1].poll() is not None
+
+    def holds_socket(self) -> bool:
+        return False
+
+    def restart(self) -> None:
+        self.install(Path(sys.executable))
+
+    def remove(self) -> None:
+        """End a node that this command started and that is not ready yet, and so cannot be asked to stop."""
+        while self._started:
+            process = self._started.pop()
+            process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(UNLOAD_TIMEOUT)
+
+    def advice(self) -> list[str]:
+        in_wsl = ", or set systemd=true under [boot] in /etc/wsl.conf and run this command again"
+        advice = "add `p2pmods service start` to ~/.profile or the container's entrypoint to survive a reboot"
+        return [advice + in_wsl * ("WSL_DISTRO_NAME" in os.environ)]
 
 
 def start_without_window() -> int:

@@ -6,28 +6,29 @@ path of that file.
 
 from __future__ import annotations
 
-import io
 import json
 import os
 import re
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TextIO
+from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.cli.service.log_file import LOG_FILE, open_log
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
-from p2pmods.config.sources import user_config_file
-from p2pmods.errors import UserError
+from p2pmods.config.settings import BY_KEY, PREFIX
+from p2pmods.config.sources import from_environment, from_flags, parse_raw_value, user_config_file
+from p2pmods.config.values import Address
+from p2pmods.errors import StoreError, UserError
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-LOG_FILE: Final = "service.log"  # In the data directory, on systems that keep no log for a service.
-MAX_LOG_SIZE: Final = 1 << 20  # Bytes. The older half of a longer log is discarded.
+MAX_FILE_SIZE: Final = 1 << 20  # bytes
 _SAVED_VARIABLES: Final = re.compile(
     # Go's variables have no underscore, unlike GOOGLE_APPLICATION_CREDENTIALS.
     r"P2PMODS_\w+|GO[A-Z0-9]+|PATH|NETRC|SSL_CERT_(FILE|DIR)|GIT_SSL_CAINFO|GIT_SSH(_COMMAND)?|XDG_(CONFIG|DATA)_HOME"
@@ -40,15 +41,28 @@ class ServiceSettings:
     """The saved settings of the service.
 
     `flags` are in the form that `load_config` takes and include `data`. `environ` has the environment variables that
-    count as settings.
+    count as settings. `socket` is the address that the service manager listens on for socket activation.
+    `is_background` means that there is no service manager, and the node is a detached process.
     """
 
     flags: dict[str, Any]
     environ: dict[str, str]
+    socket: Address | None = None
+    is_background: bool = False
 
     @property
     def data(self) -> Path:
         return Path(self.flags["data"])
+
+    @property
+    def all_flags(self) -> dict[str, Any]:
+        """The flags, and the P2PMODS_* variables in the form of flags."""
+        return {**{key: given.raw for key, given in from_environment(self.environ)[0].items()}, **self.flags}
+
+    def node_environment(self, environ: Mapping[str, str]) -> dict[str, str]:
+        """Return `environ` with the saved variables instead of its own p2pmods, Go and Git settings."""
+        replaced = environment_to_save(environ).keys() - {"PATH"}
+        return {**{name: text for name, text in environ.items() if name not in replaced}, **self.environ}
 
 
 def settings_file() -> Path:
@@ -61,11 +75,35 @@ def environment_to_save(environ: Mapping[str, str]) -> dict[str, str]:
     return {name: text for name, text in environ.items() if _SAVED_VARIABLES.fullmatch(name)}
 
 
+def settings_to_save(
+    flags: Mapping[str, object], environ: Mapping[str, str], data: Path, *, earlier: ServiceSettings | None = None
+) -> ServiceSettings:
+    """Return the settings for a service with these flags and environment, added to the `earlier` ones."""
+    given = from_flags(flags)
+    saved: dict[str, Any] = {key: value.raw for key, value in given.items()}
+    saved["data"] = str(data)  # Save resolved paths: the service runs in another directory.
+    if "module_cache" in given and (path := parse_raw_value(BY_KEY["module_cache"], given["module_cache"])):
+        saved["module_cache"] = str(path)
+    settings = ServiceSettings(saved, environment_to_save(environ))
+    if earlier is None:
+        return settings
+    # A variable replaces an earlier flag only if it has changed, so that repeating a command changes nothing.
+    changed = {name: text for name, text in settings.environ.items() if earlier.environ.get(name) != text}
+    kept = {key: value for key, value in earlier.flags.items() if key not in from_environment(changed)[0]}
+    own = {name: text for name, text in earlier.environ.items() if name.startswith(PREFIX)}
+    return replace(settings, flags={**kept, **saved}, environ={**own, **settings.environ})
+
+
 def write_settings(settings: ServiceSettings) -> None:
     """Save the service's settings. Raises OSError."""
     path = settings_file()
     path.parent.mkdir(parents=True, exist_ok=True)
-    write_private_json(path, {"flags": settings.flags, "environ": settings.environ})
+    fields: dict[str, Any] = {"flags": settings.flags, "environ": settings.environ}
+    if settings.socket is not None:
+        fields["socket"] = {"host": settings.socket.host, "port": settings.socket.port}
+    if settings.is_background:
+        fields["background"] = True
+    write_private_json(path, fields)
 
 
 def remove_settings() -> None:
@@ -78,58 +116,53 @@ def remove_settings() -> None:
 def read_settings(path: Path) -> ServiceSettings | None:
     """Return the settings in `path`, or None if it does not exist. Raises UserError if they cannot be read."""
     try:
-        fields = json.loads(path.read_bytes())
-        settings = ServiceSettings(dict(fields["flags"]), {str(k): str(v) for k, v in fields["environ"].items()})
+        with open_for_reading(path) as file:
+            fields = json.loads(file.read(MAX_FILE_SIZE))
+        socket = fields.get("socket")
+        settings = ServiceSettings(
+            {key: value for key, value in fields["flags"].items() if key in BY_KEY},
+            {str(name): str(text) for name, text in fields["environ"].items()},
+            None if socket is None else Address(str(socket["host"]), int(socket["port"])),
+            fields.get("background") is True,
+        )
         settings.data  # noqa: B018 - raises KeyError if `data` is missing
     except FileNotFoundError:
         return None
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}") from error
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+    except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
         raise UserError(f"{path} is damaged\nhint: run `{suggest('service install')}` again") from error
     return settings
+
+
+def saved_settings() -> ServiceSettings | None:
+    """Return the service's saved settings, or None if there are none.
+
+    Damaged settings count as none, so that they block neither a reinstall nor a removal.
+    """
+    try:
+        return read_settings(settings_file())
+    except UserError:
+        return None
+
+
+def settings_for(data: Path) -> ServiceSettings | None:
+    """Return the service's saved settings if it uses the data directory `data`."""
+    settings = saved_settings()
+    return settings if settings is not None and os.path.realpath(settings.data) == os.path.realpath(data) else None
 
 
 def enter_service(path: Path) -> dict[str, Any]:
     """Make this process the service's node: apply the saved environment and return the saved flags.
 
-    On systems that keep no log for a service, the output is redirected to LOG_FILE.
+    The output goes to LOG_FILE and, under systemd, to the journal as well.
     """
     settings = read_settings(path)
     if settings is None:
         raise UserError(f"{path} does not exist\nhint: run `{suggest('service install')}` again")
     os.environ.update(settings.environ)
-    if sys.platform != "linux":
+    has_journal = sys.platform == "linux" and not settings.is_background
+    with suppress(OSError, StoreError):  # The node reports an unusable directory, and can serve a read-only one.
         make_data_directory(settings.data)
-        sys.stdout = sys.stderr = open_log(settings.data / LOG_FILE)
+        sys.stdout = sys.stderr = open_log(settings.data / LOG_FILE, sys.stderr if has_journal else None)
     return settings.flags
-
-
-def open_log(log: Path) -> TextIO:
-    """Open `log` for appending lines. Its older half is discarded whenever it exceeds MAX_LOG_SIZE."""
-    return _BoundedLog(log)
-
-
-class _BoundedLog(io.TextIOWrapper):
-    """A log file that discards its older half whenever it exceeds MAX_LOG_SIZE."""
-
-    def __init__(self, log: Path) -> None:
-        super().__init__(log.open("ab"), "utf-8", "backslashreplace", line_buffering=True)
-        self._log = log
-
-    def write(self, text: str) -> int:
-        count = super().write(text)
-        if os.fstat(self.fileno()).st_size > MAX_LOG_SIZE:
-            self._drop_older_half()
-        return count
-
-    def _drop_older_half(self) -> None:
-        self.flush()
-        with open_for_reading(self._log) as file:
-            file.seek(
-                max(0, file.seek(0, os.SEEK_END) - MAX_LOG_SIZE // 2)
-            )  # Another thread may just have truncated it.
-            _, _, tail = file.read(MAX_LOG_SIZE).partition(b"\n")
-        self.buffer.truncate(0)
-        self.buffer.write(tail)
-        self.buffer.flush()

@@ -6,6 +6,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
+from p2pmods.errors import UserError, printable
 from p2pmods.system.onefile import launcher_pid
 
 
@@ -22,6 +23,10 @@ class SystemdUnit:
     restart: str
 
     @property
+    def is_user_unit(self) -> bool:
+        return self.control.endswith("--user")
+
+    @property
     def restarts(self) -> bool:
         """Whether systemd restarts the process after a clean exit."""
         return self.restart in ("always", "on-success")
@@ -34,6 +39,17 @@ class SystemdUnit:
                 f"systemd will restart it in a moment.\nhint: keep it stopped with `{self.control} stop {self.name}`"
             )
         return f"hint: start it again with `{self.control} start {self.name}`"
+
+
+def restart_unit(unit: SystemdUnit) -> None:
+    """Restart `unit`, and wait until its old process has exited. Raises UserError."""
+    command = [*unit.control.split(), "--no-ask-password", "restart", unit.name]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)  # systemd limits the wait.
+    if result.returncode:
+        raise UserError(
+            f"cannot restart {printable(unit.name)}: {printable(result.stderr.strip(), 500)}\n"
+            f"hint: run `{'' if unit.is_user_unit else 'sudo '}{unit.control} restart {printable(unit.name)}`"
+        )
 
 
 def find_systemd_unit(pid: int, proc: Path = Path("/proc")) -> SystemdUnit | None:

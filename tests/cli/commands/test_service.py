@@ -18,9 +18,10 @@ import pytest
 import trio
 
 from p2pmods.cli.commands import service
-from p2pmods.cli.commands.service import permanent_executable
+from p2pmods.cli.service.lifecycle import permanent_executable
+from p2pmods.cli.service.log_file import MAX_LOG_SIZE, open_log
 from p2pmods.cli.service.managers import launchd_agent, logon_task, service_manager, systemd_unit
-from p2pmods.cli.service.settings import MAX_LOG_SIZE, ServiceSettings, environment_to_save, open_log, write_settings
+from p2pmods.cli.service.settings import ServiceSettings, environment_to_save, write_settings
 from p2pmods.cli.service.systemd_unit import find_systemd_unit
 from p2pmods.errors import UserError
 from tests.cli.runner import is_one_error, p2pmods_in_process
@@ -86,7 +87,7 @@ async def test_service_saves_flags_without_exposing_secrets(world: World, unit: 
         assert (state["installed"], state["running"]) == (str(unit), True)
     finally:
         stopped = await world.p2pmods("stop")
-    assert "systemctl --user start p2pmods" in stopped.out
+    assert "p2pmods restart" in stopped.out
     assert (await world.p2pmods("service", "status")).status == 1
 
 

@@ -13,7 +13,7 @@ import trio
 
 from p2pmods.cli import signals
 from p2pmods.cli.client.control_api import read_node_file
-from p2pmods.cli.commands import service
+from p2pmods.cli.service import lifecycle
 from p2pmods.httpd.parser import ServerLimits
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.world import GREET, World, read_until
@@ -70,7 +70,7 @@ async def test_node_at_its_connection_limit_finishes_downloads_and_stops(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held = HeldResponse(world)
-    monkeypatch.setattr(service, "STOP_NOTICE_DELAY", 0)
+    monkeypatch.setattr(lifecycle, "STOP_NOTICE_DELAY", 0)
     with world.started("up") as process, ExitStack() as stack:
         url = await node_url(world, process)
         clients = [stack.enter_context(request_zip(url)) for _ in range(ServerLimits().max_connections)]
@@ -96,7 +96,7 @@ async def test_a_stopping_node_is_not_reported_as_gone_and_a_second_signal_ends_
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held = HeldResponse(world)
-    monkeypatch.setattr(service, "STOP_TIMEOUT", signals.DUPLICATE_WINDOW)
+    monkeypatch.setattr(lifecycle, "STOP_TIMEOUT", signals.DUPLICATE_WINDOW)
     with world.started("up") as process, request_zip(await node_url(world, process)):
         await held.requested.wait()
         process.send_signal(signal.SIGTERM)

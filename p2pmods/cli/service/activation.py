@@ -1,0 +1,62 @@
+"""What commands need to know about a service with socket activation, whose port is open while its node is stopped.
+
+Connecting to that port starts the node, so a command that only looks must ask `held_address` instead of probing.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.cli.client.control_api import find_node, http_request
+from p2pmods.cli.client.limits import LIMITS
+from p2pmods.cli.service.log_file import start_failure
+from p2pmods.cli.service.settings import settings_for
+from p2pmods.config.values import Address
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from p2pmods.cli.client.control_api import RunningNode
+
+START_FAILED_MESSAGE: Final = "the p2pmods node failed to start\nhint: run `p2pmods logs` to see why"
+_LOOPBACK_FOR_WILDCARD: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - table keys, not bound
+
+
+def can_be_held(listen: Address) -> bool:
+    """Return whether a service manager can open this address at login, before any network is configured."""
+    try:
+        host = ipaddress.ip_address(listen.host)
+    except ValueError:
+        return False
+    return listen.port != 0 and (host.is_loopback or host.is_unspecified)
+
+
+def held_address(data: Path) -> Address | None:
+    """Return the address at which the service manager listens for the node of `data`, or None if it does not."""
+    settings = settings_for(data)
+    if settings is None or settings.socket is None:
+        return None
+    from p2pmods.cli.service.managers import service_manager  # Imported late, because it is slow to load.
+
+    return settings.socket if service_manager().holds_socket() else None
+
+
+def activate(data: Path) -> RunningNode | None:
+    """Start the service's node on `data` with a request, as `go` would, and return it.
+
+    Return None if no service manager listens for that node. Raises UserError if the node fails to start.
+    """
+    held = held_address(data)
+    if held is None:
+        return None
+    url = f"http://{Address(_LOOPBACK_FOR_WILDCARD.get(held.host, held.host), held.port)}"
+    try:
+        status, body = http_request(url, "GET", "/-/healthz", {}, None, LIMITS.start_timeout)
+    except OSError:
+        return None
+    node = find_node(data)
+    if node is None and status == HTTPStatus.SERVICE_UNAVAILABLE and START_FAILED_MESSAGE.encode() in body:
+        raise start_failure(data)
+    return node

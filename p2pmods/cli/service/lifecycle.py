@@ -1,0 +1,299 @@
+"""Install, start, restart, stop and remove the service's node. The commands print the results.
+
+`p2pmods init` and `p2pmods join` use `plan_service` and `start_service`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from p2pmods.cli.client.control_api import find_node, read_node_file
+from p2pmods.cli.client.limits import LIMITS
+from p2pmods.cli.client.load_settings import data_directory_from_flags, load_service_settings
+from p2pmods.cli.client.version_check import other_running_version
+from p2pmods.cli.listen_port import ensure_free_port
+from p2pmods.cli.service.activation import activate, can_be_held, held_address
+from p2pmods.cli.service.log_file import start_failure
+from p2pmods.cli.service.managers import Background, manager_of, service_manager
+from p2pmods.cli.service.settings import (
+    ServiceSettings,
+    remove_settings,
+    saved_settings,
+    settings_file,
+    settings_for,
+    settings_to_save,
+    write_settings,
+)
+from p2pmods.cli.terminal.output import echo_err, warn
+from p2pmods.errors import UserError
+from p2pmods.store.datadir.node_leases import is_leased
+from p2pmods.store.datadir.prepare import is_locked
+from p2pmods.system.onefile import install_directory
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+
+    from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.config import Config
+
+STOP_TIMEOUT: Final = 360.0  # Seconds. Longer than a stopping node waits for downloads (see `ServerLimits`).
+STOP_NOTICE_DELAY: Final = 3.0  # Seconds until the user is told why stopping is taking a while.
+POLL_INTERVAL: Final = 0.1  # Seconds between checks on the node.
+_CACHE_DIRECTORY_NAMES: Final = frozenset({".cache", "cache", "caches"})
+
+
+@dataclass(frozen=True, slots=True)
+class ServicePlan:
+    """What `start_service` will do. `config` has the settings of the node, and `lines` describe the changes."""
+
+    settings: ServiceSettings
+    config: Config
+    lines: list[str]
+
+    @property
+    def is_needed(self) -> bool:
+        return bool(self.lines)
+
+    @property
+    def is_background(self) -> bool:
+        """Whether the node runs as a detached process, because there is no service manager."""
+        return self.settings.is_background
+
+    @property
+    def is_activated(self) -> bool:
+        """Whether a request starts the node if it is stopped."""
+        return self.settings.socket is not None
+
+
+@dataclass(frozen=True, slots=True)
+class StartedService:
+    """The result of `start_service`. `hints` say how to keep the node running, and `undo` reverts the changes."""
+
+    node: RunningNode
+    summary: str
+    hints: list[str]
+    undo: Callable[[], None]
+
+
+def plan_service(flags: Mapping[str, object]) -> ServicePlan:
+    """Decide how to keep a node running with `flags`, without changing anything. Raises UserError.
+
+    Settings that an earlier service on the same data directory saved are kept unless they are given again.
+    """
+    data, before = data_directory_from_flags(flags), saved_settings()
+    permanent_executable(sys.executable, install_directory())
+    settings = settings_to_save(flags, os.environ, data, earlier=settings_for(data))
+    config = load_service_settings(settings)
+    settings = with_socket(replace(settings, is_background=not service_manager().is_available()), config)
+    node = find_node(data)
+    is_installed_already = settings == before and manager_of(before).installed() is not None
+    if is_installed_already and node is not None and _is_current(node, settings, config):
+        return ServicePlan(settings, config, [])
+    check_not_leased(data)
+    action = "Start the node in the background" if settings.is_background else "Run the node as a service at login"
+    lines = ["Start the node" if is_installed_already else action]
+    if node is not None:
+        lines = ["Restart the running node" if is_installed_already else f"{action}, replacing the running node"]
+    if before is not None and before.data != data:
+        lines.append(f"Replace the service that uses the data directory {before.data}")
+    return ServicePlan(settings, config, lines)
+
+
+def _is_current(node: RunningNode, settings: ServiceSettings, config: Config) -> bool:
+    """Return whether `node` is what a service with these settings would run now."""
+    return (
+        is_on_configured_port(node, config)
+        and other_running_version(settings.data) is None
+        and held_address(settings.data) == settings.socket
+    )
+
+
+def is_on_configured_port(node: RunningNode, config: Config) -> bool:
+    return config.listen.port in (0, urlsplit(node.api).port)
+
+
+def start_service(plan: ServicePlan) -> StartedService:
+    """Carry out `plan` and wait until the node responds. After an error or Ctrl-C, the changes are reverted."""
+    settings, data = plan.settings, plan.settings.data
+    manager = manager_of(settings)
+    hints = manager.advice()
+    if not plan.is_needed and (node := find_node(data)) is not None:
+        return StartedService(node, "The node is already running.", hints, undo=lambda: None)
+    ensure_free_port(settings.all_flags)  # The node would do this too, but its message would only reach the log.
+    settings = with_socket(settings, load_service_settings(settings))
+    before = installed_settings()
+    undo = partial(_restore, before, was_running=before is not None and find_node(before.data) is not None)
+    try:
+        install_service(settings)
+        node = wait_for_node(settings)
+    except BaseException:
+        try:
+            undo()
+        except (UserError, OSError) as error:
+            warn(f"cannot restore the previous state of the service: {error}")
+        raise
+    summary = "Installed the service, which starts the node at login"
+    if settings.is_background:
+        summary = "Started the node in the background, because no service manager is available"
+    elif settings.socket is not None:
+        summary += " and whenever `go` needs it"
+    return StartedService(node, f"{summary}.", hints, undo)
+
+
+def with_socket(settings: ServiceSettings, config: Config) -> ServiceSettings:
+    """Return `settings` with socket activation on the `listen` address, or without it if that is impossible."""
+    is_possible = manager_of(settings).can_hold_socket and can_be_held(config.listen)
+    return replace(settings, socket=config.listen if is_possible else None)
+
+
+def installed_settings() -> ServiceSettings | None:
+    """Return the service's settings if it is installed and they are readable."""
+    settings = saved_settings()
+    return settings if manager_of(settings).installed() else None
+
+
+def install_service(settings: ServiceSettings) -> str:
+    """Replace the service and any running node, and return where the service is defined. Raises UserError."""
+    program, before = permanent_executable(sys.executable, install_directory()), installed_settings()
+    if before is not None and before.is_background != settings.is_background:
+        remove_service()
+    elif before is not None and before.data != settings.data:
+        stop_running_node(before.data)
+    write_settings(settings)
+    stop_running_node(settings.data)
+    return manager_of(settings).install(program, settings.socket)
+
+
+def _restore(before: ServiceSettings | None, *, was_running: bool) -> None:
+    """Go back to the service with the settings `before`, or to none."""
+    if before is not None and before.is_background and not was_running:
+        remove_service()
+        write_settings(before)
+    elif before is not None:
+        install_service(before)
+        wait_for_node(before)
+        if not was_running:
+            stop_running_node(before.data)
+    else:
+        remove_service()
+
+
+def restart_service(settings: ServiceSettings) -> RunningNode:
+    """Restart the service's node, or start it if it is stopped, and wait until it responds. Raises UserError."""
+    load_service_settings(settings)  # An invalid setting must not stop a working node.
+    ensure_free_port(settings.all_flags)
+    moved = settings if settings.socket is None else with_socket(settings, load_service_settings(settings))
+    if moved != settings:
+        install_service(moved)
+    else:  # The manager keeps the port open meanwhile.
+        stop_running_node(settings.data)
+        manager_of(settings).restart()
+    return wait_for_node(moved)
+
+
+def wait_for_node(settings: ServiceSettings) -> RunningNode:
+    """Wait for the service's node to respond. Raises UserError, with the cause from its log if possible."""
+    data, deadline = settings.data, time.monotonic() + LIMITS.start_timeout
+    while (node := find_node(data) or activate(data)) is None:
+        has_failed = settings.is_background and Background.has_exited() and not is_locked(data)
+        if has_failed or time.monotonic() > deadline:
+            raise start_failure(data)
+        time.sleep(POLL_INTERVAL)
+    return node
+
+
+def check_not_leased(data: Path) -> None:
+    if is_leased(data) and find_node(data) is not None:
+        raise UserError(
+            "cannot install the service: another p2pmods command, such as `run` or `get`, is using the node\n"
+            "hint: wait for that command to finish, then try again"
+        )
+
+
+def permanent_executable(executable: str, prefix: Path) -> Path:
+    """Return the path of this Python for the service to run. Raises UserError if the path will not last.
+
+    An upgrade with pip, pipx or uv leaves the interpreter in place, but `uvx` and `pipx run` use a temporary cache.
+    """
+    if is_in_temporary_cache(prefix):
+        raise UserError(
+            f"cannot install the service: p2pmods is running from a temporary cache ({prefix})\n"
+            "hint: install it permanently first, with `pipx install` or `uv tool install`"
+        )
+    return Path(executable)
+
+
+def is_in_temporary_cache(prefix: Path) -> bool:
+    """Return whether the program is in a temporary cache, where `uvx` and `pipx run` put it."""
+    return not _CACHE_DIRECTORY_NAMES.isdisjoint(part.lower() for part in prefix.parts)
+
+
+def is_installed() -> bool:
+    """Return whether the service is installed, or its settings file was left behind."""
+    return settings_file().exists() or service_manager().installed() is not None
+
+
+def remove_service() -> ServiceSettings | None:
+    """Stop the service's node and remove the service. Return its settings if they were readable."""
+    settings = saved_settings()
+    manager = manager_of(settings)
+    if manager.installed() and settings is not None:
+        stop_running_node(settings.data)
+    manager.remove()
+    remove_settings()
+    return settings
+
+
+def stop_running_node(data: Path) -> None:
+    """Stop the node on `data`, if there is one."""
+    if (node := find_node(data)) is not None:
+        stop_node(node, data)
+
+
+def stop_node(node: RunningNode, data: Path) -> None:
+    """Ask the node to shut down gracefully, and wait until it has unlocked `data`. Raises UserError on a timeout."""
+    node.post("stop", {})
+    notice = f"Waiting for downloads in progress.\nhint: terminate process {node.pid} to cancel them"
+    error = f"the node did not stop within {STOP_TIMEOUT:.0f} s\nhint: kill process {node.pid}"
+    for _ in _while_locked(data, notice, error):
+        with suppress(UserError):
+            if (successor := read_node_file(data)) is not None and successor.token != node.token:
+                return  # A request has already started the next node.
+        time.sleep(POLL_INTERVAL)
+
+
+def wait_and_find_node(data: Path) -> RunningNode | None:
+    """Like `find_node`, but wait for a node that does not accept connections because it is starting or stopping."""
+    if (node := find_node(data)) is not None:
+        return node
+    notice = f"Waiting for the p2pmods process that is using {data}."
+    error = f"a p2pmods process is using {data}, but is not responding\nhint: wait for it to finish, or kill it"
+    for _ in _while_locked(data, notice, error):
+        time.sleep(POLL_INTERVAL)
+        if (node := find_node(data)) is not None:
+            break
+    return node
+
+
+def _while_locked(data: Path, notice: str, error: str) -> Iterator[None]:
+    """Yield repeatedly while a process has `data` locked.
+
+    Prints `notice` after STOP_NOTICE_DELAY, and raises UserError with `error` after STOP_TIMEOUT.
+    """
+    started, is_announced = time.monotonic(), False
+    while is_locked(data):
+        waited = time.monotonic() - started
+        if waited > STOP_TIMEOUT:
+            raise UserError(error)
+        if waited >= STOP_NOTICE_DELAY and not is_announced:
+            is_announced = True
+            echo_err(notice)
+        yield
