@@ -14,6 +14,7 @@ from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.service.log_file import start_failure
 from p2pmods.cli.service.settings import settings_for
 from p2pmods.config.values import Address
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -60,3 +61,8 @@ def activate(data: Path) -> RunningNode | None:
     if node is None and status == HTTPStatus.SERVICE_UNAVAILABLE and START_FAILED_MESSAGE.encode() in body:
         raise start_failure(data)
     return node
+
+
+def start_hint(data: Path) -> str:
+    """Return the advice on starting the stopped node of `data`, without the `hint:` prefix."""
+    return f"start it with `{suggest('up' if settings_for(data) is None else 'restart')}`"
