@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.api.build_processes import RunningBuild
+    from p2pmods.api.go_sessions import GoSessions
     from p2pmods.buildcache.build_info import Build
     from p2pmods.buildcache.service import BuildCache
     from p2pmods.concurrency.supervision import Tasks
@@ -48,13 +49,20 @@ log = structlog.get_logger()
 class BuildWatcher:
     """Watches for `go` commands that compile, and reports them to the shared build cache.
 
-    A command uses this node if its GOPROXY lists one of `addresses`. `environ` is the node's own environment.
+    A command uses this node if its GOPROXY lists one of `addresses`. `environ` is the node's own environment. The
+    packages that are downloaded for a command are recorded in `go_sessions`.
     """
 
     def __init__(
-        self, cache: BuildCache, privacy: Privacy, addresses: SelfAddresses, environ: Mapping[str, str]
+        self,
+        cache: BuildCache,
+        go_sessions: GoSessions,
+        privacy: Privacy,
+        addresses: SelfAddresses,
+        environ: Mapping[str, str],
     ) -> None:
         self._cache = cache
+        self._go_sessions = go_sessions
         self._limits = cache.limits
         self._privacy = privacy
         self._addresses = addresses
@@ -153,8 +161,9 @@ class BuildWatcher:
                 with trio.move_on_after(self._limits.attestation_timeout):
                     await finished.wait()
                     return
+        record_package = partial(self._go_sessions.record_package, running.process, running.command, finished)
         await self._cache.follow(
-            build, BuildProcess(running.earliest_start, partial(is_alive, running.process), finished, lambda _: None)
+            build, BuildProcess(running.earliest_start, partial(is_alive, running.process), finished, record_package)
         )
 
     async def _describe(self, go: Path, command: GoCommand) -> Build:

@@ -16,7 +16,7 @@ import os
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from p2pmods.gocmd.project import GoFiles
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.socket_table import SocketEndpoints
+    from p2pmods.reports.build_cache import CommandPackagesSection
     from p2pmods.reports.sessions import CommandReport, ProviderCounts
 
 # The largest go.mod to read, in bytes (about 15,000 requirements). Parsing more would take longer than prefetching
@@ -76,13 +77,18 @@ class Client:
 
 @dataclass(frozen=True, slots=True)
 class _RecentCommand:
-    """An entry in the list of recent commands. `count` is the number of commands that were merged into it."""
+    """An entry in the list of recent commands. `count` is the number of commands that were merged into it.
+
+    `finished` is given only for a build that has no session, and is set when that build ends.
+    """
 
     command: str
     directory: str
     stats: SessionStats
+    is_public: Callable[[str], bool]
     count: int = 0
     started_at: float = 0.0  # Unix time of the latest one
+    finished: trio.Event | None = None
 
 
 class GoSessions:
@@ -119,6 +125,7 @@ class GoSessions:
         self._sessions: WeakValueDictionary[tuple[Process, Session | None], Session] = WeakValueDictionary()
         self._opening: Singleflight[Session | None] = Singleflight(nursery, ())
         self._recent_commands: BoundedDict[object, _RecentCommand] = BoundedDict(limits.max_recent_commands)
+        self._stats: WeakValueDictionary[Process, SessionStats] = WeakValueDictionary()  # of the recent commands
 
     def identified_access(self, endpoints: SocketEndpoints | None, token_access: Access) -> Access | None:
         """Return the client's access, or None if the client still has to be identified.
@@ -192,7 +199,7 @@ class GoSessions:
         self._registry.add(session)
         if session.private:
             await trio.to_thread.run_sync(self._privacy.remember, session.private)
-        self._record_command(session, command, editor)
+        self._record_command(process, session, command, editor)
         session.stats.record_targets(command.targets if command.name in ("get", "install", "run") else ())
         plan, has_go_sum = PrefetchPlan(on_fetched=session.stats.record_prefetch), trio.Event()
         session.prefetch_plan = None if session.is_offline else plan
@@ -273,30 +280,51 @@ class GoSessions:
                 return project_files(project.sums, project.required)
         return []
 
-    def _record_command(self, session: Session, command: GoCommand, editor: str | None) -> None:
+    def _record_command(self, process: Process, session: Session, command: GoCommand, editor: str | None) -> None:
         """Add the command to the recent commands. An editor's commands in one directory share one entry."""
-        directory = printable(str(command.directory), 1000)
-        key = (editor, directory, session.stats.parent) if editor else session.stats
-        new = _RecentCommand(editor or printable(str(command)), directory, session.stats)
+        new = self._new_entry(editor or printable(str(command)), command, session.stats)
+        key = (editor, new.directory, session.stats.parent) if editor else session.stats
         entry = self._recent_commands.get(key, new)
-        session.stats = entry.stats
+        self._stats[process] = session.stats = entry.stats
+        if (build := self._recent_commands.pop(process, None)) is not None:  # It got packages before it connected.
+            build.stats.merge_into(entry.stats)
         self._recent_commands[key] = replace(entry, count=entry.count + 1, started_at=time.time())
+
+    def record_package(self, process: Process, command: GoCommand, finished: trio.Event, teammate: str) -> None:
+        """Record a compiled package that `teammate` sent for a build. `finished` is set when the build ends.
+
+        A build that needs no module never connects to the node, so its first package adds it to the recent commands.
+        """
+        if (stats := self._stats.get(process)) is None:
+            stats = self._stats[process] = SessionStats()
+            entry = self._new_entry(printable(str(command)), command, stats)
+            self._recent_commands[process] = replace(entry, count=1, started_at=time.time(), finished=finished)
+        stats.record_package(teammate)
+
+    def _new_entry(self, name: str, command: GoCommand, stats: SessionStats) -> _RecentCommand:
+        # The dashboard polls the report during a download, so each path is matched only once.
+        is_public = cache(lambda path: not self._privacy.is_private(path))
+        return _RecentCommand(name, printable(str(command.directory), 1000), stats, is_public)
 
     def report(self) -> list[CommandReport]:
         """Return `commands` of `status --json`, newest first."""
         running = {session.stats for session in self._sessions.values() if not session.has_ended}
-        return [
-            {
-                "command": entry.command,
-                "directory": entry.directory,
-                "count": entry.count,
-                "at": entry.started_at,
-                **entry.stats.summary(),
-                "givers": self._classify_peers(entry.stats.providers),
-                "running": entry.stats in running,
-            }
-            for entry in reversed(self._recent_commands.values())
-        ]
+        return [self._report(entry, running) for entry in reversed(self._recent_commands.values())]
+
+    def _report(self, entry: _RecentCommand, running: Collection[SessionStats]) -> CommandReport:
+        compiled: CommandPackagesSection = {}
+        if packages := entry.stats.packages:
+            compiled["compiled"] = {"packages": packages.total(), "peers": len(packages)}
+        return {
+            "command": entry.command,
+            "directory": entry.directory,
+            "count": entry.count,
+            "at": entry.started_at,
+            **entry.stats.summary(entry.is_public),
+            "givers": self._classify_peers(entry.stats.providers),
+            "running": entry.stats in running if entry.finished is None else not entry.finished.is_set(),
+            **compiled,
+        }
 
     async def extend_to_descendants(self, run_session: Session) -> bool:
         """Keep the session of a `p2pmods run`, and this node, alive while programs that it started are running.

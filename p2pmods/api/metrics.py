@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from copy import deepcopy
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.mesh.report import mesh_report, peer_reports
+
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.httpd.server import ServerStatistics
-    from p2pmods.reports.mesh import PeersReport
+    from p2pmods.mesh.mesh import Mesh
+    from p2pmods.reports.build_cache import BuildCacheTraffic
+    from p2pmods.reports.mesh import MeshReport
     from p2pmods.store.store import StoreStatistics
     from p2pmods.sumdb_client.interface import SumdbStatistics
     from p2pmods.upstream.goproxy_list import UpstreamStatistics
@@ -17,8 +24,22 @@ if TYPE_CHECKING:
 ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")  # peer states that count as online
 
 
+@dataclass(slots=True)
+class _MeshTotals:
+    """The downloads and claims of several meshes."""
+
+    files: int = 0
+    bytes: int = 0
+    claims: Counter[str] = field(default_factory=Counter)
+
+    def add(self, report: MeshReport) -> None:
+        self.files += report["received"]["files"]
+        self.bytes += report["received"]["bytes"]
+        self.claims.update(report["claims"])
+
+
 class Metrics:
-    """A Prometheus collector for the store, the server, the upstream, the checksum database and the mesh."""
+    """A Prometheus collector for the store, the server, the upstream, the checksum database and the meshes."""
 
     def __init__(
         self,
@@ -27,11 +48,12 @@ class Metrics:
         upstream: Callable[[], UpstreamStatistics],
         sumdb: Callable[[], SumdbStatistics],
         unproven: Callable[[], int | None],
-        peers: Callable[[], PeersReport],
+        meshes: Callable[[], Sequence[Mesh]],
+        compiled: Callable[[], BuildCacheTraffic],
         failures: RecentFailures,
         unstored: Callable[[], int],
     ) -> None:
-        """`peers` returns the report of `p2pmods peers --json`. `unstored` counts files served but not cached."""
+        """`meshes` returns the mesh of each swarm. `unstored` counts files served but not cached."""
         self._failures = failures
         self._unstored = unstored
         self._store = store
@@ -39,7 +61,12 @@ class Metrics:
         self._upstream = upstream
         self._sumdb = sumdb
         self._unproven = unproven
-        self._peers = peers
+        self._meshes = meshes
+        self._compiled = compiled
+        # A counter must not decrease when the node leaves a swarm or a team rotates its secret, so the counts of the
+        # meshes that have stopped since an earlier scrape are kept.
+        self._scraped_meshes: set[Mesh] = set()
+        self._stopped_totals = _MeshTotals()
 
     def text(self) -> bytes:
         """Return the metrics in the Prometheus text format."""
@@ -116,32 +143,61 @@ class Metrics:
         yield failed
 
     def _mesh_metrics(self, store: StoreStatistics) -> Iterator[Any]:
+        """Yield the metrics of all swarms together. A machine that is in several swarms counts as one peer."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-        report = self._peers()
-        mesh, peers = report["mesh"], report["peers"]
-        role: str | None = mesh.get("role")
+        meshes = self._meshes()
+        reports = list(map(mesh_report, meshes))
+        peers = [(mesh, peer) for mesh in meshes for peer in peer_reports(mesh)]
+        online = [(mesh, peer["node_id"]) for mesh, peer in peers if peer["state"] in ONLINE_STATES]
         gauges = {
-            "mesh_on": ("1 when peer sharing is on and not paused", int(mesh["state"] == "on")),
+            "mesh_on": (
+                "1 when peer sharing is on and not paused",
+                any(report["state"] == "on" for report in reports),
+            ),
             "mesh_director": (
                 "1 when this node accepts incoming peer connections (director role)",
-                int(role == "director"),
+                any(report["role"] == "director" for report in reports),
             ),
-            "mesh_links": ("Open peer connections", sum(peer["linked"] for peer in peers)),
-            "mesh_peers": ("Known peers that are online", sum(peer["state"] in ONLINE_STATES for peer in peers)),
-            "mesh_offered_files": ("Files offered to peers", mesh.get("offered", 0)),
-            "mesh_giving": ("Uploads to peers in progress", mesh.get("given_now", 0)),
+            "mesh_links": ("Open peer connections", sum(peer["linked"] for _, peer in peers)),
+            "mesh_peers": ("Known peers that are online", len({node for _, node in online})),
+            "mesh_teammates": (
+                "Known teammates that are online",
+                len({node for mesh, node in online if not mesh.policy.is_public}),
+            ),
+            # Every swarm is offered the same files.
+            "mesh_offered_files": (
+                "Files offered to peers",
+                max((report["offered"] for report in reports), default=0),
+            ),
+            "mesh_giving": ("Uploads to peers in progress", sum(report["given_now"] for report in reports)),
         }
         for name, (text, value) in gauges.items():
-            yield GaugeMetricFamily(f"p2pmods_{name}", text, value)
-        received = mesh.get("received", {"files": 0, "bytes": 0})
-        yield CounterMetricFamily("p2pmods_given_files", "Files uploaded to peers", store.uploaded_since_start.files)
-        yield CounterMetricFamily("p2pmods_given_bytes", "Bytes uploaded to peers", store.uploaded_since_start.bytes)
-        yield CounterMetricFamily("p2pmods_received_files", "Files downloaded from peers", received["files"])
-        yield CounterMetricFamily("p2pmods_received_bytes", "Bytes downloaded from peers", received["bytes"])
+            yield GaugeMetricFamily(f"p2pmods_{name}", text, int(value))
+        for mesh in self._scraped_meshes.difference(meshes):
+            self._stopped_totals.add(mesh_report(mesh))
+        self._scraped_meshes, totals = set(meshes), deepcopy(self._stopped_totals)
+        for report in reports:
+            totals.add(report)
+        compiled = self._compiled()
+        counters = {
+            "given_files": ("Files uploaded to peers", store.uploaded_since_start.files),
+            "given_bytes": ("Bytes uploaded to peers", store.uploaded_since_start.bytes),
+            "received_files": ("Files downloaded from peers", totals.files),
+            "received_bytes": ("Bytes downloaded from peers", totals.bytes),
+            "given_packages": ("Compiled packages uploaded to teammates", compiled["given"]["packages"]),
+            "given_package_bytes": ("Bytes of compiled packages uploaded to teammates", compiled["given"]["bytes"]),
+            "received_packages": ("Compiled packages downloaded from teammates", compiled["received"]["packages"]),
+            "received_package_bytes": (
+                "Bytes of compiled packages downloaded from teammates",
+                compiled["received"]["bytes"],
+            ),
+        }
+        for name, (text, count) in counters.items():
+            yield CounterMetricFamily(f"p2pmods_{name}", text, count)
         claims = CounterMetricFamily(
             "p2pmods_claims", "Module zip lookups among peers, by outcome", labels=["outcome"]
         )
-        for outcome, count in mesh.get("claims", {}).items():
+        for outcome, count in totals.claims.items():
             claims.add_metric([outcome], count)
         yield claims

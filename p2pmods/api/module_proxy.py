@@ -68,6 +68,7 @@ class ModuleProxyApi:
         if session is not None and not session.accept(cached.result):
             return None
         self._store.count_served(SourceKind.STORE, cached.result.size)
+        self._store.savings.count_file(cached.result.key, SourceKind.STORE, cached.result.size)
         return cached.data
 
     def is_final(self, route: object) -> bool:
@@ -144,6 +145,8 @@ class ModuleProxyApi:
                     response = self._file_response(result, target)
                 self._failures.record_success(str(key))
                 self._record_served(result, access.session, client, pinned=pinned)
+                if not cached_only:  # Only `p2pmods get` has no client address.
+                    self._store.savings.count_file(key, result.source, result.size, in_advance=not client)
                 return response
             case ListRoute(path):
                 listing = await self._version_lists.versions(path, cached_only=cached_only)

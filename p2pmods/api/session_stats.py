@@ -32,7 +32,7 @@ MAX_LISTINGS: Final = 20_000  # names of version lists and queries that are kept
 MAX_TARGETS: Final = 200  # import paths from command lines that are kept for one command
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, weakref_slot=True)
 class SessionStats:
     """The statistics of one command.
 
@@ -43,6 +43,7 @@ class SessionStats:
     parent: SessionStats | None = None
     requests: int = 0
     providers: set[str] = field(default_factory=set)  # IDs of the peers that sent files
+    packages: Counter[str] = field(default_factory=Counter)  # compiled packages, by the teammate that sent them
     # Maps each file served to its source, its size and whether it is verified.
     _files: dict[FileKey, tuple[SourceKind, int, bool]] = field(default_factory=dict)
     _provider_by_file: dict[FileKey, str] = field(default_factory=dict)
@@ -64,6 +65,7 @@ class SessionStats:
     def merge_into(self, other: SessionStats) -> None:
         """Count the files recorded so far, and everything recorded from now on, toward `other`."""
         other._files, other._cached_report, self.parent = self._files | other._files, None, other
+        other.packages += self.packages
 
     def record(self, result: FetchResult, *, pinned: bool) -> None:
         """Record a file that was served. `pinned` means that the command's go.sum lists its hash."""
@@ -75,6 +77,12 @@ class SessionStats:
             if result.source is SourceKind.PEER and result.provider:
                 stats.providers.add(result.provider)
                 stats._provider_by_file.setdefault(result.key, result.provider)
+
+    def record_package(self, teammate: str) -> None:
+        """Record a compiled package that was downloaded from `teammate`."""
+        self.packages[teammate] += 1
+        if self.parent is not None:
+            self.parent.record_package(teammate)
 
     def record_targets(self, targets: Collection[str]) -> None:
         """Record the `PATH[@QUERY]` arguments for which the command probes every path prefix."""
@@ -150,15 +158,16 @@ class SessionStats:
         files = self._files.copy().items()
         return [(key.module.path, key.module.version, key.kind.value, size) for key, (_, size, _) in files]
 
-    def summary(self) -> DownloadSummary:
+    def summary(self, is_public: Callable[[str], bool] = lambda _: True) -> DownloadSummary:
         """Return the part of `report` that `status` shows. It is recomputed only after a change."""
-        report = self._cached_report = self._cached_report or self.report()
+        report = self._cached_report = self._cached_report or self.report(is_public)
         return {
             "modules": report["modules"],
             "bytes": report["bytes"],
             "sources": report["sources"],
             "zips": _without_verification(report["zips"]),
             "go_mods": _without_verification(report["go_mods"]),
+            "private": report["private"],
             "missing": report["missing"][:MAX_NAMES_IN_SUMMARY],
             "waited_s": round(self._total_wait, 3),
         }
@@ -229,4 +238,9 @@ class SessionStats:
 
 
 def _without_verification(counts: FileCounts) -> FileCounts:
-    return {"count": counts["count"], "sources": counts["sources"], "peers": counts["peers"]}
+    return {
+        "count": counts["count"],
+        "sources": counts["sources"],
+        "peers": counts["peers"],
+        "private": counts["private"],
+    }

@@ -141,16 +141,25 @@ class BuildCacheIndex:
         return list({(row.compiled.action, row.cache): row for row in rows}.values())
 
     def count(self) -> BuildCacheReport:
-        """Return the number and total size of the packages compiled here ("own") and downloaded ("taken")."""
+        """Return the number and total size of the packages compiled here ("own") and downloaded ("taken").
+
+        Checking every row against its cache would be too slow. A cache that lacks the newest package compiled into it
+        has been cleaned or deleted, so none of its packages count as "own".
+        """
         midnight = time.mktime((*time.localtime()[:3], 0, 0, 0, 0, 0, -1))
-        sums = "SELECT count(*), total(size) FROM (SELECT DISTINCT action, cache, size FROM packages WHERE "
+        sums = "SELECT cache, count(*), total(size) FROM (SELECT DISTINCT action, cache, size FROM packages WHERE "
 
-        def totals(condition: str, *values: float) -> PackageCounts:
-            ((count, size),) = self._execute(f"{sums}{condition})", [values]) or [(0, 0)]
-            return {"packages": count, "bytes": int(size)}
+        def totals(condition: str, *values: float) -> dict[bytes, tuple[int, float]]:
+            rows = self._execute(f"{sums}{condition}) GROUP BY cache", [values])
+            return {cache: (count, size) for cache, count, size in rows}
 
-        today = totals(f"{_DOWNLOADED} AND at >= ?", midnight)
-        return {"own": totals(_OFFERED), "taken": totals(_DOWNLOADED), "today": today}
+        newest = f"{_SELECT}rowid IN (SELECT max(rowid) FROM packages WHERE {_OFFERED} GROUP BY cache)"  # noqa: S608
+        intact = {_cache_key(row.cache) for row in _cached_rows(self._execute(newest, [()]))}
+        return {
+            "own": _sum_counts([counts for cache, counts in totals(_OFFERED).items() if cache in intact]),
+            "taken": _sum_counts(totals(_DOWNLOADED).values()),
+            "today": _sum_counts(totals(f"{_DOWNLOADED} AND at >= ?", midnight).values()),
+        }
 
     def evict(
         self,
@@ -205,6 +214,10 @@ class BuildCacheIndex:
                 if getattr(error, "sqlite_errorname", "") in ("SQLITE_CORRUPT", "SQLITE_NOTADB"):
                     fs.remove(self._file)
                 raise StoreError(f"cannot use {self._file}: {error}") from error
+
+
+def _sum_counts(counts: Collection[tuple[int, float]]) -> PackageCounts:
+    return {"packages": sum(count for count, _ in counts), "bytes": int(sum(size for _, size in counts))}
 
 
 def _cache_key(cache: GoCache) -> bytes:

@@ -57,7 +57,9 @@ def build_api(
 ) -> ApiParts:
     """Build the HTTP server. It accepts no connections until it is run."""
     own_addresses = SelfAddresses(context.config.listen, context.url)
-    build_watcher = BuildWatcher(sharing.build_cache, core.privacy, own_addresses, context.environ)
+    build_watcher = BuildWatcher(
+        sharing.build_cache, control.go_sessions, core.privacy, own_addresses, context.environ
+    )
     module_proxy = _build_module_proxy(context, core, ingest, fetch)
     control_api = ControlApi(
         _build_endpoints(context, core, fetch, sharing, control, module_proxy, build_watcher),
@@ -75,7 +77,8 @@ def build_api(
         upstream.client.statistics,
         sumdb.client.statistics,
         control.commands.unproven,
-        core.swarms.commands.peers,
+        core.swarms.meshes,
+        sharing.build_cache.traffic,
         fetch.failures,
         lambda: ingest.write_behind.unstored,
     )
@@ -95,11 +98,13 @@ def _build_endpoints(
     stop = partial(signal.raise_signal, signal.SIGINT)  # the same as Ctrl-C, and it works on Windows too
     bulk_fetch = partial(BulkFetch, module_proxy, fetch.prefetcher, context.background)
     groups = (
-        NodeEndpoints(commands, core.swarms, control.go_sessions, fetch.projects, context.config, stop=stop),
+        NodeEndpoints(
+            commands, core.swarms, control.go_sessions, sharing.build_cache, fetch.projects, context.config, stop=stop
+        ),
         FileEndpoints(
             control.file_commands, control.importer, build_watcher, core.sessions, core.privacy, bulk_fetch, limits
         ),
-        SharingEndpoints(core.swarms.commands, core.swarms, sharing.share),
+        SharingEndpoints(commands, core.swarms, sharing.build_cache, sharing.share),
         SessionEndpoints(
             core.sessions,
             control.go_sessions,

@@ -74,6 +74,7 @@ class StatusReporter:
             "private": core.privacy.to_json(),
             "share": None if share is None else share.report(),
             "health": health_report(upstream, core.swarms.meshes()),
+            "compiled": self.sharing.build_cache.traffic(),
             "sumdb": {
                 "name": sumdb.name,
                 "state": sumdb.state,

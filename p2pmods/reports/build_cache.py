@@ -36,3 +36,20 @@ class CommandPackages(TypedDict):
 
     packages: int
     peers: int  # how many teammates sent them
+
+
+class CommandPackagesSection(TypedDict):
+    """The part of a recent command's report that is present only if it received compiled packages."""
+
+    compiled: NotRequired[CommandPackages]
+
+
+class BuildCacheStatus(BuildCacheReport):
+    """`build-cache status --json`."""
+
+    enabled: bool
+    trimpath: bool  # whether `go` builds with -trimpath, without which only the standard library is shared
+    running: bool  # whether the node is running
+    teams: dict[str, int]  # the number of teammates online, by team
+    traffic: BuildCacheTraffic | None  # None unless the node is running
+    problems: list[str]  # why packages are not being shared although the cache is enabled

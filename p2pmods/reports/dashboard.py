@@ -1,9 +1,10 @@
 """The reports that only the dashboard reads. mypy does not check that reader, `p2pmods/api/static/page.js`."""
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
+from p2pmods.reports.build_cache import BuildCacheTraffic
 from p2pmods.reports.common import SourceReport, TrafficReport
-from p2pmods.reports.mesh import MeshReport, PeerReport
+from p2pmods.reports.mesh import MeshReport, PeerReport, SwarmReport
 from p2pmods.reports.sessions import CommandReport
 
 
@@ -33,6 +34,8 @@ class LiveReport(TypedDict):
     traffic: dict[str, TrafficReport]  # since the node started
     upstream: LiveUpstream
     commands: list[CommandReport]
+    swarms: NotRequired[list[SwarmReport]]
+    compiled: NotRequired[BuildCacheTraffic]
 
 
 class ProjectReport(TypedDict):

@@ -180,7 +180,7 @@ async def test_cached_modules_are_found_by_substring(world: World) -> None:
         found = await node.control("GET", "held?text=ACME/widget@v1")
         size = len(world.zips[WIDGET])
         expected = {"module": WIDGET.path, "version": WIDGET.version, "bytes": size, "proven": 1, "zip": 1}
-        assert found == {"count": 1, "modules": [expected]}
+        assert found == {"count": 1, "modules": [expected | {"private": False}]}
         assert (await node.control("GET", "held?text=%25"))["count"] == 0
         rows = node.node.store._core.rows
         refused = ModuleVersion("example.org/refused", "v1.0.0")  # An unhashed file in Go's module cache.

@@ -111,7 +111,7 @@ async def test_a_link_opens_one_tab_and_no_other(world: World, page: Page) -> No
         link = await open_page(page, node)
         assert "#" not in page.driver.current_url
         await in_thread(page.driver.refresh)
-        await in_thread(page.wait_text, "Ready for the first build")
+        await in_thread(page.wait_text, "Nothing has been downloaded yet")
         assert page.problems() == []
 
         def steal() -> None:
@@ -139,10 +139,10 @@ async def test_dashboard_shows_transfers_between_peers(world: World, page: Page)
         await ann.file(WIDGET, "zip")
         await in_thread(page.wait_text, "from cedar", "#transfers")
         assert str(WIDGET) in page.text("#transfers")
-        await in_thread(page.wait_text, "from peers, nothing from upstream", "#headline")
+        await in_thread(page.wait_text, "from teammates, nothing from upstream", "#headline")
         await open_page(page, cedar)
         await in_thread(page.wait_text, "Uploaded ", "#headline")
-        assert page.text("#headline").endswith(" to 1 peer.")
+        assert page.text("#headline").endswith(" to 1 teammate.")
         await in_thread(page.wait_text, "to ann", "#transfers")
         assert page.problems() == []
 
@@ -169,17 +169,16 @@ async def test_on_a_phone_no_card_has_an_empty_half(world: World, page: Page) ->
 def quiet_peer(node: str, name: str) -> dict[str, Any]:
     """Return the `peers` entry of a machine with which nothing has been exchanged."""
     nothing = {"files": 0, "bytes": 0}
-    about = {"node_id": node, "name": name, "version": None, "address": None, "state": "alive", "swarm": "tests"}
+    about = {"node_id": node, "name": name, "version": None, "address": None, "state": "alive", "swarm": "public"}
     link = {"rtt_ms": 1.0, "linked": True, "given": nothing, "received": nothing, "giving": None, "receiving": None}
-    return about | link
+    return about | link | {"swarms": ["public"], "teammate": False}
 
 
 async def test_untrusted_names_and_errors_are_rendered_as_text(
     world: World, page: Page, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    real = MeshCommands.peers
     peer = {**quiet_peer("a" * 52, HOSTILE), "address": HOSTILE, "receiving": HOSTILE}
-    monkeypatch.setattr(MeshCommands, "peers", lambda self: {**real(self), "peers": [peer]})
+    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", lambda _: [peer])
     project = tmp_path / HOSTILE.replace("/", "")
     project.mkdir()
     async with world.node() as node:
@@ -203,9 +202,8 @@ async def test_untrusted_names_and_errors_are_rendered_as_text(
 async def test_ten_thousand_modules_and_three_hundred_machines_stay_quick(
     world: World, page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real = MeshCommands.peers
     peers = [quiet_peer(f"{i:052}", f"desk-{i}") for i in range(300)]
-    monkeypatch.setattr(MeshCommands, "peers", lambda self: {**real(self), "peers": peers})
+    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", lambda _: peers)
     world.publish()
     async with world.node() as node:
         await node.file(WIDGET, "zip")
@@ -261,10 +259,9 @@ return faint;
 
 
 async def test_peer_labels_are_legible(world: World, page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
-    real = MeshCommands.peers
     names = ["ann", "cedar", "a-build-server-of-the-platform-team-in-the-cellar", "mac-mini", "zoe", "eve", "desk-7"]
     peers: list[dict[str, Any]] = []
-    monkeypatch.setattr(MeshCommands, "peers", lambda self: {**real(self), "peers": peers})
+    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", lambda _: peers)
     async with world.node() as node:
         await open_page(page, node)
         for name in names:
@@ -280,9 +277,8 @@ async def test_peer_labels_are_legible(world: World, page: Page, monkeypatch: py
 async def test_updates_keep_the_layout_and_the_focus(
     world: World, page: Page, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real = MeshCommands.peers
     peers = [quiet_peer(f"{i:052}", f"desk-{i}") for i in range(8)]
-    monkeypatch.setattr(MeshCommands, "peers", lambda self: {**real(self), "peers": peers})
+    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", lambda _: peers)
     search_position = "return document.getElementById('search').getBoundingClientRect().top"
     world.publish()
     async with world.node() as node:
@@ -365,6 +361,7 @@ async def test_dashboard_reports_a_stopped_or_restarted_node(world: World, page:
         await open_page(page, node)
         port = node.node.url.rpartition(":")[2]
     await in_thread(page.wait_text, "not responding", "#notice")
+    assert "not responding" in page.text("#verdict")
     async with world.node(listen=f"127.0.0.1:{port}"):
         await in_thread(page.wait_text, "restarted", "#sign-in")
 

@@ -122,5 +122,5 @@ def test_only_requested_zips_count_as_downloads() -> None:
     assert report["modules"] == 3
     assert report["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1, "private": 0, "unproven": 0}
     assert report["go_mods"] == {"count": 1, "sources": {"store": 1}, "peers": 0, "private": 0, "unproven": 0}
-    assert stats.summary()["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1}
+    assert stats.summary()["zips"] == {"count": 1, "sources": {"peer": 1}, "peers": 1, "private": 0}
     assert stats.progress()["zip_count"] == 1

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.api.go_sessions import GoSessions
+    from p2pmods.buildcache.service import BuildCache
     from p2pmods.config import Config
     from p2pmods.control.commands import Command, SwarmControl
     from p2pmods.control.node_state import NodeCommands
@@ -32,6 +33,7 @@ class NodeEndpoints:
         commands: NodeCommands,
         swarms: SwarmControl,
         go_sessions: GoSessions,
+        build_cache: BuildCache,
         projects: Projects,
         config: Config,
         *,
@@ -40,6 +42,7 @@ class NodeEndpoints:
         self.commands = commands
         self.swarms = swarms
         self._go_sessions = go_sessions
+        self._build_cache = build_cache
         self._projects = projects
         self._project_thread = trio.CapacityLimiter(1)  # A blocked project directory must not use up all threads.
         self._config = config
@@ -59,7 +62,8 @@ class NodeEndpoints:
         return await command(self, CommandRequest(rest, query, request.body))
 
     async def _live(self, _request: Request, _rest: str) -> LiveReport:
-        return self.commands.live(self._go_sessions.report())
+        live = self.commands.live(self._go_sessions.report())
+        return {**live, "swarms": self.swarms.report(), "compiled": self._build_cache.traffic()}
 
     async def _list_projects(self, _request: Request, _rest: str) -> ProjectsReport:
         return await trio.to_thread.run_sync(

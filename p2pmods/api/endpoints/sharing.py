@@ -13,8 +13,9 @@ from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from p2pmods.api.share import Share
+    from p2pmods.buildcache.service import BuildCache
     from p2pmods.control.commands import SwarmControl
-    from p2pmods.control.mesh_commands import MeshCommands
+    from p2pmods.control.node_state import NodeCommands
     from p2pmods.httpd.message import Request, Response
     from p2pmods.reports.mesh import PauseReport, PeersReport
     from p2pmods.reports.status import ShareReport
@@ -23,9 +24,13 @@ if TYPE_CHECKING:
 class SharingEndpoints:
     """The handlers for sharing with peers and guests. `share` is None if the checksum database is disabled."""
 
-    def __init__(self, mesh_commands: MeshCommands, swarms: SwarmControl, share: Share | None) -> None:
-        self._mesh_commands = mesh_commands
+    def __init__(
+        self, commands: NodeCommands, swarms: SwarmControl, build_cache: BuildCache, share: Share | None
+    ) -> None:
+        self._commands = commands
+        self._mesh_commands = commands.mesh_commands
         self._swarms = swarms
+        self._build_cache = build_cache
         self._share = share
 
     def endpoints(self) -> list[Endpoint]:
@@ -38,11 +43,16 @@ class SharingEndpoints:
         ]
 
     async def _peers(self, _request: Request, _rest: str) -> PeersReport:
-        return {**self._mesh_commands.peers(), "swarms": self._swarms.report()}
+        return {
+            **self._mesh_commands.peers(),
+            "swarms": self._swarms.report(),
+            "all_peers": self._mesh_commands.peers_in_all_swarms(),
+            "compiled": self._build_cache.traffic(),
+        }
 
     async def _offered(self, _request: Request, _rest: str) -> Response:
         # Encode in a thread, because the report can list the whole cache.
-        return await trio.to_thread.run_sync(json_response, await self._mesh_commands.offered())
+        return await trio.to_thread.run_sync(json_response, await self._commands.offered())
 
     async def _pause(self, request: Request, _rest: str) -> PauseReport:
         paused = parse_body(request.body).get("paused")

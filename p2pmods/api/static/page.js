@@ -89,6 +89,9 @@ function command(text, effect) {
   return el("span.command", el("code", text), navigator.clipboard ? copy : null, effect ? el("small", effect) : null);
 }
 
+/** Render the parts of `text` that are in backticks as code. */
+const withCode = (text) => text.split("`").map((part, i) => (i % 2 ? el("code", part) : part));
+
 /** Quote a shell argument, or return null if it contains characters that are unsafe to paste. */
 function shellQuote(text) {
   if (sanitize(text) !== text) return null;
@@ -141,6 +144,7 @@ const guarded = (work) => async () => {
   } catch (error) {
     if (error instanceof Unauthorized) showSignIn("This tab was signed out because the node restarted.");
     else $("notice").textContent = sanitize(error.message);
+    if (error instanceof Unreachable) drawVerdict({ ok: false, text: "p2pmods is not responding.", attention: [] });
   }
 };
 
@@ -148,7 +152,7 @@ const guarded = (work) => async () => {
 
 let live = null; // the latest response of `live`
 let status = null; // the latest response of `status`
-let byteTotals = null; // keyed by "from ID", "to ID" and "upstream"; null after the tab was hidden
+let byteTotals = null; // keyed by "[packages] from|to ID" and "upstream"; null after the tab was hidden
 let measuredAt = 0; // when `byteTotals` was sampled
 let rates = new Map(); // bytes per second, with the keys of `byteTotals`
 const names = new Map(); // node ID -> machine name
@@ -156,6 +160,12 @@ const names = new Map(); // node ID -> machine name
 const rate = (name) => rates.get(name) ?? 0;
 const peerName = (node) => names.get(node) ?? node.slice(0, 8);
 const isOnline = (peer) => ["alive", "suspect", "leaf", "linked"].includes(peer.state);
+const teams = () => live.swarms.filter((swarm) => swarm.name !== "public");
+const NO_PACKAGES = { given: { packages: 0, bytes: 0 }, received: { packages: 0, bytes: 0 } };
+const packageTraffic = (peer) => live.compiled.peers[peer.node_id] ?? NO_PACKAGES;
+
+/** Return the bytes per second "from" or "to" a peer, including compiled packages. */
+const peerRate = (direction, node) => rate(`${direction} ${node}`) + rate(`packages ${direction} ${node}`);
 
 function measure() {
   const [before, seconds] = [byteTotals, (performance.now() - measuredAt) / 1000];
@@ -164,6 +174,8 @@ function measure() {
   for (const peer of live.peers) {
     if (peer.name) names.set(peer.node_id, peer.name);
     byteTotals.set(`from ${peer.node_id}`, peer.received.bytes).set(`to ${peer.node_id}`, peer.given.bytes);
+    const { received, given } = packageTraffic(peer);
+    byteTotals.set(`packages from ${peer.node_id}`, received.bytes).set(`packages to ${peer.node_id}`, given.bytes);
   }
   const last = rates;
   rates = new Map();
@@ -190,50 +202,124 @@ function drawState() {
   document.title = `${status.alarms.length ? "(!) " : ""}${$("name").textContent} · p2pmods`;
 }
 
+/** Show the verdict with which `p2pmods status` begins. */
+function drawVerdict({ ok, text, attention }) {
+  fill("verdict", [ok, text], () => el(ok ? "span" : "span.problem", withCode(text)));
+  fill("attention", attention.slice(0, MAX_ROWS), (items) =>
+    items.map((item) => el("li", withCode(item.text), item.hint ? el("small", withCode(`hint: ${item.hint}`)) : null)),
+  );
+}
+
+/** Return the traffic since the node started, or that of all time if there has been none. */
+function totalTraffic() {
+  const split = ({ peer, upstream, vcs }) => ({ fromPeers: peer.bytes, fromUpstream: upstream.bytes + vcs.bytes });
+  const { received, given, peers } = live.compiled;
+  const amounts = {
+    ...split(live.traffic),
+    packages: received.packages,
+    uploaded: live.given.bytes,
+    uploadedPackages: given.packages,
+  };
+  if (!Object.values(amounts).some(Boolean)) {
+    const packages = status.build_cache?.taken.packages ?? 0;
+    return { ...split(status.traffic), packages, uploaded: status.given.bytes, senders: "peers", recipients: "peers" };
+  }
+  // The list of peers lacks those that have left, so the bytes decide whether only teammates were involved.
+  const isAllTeam = (direction, bytes) =>
+    live.peers.reduce((sum, peer) => sum + (peer.teammate ? peer[direction].bytes : 0), 0) >= bytes;
+  const recipients = new Set([
+    ...live.peers.filter((peer) => peer.given.bytes).map((peer) => peer.node_id),
+    ...Object.keys(peers).filter((node) => peers[node].given.packages),
+  ]);
+  return {
+    ...amounts,
+    isSinceStart: true,
+    senders: teams().length && isAllTeam("received", amounts.fromPeers) ? "teammates" : "peers",
+    recipients: count(
+      Math.max(recipients.size, live.given.machines),
+      isAllTeam("given", amounts.uploaded) ? "teammate" : "peer",
+    ),
+  };
+}
+
+/** Describe modules and compiled packages, such as "12 MB of modules and 362 compiled packages". */
+function amount(bytes, packages) {
+  if (!packages) return bytes ? size(bytes) : "";
+  return `${bytes ? `${size(bytes)} of modules and ` : ""}${count(packages, "compiled package")}`;
+}
+
 function drawHeadline() {
-  const split = ({ peer, upstream, vcs }) => [peer.bytes, upstream.bytes + vcs.bytes];
-  let [fromPeers, fromUpstream] = split(live.traffic);
-  let [uploaded, recipients] = [live.given.bytes, count(live.given.machines, "peer")];
-  const hasTrafficSinceStart = fromPeers + fromUpstream + uploaded > 0;
-  if (!hasTrafficSinceStart)
-    [fromPeers, fromUpstream, uploaded, recipients] = [...split(status.traffic), status.given.bytes, "peers"];
-  const texts = [
-    fromPeers && size(fromPeers),
-    fromUpstream && size(fromUpstream),
-    uploaded && `${size(uploaded)} to ${recipients}`,
-  ];
+  const { fromPeers, fromUpstream, senders, recipients, ...totals } = totalTraffic();
+  const [downloaded, uploaded] = [amount(fromPeers, totals.packages), amount(totals.uploaded, totals.uploadedPackages)];
+  const texts = [downloaded, fromUpstream && size(fromUpstream), uploaded && `${uploaded} to ${recipients}`, senders];
   fill("headline", texts, ([peerText, upstreamText, uploadText]) => {
     const uploadLine = uploadText ? [el("span.line", el("span.in", `Uploaded ${uploadText}`), ".")] : [];
-    if (!peerText && !upstreamText) return uploadText ? uploadLine : ["Ready for the first build."];
-    if (!peerText)
-      return ["Downloaded ", el("span.out", `${upstreamText} from upstream`), ", nothing from peers yet.", ...uploadLine];
-    const rest = upstreamText
-      ? [", ", el("span.out", `${upstreamText} from upstream`), "."]
-      : [", nothing from upstream."];
-    return ["Downloaded ", el("span.in", `${peerText} from peers`), ...rest, ...uploadLine];
+    const upstreamPart = el("span.out", `${upstreamText} from upstream`);
+    if (!peerText && !upstreamText) return uploadText ? uploadLine : ["Nothing has been downloaded yet."];
+    if (!peerText) return ["Downloaded ", upstreamPart, `, nothing from ${senders} yet.`, ...uploadLine];
+    const rest = upstreamText ? [", ", upstreamPart, "."] : [", nothing from upstream."];
+    return ["Downloaded ", el("span.in", `${peerText} from ${senders}`), ...rest, ...uploadLine];
   });
   $("share").hidden = !(fromPeers + fromUpstream);
   [...$("share").children].forEach((bar, i) => {
     bar.style.flexGrow = [fromPeers, fromUpstream][i];
     bar.hidden = ![fromPeers, fromUpstream][i];
   });
-  const others = live.peers.filter(isOnline).length;
-  const online = others ? `${count(others, "peer")} ${others === 1 ? "is" : "are"} online.` : "No peers are online.";
-  const since = hasTrafficSinceStart
+  const online = live.peers.filter(isOnline);
+  const teammates = online.filter((peer) => peer.teammate).length;
+  const others = online.length - teammates;
+  const who = [teammates && count(teammates, "teammate"), others && count(others, teams().length ? "other peer" : "peer")];
+  const presence = online.length
+    ? `${who.filter(Boolean).join(" and ")} ${online.length === 1 ? "is" : "are"} online.`
+    : `No ${teams().length ? "teammates" : "peers"} are online.`;
+  const since = totals.isSinceStart
     ? `The node started ${duration(status.uptime_s)} ago.`
     : "Nothing has been downloaded or uploaded since the node started.";
-  $("lead").textContent = `${since} ${online}`;
+  $("lead").textContent = `${since} ${presence}`;
+}
+
+/** List each team with what it shares, and say whether machines outside the teams can connect. */
+function drawSwarms() {
+  const rows = teams().map(({ name, members, address, patterns }) => [
+    `Team ${name}`,
+    address ? `${count(members, "teammate")} online` : "not connected",
+    patterns ? `Private modules: ${patterns.replaceAll(",", ", ")}` : "No private modules",
+    address && `Listening on ${address}`,
+  ]);
+  const open = live.swarms.find((swarm) => swarm.name === "public");
+  if (live.mesh.state === "off") rows.push(["Peer sharing", "off"]);
+  else if (open) {
+    const others = live.peers.filter((peer) => isOnline(peer) && !peer.teammate).length;
+    rows.push([
+      "Open to the LAN",
+      `${count(others, rows.length ? "other peer" : "peer")} online`,
+      "Any machine can download public modules from this node.",
+      open.address && `Listening on ${open.address}`,
+    ]);
+  } else rows.push(["Closed to the LAN", "", "Only teammates can connect to this node."]);
+  fill("swarms", rows, () =>
+    rows.map(([name, state, ...details]) =>
+      el(
+        "li",
+        el("b", name),
+        el("span.now", state),
+        details.filter(Boolean).map((text) => el("small.wide", text)),
+      ),
+    ),
+  );
 }
 
 /** Draw this machine in the center, its peers around it, and a line for each transfer. On a phone this is a grid. */
 function drawNetwork() {
-  const speed = (peer) => rate(`from ${peer.node_id}`) + rate(`to ${peer.node_id}`);
+  const speed = (peer) => peerRate("from", peer.node_id) + peerRate("to", peer.node_id);
   const total = (peer) => peer.given.bytes + peer.received.bytes;
-  const online = live.peers.filter(isOnline).sort((a, b) => speed(b) - speed(a) || total(b) - total(a));
+  const online = live.peers.filter(isOnline);
+  online.sort((a, b) => speed(b) - speed(a) || b.teammate - a.teammate || total(b) - total(a));
   const around = online.slice(0, MAX_DRAWN_PEERS).map((peer) => {
-    const [into, from] = [rate(`from ${peer.node_id}`), rate(`to ${peer.node_id}`)];
+    const [into, from] = [peerRate("from", peer.node_id), peerRate("to", peer.node_id)];
     const text = into || from ? (into >= from ? `sending ${size(into)}/s` : `receiving ${size(from)}/s`) : "";
-    return { name: peerName(peer.node_id), kind: text ? "busy" : "", text, into, from };
+    const [kind, role] = peer.teammate ? ["teammate", "teammate"] : [text ? "busy" : "", "not a teammate"];
+    return { name: peerName(peer.node_id), kind, text: text || (teams().length ? role : ""), into, from };
   });
   around.sort((a, b) => a.name.localeCompare(b.name));
   const into = rate("upstream");
@@ -278,20 +364,25 @@ function flows(middle, { x, y, kind, into, from }) {
   return from ? [...lines, line(middle, { x, y }, kind, from)] : lines;
 }
 
-const transfers = new Map(); // "from NAME" or "to NAME" -> [what, when, speed, color]
+const transfers = new Map(); // the key in `rates` -> [what, when, speed, color, who]
 
 function drawTransfers() {
   for (const transfer of transfers.values()) transfer[2] = 0;
-  const add = (who, what, speed, color) => {
-    if (speed) transfers.set(who, [what ?? "metadata", measuredAt, speed, color]);
-    else if (what && !transfers.has(who)) transfers.set(who, [what, null, 0, color]); // it predates this page load
+  const add = (key, who, what, color) => {
+    if (rate(key)) transfers.set(key, [what ?? "metadata", measuredAt, rate(key), color, who]);
+    else if (what && !transfers.has(key)) transfers.set(key, [what, null, 0, color, who]); // it predates this page load
   };
-  for (const { node_id: node, receiving, giving } of live.peers) {
-    add(`from ${peerName(node)}`, receiving, rate(`from ${node}`), "in");
-    add(`to ${peerName(node)}`, giving, rate(`to ${node}`), "in");
+  const packages = (traffic) => (traffic.bytes ? count(traffic.packages, "compiled package") : null);
+  for (const peer of live.peers) {
+    // Anyone can choose a teammate's name.
+    const name = `${peerName(peer.node_id)}${teams().length && !peer.teammate ? " (not a teammate)" : ""}`;
+    add(`from ${peer.node_id}`, `from ${name}`, peer.receiving, "in");
+    add(`to ${peer.node_id}`, `to ${name}`, peer.giving, "in");
+    add(`packages from ${peer.node_id}`, `from ${name}`, packages(packageTraffic(peer).received), "in");
+    add(`packages to ${peer.node_id}`, `to ${name}`, packages(packageTraffic(peer).given), "in");
   }
   const [first, ...others] = live.upstream.fetching;
-  add("from upstream", others.length ? `${first} and ${others.length} more` : first, rate("upstream"), "out");
+  add("upstream", "from upstream", others.length ? `${first} and ${others.length} more` : first, "out");
   const when = (at) => {
     if (at === null) return "earlier";
     return measuredAt - at > JUST_NOW_DURATION ? `${duration((measuredAt - at) / 1000)} ago` : "just now";
@@ -299,14 +390,15 @@ function drawTransfers() {
   const fastest = new Set([...transfers.values()].sort((a, b) => b[2] - a[2] || b[1] - a[1]).slice(0, MAX_ROWS));
   const rows = [...transfers].filter(([, transfer]) => fastest.has(transfer)); // in the order in which they started
   rows.sort(([, a], [, b]) => !a[2] - !b[2] || (a[2] ? 0 : b[1] - a[1])); // finished ones last, newest first
-  const data = rows.map(([who, [what, at, speed, color]]) => [
+  const data = rows.map(([, [what, at, speed, color, who]]) => [
     what,
     who,
     speed ? `${size(speed)}/s` : when(at),
     color,
   ]);
   const isAlone = live.mesh.state !== "off" && !live.peers.some(isOnline);
-  const none = isAlone ? "Other machines on your LAN appear here when they run p2pmods." : "No recent transfers.";
+  const expected = teams().length ? "Your teammates" : "Other machines on your LAN";
+  const none = isAlone ? `${expected} appear here when they run p2pmods.` : "No recent transfers.";
   fill("transfers", data.length ? data : none, () =>
     data.length
       ? data.map(([what, who, speed, color]) =>
@@ -316,7 +408,7 @@ function drawTransfers() {
   );
 }
 
-function commandRow({ at, command: name, count: times, directory, zips, go_mods, givers, missing, ...rest }) {
+function commandRow({ at, command: name, count: times, directory, zips, go_mods, givers, missing, compiled, ...rest }) {
   const when = new Date(at * 1000).toLocaleString("en-GB", { weekday: "short", hour: "2-digit", minute: "2-digit" });
   const [files, noun] = zips.count || !go_mods.count ? [zips, "module"] : [go_mods, "go.mod file"];
   const from = (...kinds) => kinds.reduce((sum, kind) => sum + (files.sources[kind] ?? 0), 0);
@@ -333,7 +425,13 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
       ? [" ", el(`span.${color}`, `from ${label}`)]
       : [i ? ", " : ": ", el(`span.${color}`, `${number} from ${label}`)],
   );
-  const time = rest.running ? "running" : `waited ${rest.waited_s.toFixed(1)} s`;
+  const time = rest.running ? " · running" : files.count || !compiled ? ` · waited ${rest.waited_s.toFixed(1)} s` : "";
+  const modules = [count(files.count, noun), files.private ? ` (${files.private} private)` : "", ...parts];
+  const packages = compiled && [
+    `${count(compiled.packages, "compiled package")} `,
+    el("span.in", `from ${count(compiled.peers, "teammate")}`),
+  ];
+  const [first, second] = files.count || !packages ? [modules, packages] : [packages];
   const failure = ({ name: file, reason }) =>
     reason.startsWith(displayName(file).replace(/\.(mod|zip)$/, ""))
       ? reason
@@ -341,7 +439,7 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
   return el(
     "li",
     el("span", el("code", name), times > 1 && el("small", ` ${count(times, "command")}`)),
-    el("span.now", count(files.count, noun), parts, ` · ${time}`),
+    el("span.now", first, time, second && el("span.line", second)),
     el("small.wide", `${when} · ${directory}`),
     missing.slice(0, 1).map((item) => el("span.wide.bad", failure(item))),
   );
@@ -372,21 +470,30 @@ function drawProjects({ projects }) {
 }
 
 function drawSummary() {
-  const { held, sumdb, mesh, peer, today } = status;
+  const { held, sumdb, saved_today: today, build_cache: builds } = status;
   const { module_cache: cached, unproven } = held;
   const rows = [
     ["Cache", `${count(held.zips, "module")}, ${size(held.bytes)}${held.limit ? ` of ${size(held.limit)}` : ""}`],
   ];
   if (cached?.zips) rows.push(["Go's module cache", `${count(cached.zips, "more module")}, ${size(cached.bytes)}`]);
-  const saved = today.peer.bytes + today.store.bytes + today["module-cache"].bytes;
-  const byPeers = size(today.peer.bytes) === size(saved) ? "" : ` (${size(today.peer.bytes)} from peers)`;
-  if (saved) rows.push(["Saved today", `${size(saved)} of upstream traffic${byPeers}`]);
+  if (held.private || teams().some((team) => team.patterns))
+    rows.push(["Private modules", held.private == null ? "not counted yet" : `${held.private.toLocaleString("en")} cached`]);
+  if (builds) {
+    const [taken, own] = [count(builds.taken.packages, "package"), builds.own.packages.toLocaleString("en")];
+    rows.push(["Build cache", `${taken} from teammates, ${own} compiled here`]);
+  } else if (teams().length) rows.push(["Build cache", "not shared"]);
+  const bytes = today.peers.bytes + today.cache.bytes;
+  const byPeers = today.peers.bytes && today.cache.bytes ? ` (${size(today.peers.bytes)} from peers)` : "";
+  const saved = [
+    bytes && `${size(bytes)} of downloads${byPeers}`,
+    builds?.today.packages && `compiling ${count(builds.today.packages, "package")}`,
+  ].filter(Boolean);
+  if (saved.length) rows.push(["Saved today", saved.join(", ")]);
   if (sumdb.state === "off") rows.push(["Checksums", "disabled"]);
   else if (sumdb.state === "frozen")
     rows.push(["Checksums", `${sumdb.name} is frozen because it signed conflicting trees`]);
   else if (unproven != null)
     rows.push(["Checksums", unproven ? `${count(unproven, "file")} not verified yet` : "all public modules verified"]);
-  if (mesh.state !== "off") rows.push(["Swarm", peer ? `${mesh.swarm}, listening on ${peer}` : mesh.swarm]);
   fill("summary", rows, () => rows.flatMap(([name, text]) => [el("dt", name), el("dd", text)]));
 }
 
@@ -441,16 +548,20 @@ const EVIDENCE_TEXTS = {
   published: ({ publisher }) => `published on this node by ${publisher}`,
 };
 
-function whyDetails({ files, pinned, refused, marks, cooldown }) {
+function whyDetails({ files, pinned, refused, marks, cooldown, compiled = [] }, isPrivate) {
+  const unverified = isPrivate ? "private, so the checksum database cannot verify it" : "not verified yet";
   const rows = [];
   for (const { name, size: bytes, source: from, evidence, h1 } of files) {
     const proofs = evidence.map((item) => EVIDENCE_TEXTS[item.kind]?.(item)).filter(Boolean);
     rows.push([name, `${size(bytes)} from ${source(from)}`]);
-    rows.push(["", proofs.join("; ") || (name === "info" ? ".info files have no checksum" : "not verified yet")]);
+    rows.push(["", proofs.join("; ") || (name === "info" ? ".info files have no checksum" : unverified)]);
     if (h1) rows.push(["", el("code", h1)]);
   }
   for (const { name, h1 } of pinned) rows.push([name, `served only to builds whose go.sum lists ${h1}`]);
   for (const item of refused) rows.push(["rejected", `${item.name} from ${source(item.source)}: ${item.reason}`]);
+  const compilers = compiled.map(({ by }) => by.map(peerName).join(", ") || "this machine");
+  for (const who of new Set(compilers))
+    rows.push(["compiled", `${count(compilers.filter((other) => other === who).length, "package")} by ${who}`]);
   if (cooldown) rows.push(["cooldown", `hidden from version lists until ${cooldown.until}`]);
   for (const { state, at, reason } of marks)
     rows.push([MARK_TEXTS[state] ?? state, [ago(at), reason].filter(Boolean).join(": ")]);
@@ -460,13 +571,14 @@ function whyDetails({ files, pinned, refused, marks, cooldown }) {
   );
 }
 
-function moduleRow({ module, version, bytes, proven, zip }) {
-  const facts = zip == null ? "" : `${size(bytes)} · ${zip ? (proven ? "verified" : "unverified") : "go.mod only"}`;
+function moduleRow({ module, version, bytes, proven, zip, private: isPrivate }) {
+  const state = isPrivate ? "private" : zip && (proven ? "verified" : "unverified");
+  const facts = zip == null ? "" : [size(bytes), state, !zip && "go.mod only"].filter(Boolean).join(" · ");
   const row = el("details", el("summary", el("code", `${module}@${version}`), el("small", facts)));
   const load = async () => {
     if (!row.open || row.children.length > 1) return;
     const found = await get(`why?${new URLSearchParams({ module, version })}`);
-    row.append(found ? whyDetails(found) : el("p.soft", "This version is no longer cached."));
+    row.append(found ? whyDetails(found, isPrivate) : el("p.soft", "This version is no longer cached."));
   };
   row.addEventListener("toggle", guarded(load));
   return row;
@@ -519,16 +631,22 @@ const PEER_STATES = { alive: "online", leaf: "online", linked: "online", suspect
 
 const PANELS = {
   peers() {
-    const rows = live.peers.map((peer) => [
+    const traffic = (peer, direction) => {
+      const { packages } = packageTraffic(peer)[direction];
+      return [size(peer[direction].bytes), packages ? el("small", `and ${count(packages, "compiled package")}`) : null];
+    };
+    const byName = (a, b) => peerName(a.node_id).localeCompare(peerName(b.node_id));
+    const peers = [...live.peers].sort((a, b) => b.teammate - a.teammate || byName(a, b));
+    const rows = peers.map((peer) => [
       peerName(peer.node_id),
+      peer.swarms.map((name) => (name === "public" ? name : `team ${name}`)).join(", "),
       PEER_STATES[peer.state] ?? peer.state,
       peer.address,
       peer.rtt_ms == null ? "" : `${peer.rtt_ms.toFixed(1)} ms`,
-      size(peer.received.bytes),
-      size(peer.given.bytes),
+      traffic(peer, "received"),
+      traffic(peer, "given"),
     ]);
-    rows.sort(([a], [b]) => a.localeCompare(b));
-    const head = ["Peer", "State", "Address", "Latency", "Downloaded", "Uploaded"];
+    const head = ["Peer", "Swarm", "State", "Address", "Latency", "Downloaded", "Uploaded"];
     return table(head, rows, "No peers have connected yet.");
   },
   async refused() {
@@ -570,18 +688,25 @@ async function drawPanel(id) {
 
 // Polling
 
-let nextStatusAt = 0; // the earliest time for the next poll of `status`
+let nextStatusAt = 0; // the time for the next poll of `status`
+let earliestStatusAt = 0; // the earliest time for that poll if `live` shows that the verdict may have changed
+let statusInputs = ""; // those parts of `live` at the last poll of `status`
 
 async function refresh() {
   const startedAt = performance.now();
   live = await get("live");
   measure();
   const elapsed = measuredAt - startedAt;
-  if (measuredAt >= nextStatusAt) {
+  const commands = live.commands.filter((item) => item.compiled || item.missing.length).map((item) => item.running);
+  const swarms = live.swarms.map(({ name, members }) => [name, members > 0]);
+  const inputs = JSON.stringify([swarms, live.mesh.state, live.upstream.state, commands]);
+  if (measuredAt >= (inputs === statusInputs ? nextStatusAt : earliestStatusAt)) {
+    statusInputs = inputs;
     status = await get("status");
     drawProjects(await get("projects"));
     const interval = rates.size ? ACTIVE_STATUS_INTERVAL : IDLE_STATUS_INTERVAL;
-    nextStatusAt = performance.now() + Math.max(interval, (performance.now() - measuredAt) * LOAD_DIVISOR);
+    earliestStatusAt = performance.now() + (performance.now() - measuredAt) * LOAD_DIVISOR;
+    nextStatusAt = Math.max(earliestStatusAt, performance.now() + interval);
     drawSummary();
     drawGuests();
     await drawAlarms();
@@ -596,7 +721,9 @@ async function refresh() {
       : "";
   }
   drawState();
+  drawVerdict(status.verdict);
   drawHeadline();
+  drawSwarms();
   drawNetwork();
   drawTransfers();
   $("commands").parentElement.hidden = !live.commands.length;

@@ -1,4 +1,4 @@
-"""`p2pmods build-cache on|off`: enable or disable sharing compiled packages with teammates."""
+"""`p2pmods build-cache on|off|status`: enable, disable or inspect the sharing of compiled packages with teammates."""
 
 from __future__ import annotations
 
@@ -10,16 +10,19 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.load_settings import data_directory
 from p2pmods.cli.go.goflags import add_trimpath, plan_trimpath, remove_trimpath
-from p2pmods.cli.terminal.output import confirm, echo, plural
+from p2pmods.cli.report.mesh import start_hint
+from p2pmods.cli.terminal.output import confirm, echo, echo_json, plural, size, table
 from p2pmods.config.build_cache_switch import disable, enable, goflags_edit, is_on, wrote_trimpath
-from p2pmods.errors import UserError, describe_error
+from p2pmods.errors import UserError, describe_error, printable
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterator, Mapping
 
     from p2pmods.config.build_cache_switch import GoflagsEdit
+    from p2pmods.reports.build_cache import BuildCacheStatus, PackageCounts
+    from p2pmods.reports.status import StatusReport
 
 DOWNLOAD_NOTICE: Final = (
     "With the shared build cache, your builds will contain code that your teammates compiled. No go.sum covers that "
@@ -51,15 +54,12 @@ def on(data: Path | None, *, trimpath: bool | None, skip_confirmation: bool = Fa
         echo(f"{TRIMPATH_NOTICE}\n")
         wants_trimpath = may_ask and confirm("Add -trimpath to GOFLAGS?") if trimpath is None else trimpath
     turn_on(directory, trimpath=wants_trimpath)
-    if has_trimpath(os.environ):
-        echo("The shared build cache is enabled for the standard library and dependencies.")
+    is_trimmed = has_trimpath(os.environ)
+    echo(_enabled_text(trimpath=is_trimmed))
+    if is_trimmed:
         echo(f"hint: to disable it, run `{suggest('build-cache off')}`")
-        return
-    echo("The shared build cache is enabled for the standard library only.")
-    if wants_trimpath:
-        echo("hint: to share dependencies too, add -trimpath to the GOFLAGS variable in your shell")
     else:
-        echo(f"hint: to share dependencies too, run `{suggest('build-cache on --trimpath')}`")
+        echo(_trimpath_hint(is_overridden=wants_trimpath))
 
 
 def off(data: Path | None) -> None:
@@ -68,6 +68,90 @@ def off(data: Path | None) -> None:
         echo(f"Disabled the shared build cache: {undo(directory)}.")
     else:
         echo("The shared build cache is already disabled.")
+
+
+def status(data: Path | None, *, as_json: bool) -> None:
+    """Print whether compiled packages are shared, how many, and what prevents it. Never starts a node."""
+    report = _status_report(data_directory(data))
+    if as_json:
+        echo_json(report)
+    elif report["enabled"]:
+        for line in _format_status(report):
+            echo(line)
+    else:
+        echo("The shared build cache is disabled.")
+        echo(f"hint: to share compiled packages with your team, run `{suggest('build-cache on')}`")
+
+
+def _status_report(data: Path) -> BuildCacheStatus:
+    from p2pmods.buildcache.index import BuildCacheIndex
+    from p2pmods.cli.commands.status import status_report_for
+    from p2pmods.control.verdict import teams
+
+    node, is_enabled = status_report_for(data), is_on(data)
+    members = {team["name"]: team["members"] for team in teams(node.get("swarms", []))}
+    return {
+        "enabled": is_enabled,
+        "trimpath": has_trimpath(os.environ),
+        "running": node["api"] is not None,
+        "teams": members,
+        **BuildCacheIndex(data).count(),
+        "traffic": node.get("compiled"),
+        "problems": list(_problems(node, has_team=bool(members))) if is_enabled else [],
+    }
+
+
+def _problems(node: StatusReport, *, has_team: bool) -> Iterator[str]:
+    """Yield the reasons why an enabled cache shares less than the user expects, each with a hint if there is one."""
+    mesh = node["mesh"]
+    if not has_team:
+        yield (
+            "compiled packages are shared only within a team, and this machine is in none\n"
+            f"hint: create one with `{suggest('init TEAM')}`, or join one with `{suggest('join INVITE')}`"
+        )
+    if node["api"] is None:
+        yield f"nothing is shared while the node is not running\nhint: {start_hint()}"
+    elif mesh["state"] == "off":
+        yield f"peer sharing is off\nhint: run `{suggest('doctor')}` to see why"
+    elif mesh["state"] == "paused":
+        yield f"uploads are paused\nhint: resume them with `{suggest('resume')}`"
+    elif reason := mesh.get("reluctance"):
+        yield f"uploads are suspended: {printable(reason)}"
+    if node["api"] is not None and (go := node.get("go")) and not go["uses_node"]:
+        yield (
+            "`go` does not use the node, so only builds under `p2pmods run` share packages\n"
+            f"hint: run `{suggest('setup')}` to include all builds"
+        )
+
+
+def _format_status(report: BuildCacheStatus) -> list[str]:
+    def amount(counts: PackageCounts) -> str:
+        return f"{plural(counts['packages'], 'package')} ({size(counts['bytes'])})" if counts["packages"] else "none"
+
+    rows = [
+        ("Team", printable(name) + (f" ({plural(members, 'teammate')} online)" if report["running"] else ""))
+        for name, members in report["teams"].items()
+    ]
+    today = f", {report['today']['packages']:,} of them today" if report["taken"]["packages"] else ""
+    rows += [("From teammates", amount(report["taken"]) + today), ("Compiled here", amount(report["own"]))]
+    if (traffic := report["traffic"]) is not None:
+        rows.append(("Uploaded", f"{amount(traffic['given'])} since the node started"))
+    notes = [line for problem in report["problems"] for line in f"warning: {problem}".splitlines()]
+    if not report["trimpath"]:
+        notes.append(_trimpath_hint(is_overridden=has_trimpath({**os.environ, "GOFLAGS": ""})))
+    return [_enabled_text(trimpath=report["trimpath"]), "", *table(rows, indent="  "), *(notes and ["", *notes])]
+
+
+def _enabled_text(*, trimpath: bool) -> str:
+    scope = "and dependencies" if trimpath else "only"
+    return f"The shared build cache is enabled for the standard library {scope}."
+
+
+def _trimpath_hint(*, is_overridden: bool) -> str:
+    """Say how to get -trimpath. `is_overridden` means that Go's env file has it, but the GOFLAGS variable wins."""
+    if is_overridden:
+        return "hint: to share dependencies too, add -trimpath to the GOFLAGS variable in your shell"
+    return f"hint: to share dependencies too, run `{suggest('build-cache on --trimpath')}`"
 
 
 def turn_on(data: Path, *, trimpath: bool) -> Callable[[], None]:

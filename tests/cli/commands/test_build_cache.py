@@ -13,6 +13,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from p2pmods.cli.commands.build_cache import turn_on
+from p2pmods.cli.go import goflags
 from p2pmods.config.build_cache_switch import is_on
 from tests.buildcache.team import GO, HIGH, SHARED, Team, wait_for_go
 from tests.cli.runner import p2pmods, p2pmods_in_process
@@ -104,6 +106,33 @@ def test_hint_explains_how_to_share_dependencies(tmp_path, env, flags, variable,
     assert "standard library only" in result
     assert expected in last
     assert (tmp_path / "env").exists() is bool(flags)
+
+
+@pytest.mark.parametrize("before", [None, [], ["--trimpath"]])
+def test_turning_on_as_one_step_of_several_is_reverted_exactly(tmp_path, env, monkeypatch, before):
+    def state():
+        return [file.read_text() if file.exists() else None for file in (tmp_path / "env", switch)]
+
+    def interrupt(edit, environ):
+        goflags.add_trimpath(edit, environ)
+        raise KeyboardInterrupt
+
+    switch = tmp_path / "data" / "build-cache.json"
+    (tmp_path / "env").write_text("GOFLAGS=-mod=mod\n")
+    if before is not None:
+        p2pmods_in_process("build-cache", "on", *before, env=env)
+    for name, value in env.items():
+        monkeypatch.setenv(name, value)
+    expected, revert = state(), turn_on(switch.parent, trimpath=True)
+    assert is_on(switch.parent)
+    assert (tmp_path / "env").read_text() == "GOFLAGS=-mod=mod -trimpath\n"
+    revert()
+    assert state() == expected
+    if not before:
+        monkeypatch.setattr("p2pmods.cli.commands.build_cache.add_trimpath", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            turn_on(switch.parent, trimpath=True)
+        assert state() == expected
 
 
 def test_uninstall_disables_the_shared_build_cache(tmp_path, env):
