@@ -19,6 +19,7 @@ _MAX_URL_LENGTH: Final = 4096
 
 # The reasons that a node reports when its user has turned off peer sharing. `doctor` compares against them.
 MESH_OFF: Final = "`--no-mesh` or `mesh = false` is set"
+NO_SWARM: Final = "this node has left the public swarm and is in no team"
 SUMDB_OFF: Final = "the checksum database is off, so modules from peers cannot be verified"
 
 

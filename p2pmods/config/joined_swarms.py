@@ -1,4 +1,4 @@
-"""The teams created or joined with `p2pmods swarm`: their file DATA/swarms.json, and the format of invites.
+"""The swarms that a node is a member of, their file DATA/swarms.json, and the format of invites.
 
 An invite is `NAME:CODE`. CODE is lowercase base32, so that neither a shell nor a chat program alters it. It encodes:
 
@@ -25,15 +25,16 @@ from typing import TYPE_CHECKING, Any, Final
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.team_patterns import NO_PATTERNS, check_patterns, overbroad_pattern_error
-from p2pmods.config.values import Address, SwarmSetting, parse_peers, parse_swarm
+from p2pmods.config.values import PUBLIC_SWARM, Address, SwarmSetting, parse_peers, parse_swarm, parse_text
 from p2pmods.errors import UserError
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
     from pathlib import Path
 
+    from p2pmods.config.settings import Config
     from p2pmods.gomod.patterns import Patterns
 
 FILE_NAME: Final = "swarms.json"
@@ -41,13 +42,15 @@ MAX_SWARMS: Final = 16  # Each team has its own port, sockets and tasks.
 MAX_ADDRESSES: Final = 4  # peer addresses in an invite
 MAX_FILE_SIZE: Final = 64 << 10  # bytes
 MAX_INVITE_LENGTH: Final = 4096  # characters; an invite has about 250, plus 3 for every 2 characters of patterns
+MAX_REPLACED_SECRETS: Final = 64  # former secrets of the team in the `swarm` setting that the node recognizes
 _FORMAT: Final = 1
 _FORMAT_WITH_PATTERNS: Final = 2
 _SECRET_SIZE: Final = 32  # bytes
 _RANDOM_SIZE: Final = 24  # random bytes in a rotated secret; the remaining bytes link it to the previous one
 _CHECKSUM_SIZE: Final = 4  # bytes
 _ADDRESS_SIZES: Final = (6, 18)  # bytes in an IPv4 and an IPv6 address, including the port
-_COMMAND_PREFIX: Final = re.compile(r".*\bswarm\s+join\s+", re.DOTALL)  # People often copy the whole command.
+# People often copy the whole command.
+_COMMAND_PREFIX: Final = re.compile(r".*\b(?:swarm|p2pmods(?:\.exe)?)\s+join\s+", re.DOTALL)
 # Characters that pasting adds: spaces, quotes, email quoting, emphasis and final punctuation.
 _PASTE_NOISE: Final = re.compile(r"""[\s"'`<>*_]|[.,;!?]+$""")
 # Unicode categories of quotation marks and zero-width characters.
@@ -111,6 +114,11 @@ def new_secret(old: bytes | None = None) -> bytes:
     )
 
 
+def is_successor(old: bytes, new: bytes) -> bool:
+    """Return whether `new` came from `new_secret(old)`."""
+    return hmac.compare_digest(new, _successor_secret(old, new[:_RANDOM_SIZE]))
+
+
 def _successor_secret(old: bytes, random: bytes) -> bytes:
     return random + hmac.digest(old, b"p2pmods new secret" + random, hashlib.sha256)[: _SECRET_SIZE - _RANDOM_SIZE]
 
@@ -145,6 +153,19 @@ def parse_invite(pasted: str) -> PrivateSwarm:
     if setting.secret is None:
         raise UserError("the public swarm needs no invite: nodes join it by default")
     return PrivateSwarm(setting.name, setting.secret)
+
+
+def parse_swarm_setting(raw: object) -> SwarmSetting:
+    """Parse the `swarm` setting: `public`, `NAME:SECRET` or an invite. Raises ValueError."""
+    text = parse_text(raw.strip() if isinstance(raw, str) else raw)
+    # A mistyped NAME:SECRET is not reported as a damaged invite.
+    if re.fullmatch(r"[^:]*(:[0-9a-fA-F]*)?", text):
+        return parse_swarm(text)
+    try:
+        team = parse_invite(text)
+    except UserError as error:
+        raise ValueError(str(error)) from error
+    return SwarmSetting(team.name, team.secret, team.peers, team.patterns)
 
 
 def _decode_invite(name: str, code: str) -> PrivateSwarm:
@@ -189,32 +210,158 @@ def _decode_addresses(data: bytes) -> Iterable[Address]:
         yield Address(str(ipaddress.ip_address(packed[:-2])), port)
 
 
+@dataclass(frozen=True, slots=True)
+class Memberships:
+    """The swarms that a node is a member of, according to its `swarm` setting and DATA/swarms.json.
+
+    `joined` has the teams that were created or joined by command, in that order. `public_choice` is None unless a
+    command has overridden what the setting says about the public swarm.
+
+    The node cannot edit its settings when the team in `setting` rotates its secret. It saves the current secret as
+    `successor` instead, which overrides any setting whose secret has its fingerprint in `replaced`.
+    """
+
+    setting: SwarmSetting = PUBLIC_SWARM
+    joined: Mapping[str, PrivateSwarm] = field(default_factory=dict)
+    public_choice: bool | None = None
+    successor: bytes | None = field(default=None, repr=False)
+    replaced: tuple[str, ...] = ()
+
+    @property
+    def public(self) -> bool:
+        """Whether the user wants the node to be in the public swarm."""
+        return self.setting.secret is None if self.public_choice is None else self.public_choice
+
+    @property
+    def configured(self) -> PrivateSwarm | None:
+        """The team that the `swarm` setting names, with its current secret, or None."""
+        setting = self.setting
+        if setting.secret is None:
+            return None
+        secret = self.successor if self.successor and _fingerprint(setting) in self.replaced else setting.secret
+        team = PrivateSwarm(setting.name, secret, setting.peers, setting.patterns)
+        joined = self._joined_as(team)
+        if joined is None:
+            return team
+        return PrivateSwarm(
+            team.name,
+            joined.secret if is_successor(secret, joined.secret) else secret,
+            tuple(dict.fromkeys((*joined.peers, *team.peers)))[:MAX_ADDRESSES],
+            joined.patterns or team.patterns,
+        )
+
+    def _joined_as(self, team: PrivateSwarm) -> PrivateSwarm | None:
+        """Return the joined team that is the same as `team`, even if one of the two is a rotation behind."""
+        joined = self.joined.get(team.name)
+        if joined is None:
+            return None
+        one, other = joined.secret, team.secret
+        return joined if one == other or is_successor(one, other) or is_successor(other, one) else None
+
+    @property
+    def teams(self) -> dict[str, PrivateSwarm]:
+        """All teams by name. If the setting names a different team than a joined one of that name, it is omitted."""
+        team = self.configured
+        if team is None or (team.name in self.joined and self._joined_as(team) is None):
+            return dict(self.joined)
+        return {**self.joined, team.name: team}
+
+    def with_public(self, *, is_member: bool) -> Memberships:
+        """Return the memberships after joining or leaving the public swarm.
+
+        Rejoining only withdraws the earlier choice, so that a team that is put in the setting later still replaces
+        the public swarm.
+        """
+        return replace(self, public_choice=None if is_member and self.setting.secret is None else is_member)
+
+    def with_team(self, new: PrivateSwarm) -> Memberships:
+        """Return the memberships after joining `new`. Raises UserError, as `with_joined_swarm` does."""
+        old, new = self.teams.get(new.name), with_joined_swarm(self.teams, new, self.setting)[new.name]
+        current = self if old is None or old.secret == new.secret else self.with_secret(old, new)
+        return replace(current, joined={**self.joined, new.name: new})
+
+    def with_secret(self, old: PrivateSwarm, new: PrivateSwarm) -> Memberships:
+        """Return the memberships after the team `old` has become `new`, which has a later secret."""
+        current = replace(self, joined={**self.joined, new.name: new}) if new.name in self.joined else self
+        if (team := self.configured) is None or team.setting != old.setting:
+            return current
+        own = _fingerprint(self.setting)
+        earlier = [other for other in self.replaced if other != own] if own in self.replaced else []
+        replaced = dict.fromkeys((own, _fingerprint(old.setting), *earlier))
+        return replace(current, successor=new.secret, replaced=tuple(replaced)[:MAX_REPLACED_SECRETS])
+
+    def without_team(self, name: str) -> Memberships:
+        """Return the memberships after leaving a joined team. The node stays in it if the setting names it too."""
+        current = replace(self, joined={other: team for other, team in self.joined.items() if other != name})
+        before, after = self.configured, current.configured
+        if before is not None and after is not None and before.secret != after.secret:
+            return current.with_secret(after, before)  # never fall back to a secret that was rotated
+        if before is None and name in self.joined and self.joined[name].secret == self.successor:
+            return replace(current, successor=None, replaced=())
+        return current
+
+    def write(self, data: Path) -> None:
+        """Replace DATA/swarms.json, readable only by its owner. Raises UserError if that fails."""
+        table: dict[str, Any] = {"swarms": [swarm.to_json() for swarm in self.joined.values()]}
+        if self.public_choice is not None:
+            table["public"] = self.public_choice
+        if self.successor is not None:
+            table["rotated"] = {"secret": self.successor.hex(), "replaces": self.replaced}
+        try:
+            make_data_directory(data)
+            write_private_json(data / FILE_NAME, table)
+        except OSError as error:
+            raise UserError(f"cannot write {data / FILE_NAME}: {error.strerror or error}") from error
+
+    @classmethod
+    def read(cls, data: Path, setting: SwarmSetting = PUBLIC_SWARM) -> Memberships:
+        """Read DATA/swarms.json, which may be missing. Raises UserError if it is damaged."""
+        path = data / FILE_NAME
+        try:
+            with open_for_reading(path) as file:
+                raw = file.read(MAX_FILE_SIZE + 1)
+        except (FileNotFoundError, NotADirectoryError):
+            return cls(setting)
+        except OSError as error:
+            raise UserError(f"cannot read {path}: {error.strerror}") from error
+        try:
+            table = json.loads(raw)
+            teams, public = [PrivateSwarm.from_json(team) for team in table["swarms"]], table.get("public")
+            if len(teams) > MAX_SWARMS or not isinstance(public, bool | None):
+                raise ValueError("too many teams, or an invalid choice")
+            return cls(setting, {team.name: team for team in teams}, public, *_parse_rotated(table.get("rotated")))
+        except (ValueError, KeyError, TypeError, RecursionError) as error:
+            raise UserError(f"{path} is damaged\nhint: delete it, then join your teams again") from error
+
+
+def _parse_rotated(table: object) -> tuple[bytes | None, tuple[str, ...]]:
+    """Return `successor` and `replaced` of Memberships. Raises ValueError."""
+    match table:
+        case None:
+            return None, ()
+        case {"secret": str(text), "replaces": list(replaced)} if len(secret := bytes.fromhex(text)) == _SECRET_SIZE:
+            return secret, tuple(map(str, replaced))
+    raise ValueError("a rotation needs a secret and the secrets that it replaces")
+
+
+def _fingerprint(swarm: SwarmSetting) -> str:
+    """Return a string that identifies a team's name and secret, and does not reveal the secret."""
+    return hmac.digest(swarm.secret or b"", b"p2pmods replaced secret " + swarm.name.encode(), "sha256")[:16].hex()
+
+
+def read_memberships(config: Config) -> Memberships:
+    """Return the swarms that the node with these settings is a member of. Raises UserError."""
+    return Memberships.read(config.data, config.swarm)
+
+
 def read_joined_swarms(data: Path) -> dict[str, PrivateSwarm]:
-    """Return the teams in DATA/swarms.json by name, or none if it is missing. Raises UserError if it is corrupt."""
-    path = data / FILE_NAME
-    try:
-        with open_for_reading(path) as file:
-            raw = file.read(MAX_FILE_SIZE + 1)
-    except (FileNotFoundError, NotADirectoryError):
-        return {}
-    except OSError as error:
-        raise UserError(f"cannot read {path}: {error.strerror}") from error
-    try:
-        swarms = [PrivateSwarm.from_json(table) for table in json.loads(raw)["swarms"]]
-        if len(swarms) > MAX_SWARMS:
-            raise ValueError("too many teams")
-        return {swarm.name: swarm for swarm in swarms}
-    except (ValueError, KeyError, TypeError, RecursionError) as error:
-        raise UserError(f"{path} is damaged\nhint: delete it, then join your teams again") from error
+    """Return the teams that were created or joined by command, by name. Raises UserError."""
+    return dict(Memberships.read(data).joined)
 
 
 def write_joined_swarms(data: Path, swarms: Iterable[PrivateSwarm]) -> None:
-    """Replace DATA/swarms.json, readable only by its owner. Raises UserError if that fails."""
-    try:
-        make_data_directory(data)
-        write_private_json(data / FILE_NAME, {"swarms": [swarm.to_json() for swarm in swarms]})
-    except OSError as error:
-        raise UserError(f"cannot write {data / FILE_NAME}: {error.strerror or error}") from error
+    """Replace the joined teams in DATA/swarms.json. Raises UserError."""
+    replace(Memberships.read(data), joined={swarm.name: swarm for swarm in swarms}).write(data)
 
 
 def with_joined_swarm(
@@ -228,17 +375,16 @@ def with_joined_swarm(
     Raises UserError if another team has that name, or if the node is already in MAX_SWARMS teams.
     """
     old = swarms.get(new.name)
-    if old is None and new.name == setting.name:
-        if new.secret == setting.secret:
-            raise UserError(f"this node is already in team {new.name} through the `swarm` setting")
+    if old is not None and new.secret != old.secret and not is_successor(old.secret, new.secret):
+        cause = "a different team with that name, or the invite is from before its secret was changed"
+        if new.name == setting.name:
+            raise UserError(
+                f"cannot join team {new.name}: the `swarm` setting has {cause}\n"
+                "hint: change that setting, or use another team name"
+            )
         raise UserError(
-            f"cannot join team {new.name}: the `swarm` setting has a different team with that name\n"
-            "hint: change that setting, or use another team name"
-        )
-    if old is not None and new.secret not in (old.secret, _successor_secret(old.secret, new.secret[:_RANDOM_SIZE])):
-        raise UserError(
-            f"cannot join team {new.name}: this node is in a different team with that name\n"
-            f"hint: leave it first with `{suggest(f'swarm leave {new.name}')}`"
+            f"cannot join team {new.name}: this node is in {cause}\n"
+            f"hint: to switch teams, first run `{suggest(f'swarm leave {new.name}')}`"
         )
     if old is None and len(swarms) >= MAX_SWARMS:
         raise UserError(

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config import values
+from p2pmods.config.joined_swarms import parse_swarm_setting
 from p2pmods.config.machine_names import MAX_NAME_LENGTH
 from p2pmods.config.private_patterns import parse_user_patterns
 from p2pmods.errors import MalformedData, P2pmodsError
@@ -347,21 +348,22 @@ class Config:
         "`@latest`. The value is a number of days or weeks, such as `7d` or `2w`, up to 365 days.",
     )
     swarm: SwarmSetting = setting(
-        values.parse_swarm,
-        "public, or NAME:SECRET with a secret of 64 hex digits",
+        parse_swarm_setting,
+        "public, an invite, or NAME:SECRET with a secret of 64 hex digits",
         default="public",
         option=Flag(
             "--swarm",
-            "NAME:SECRET",
+            "INVITE",
             "Join this team instead of the public swarm. Prefer P2PMODS_SWARM, because other users can see flags in "
             "the process list.",
             "public",
         ),
         secret=True,
         unset="`public`",
-        meaning="With `NAME:SECRET`, the node joins that [team](../guides/teams.md) instead of the public swarm. The "
-        "name consists of lowercase letters, digits and hyphens, and the secret of 64 hex digits. Prefer the "
-        "environment variable or `config.toml`, because other users can see flags in the process list.",
+        meaning="With an invite, the node joins that [team](../guides/teams.md) instead of the public swarm. "
+        "`NAME:SECRET` works too, but has no addresses and shares no private modules: the name consists of lowercase "
+        "letters, digits and hyphens, and the secret of 64 hex digits. Prefer the environment variable or "
+        "`config.toml`, because other users can see flags in the process list.",
     )
     name: str | None = setting(  # None means the host name, and "" means no name.
         values.parse_name,

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from p2pmods.config.machine_names import is_machine_name
+from p2pmods.gomod.patterns import Patterns
 from p2pmods.suggested_commands import suggest
 
 MAX_VALUE_LENGTH: Final = 64 << 10  # characters; a GOPROXY or pattern list typically has a few hundred
@@ -98,13 +99,21 @@ NO_LIMIT: Final = DiskLimit(None, None)
 
 @dataclass(frozen=True, slots=True)
 class SwarmSetting:
-    """The swarm to join: `public`, which has no secret, or a team with a name and a 32-byte secret."""
+    """The swarm to join: `public`, which has no secret, or a team with a name and a 32-byte secret.
+
+    `peers` and `patterns` come from an invite. They are not part of the swarm's identity, so `==` ignores them.
+    """
 
     name: str
     secret: bytes | None
+    peers: tuple[Address, ...] = field(default=(), compare=False)
+    patterns: Patterns = field(default_factory=Patterns, compare=False)
 
     def __repr__(self) -> str:
         return f"SwarmSetting({self.name!r}, {'no secret' if self.secret is None else 'a secret'})"
+
+
+PUBLIC_SWARM: Final = SwarmSetting("public", None)
 
 
 def is_loopback_host(host: str) -> bool:
@@ -231,7 +240,7 @@ def parse_swarm(raw: object) -> SwarmSetting:
     text = parse_text(raw)
     name, colon, secret = text.partition(":")
     if text == "public":
-        return SwarmSetting("public", None)
+        return PUBLIC_SWARM
     if not colon or name == "public" or not _SWARM_SECRET.fullmatch(secret):
         raise ValueError("unrecognized format")
     if not _SWARM_NAME.fullmatch(name):

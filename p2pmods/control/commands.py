@@ -16,6 +16,7 @@ import trio
 
 from p2pmods.buildcache.report import build_cache_status, who_compiled
 from p2pmods.config.joined_swarms import PrivateSwarm
+from p2pmods.config.values import PUBLIC_SWARM
 from p2pmods.control.alarm_commands import clear_alarms, list_alarms, show_alarm
 from p2pmods.control.store_commands import StoreCommands, verify_files
 from p2pmods.control.store_reports import held_report, refused_report, why_report
@@ -51,6 +52,9 @@ class SwarmControl(Protocol):
 
     async def join(self, swarm: PrivateSwarm) -> list[str]:
         """Join the swarm, and return the addresses at which teammates can reach this node. Raises UserError."""
+
+    async def join_public(self) -> list[str]:
+        """Rejoin the public swarm, and return the addresses at which peers can reach this node. Raises UserError."""
 
     async def leave(self, name: str) -> bool:
         """Leave the swarm. Return False if the node was not in it. Raises UserError."""
@@ -133,7 +137,7 @@ async def _why(node: CommandTarget, request: CommandRequest) -> WhyReport:
 @command("GET", "held")
 async def _search(node: CommandTarget, request: CommandRequest) -> SearchReport:
     store, text = node.commands.store, request.query.get("text", "")
-    report = await trio.to_thread.run_sync(held_report, store, text)
+    report = await trio.to_thread.run_sync(held_report, store, text, node.commands.is_public)
     if compiled := await trio.to_thread.run_sync(who_compiled, store.data, text):
         report["compiled"] = compiled
     return report
@@ -205,6 +209,8 @@ async def _swarms(node: CommandTarget, request: CommandRequest) -> InviteReport 
 
 @command("POST", "swarms")
 async def _join(node: CommandTarget, request: CommandRequest) -> JoinReport:
+    if request.body == {"name": PUBLIC_SWARM.name}:
+        return {"addresses": await node.swarms.join_public(), "problem": node.swarms.problem, "notes": []}
     try:
         swarm = PrivateSwarm.from_json(request.body)
     except ValueError as error:

@@ -14,8 +14,9 @@ from __future__ import annotations
 import hashlib
 import math
 import time
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -24,14 +25,14 @@ from p2pmods.concurrency.request_context import is_command_offline
 from p2pmods.concurrency.singleflight import SharedWork
 from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.concurrency.waiters import current_waiters, has_waiting_client
-from p2pmods.errors import NotFound, P2pmodsError, PeerError, Refused, SourceError, StoreError, Unavailable
+from p2pmods.errors import NotFound, P2pmodsError, Refused, SourceError, StoreError, Unavailable
 from p2pmods.fetch.peers.by_hash import LocalByHash
+from p2pmods.fetch.peers.claim_chain import ClaimChain
 from p2pmods.fetch.peers.client import none_on_internal_error
 from p2pmods.gomod.info import format_info, synthesize_info
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.fetch_result import FetchResult
 from p2pmods.ingest.spool import Spool
-from p2pmods.protocol.directory.claimant import GoUpstream
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.upstream.errors import PolicyRefusal, Unresponsive
 from p2pmods.upstream.proxy.client_env import client_env_for
@@ -50,7 +51,6 @@ if TYPE_CHECKING:
     from p2pmods.ingest.ingester import Ingester
     from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.write_behind import WriteBehind
-    from p2pmods.mesh.directory.zip_claim import ClaimDriver
     from p2pmods.mesh.transfer.incoming_files import IncomingFile
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
@@ -75,7 +75,7 @@ class Sources:
     store: Store
     module_cache: ModuleCache | None
     upstream: Upstream
-    peers: Peers | None  # None if the node is in no swarm
+    peers: Peers | None  # None if the settings turn off all meshes
     prover: Prover
     ingester: Ingester
     write_behind: WriteBehind
@@ -251,17 +251,17 @@ class Search:
         self._result.resolve(found)
 
     async def home(self) -> FetchResult | None:
-        """Ask the version's home.
+        """Ask the version's home in each swarm, teams first.
 
         For metadata, the home sends the file. For a zip, it names peers that have it, or grants this node the lease
         to download it from the upstream.
         """
         if self._sources.peers is not None:
-            await self._sources.peers.fetcher.mesh.zip_claims.wait_warmed_up()
+            await self._sources.peers.fetcher.wait_warmed_up()
         if (peers := self._directory_peers()) is None:
             return None
         if self._is_zip:
-            return await none_on_internal_error(self._sources.nursery.start(self._claim, peers))
+            return await self._claim(peers)
         return await none_on_internal_error(peers.metadata(self._key, self._sources.metadata_latency.seconds))
 
     async def upstream(self) -> FetchResult | None:
@@ -308,64 +308,29 @@ class Search:
             while trio.current_time() < started + self.limits.peer_download_wait:
                 await trio.sleep(self.limits.peer_download_wait / 10)
                 with suppress(Unavailable):
-                    return await none_on_internal_error(self._sources.nursery.start(self._claim, peers))
+                    return await self._claim(peers)
             self._sources.last_wait_timeout = trio.current_time()
         return None
 
     def _directory_peers(self) -> PeerFetcher | None:
         """Return the peer fetcher, or None if there are no peers or the directory must not see this path."""
         peers = self._sources.peers
-        return peers.fetcher if peers is not None and peers.fetcher.may_ask(self._key) else None
+        return peers.fetcher if peers is not None and peers.fetcher.directories(self._key.module.path) else None
 
-    async def _claim(self, peers: PeerFetcher, *, task_status: trio.TaskStatus[FetchResult]) -> None:
-        """Claim the zip at its home, and pass the result to `task_status`.
-
-        This runs as a task of its own because a lease outlasts the response to `go`: it is held until the zip is
-        advertised.
-        """
-        async with peers.mesh.zip_claims.claim(
-            self._key.module, upstream_failed=self._upstream_error is not None
-        ) as claim:
-            with ExitStack() as lease:
-                result, incoming = await self._run_claim(claim, peers, lease)
-                task_status.started(result)
-                if incoming is not None:
-                    await peers.advertise(result, incoming, claim)
-
-    async def _run_claim(
-        self, claim: ClaimDriver, peers: PeerFetcher, lease: ExitStack
-    ) -> tuple[FetchResult, IncomingFile | None]:
-        """Try the sources that `claim` chooses until one delivers the zip.
-
-        If this node downloads it under a lease, also return the IncomingFile, which peers can read until `lease` is
-        closed.
-        """
-        with ExitStack() as unused:
-            buffer = peers.new_buffer(self._key, Spool(self._sources.store.temp))
-            unused.callback(buffer.discard)
-            while True:
-                lease.close()
-                source, incoming, result = await claim.next_source(), None, None
-                with claim.trying(source):
-                    if not isinstance(source, GoUpstream):
-                        self._sources.policy_check.start(self._key)
-                        if (
-                            result := await none_on_internal_error(
-                                peers.receive_zip(self._key, source, claim, buffer)
-                            )
-                        ) is None:
-                            raise PeerError("", "failed to process its response")
-                        unused.pop_all()
-                    elif self._upstream_error is not None:
-                        raise self._upstream_error
-                    else:
-                        spool = Spool(self._sources.store.temp)
-                        incoming = lease.enter_context(
-                            peers.stream_to_peers(self._key, source.owned_lease, claim, spool)
-                        )
-                        result = await self._download(None, spool, incoming)
-                if result is not None:
-                    return result, incoming
+    async def _claim(self, peers: PeerFetcher) -> FetchResult | None:
+        """Claim the zip in every swarm that has peers."""
+        sources = self._sources
+        chain = ClaimChain(
+            key=self._key,
+            peers=peers,
+            nursery=sources.nursery,
+            new_spool=partial(Spool, sources.store.temp),
+            download=partial(self._download, None),
+            upstream_error=lambda: self._upstream_error,
+            on_peer_source=partial(sources.policy_check.start, self._key),
+        )
+        meshes = peers.directories(self._key.module.path)
+        return await none_on_internal_error(chain.run(meshes)) if meshes else None
 
     async def _download(
         self, h1: str | None = None, spool: Spool | None = None, incoming: IncomingFile | None = None

@@ -6,6 +6,7 @@ They scan Go's module cache, fetch missing proofs, find damaged files and keep t
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import structlog
@@ -54,10 +55,19 @@ class Maintenance:
             nursery.start_soon(supervised, "the cache scrub", self._scrub)
             nursery.start_soon(supervised, "the disk space check", self._check_disk)
             nursery.start_soon(supervised, "cache eviction", self._disk_limiter.run)
+            nursery.start_soon(supervised, "the traffic counter flush", self._flush_counters)
             if self._module_cache is None:
                 nursery.start_soon(supervised, "the module cache index cleanup", self._forget_module_cache)
             else:
                 nursery.start_soon(supervised, "the module cache scan", self._scan_module_cache, self._module_cache)
+
+    async def _flush_counters(self) -> None:
+        """Save the traffic counters soon after the last request of a build, so that a crash does not lose them."""
+        while True:
+            await trio.sleep(self._store.limits.flush_interval)
+            if self._store.has_unsaved_counts:
+                with suppress(StoreError):  # The disk check reports it, and the next round retries.
+                    await trio.to_thread.run_sync(self._store.flush)
 
     async def _forget_module_cache(self) -> None:
         """Stop serving files that only Go's module cache has. An earlier run may have had that source enabled."""

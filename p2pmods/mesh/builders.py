@@ -83,12 +83,13 @@ class MeshStart:
 
     `ports` are the preferred peer ports (see `open_sockets`). `may_wait_for_peers` says whether the first download
     may wait briefly for other nodes to appear; it is False in CI. `started_at` is when the process started, on trio's
-    clock.
+    clock. `sockets`, if given, are used instead of opening a port.
     """
 
     ports: Sequence[int]
     may_wait_for_peers: bool
     started_at: float
+    sockets: Sockets | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,7 +45,25 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.store.store import Store
 
-__all__ = ["Mesh", "MeshContext", "MeshStart"]
+__all__ = ["Mesh", "MeshContext", "MeshStart", "directories", "teams_first"]
+
+
+def teams_first(meshes: Iterable[Mesh]) -> list[Mesh]:
+    """Sort meshes into the order in which to try them: the teams, then the public swarm.
+
+    All nodes must agree on this order; see `p2pmods.fetch.peers.claim_chain`.
+    """
+    return sorted(meshes, key=lambda mesh: (mesh.policy.is_public, mesh.swarm.name, mesh.swarm.secret))
+
+
+def directories(meshes: Iterable[Mesh], path: str | None = None) -> list[Mesh]:
+    """Return the meshes that have peers, teams first. With `path`, return only those whose directory may see it.
+
+    A private path is never sent to a directory, even that of a team that shares it.
+    """
+    return teams_first(
+        mesh for mesh in meshes if not mesh.lookups.is_alone and (path is None or mesh.policy.may_look_up(path))
+    )
 
 
 class Mesh:
@@ -72,10 +90,7 @@ class Mesh:
         self.swarm, self.node_id, self.policy, self.context = swarm, id_of_key(key), policy, context
         self._settings, self._store = settings, store
         self.key_cloned = trio.Event()  # set when another running node turns out to have the same key
-        # Set when this becomes the node's first (primary) mesh, the only one that advertises the store in its
-        # directory. Members of the other swarms request files by hash.
-        self.became_first = trio.Event()
-        self.sockets = open_sockets(settings.peer_listen, settings.data, start.ports)
+        self.sockets = start.sockets or open_sockets(settings.peer_listen, settings.data, start.ports)
         self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now))
         self.sumdb_peers = SumdbPeers(self.links, self.lookups, self.bans.homes, context.answer_sumdb, policy)
         self._upload_policy = UploadPolicy(
@@ -146,7 +161,7 @@ class Mesh:
         async with open_tasks() as self._services, trio.open_nursery() as core:
             for part in (self.directory, self.links, self.members, self.piece_lists, self.relay):
                 await core.start(part.run)  # A failure of any of these ends the mesh, and its owner builds a new one.
-            self._services.start_soon(self._advertise)
+            self._services.start_soon(supervised, "cache advertisement", self.store_advertiser.run)
             for work in (self.roles, self.replication, self._upload_policy, self._identification, watch):
                 self._services.start_soon(supervised, type(work).__name__, work.run)
             self._services.start_soon(
@@ -157,9 +172,10 @@ class Mesh:
                 self._services.start_soon(self._mdns.run, self.local_addresses)
             task_status.started()
 
-    async def _advertise(self) -> None:
-        await self.became_first.wait()
-        await supervised("cache advertisement", self.store_advertiser.run)
+    def stop_listening(self) -> None:
+        """Leave new connections and datagrams to the mesh that has taken over the port. Open links keep working."""
+        self.links.stop_listening()
+        self.members.stop_listening()
 
     def blocked_versions(self) -> set[str]:
         """Return the versions (PATH@VERSION) whose zips must not be served. May be called in any thread."""

@@ -77,7 +77,7 @@ async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_statu
             nursery.start_soon(swarms.finish_uploads)
             # Commands take node.json as the sign that the node is ready, so it is not written any earlier.
             _save_node_file(parts)
-            swarms.on_new_first = partial(_save_node_file, parts)
+            swarms.on_change = partial(_save_node_file, parts)
             task_status.started(_node_handle(parts))
     finally:
         remove_node_file(parts.context.config.data)

@@ -64,6 +64,7 @@ def build_control(
         sumdb=sumdb.client,
         upstream=upstream.client,
         write_behind=ingest.write_behind,
+        module_cache=ingest.module_cache,
         mesh_commands=core.swarms.commands,
         is_scanned=lambda: ingest.maintenance.is_scanned,
         build_status=StatusReporter(context, core, upstream, sumdb, ingest, fetch, sharing, go_sessions).report,

@@ -8,17 +8,14 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
 
-import structlog
-
 from p2pmods.alarms.raising import Alarms, UnprovenDeliveries
 from p2pmods.api.sessions import SessionRegistry
 from p2pmods.config.privacy import Privacy
 from p2pmods.config.setup_record import strict_token
-from p2pmods.errors import UserError
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.mesh.membership.machine_names import MachineNames
 from p2pmods.node.swarm_runner import NodeKey
-from p2pmods.node.swarms import Swarms, with_fallback_swarm
+from p2pmods.node.swarms import Swarms
 from p2pmods.protocol.identity.key import SEED_SIZE
 from p2pmods.store.datadir.identity_file import load_or_create
 from p2pmods.trust.manifest import Signers
@@ -30,8 +27,6 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.node.limits import NodeLimits
     from p2pmods.store.store import Store
-
-log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,15 +62,8 @@ class CoreParts:
 
 
 def effective_config(config: Config) -> Config:
-    """Return `config`, with a team as its first swarm if the node may not join the public swarm.
-
-    See `p2pmods.node.swarms` for what the first swarm is. A damaged list of teams is logged and ignored.
-    """
-    try:
-        return with_fallback_swarm(config)
-    except UserError as error:
-        log.warning("failed to load teams; not joining any swarm", reason=str(error))
-        return config
+    """Return `config` unchanged. `Swarms` now decides which swarms the node joins."""
+    return config
 
 
 def build_core(context: NodeContext) -> CoreParts:

@@ -35,7 +35,7 @@ class FetchParts:
     version_lists: VersionLists
     prefetcher: Prefetcher
     cooldown: Cooldown
-    peers: Peers | None  # None if the node is in no swarm
+    peers: Peers | None  # None if the settings turn off all meshes
     local_files: LocalFiles
     failures: RecentFailures
     projects: Projects
@@ -95,8 +95,8 @@ def build_fetch(
 def _build_peers(
     context: NodeContext, core: CoreParts, upstream: UpstreamParts, sumdb: SumdbParts, ingest: IngestParts
 ) -> Peers | None:
-    """Build the sources that are other nodes, or return None if the node is in no swarm."""
-    if core.swarms.problem is not None or sumdb.for_peers is None:
+    """Build the sources that are other nodes, or return None if the settings turn off all meshes."""
+    if not context.config.mesh or sumdb.for_peers is None:
         return None
     limits = context.limits.search
     fetcher = PeerFetcher(

@@ -1,4 +1,4 @@
-"""Builds the objects that serve other machines, and the mesh of the node's first swarm."""
+"""Builds the objects that serve other machines, and the parts that the node's meshes share."""
 
 from __future__ import annotations
 
@@ -56,6 +56,7 @@ def build_sharing(
         relay = RelayFetcher(
             store, peer_sumdb, core.alarms, ingest.disk_limiter, ingest.write_behind, background, limits.proofs
         )
+        replicator = _build_replicator(context, core, sumdb, ingest) if context.config.seed else None
         parts = MeshParts(
             key=key,
             names=core.names,
@@ -67,9 +68,9 @@ def build_sharing(
             peer_files=lambda policy: SharedFiles(
                 store, peer_sumdb, policy, fetch.local_files, fetch.fetcher, signer
             ),
-            services=(relay.serve, reports.serve, build_cache.serve),
+            services=(relay.serve, reports.serve, build_cache.serve, *([replicator.serve] if replicator else [])),
         )
-        swarms.build(parts, _build_replicator(context, sumdb, ingest) if context.config.seed else None)
+        swarms.build(parts, replicator)
         upstream.client.on_online(swarms.unban_all)  # peers that failed during the outage had nothing to send
     files = public_files(store, peer_sumdb, core.privacy.is_private, fetch.local_files, fetch.fetcher, signer)
     share = Share(files, fetch.policy_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
@@ -89,7 +90,7 @@ def _new_build_cache(context: NodeContext, core: CoreParts) -> BuildCache:
     )
 
 
-def _build_replicator(context: NodeContext, sumdb: SumdbParts, ingest: IngestParts) -> Replicator:
+def _build_replicator(context: NodeContext, core: CoreParts, sumdb: SumdbParts, ingest: IngestParts) -> Replicator:
     """Build the task with which a seed copies the modules that its peers download."""
     config = context.config
     return Replicator(
@@ -98,8 +99,9 @@ def _build_replicator(context: NodeContext, sumdb: SumdbParts, ingest: IngestPar
         sumdb.client,
         ingest.stream_prover,
         SeedFile(config.data),
+        core.swarms.meshes,
         disk_limiter=ingest.disk_limiter,
-        peer_sumdb=sumdb.for_peers if config.swarm.secret is None else None,
+        peer_sumdb=sumdb.for_peers,
         clock=time.time,
         limits=context.limits.mesh.seeds,
     )

@@ -50,7 +50,8 @@ def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts) 
         may_share_path=is_public,
         files=files,
         memory_cache=memory_cache,
-        source_for_heads=AnonymousUpstream(upstream.client) if config.swarm.secret is None else None,
+        source_for_heads=AnonymousUpstream(upstream.client),
+        public_peers=core.swarms.may_serve_strangers,
         track_growth=config.cooldown > 0,
         limits=context.limits.sumdb,
     )

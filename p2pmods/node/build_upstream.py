@@ -50,7 +50,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         limits=context.limits.upstream,
         environ=environ,
         goauth=partial(core.go_settings.get, "GOAUTH"),
-        public_peers=config.swarm.secret is None,
+        public_peers=core.swarms.may_serve_strangers,
     )
     # Built even if the node finds no `go` command, because the environment of a `p2pmods run` may have one.
     vcs = VersionControl(

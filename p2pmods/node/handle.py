@@ -42,5 +42,5 @@ class Node:
 
     @property
     def mesh(self) -> Mesh | None:
-        """The mesh of the node's first swarm, or None if the node is in no swarm."""
+        """See `Swarms.first`."""
         return self.swarms.first

@@ -12,7 +12,8 @@ import trio
 
 from p2pmods.concurrency.backoff import Backoff, Restarts, Retry
 from p2pmods.concurrency.supervision import OnceTaskStatus, error_boundary
-from p2pmods.errors import MESH_OFF, SUMDB_OFF, StoreError
+from p2pmods.config.joined_swarms import Memberships, read_memberships
+from p2pmods.errors import MESH_OFF, NO_SWARM, SUMDB_OFF, StoreError, UserError
 from p2pmods.mesh.discovery.ports import CannotListenForPeers
 from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart
 from p2pmods.mesh.upload_policy import UploadRateLimiter
@@ -39,9 +40,10 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.config import Config
+    from p2pmods.config import Config, SwarmSetting
     from p2pmods.gomod.module import FileKey
     from p2pmods.ingest.peer_sumdb import PeerSumdbClient
+    from p2pmods.mesh.discovery.ports import Sockets
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.membership.machine_names import MachineNames
     from p2pmods.mesh.sharing_policy import SharingPolicy
@@ -51,6 +53,7 @@ if TYPE_CHECKING:
     from p2pmods.upstream.goproxy_list import Upstream
 
 PROCESS_START: Final = time.monotonic()  # The approximate time at which the process started, on the monotonic clock.
+CUSTOM_SUMDB: Final = "the public swarm does not support a custom checksum database"
 
 log = structlog.get_logger()
 
@@ -60,23 +63,27 @@ def has_custom_sumdb(config: Config) -> bool:
     return config.sumdb is not None and not config.sumdb.is_public
 
 
-def mesh_disabled_reason(config: Config) -> str | None:
-    """Return the reason why the node can join no swarm, or None if it can."""
+def mesh_disabled_reason(config: Config, memberships: Memberships | None = None) -> str | None:
+    """Return why the node runs no mesh, or None if it runs one. `memberships` default to the saved ones."""
     if not config.mesh:
         return MESH_OFF
     if config.sumdb is None:
         return SUMDB_OFF
-    if config.swarm.secret is None and has_custom_sumdb(config):
-        return (
-            "the public swarm does not support a custom checksum database"
-            f"\nhint: create a team with `{suggest('swarm create NAME')}`, or join one"
-        )
+    try:
+        memberships = memberships or read_memberships(config)
+    except UserError as error:
+        return str(error) if config.swarm.secret is None else None
+    if memberships.teams:
+        return None
+    if has_custom_sumdb(config):
+        return f"{CUSTOM_SUMDB}\nhint: create a team with `{suggest('swarm create NAME')}`, or join one"
+    if not memberships.public:
+        return f"{NO_SWARM}\nhint: join a team, or rejoin the public swarm with `{suggest('swarm join public')}`"
     return None
 
 
-def configured_swarm(config: Config) -> Swarm:
-    """Return the swarm that the `swarm` setting names."""
-    setting = config.swarm
+def swarm_identity(setting: SwarmSetting) -> Swarm:
+    """Return the swarm that `setting` names."""
     return PUBLIC if setting.secret is None else Swarm(setting.name, setting.secret)
 
 
@@ -127,8 +134,8 @@ class MeshParts:
 class SwarmRunner:
     """Runs the node's mesh in the swarm that `config` names, and replaces the mesh when it has to restart.
 
-    The constructor binds the peer sockets, trying `ports` as `open_sockets` describes. `on_new_mesh` is called each
-    time `mesh` has been replaced, possibly with a new node ID.
+    The constructor binds the peer sockets, trying `ports` as `open_sockets` describes, unless it is given
+    `sockets`. `on_new_mesh` is called each time `mesh` has been replaced, possibly with a new node ID.
 
     Raises CannotListenForPeers if no port can be bound, and OSError if the mesh's files cannot be written.
     """
@@ -141,10 +148,11 @@ class SwarmRunner:
         ports: Sequence[int],
         on_new_mesh: Callable[[SwarmRunner], None],
         limits: MeshLimits,
+        sockets: Sockets | None = None,
     ) -> None:
         self.setting = config.swarm
         self.policy = policy
-        self._config = config
+        self.config = config
         self._limits = limits
         self._parts = parts
         self._ports = ports
@@ -169,14 +177,14 @@ class SwarmRunner:
             names=parts.names,
             limits=limits,
         )
-        self.mesh = self._new_mesh()
+        self.mesh = self._new_mesh(sockets)
 
-    def _new_mesh(self) -> Mesh:
-        config, parts = self._config, self._parts
+    def _new_mesh(self, sockets: Sockets | None = None) -> Mesh:
+        config, parts = self.config, self._parts
         started = trio.current_time() - (time.monotonic() - PROCESS_START)
-        start = MeshStart(self._ports, may_wait_for_peers=not parts.is_ci, started_at=started)
+        start = MeshStart(self._ports, may_wait_for_peers=not parts.is_ci, started_at=started, sockets=sockets)
         mesh = Mesh(
-            configured_swarm(config), parts.key.private, parts.store, self.policy, config, start, self._context
+            swarm_identity(config.swarm), parts.key.private, parts.store, self.policy, config, start, self._context
         )
         for serve in parts.services:
             serve(mesh)

@@ -1,13 +1,16 @@
-"""Manages the swarms that a node belongs to: joining, leaving and rotating a team's secret.
+"""Manages the swarms that a node belongs to, and runs a mesh for each.
 
-The *first swarm* comes from the `swarm` setting. Only its mesh advertises the store, replicates to seeds and uses
-port 3071, and the node stays in it until it stops. The others are teams (`PrivateSwarm`) that `p2pmods swarm` created
-or joined. They are saved in DATA/swarms.json, and each has its own port and its own subdirectory of DATA/swarms.
+`Memberships` says which swarms those are. Each command saves new memberships, and `Swarms._update_meshes` then stops
+and starts meshes to match. A team that is rotating its secret has two meshes for a while; see `rotation.py`.
+
+All meshes do the same work, and differ only in where they listen. The swarm in the `swarm` setting has the *main
+port* (3071 or `peer_listen`), and keeps its files in the data directory itself. Every other swarm has its own port
+and its own subdirectory of DATA/swarms, so joining or leaving one swarm never moves another.
 """
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -16,28 +19,30 @@ import structlog
 import trio
 
 from p2pmods.concurrency.supervision import supervised
-from p2pmods.config.joined_swarms import (
-    MAX_ADDRESSES,
-    MAX_SWARMS,
-    PrivateSwarm,
-    read_joined_swarms,
-    with_joined_swarm,
-    write_joined_swarms,
-)
+from p2pmods.config.joined_swarms import MAX_ADDRESSES, MAX_SWARMS, Memberships, PrivateSwarm, read_memberships
+from p2pmods.config.saved_port import read_port
 from p2pmods.config.team_paths import SharedPaths
-from p2pmods.config.values import PEER_PORT, Address, SwarmSetting
+from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, Address, SwarmSetting
 from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.errors import UserError
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
-from p2pmods.mesh.discovery.ports import open_sockets
+from p2pmods.mesh.discovery.ports import PORT_FILE, open_sockets, save_port
 from p2pmods.mesh.limits import MeshLimits
+from p2pmods.mesh.mesh import directories
+from p2pmods.mesh.report import swarm_report
 from p2pmods.mesh.sharing_policy import SharingPolicy
+from p2pmods.mesh.sumdb_peers import AllSumdbPeers
 from p2pmods.mesh.upload_policy import UploadPolicy
 from p2pmods.node.rotation import ROTATED_REASON, Rotation
-from p2pmods.node.swarm_runner import SwarmRunner, has_custom_sumdb, mesh_disabled_reason
-from p2pmods.protocol.identity.swarm import Swarm
+from p2pmods.node.swarm_runner import (
+    CUSTOM_SUMDB,
+    SwarmRunner,
+    has_custom_sumdb,
+    mesh_disabled_reason,
+    swarm_identity,
+)
 from p2pmods.store.datadir.fs import make_directories, remove_tree
-from p2pmods.sumdb_client.peer_source import NoPeers, PeerSumdbSource
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -52,6 +57,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.reports.mesh import SwarmReport
     from p2pmods.sharing.replicator import Replicator
+    from p2pmods.sumdb_client.peer_source import PeerSumdbSource
 
 # The subdirectory of the data directory that contains one directory for each team.
 SWARMS_DIRECTORY: Final = "swarms"
@@ -61,91 +67,55 @@ TEAM_PORTS: Final = range(PEER_PORT + 1, PEER_PORT + 1 + MAX_SWARMS)
 log = structlog.get_logger()
 
 
-def team_directory(data: Path, swarm: PrivateSwarm) -> Path:
-    """Return the directory in which the mesh for `swarm` keeps its files."""
-    return data / SWARMS_DIRECTORY / Swarm(swarm.name, swarm.secret).discovery_tag
-
-
-def team_config(config: Config, swarm: PrivateSwarm) -> Config:
-    """Return the settings for the mesh of a team, and create its directory.
-
-    The mesh gets its own port and directory, and never acts as a seed. Raises UserError if the directory cannot be
-    created.
-    """
-    listen, directory = config.peer_listen, team_directory(config.data, swarm)
-    try:
-        make_directories(config.data, directory / "tmp")
-    except OSError as error:
-        raise UserError(f"cannot create {directory}: {error.strerror or error}") from error
-    return replace(
-        config,
-        data=directory,
-        swarm=swarm.setting,
-        peers=swarm.peers,
-        peer_listen=Address(listen.host, 0) if listen is not None and listen.host else None,
-        seed=False,
-    )
-
-
-def with_fallback_swarm(config: Config) -> Config:
-    """Return `config`, with the first saved team in place of the public swarm if the node cannot join the latter.
-
-    Raises UserError if DATA/swarms.json is damaged.
-    """
-    if not config.mesh or config.swarm.secret is not None or not has_custom_sumdb(config):
-        return config
-    first = next(iter(read_joined_swarms(config.data).values()), None)
-    return config if first is None else replace(config, swarm=first.setting, peers=(*config.peers, *first.peers))
+def swarm_directory(data: Path, swarm: SwarmSetting) -> Path:
+    """Return the directory for the files of a swarm that does not have the main port."""
+    return data / SWARMS_DIRECTORY / swarm_identity(swarm).discovery_tag
 
 
 class Swarms:
     """The swarms that a node belongs to, and their meshes.
 
-    The constructor reads the saved teams and tells `privacy` which private paths they share. `build` then creates the
-    first mesh, and `start` runs all of them.
-
-    `problem` is the reason why the node runs no mesh, or None. Teams are saved even then. `on_new_first` is called
-    whenever `first` becomes a different mesh.
+    The constructor reads the memberships and tells `privacy` which private paths the teams share. `build` then binds
+    the main port, and `start` runs all meshes. `on_change` is called whenever a mesh has been added, replaced or
+    removed.
     """
 
     def __init__(self, config: Config, privacy: Privacy, nursery: Tasks, limits: MeshLimits) -> None:
-        self.problem = mesh_disabled_reason(config)
-        self.commands = MeshCommands(self.meshes, self.problem)
-        if config.mesh and self.problem is not None and has_custom_sumdb(config):
-            self.problem = (  # `with_fallback_swarm` applies only at startup
-                "it started with a custom checksum database and no team, which turns off peer sharing"
-                "\nhint: restart the node, then run this command again"
-            )
-        self.on_new_first: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None] = lambda: None
         self._config = config
         self._parts: MeshParts | None = None  # set by `build`
         self._limits = limits
         self._nursery = nursery
         # The policy of a node without a mesh. It only tracks whether the connection is metered.
         self._meshless_policy = SharingPolicy("", lambda _: True, is_public=False)
+        self._is_watching_metered = False
         self._privacy = privacy
-        # The teams in DATA/swarms.json, by name.
-        self._saved: dict[str, PrivateSwarm] = {}
         try:
-            self._saved = read_joined_swarms(config.data)
-            # Do this before any task starts, so that none can leak these paths.
-            privacy.set_shared(SharedPaths.from_config(config, self._saved.values()))
+            self._memberships = read_memberships(config)
         except UserError as error:
-            log.warning("failed to load teams; not joining any of them", reason=str(error))
-        self._runners: list[SwarmRunner] = []  # has two runners for a team that is rotating its secret
+            # The file may say that the user has left the public swarm, or that some paths are private.
+            log.warning("failed to load teams; not joining them or the public swarm", reason=str(error))
+            self._memberships = Memberships(config.swarm, public_choice=False)
+        # Do this before any task starts, so that none can leak these paths.
+        privacy.set_shared(SharedPaths.from_config(config, self._memberships.teams.values()))
+        self._runners: list[SwarmRunner] = []
         # during a rotation, maps the old setting to the new one
         self._successors: dict[SwarmSetting, SwarmSetting] = {}
+        self.problem = mesh_disabled_reason(config)  # why the node runs no mesh, or None; teams are saved even then
+        self.commands = MeshCommands(self.meshes, self.problem)
         self.lock = trio.Lock()
         self.rotation = Rotation(self, config, nursery, limits)
 
     def build(self, parts: MeshParts, replicator: Replicator | None) -> None:
-        """Create the mesh of the first swarm. Raises CannotListenForPeers.
+        """Create the mesh that has the main port, if there is one. Raises CannotListenForPeers.
 
-        Call this before `start`, and only if `problem` is None. `replicator` is None unless the node is a seed.
+        Call this before `start`, unless the settings turn off all meshes. `replicator` is None unless the node is a
+        seed.
         """
         self._parts = parts
         self.commands.replicator = replicator
-        self._add_runner(self._config, parts, (PEER_PORT,))
+        if (main := self._main_swarm()) in self._wanted():
+            self._add_runner(main, parts)
 
     def meshes(self) -> list[Mesh]:
         """Return the current meshes, starting with `first`. Do not keep them: a mesh is replaced when it restarts."""
@@ -153,35 +123,44 @@ class Swarms:
 
     @property
     def first(self) -> Mesh | None:
-        """The mesh of the first swarm, or None if the node is in no swarm."""
+        """The mesh for reports that describe only one swarm, preferably the main port's, or None if there is none."""
         return self._runners[0].mesh if self._runners else None
 
     @property
     def address(self) -> str | None:
-        """The `host:port` at which peers of the first swarm reach this node."""
+        """The `host:port` at which the peers of `first` reach this node."""
         return None if self.first is None else self.first.address
 
     @property
     def policy(self) -> SharingPolicy:
-        """The sharing policy of the first swarm. Even without a swarm, it knows whether the connection is metered."""
+        """A sharing policy that knows whether the connection is metered, even if the node is in no swarm."""
         return self._meshless_policy if self.first is None else self.first.policy
 
+    @property
+    def is_public(self) -> bool:
+        """Whether the node is a member of the public swarm."""
+        config = self._config
+        return self._memberships.public and config.mesh and config.sumdb is not None and not has_custom_sumdb(config)
+
+    def may_serve_strangers(self) -> bool:
+        """Return whether work on behalf of a peer may be for someone who is not a teammate."""
+        return not self._runners or any(runner.setting == PUBLIC_SWARM for runner in self._runners)
+
     def sumdb_peers(self) -> PeerSumdbSource:
-        """Return the source that requests checksum records from peers."""
-        return NoPeers() if self.first is None else self.first.sumdb_peers
+        """Return the source that requests checksum records from the peers in all swarms."""
+        return AllSumdbPeers(directories(self.meshes()))
 
     def record_home(self, module: ModuleVersion) -> str | None:
-        """Return the ID of the home to ask for the checksum record of `module`, or None if there is none to ask."""
-        mesh = self.first
-        return (
-            mesh.lookups.home_for_checksum_record(module)
-            if mesh is not None and mesh.policy.may_look_up(module.path)
-            else None
-        )
+        """Return the ID of the home to ask for the checksum record of `module`, or None if there is none to ask.
+
+        It is the home that downloads the version's metadata, which is the one in the last swarm.
+        """
+        meshes = directories(self.meshes(), module.path)
+        return meshes[-1].lookups.home_for_checksum_record(module) if meshes else None
 
     def teams_sharing(self, path: str) -> list[str]:
         """Return the names of the teams that share this private module path."""
-        return [mesh.swarm.name for mesh in self.meshes() if mesh.policy.is_team_module(path)]
+        return list(dict.fromkeys(mesh.swarm.name for mesh in self.meshes() if mesh.policy.is_team_module(path)))
 
     def shares_path(self, swarm: SwarmSetting, path: str) -> bool:
         """Return whether `swarm` shares this private module path. During a rotation, the old secret counts too."""
@@ -189,14 +168,17 @@ class Swarms:
         return owner is not None and owner in (swarm, self._successors.get(swarm))
 
     def report(self) -> list[SwarmReport]:
-        """Return `swarms` of `status --json`, starting with the first swarm.
+        """Return `swarms` of `status --json`, starting with the swarm that has the main port.
 
         Each item has the swarm's `name`, the number of connected `members`, those members as `nodes`, this node's
         `address` in the swarm, and the `patterns` of the private paths that the swarm shares.
         """
-        saved = {swarm.setting: swarm for swarm in self._saved.values()}
-        settings = dict.fromkeys([*(runner.setting for runner in self._runners[:1]), *saved])
-        return [_report(setting.name, saved.get(setting), self.find_mesh(setting)) for setting in settings]
+        return [
+            swarm_report(
+                swarm.name, self.find_mesh(swarm), is_team=bool(team), patterns=str(team.patterns if team else "")
+            )
+            for swarm, team in self._wanted().items()
+        ]
 
     def find_mesh(self, swarm: SwarmSetting) -> Mesh | None:
         return next((runner.mesh for runner in self._runners if runner.setting == swarm), None)
@@ -210,19 +192,13 @@ class Swarms:
         return self._privacy.shared.pattern_warnings(name)
 
     async def start(self) -> None:
-        """Start the meshes of all swarms. Without a mesh, only monitor whether the connection is metered."""
+        """Start the meshes of all swarms."""
         if self.commands.replicator is not None:
             await self._nursery.start(supervised, "seed replication", self.commands.replicator.run)
-        if self._runners:
-            await self._nursery.start(self._runners[0].run)
-        else:
-            watch = UploadPolicy(self._config.upload_limit, self._config.metered, self._meshless_policy, lambda: None)
-            await self._nursery.start(supervised, "metered connection monitor", watch.run)
-        for swarm in self._saved.values():
-            try:
-                await self._start_mesh(swarm)
-            except UserError as error:
-                log.warning("failed to rejoin team", swarm=swarm.name, reason=str(error))
+        async with self.lock:
+            for runner in self._runners:
+                await self._nursery.start(runner.run)
+            await self._update_meshes()
         await self.rotation.start()
 
     async def join(self, swarm: PrivateSwarm) -> list[str]:
@@ -231,46 +207,59 @@ class Swarms:
         Returns the addresses at which teammates can reach this node.
         """
         async with self.lock:
-            saved = with_joined_swarm(await self._load(), swarm, self._config.swarm)
-            old, new = self._saved.get(swarm.name), saved[swarm.name]
+            old, memberships = self.team(swarm.name), (await self._load()).with_team(swarm)
+            new = memberships.teams[swarm.name]
             if old is not None and old.secret != new.secret:
                 await self.rotation.adopt_invite(old, new)
-            else:
-                await self._save(saved)
-                if new != old or self.find_mesh(new.setting) is None:
-                    await self._stop_meshes(new.name)
-                    await self._start_mesh(new)
-            return list(map(str, self._endpoints(new)))
+            await self._apply(memberships, new.setting)
+            return list(map(str, self._endpoints(new.setting)))
+
+    async def join_public(self) -> list[str]:
+        """Rejoin the public swarm, and return the addresses at which its peers can reach this node.
+
+        Raises UserError.
+        """
+        if has_custom_sumdb(self._config):
+            raise UserError(
+                f"cannot join: {CUSTOM_SUMDB}\nhint: check the `sumdb` setting with `{suggest('config')}`"
+            )
+        async with self.lock:
+            await self._apply((await self._load()).with_public(is_member=True), PUBLIC_SWARM)
+            return list(map(str, self._endpoints(PUBLIC_SWARM)))
 
     async def leave(self, name: str) -> bool:
-        """Leave a team and delete its secret. Return False if the node was not in it. Raises UserError."""
+        """Leave the public swarm, or leave a joined team and delete its secret. Raises UserError.
+
+        Returns False if the node was not in the public swarm, or had not joined the team by command.
+        """
         async with self.lock:
-            saved = await self._load()
-            swarm = saved.pop(name, None)
-            if swarm is None:
+            memberships = await self._load()
+            if name == PUBLIC_SWARM.name:
+                await self._apply(memberships.with_public(is_member=False))
+                return memberships.public
+            if name not in memberships.joined:
                 return False
-            await self._save(saved)
-            await self._stop_meshes(name)
-            await self.rotation.forget(name)
-            await trio.to_thread.run_sync(remove_tree, team_directory(self._config.data, swarm))
+            team = memberships.teams[name].setting
+            await self._apply(memberships.without_team(name))
+            if team not in self._wanted():
+                await self.rotation.forget(name)
+                await trio.to_thread.run_sync(remove_tree, swarm_directory(self._config.data, team))
             return True
 
     def invite_for(self, name: str) -> PrivateSwarm | None:
         """Return the team's secret and this node's addresses for an invite, or None if the node is not in that
         team.
         """
-        found = self._saved.get(name)
-        if found is None and name == self._config.swarm.name and self._config.swarm.secret is not None:
-            found = PrivateSwarm(name, self._config.swarm.secret)
-        if found is None or not (endpoints := self._endpoints(found)):
+        found = self.team(name)
+        if found is None or not (endpoints := self._endpoints(found.setting)):
             return found
         return replace(
             found, peers=tuple(Address(endpoint.host, endpoint.port) for endpoint in endpoints[:MAX_ADDRESSES])
         )
 
-    def _endpoints(self, swarm: PrivateSwarm) -> Sequence[Endpoint]:
+    def _endpoints(self, swarm: SwarmSetting) -> Sequence[Endpoint]:
         """Return the endpoints at which the members of `swarm` can reach this node."""
-        mesh = self.find_mesh(swarm.setting)
+        mesh = self.find_mesh(swarm)
         return () if mesh is None else mesh.local_addresses.endpoints
 
     # Secret rotation. See `Teams` in `p2pmods.node.rotation` for the methods that it calls.
@@ -281,98 +270,170 @@ class Swarms:
 
     def team(self, name: str) -> PrivateSwarm | None:
         """Return the team `name` with its current secret, or None if the node is not in it."""
-        return self._saved.get(name)
+        return self._memberships.teams.get(name)
 
     async def switch_secret(self, old: PrivateSwarm, new: PrivateSwarm) -> None:
-        """Start a mesh for `new`, and save `new` in place of `old`, whose mesh keeps running. Raises UserError."""
-        saved = {**await self._load(), new.name: new}
-        await self._start_mesh(new)
+        """Save `new` in place of `old`, and start its mesh. The mesh of `old` keeps running. Raises UserError.
+
+        The new mesh takes over the port, so that firewall rules and the addresses that teammates know stay valid.
+        """
+        memberships = (await self._load()).with_secret(old, new)
+        if port := read_port(swarm_directory(self._config.data, old.setting) / PORT_FILE):
+            save_port(self._make_directory(new.setting), port)
         self._successors[old.setting] = new.setting
         try:
-            await self._save(saved)
-        except UserError:
-            del self._successors[old.setting]
-            await self._stop_meshes(new.name, new.secret)
-            raise
+            await self._apply(memberships, new.setting)
+        finally:
+            if self.team(old.name) == old:  # the new secret could not be saved
+                del self._successors[old.setting]
 
     async def retire_secret(self, old: PrivateSwarm) -> None:
         """Let the downloads in the mesh of `old` finish, and then stop it and delete its files."""
         if (old_mesh := self.find_mesh(old.setting)) is not None:
-            if old.setting == self._config.swarm and (latest := self._saved.get(old.name)) is not None:
-                self._runners.sort(key=lambda runner: runner.setting != latest.setting)
-                self._config = replace(self._config, swarm=self._runners[0].setting)
             with trio.move_on_after(self._limits.swarms.rotation_drain_timeout):
                 await old_mesh.links.drain(ROTATED_REASON)
-        await self._stop_meshes(old.name, old.secret)
-        self._promote_first()
-        self._successors.pop(old.setting, None)
-        await trio.to_thread.run_sync(remove_tree, team_directory(self._config.data, old))
+        async with self.lock:
+            self._successors.pop(old.setting, None)
+            await self._update_meshes()
+            if old.setting not in self._wanted():  # the user may have left and rejoined with the old invite
+                await trio.to_thread.run_sync(remove_tree, swarm_directory(self._config.data, old.setting))
 
-    async def _save(self, swarms: dict[str, PrivateSwarm]) -> None:
-        """Write the list of teams to disk, and update the private paths that they share. Raises UserError."""
-        await trio.to_thread.run_sync(write_joined_swarms, self._config.data, swarms.values())
-        await trio.to_thread.run_sync(
-            self._privacy.set_shared, SharedPaths.from_config(self._config, swarms.values())
-        )
-        self._saved = swarms
+    # Keeping the meshes in step with the memberships. The caller holds the lock.
 
-    async def _load(self) -> dict[str, PrivateSwarm]:
-        return await trio.to_thread.run_sync(read_joined_swarms, self._config.data)
+    async def _load(self) -> Memberships:
+        return await trio.to_thread.run_sync(read_memberships, self._config)
 
-    async def _start_mesh(self, swarm: PrivateSwarm) -> None:
-        """Start the mesh for a team, unless it is running or the node has no meshes. Raises UserError."""
-        if self._parts is None or self.find_mesh(swarm.setting) is not None:
-            return  # two meshes in one swarm would each see the other as a node with a duplicate key
-        config = team_config(self._config, swarm)
+    async def _save(self, memberships: Memberships) -> None:
+        """Write the memberships to disk, and update the private paths that the teams share. Raises UserError."""
+        shared = SharedPaths.from_config(self._config, memberships.teams.values())
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(memberships.write, self._config.data)
+            await trio.to_thread.run_sync(self._privacy.set_shared, shared)
+        self._memberships = memberships
+        self.problem = self.commands.problem = mesh_disabled_reason(self._config, memberships)
+
+    async def _apply(self, memberships: Memberships, required: SwarmSetting | None = None) -> None:
+        """Save `memberships` and update the meshes. Raises UserError."""
+        with trio.CancelScope(shield=True):  # finish even if the command disconnects
+            await self._save(memberships)
+            await self._update_meshes(required)
+
+    def _wanted(self) -> dict[SwarmSetting, PrivateSwarm | None]:
+        """Return the swarms that should have a mesh, starting with the main port's. The public swarm maps to None."""
+        configured = self._memberships.configured
+        wanted: dict[SwarmSetting, PrivateSwarm | None] = {configured.setting: configured} if configured else {}
+        if self.is_public:
+            wanted[PUBLIC_SWARM] = None
+        return wanted | {team.setting: team for team in self._memberships.teams.values()}
+
+    def _main_swarm(self) -> SwarmSetting:
+        """Return the swarm for which the main port is reserved, whether or not the node is in it now.
+
+        A node with a custom checksum database can never join the public swarm, so its first team gets the port,
+        unless that team already has another.
+        """
+        team = self._memberships.configured
+        if team is None and has_custom_sumdb(self._config):
+            team = next(iter(self._memberships.joined.values()), None)
+            if team is not None and read_port(swarm_directory(self._config.data, team.setting) / PORT_FILE):
+                team = None
+        return PUBLIC_SWARM if team is None else team.setting
+
+    def _initial_peers(self, swarm: SwarmSetting) -> tuple[Address, ...]:
+        """Return the addresses to dial in `swarm`.
+
+        The `peers` setting is for the swarm that has the main port, or for all swarms if the node has left that one.
+        """
+        wanted, main = self._wanted(), self._main_swarm()
+        invited = () if (team := wanted.get(swarm)) is None else team.peers
+        return (*self._config.peers, *invited) if swarm == main or main not in wanted else invited
+
+    def _mesh_config(self, swarm: SwarmSetting) -> tuple[Config, Sequence[int]]:
+        """Return the settings and the preferred ports for the mesh of `swarm`, and create its directory.
+
+        Raises UserError.
+        """
+        config = replace(self._config, swarm=swarm, peers=self._initial_peers(swarm))
+        if swarm == self._main_swarm():
+            return config, (PEER_PORT,)
+        listen = Address(listen.host, 0) if (listen := config.peer_listen) is not None and listen.host else None
+        return replace(config, data=self._make_directory(swarm), peer_listen=listen), TEAM_PORTS
+
+    def _make_directory(self, swarm: SwarmSetting) -> Path:
+        directory = swarm_directory(self._config.data, swarm)
         try:
-            runner = self._add_runner(config, self._parts, TEAM_PORTS)
+            make_directories(self._config.data, directory / "tmp")
         except OSError as error:
-            raise UserError(f"cannot use {config.data}: {error.strerror or error}") from error
-        with trio.CancelScope(shield=True):  # every runner in the list must be running
-            await self._nursery.start(runner.run)
+            raise UserError(f"cannot create {directory}: {error.strerror or error}") from error
+        return directory
 
-    def _add_runner(self, config: Config, parts: MeshParts, ports: Sequence[int]) -> SwarmRunner:
+    async def _update_meshes(self, required: SwarmSetting | None = None) -> None:
+        """Stop and start meshes until they match the memberships.
+
+        Raises UserError if the mesh of `required` cannot start. Any other mesh that cannot start is only logged.
+        """
+        wanted, failure = self._wanted(), None
+        for runner in list(self._runners):
+            swarm = runner.setting
+            if swarm in wanted:
+                is_current = set(runner.config.peers) >= set(self._initial_peers(swarm))
+            else:
+                is_current = swarm in self._successors and self.team(swarm.name) is not None
+            if not is_current:
+                await runner.stop()
+                self._runners.remove(runner)
+                self.on_change()
+        for swarm in wanted:
+            if self._parts is None or self.find_mesh(swarm) is not None:
+                continue
+            try:
+                await self._nursery.start(self._add_runner(swarm, self._parts).run)
+            except UserError as error:
+                log.warning("failed to join swarm", swarm=swarm.name, reason=str(error))
+                failure = error if swarm == required else failure
+        await self._watch_metered_without_mesh()
+        if failure is not None:
+            raise failure
+
+    async def _watch_metered_without_mesh(self) -> None:
+        if not self._runners and not self._is_watching_metered:
+            self._is_watching_metered = True
+            watch = UploadPolicy(self._config.upload_limit, self._config.metered, self._meshless_policy, lambda: None)
+            await self._nursery.start(supervised, "metered connection monitor", watch.run)
+
+    def _add_runner(self, swarm: SwarmSetting, parts: MeshParts) -> SwarmRunner:
+        """Create the mesh of `swarm`, which the caller must run. Raises UserError."""
         policy = SharingPolicy(
             parts.sumdb.name,
             self._privacy.is_private,
-            is_public=config.swarm.secret is None,
-            is_team_module=partial(self.shares_path, config.swarm),
+            is_public=swarm == PUBLIC_SWARM,
+            is_team_module=partial(self.shares_path, swarm),
         )
-        runner = SwarmRunner(config, parts, policy, ports, self._on_new_mesh, self._limits)
-        policy.paused = self.policy.paused
-        self._runners.append(runner)
+        policy.paused = self.commands.paused
+        config, ports = self._mesh_config(swarm)
+        old = next((other.mesh for other in self._runners if self._successors.get(other.setting) == swarm), None)
+        sockets = None
+        if old is not None:
+            with suppress(OSError):  # a mesh that is restarting has closed its sockets
+                sockets = old.sockets.duplicate()
+            old.stop_listening()
+        try:
+            runner = SwarmRunner(config, parts, policy, ports, self._on_new_mesh, self._limits, sockets)
+        except OSError as error:
+            if sockets is not None:
+                sockets.close()
+            raise UserError(f"cannot use {config.data}: {error.strerror or error}") from error
+        self._runners.insert(0 if swarm == self._main_swarm() else len(self._runners), runner)
         self._on_new_mesh(runner)
         return runner
 
     def _on_new_mesh(self, runner: SwarmRunner) -> None:
-        """Set up a runner's new mesh. Teammates cannot rotate a secret that comes only from the `swarm` setting."""
-        if runner.mesh is not self.first or any(swarm.setting == runner.setting for swarm in self._saved.values()):
+        if (team := self.team(runner.setting.name)) is not None and team.setting == runner.setting:
             self.rotation.attach(runner.mesh)
-        self._promote_first()
-
-    def _promote_first(self) -> None:
-        """Let the first mesh advertise the store and serve a seed's replication, unless its predecessor still
-        does.
-        """
-        if self.first is not None and not any(mesh.became_first.is_set() for mesh in self.meshes()):
-            self.first.became_first.set()
-            if self.commands.replicator is not None:
-                self.commands.replicator.serve(self.first)
-            self.on_new_first()
-
-    async def _stop_meshes(self, name: str, secret: bytes | None = None) -> None:
-        """Stop the team's mesh for `secret`, or all of its meshes.
-
-        The team stays saved, and the mesh that is currently first is never stopped.
-        """
-        for runner in self._runners[1:]:
-            if runner.setting.name == name and secret in (None, runner.setting.secret):
-                with trio.CancelScope(shield=True):  # finish even if the command disconnects
-                    await runner.stop()
-                self._runners = [other for other in self._runners if other is not runner]
+        self.on_change()
 
     async def watch_private_patterns(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Update the first mesh's advertisements whenever the private patterns change. Runs until canceled.
+        """Update the advertisements whenever the private patterns change. Runs until canceled.
 
         Files whose paths became private are no longer advertised, and those whose paths became public are advertised
         again.
@@ -381,8 +442,9 @@ class Swarms:
         before = self._privacy.state
         while True:
             await trio.sleep(self._limits.swarms.private_poll_interval)
-            if (now := self._privacy.state) != before and self.first is not None:
-                self.first.store_advertiser.refresh()
+            if (now := self._privacy.state) != before:
+                for mesh in self.meshes():
+                    mesh.store_advertiser.refresh()
                 before = now
 
     def unban_all(self) -> None:
@@ -419,34 +481,13 @@ class StoppedSwarms(Swarms):
     def __init__(self, config: Config, privacy: Privacy, nursery: Tasks) -> None:
         super().__init__(config, privacy, nursery, MeshLimits())
 
-    def _endpoints(self, swarm: PrivateSwarm) -> Sequence[Endpoint]:
+    def _endpoints(self, swarm: SwarmSetting) -> Sequence[Endpoint]:
         """Choose the port that the node will use for `swarm`, and return its endpoints. Raises UserError."""
-        config = with_fallback_swarm(self._config)
-        self.problem = mesh_disabled_reason(config)
         if self.problem is not None:
             return ()
-        swarm_config, ports = (
-            (config, (PEER_PORT,)) if swarm.setting == config.swarm else (team_config(config, swarm), TEAM_PORTS)
-        )
-        with closing(open_sockets(swarm_config.peer_listen, swarm_config.data, ports)) as sockets:
-            return read_local_addresses(swarm_config.peer_listen, sockets.port)[0].endpoints
+        config, ports = self._mesh_config(swarm)
+        with closing(open_sockets(config.peer_listen, config.data, ports)) as sockets:
+            return read_local_addresses(config.peer_listen, sockets.port)[0].endpoints
 
-
-def _report(name: str, swarm: PrivateSwarm | None, mesh: Mesh | None) -> SwarmReport:
-    nodes = [] if mesh is None else sorted(mesh.connected())
-    names = {} if mesh is None else mesh.context.names.display_names(nodes)
-    return {
-        "name": name,
-        "members": len(nodes),
-        "nodes": [
-            {"node_id": node, "name": names.get(node), "address": _peer_host(mesh, node)}
-            for node in nodes
-            if mesh is not None
-        ],
-        "address": None if mesh is None else mesh.address,
-        "patterns": "" if swarm is None else str(swarm.patterns),
-    }
-
-
-def _peer_host(mesh: Mesh, node: str) -> str | None:
-    return mesh.links.host(node) or next((endpoint.host for endpoint in mesh.records.addresses(node)), None)
+    async def _update_meshes(self, required: SwarmSetting | None = None) -> None:
+        """Do nothing: the next start applies the memberships."""

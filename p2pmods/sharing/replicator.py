@@ -10,6 +10,7 @@ from __future__ import annotations
 import shutil
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import structlog
@@ -23,6 +24,7 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.ingester import ingest_peer_metadata, ingest_peer_zip
 from p2pmods.ingest.spool import Spool
 from p2pmods.mesh.directory.keys import parse_directory_name
+from p2pmods.mesh.mesh import directories
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.copy_queue import CopyQueue
 from p2pmods.protocol.directory.messages import Replicate, ReplicateAck
@@ -66,8 +68,8 @@ class ReplicatorStatistics:
 class Replicator:
     """Queues peers' replication requests on a seed, and downloads the files.
 
-    Copies are evicted like any other file when the store is too large. `peer_sumdb` is set in the public swarm, where
-    anyone may request copies.
+    Copies are evicted like any other file when the store is too large. `peer_sumdb` looks up their records while the
+    node is in the public swarm, where anyone may request copies.
     """
 
     def __init__(
@@ -77,6 +79,7 @@ class Replicator:
         sumdb: SumdbClient,
         stream_prover: StreamProver,
         file: SeedFile,
+        meshes: Callable[[], Sequence[Mesh]],
         *,
         disk_limiter: DiskLimiter,
         peer_sumdb: PeerSumdbClient | None,
@@ -99,12 +102,11 @@ class Replicator:
         self._is_saved = True
         self._save_retry = Retry("save the seed's copy queue", Backoff(self._limits.save_interval))
         self._changed = trio.lowlevel.ParkingLot()
-        self._mesh: Mesh
+        self._meshes = meshes
 
     def serve(self, mesh: Mesh) -> None:
-        """Accept replication requests from `mesh`, and download the copies through it."""
-        self._mesh = mesh
-        mesh.links.on(Replicate, self._on_replicate)
+        """Accept replication requests from `mesh`."""
+        mesh.links.on(Replicate, partial(self._on_replicate, mesh))
 
     def statistics(self) -> ReplicatorStatistics:
         return ReplicatorStatistics(self._copied, len(self._queue), self._problem)
@@ -122,8 +124,8 @@ class Replicator:
         finally:
             self._save()
 
-    async def _on_replicate(self, call: PeerRequest) -> None:
-        if self._mesh.policy.is_public and not self._mesh.local_addresses.is_local_or_internal(call.host):
+    async def _on_replicate(self, mesh: Mesh, call: PeerRequest) -> None:
+        if mesh.policy.is_public and not mesh.local_addresses.is_local_or_internal(call.host):
             await call.refuse(FOREIGN_NETWORK, "this seed copies modules only for its own network")
             return
         now, at, accepted = trio.current_time(), self._clock(), 0
@@ -165,11 +167,16 @@ class Replicator:
             await trio.sleep(self._limits.poll_interval)
         self._problem = None
         with trio.move_on_after(self._limits.max_busy_delay):
-            while self._mesh.sender.statistics().in_flight >= self._limits.busy_uploads:  # noqa: ASYNC110 - no event to wait for
+            while self._uploads_in_flight() >= self._limits.busy_uploads:  # noqa: ASYNC110 - no event to wait for
                 await trio.sleep(self._limits.max_busy_delay / 40)
 
+    def _uploads_in_flight(self) -> int:
+        return sum(mesh.sender.statistics().in_flight for mesh in self._meshes())
+
     def _suspension_reason(self) -> str | None:
-        policy = self._mesh.policy
+        if not (meshes := self._meshes()):
+            return "this node is in no swarm"
+        policy = meshes[0].policy  # all meshes agree on what is checked here
         if not policy.is_uploading:
             return f"uploads are off ({policy.suspend_reason or 'paused'})"
         if policy.is_metered:  # With `upload_limit`, uploads may be on even so.
@@ -195,36 +202,51 @@ class Replicator:
         return False
 
     async def _copy(self, copy: Copy) -> None:
-        """Copy the missing files of one version. Raises PeerError, SourceError, SumdbError or StoreError."""
-        if not self._mesh.policy.may_look_up(copy.module.path) or self._store.marks(copy.module):
+        """Copy one version from the first swarm that delivers it.
+
+        Raises PeerError, SourceError, SumdbError or StoreError.
+        """
+        failure = PeerError("", "no peer is online")
+        for mesh in directories(self._meshes()):
+            try:
+                return await self._copy_from(mesh, copy)
+            except PeerError as error:
+                failure = error
+        raise failure
+
+    async def _copy_from(self, mesh: Mesh, copy: Copy) -> None:
+        """Copy the files of one version that are still missing."""
+        if not mesh.policy.may_look_up(copy.module.path) or self._store.marks(copy.module):
             return
-        missing = [key for key in copy.file_keys if not self._is_cached(key)]
+        missing = [key for key in copy.file_keys if not self._is_cached(mesh, key)]
         if not missing:
             return
-        found = await self._mesh.lookups.locate_all(copy.file_keys)
+        found = await mesh.lookups.locate_all(copy.file_keys)
         holders = {
-            key: [holder for holder in candidates if self._is_usable_provider(holder)]
+            key: [holder for holder in candidates if self._is_usable_provider(mesh, holder)]
             for key, candidates in found.items()
         }
-        await self._copy_metadata(copy, [holder.node for candidates in holders.values() for holder in candidates])
+        await self._copy_metadata(
+            mesh, copy, [holder.node for candidates in holders.values() for holder in candidates]
+        )
         for key in missing:
             if key.kind is FileKind.ZIP:
-                await self._copy_zip(key, holders.get(key, []))
+                await self._copy_zip(mesh, key, holders.get(key, []))
                 self._copied += 1
 
-    def _is_cached(self, key: FileKey) -> bool:
-        return any(map(self._mesh.policy.may_upload, self._store.indexed_copies(key)))
+    def _is_cached(self, mesh: Mesh, key: FileKey) -> bool:
+        return any(map(mesh.policy.may_upload, self._store.indexed_copies(key)))
 
-    def _is_usable_provider(self, holder: Holder) -> bool:
-        return holder.node != self._mesh.node_id and not self._mesh.bans.is_banned(holder.node)
+    def _is_usable_provider(self, mesh: Mesh, holder: Holder) -> bool:
+        return holder.node != mesh.node_id and not mesh.bans.is_banned(holder.node)
 
-    async def _copy_metadata(self, copy: Copy, nodes: Sequence[str]) -> None:
+    async def _copy_metadata(self, mesh: Mesh, copy: Copy, nodes: Sequence[str]) -> None:
         """Copy the `.mod`, the `.info` and the record that verifies all files of the version."""
         mod, info = FileKey(copy.module, FileKind.MOD), FileKey(copy.module, FileKind.INFO)
-        if self._is_cached(mod) and self._sumdb.cached_proof(copy.module) is not None:
+        if self._is_cached(mesh, mod) and self._sumdb.cached_proof(copy.module) is not None:
             return
-        found = await self._mesh.lookups.first_metadata(
-            mod, list(dict.fromkeys(nodes))[: self._mesh.context.limits.download.max_providers], held_only=True
+        found = await mesh.lookups.first_metadata(
+            mod, list(dict.fromkeys(nodes))[: mesh.context.limits.download.max_providers], held_only=True
         )
         if found is None:
             if copy.with_zip:  # Peers that have the zip may lack the `.mod`.
@@ -235,27 +257,28 @@ class Replicator:
         for key in (mod, info):
             if not self._store.indexed_copies(key):
                 node, metadata = found
-                bans, at = self._mesh.bans, self._clock()
+                bans, at = mesh.bans, self._clock()
                 await ingest_peer_metadata(self._ingester, self._sumdb, bans, key, node, metadata, at=at)
 
     async def _look_up(self, module: ModuleVersion) -> None:
         """Look up the record anonymously first, so that the ingester does not query this user's own upstreams."""
-        if self._peer_sumdb is not None and self._sumdb.cached_proof(module) is None:
+        is_public = any(mesh.policy.is_public for mesh in self._meshes())
+        if is_public and self._peer_sumdb is not None and self._sumdb.cached_proof(module) is None:
             await self._peer_sumdb.start(module).wait()
 
-    async def _copy_zip(self, key: FileKey, holders: list[Holder]) -> None:
+    async def _copy_zip(self, mesh: Mesh, key: FileKey, holders: list[Holder]) -> None:
         if (
             problem := self._disk_limiter.full_reason(max((holder.size for holder in holders), default=0))
         ) is not None:
             raise StoreError(problem)
         await self._look_up(key.module)
-        with self._stream_prover.gate_for_peers(self._mesh, key) as gate:
+        with self._stream_prover.gate_for_peers(mesh, key) as gate:
             buffer = PieceBuffer(Spool(self._store.temp), gate)
             try:
-                providers = await self._mesh.receiver.from_holders(key, holders, buffer, None)
+                providers = await mesh.receiver.from_holders(key, holders, buffer, None)
                 content, at = buffer.storage.content(), self._clock()
                 await ingest_peer_zip(
-                    self._ingester, self._mesh.bans, key, content, provider=providers[-1], culprit=providers[0], at=at
+                    self._ingester, mesh.bans, key, content, provider=providers[-1], culprit=providers[0], at=at
                 )
             except BaseException:
                 buffer.discard()

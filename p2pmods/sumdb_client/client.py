@@ -61,7 +61,7 @@ class CachingSumdbClient:
     - `may_share_path`: says whether a module path may be sent to peers.
     - `files`, `go_state`: replace the objects that are otherwise built from the paths.
     - `memory_cache`: an extra cache, which is read and verified like the `go` command's.
-    - `source_for_heads`: replaces `source` when a peer's tree head is checked.
+    - `source_for_heads`: replaces `source` when a peer's tree head is checked, while `public_peers()` is true.
     - `track_growth`: fetch a tree head every day, so that `growth` can date records.
     """
 
@@ -82,6 +82,7 @@ class CachingSumdbClient:
         go_state: LocalGoState | None = None,
         memory_cache: SumdbDirectory | None = None,
         source_for_heads: SumdbSource | None = None,
+        public_peers: Callable[[], bool] = lambda: True,
         track_growth: bool = False,
         limits: SumdbLimits,
     ) -> None:
@@ -94,11 +95,15 @@ class CachingSumdbClient:
             cache = memory_cache if cache is None else LayeredSumdbDirectory(memory_cache, cache)
         log = VerifiedLog(verifier, files, cache, nursery=nursery, on_alarm=on_alarm, limits=limits)
         sources = LogSources(log, remote, peers, may_share_path, nursery)
-        head_sources = sources
+        anonymous = sources
         if source_for_heads is not None:
-            head_sources = LogSources(
+            anonymous = LogSources(
                 log, RemoteLog(verifier.name, source_for_heads, url), NoPeers, may_share_path, nursery
             )
+
+        def head_sources() -> LogSources:
+            return anonymous if public_peers() else sources
+
         checker = HeadChecker(verifier, log, sources, head_sources, nursery=nursery)
         heads = TreeHeads(log, checker, sources, go_state, nursery=nursery)
         self.name = verifier.name
@@ -172,7 +177,7 @@ class CachingSumdbClient:
             raise PeerError(node_id, f"sent an invalid tree head: {error}") from error
         with contextlib.suppress(SourceError, SumdbError):
             if self._log.head is None:
-                await self._heads.find_first(self._head_sources)
+                await self._heads.find_first(self._head_sources())
             await self._heads.ensure_head()
         return await self._checker.check_peer_head(head, node_id)
 

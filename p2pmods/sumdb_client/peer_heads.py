@@ -40,6 +40,8 @@ from p2pmods.util.bounded_dict import BoundedDict
 from p2pmods.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from p2pmods.concurrency.singleflight import SharedWork
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.sumdb.note import Verifier
@@ -66,7 +68,7 @@ class PeerHeadResult(StrEnum):
 class HeadChecker:
     """Checks other parties' tree heads against the current head, and advances to newer ones.
 
-    `peer_head_sources` is used instead of `sources` for fetches that a peer's head causes.
+    `peer_head_sources()` is used instead of `sources` for fetches that a peer's head causes.
     """
 
     def __init__(
@@ -74,7 +76,7 @@ class HeadChecker:
         verifier: Verifier,
         log: VerifiedLog,
         sources: LogSources,
-        peer_head_sources: LogSources,
+        peer_head_sources: Callable[[], LogSources],
         *,
         nursery: Tasks,
     ) -> None:
@@ -265,12 +267,12 @@ class HeadChecker:
             return outcome
 
     async def _check_older(self, head: TreeHead) -> PeerHeadResult:
-        await self._peer_head_sources.with_upstream(partial(self._log.prove_contains, head))
+        await self._peer_head_sources().with_upstream(partial(self._log.prove_contains, head))
         return PeerHeadResult.JOINED
 
     async def _check_newer(self, head: TreeHead) -> PeerHeadResult:
         try:
-            await self._peer_head_sources.with_upstream(partial(self.merge_head, head))
+            await self._peer_head_sources().with_upstream(partial(self.merge_head, head))
         except SumdbSecurityError:
             raise
         except SumdbError:

@@ -483,15 +483,13 @@ async def test_team_that_later_becomes_the_configured_swarm_runs_once(world: Wor
     assert [entry["name"] for entry in (await ann.status())["swarms"]] == ["office"]
 
 
-async def test_node_excluded_from_the_public_swarm_uses_its_team_as_first_swarm(
+async def test_node_excluded_from_the_public_swarm_joins_a_team_without_a_restart(
     world: World, cluster: Cluster
 ) -> None:
     world.publish()
     ann = await cluster.start("ann", swarm="public")  # The tests' checksum database is not the public one.
     assert ann.node.mesh is None
-    assert "\nhint: restart the node" in (await join(ann))["problem"]
-    await cluster.stop(ann)
-    ann = await cluster.start("ann", swarm="public")
+    assert (await join(ann))["problem"] is None
     assert (await join(ann))["addresses"] == [ann.peer], "joining again is harmless"
     bob = await cluster.start("bob", ann, swarm=f"office:{OFFICE.secret.hex()}")
     await wait_met(ann, bob)
@@ -505,7 +503,7 @@ async def test_node_excluded_from_the_public_swarm_uses_its_team_as_first_swarm(
 async def test_join_without_a_mesh_saves_the_team_and_reports_the_reason(world: World) -> None:
     async with world.node("ann") as ann:
         assert await join(ann) == {"addresses": [], "problem": "`--no-mesh` or `mesh = false` is set", "notes": []}
-        office = {"name": "office", "members": 0, "nodes": [], "address": None, "patterns": ""}
+        office = {"name": "office", "members": 0, "nodes": [], "address": None, "patterns": "", "team": True}
         assert (await ann.status())["swarms"] == [office]
 
 

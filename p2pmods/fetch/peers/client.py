@@ -11,7 +11,8 @@ read before it is verified; see `p2pmods.ingest.stream_prover`.
 from __future__ import annotations
 
 import time
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -31,16 +32,15 @@ from p2pmods.errors import (
     SumdbError,
     Unavailable,
 )
-from p2pmods.fetch.peers.by_hash import ban_peer, receive_by_hash
+from p2pmods.fetch.peers.by_hash import receive_by_hash
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.ingester import Ingester, ingest_peer_metadata, ingest_peer_zip
 from p2pmods.ingest.spool import MAX_IN_MEMORY, Spool
 from p2pmods.ingest.stream_prover import ProviderRecordRequest, StreamProver
-from p2pmods.mesh.directory.keys import key_of_file
+from p2pmods.mesh.mesh import directories, teams_first
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.claimant import FetchFrom
-from p2pmods.protocol.directory.messages import Holding
 from p2pmods.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
@@ -161,29 +161,25 @@ class PeerFetcher:
         self._clock = clock
         self._stream_prover = stream_prover
 
-    @property
-    def mesh(self) -> Mesh:
-        """The mesh of the first swarm, the only one in whose directory nodes advertise their files."""
-        return self._meshes()[0]
-
-    def may_ask(self, key: FileKey) -> bool:
-        """Return whether there are peers, and the module path may be sent to the directory.
-
-        A private path is never sent there, even if the swarm is a team that shares it.
-        """
-        return not self.mesh.lookups.is_alone and self.mesh.policy.may_look_up(key.module.path)
-
     def meshes(self) -> list[Mesh]:
         """Return all meshes with the public one last, so that teammates are asked before public peers."""
-        return sorted(self._meshes(), key=lambda mesh: mesh.policy.is_public)
+        return teams_first(self._meshes())
+
+    def directories(self, path: str) -> list[Mesh]:
+        """Return the meshes that have peers and whose directory may see this module path, teams first."""
+        return directories(self._meshes(), path)
+
+    async def wait_warmed_up(self) -> None:
+        """Wait until a node that has just started has had time to discover its peers."""
+        for mesh in self._meshes():
+            await mesh.zip_claims.wait_warmed_up()
 
     async def may_ask_by_hash(self, path: str) -> bool:
         """Return whether any swarm has a peer that may see this module path.
 
         A node that has just started first waits to discover its peers.
         """
-        for mesh in self.meshes():
-            await mesh.zip_claims.wait_warmed_up()
+        await self.wait_warmed_up()
         return any(_may_ask(mesh, path) for mesh in self.meshes())
 
     def has_only_public_peers(self, key: FileKey) -> bool:
@@ -201,12 +197,13 @@ class PeerFetcher:
         """Return the "peers" line of the error for `key`: which peers are online, and which one had the file last."""
         asked = [mesh for mesh in self.meshes() if mesh.policy.may_ask(key.module.path)]
         if not asked:
-            return Unavailable(PEERS, "skipped because the module is private")
+            reason = "the module is private" if self._meshes() else "this node is in no swarm"
+            return Unavailable(PEERS, f"skipped because {reason}")
         kind = FileKind.MOD if key.kind is FileKind.INFO else key.kind
-        seen = self.mesh.lookups.last_seen.last(FileKey(key.module, kind))
-        linked = (mesh.lookups.other_directors if mesh is self.mesh else mesh.links.linked() for mesh in asked)
-        known = sorted(frozenset[str]().union(*linked))
-        names = self.mesh.context.names.display_names([*known, *([seen.node] if seen else [])])
+        sightings = filter(None, (mesh.lookups.last_seen.last(FileKey(key.module, kind)) for mesh in asked))
+        seen = max(sightings, key=lambda sighting: sighting.at, default=None)
+        known = sorted({node for mesh in asked for node in mesh.lookups.other_directors | mesh.links.linked()})
+        names = asked[0].context.names.display_names([*known, *([seen.node] if seen else [])])
         shown = [names.get(node, short_id(node)) for node in known[:MAX_NODES_IN_ERROR]] + [
             f"and {len(known) - MAX_NODES_IN_ERROR} more"
         ] * (len(known) > MAX_NODES_IN_ERROR)
@@ -219,6 +216,9 @@ class PeerFetcher:
     async def metadata(self, key: FileKey, upstream_latency: float) -> FetchResult | None:
         """Request an `.info` or `.mod` file from the version's home.
 
+        Only the home in the last swarm is asked, because a home that lacks the file downloads it. In the earlier
+        swarms, the node looks for a peer that already has the file.
+
         Returns None if the caller should try the upstream. `upstream_latency` is the number of seconds that this
         node's upstream usually takes for such a file.
         """
@@ -227,20 +227,29 @@ class PeerFetcher:
             if has_waiting_client()
             else self._limits.prefetch_home_timeout
         )
-        found = await self.mesh.lookups.metadata(key, timeout)
-        return None if found is None else await self._ingest_metadata(key, *found)
+        meshes = self.directories(key.module.path)
+        for mesh in meshes:
+            if mesh is meshes[-1]:
+                found = await mesh.lookups.metadata(key, timeout)
+            else:
+                found = await mesh.lookups.metadata_from_provider(key, min(timeout, self._limits.max_home_timeout))
+            if found is not None and (result := await self._ingest_metadata(mesh, key, *found)) is not None:
+                return result
+        return None
 
     def ban(self, node: str, reason: str) -> None:
-        """Log and ban a peer in the first swarm that sent wrong data."""
-        ban_peer(self.mesh, node, reason)
+        """Log a peer that sent wrong data, and ban it in every swarm."""
+        log.info("rejected a file from a peer", peer=node, reason=reason)
+        for mesh in self._meshes():
+            mesh.bans.ban(node)
 
     async def metadata_from_any_peer(self, key: FileKey) -> FetchResult:
         """Request an `.info` or `.mod` file from any peer that has it or can fetch it. Raises SourceError."""
-        found = await self.mesh.lookups.metadata_from_anyone(key)
-        result = None if found is None else await self._ingest_metadata(key, *found)
-        if result is None:
-            raise Unavailable(PEERS, "no reachable peer has a verified copy")
-        return result
+        for mesh in self.directories(key.module.path):
+            found = await mesh.lookups.metadata_from_anyone(key)
+            if found is not None and (result := await self._ingest_metadata(mesh, key, *found)) is not None:
+                return result
+        raise Unavailable(PEERS, "no reachable peer has a verified copy")
 
     async def by_hash(self, key: FileKey, h1: str, *, is_offline: bool) -> FetchResult | None:
         """Request the `.mod` file or zip with the go.sum hash `h1` from neighbors in all swarms, or return None.
@@ -283,12 +292,11 @@ class PeerFetcher:
 
     async def versions(self, path: str) -> list[str]:
         """Return the versions of a module that neighbors can deliver and that are in the checksum database."""
-        if self.mesh.lookups.is_alone or not self.mesh.policy.may_look_up(path):
-            return []
-        listed = []
-        for version in await self.mesh.version_lists.ask(path):
-            with suppress(InvalidPath, InvalidVersion):
-                listed.append(ModuleVersion(path, version))
+        listed: dict[ModuleVersion, None] = {}
+        for mesh in self.directories(path):
+            for version in await mesh.version_lists.ask(path):
+                with suppress(InvalidPath, InvalidVersion):
+                    listed[ModuleVersion(path, version)] = None
         proven: list[str] = []
 
         async def prove(module: ModuleVersion) -> None:
@@ -299,56 +307,63 @@ class PeerFetcher:
 
         with trio.move_on_after(self._limits.version_list_timeout):
             async with trio.open_nursery() as nursery:
-                for module in listed[: self._limits.max_listed_versions]:
+                for module in list(listed)[: self._limits.max_listed_versions]:
                     nursery.start_soon(prove, module)
         return proven
 
-    async def _ingest_metadata(self, key: FileKey, node: str, body: MetadataBody) -> FetchResult | None:
+    async def _ingest_metadata(self, mesh: Mesh, key: FileKey, node: str, body: MetadataBody) -> FetchResult | None:
         try:
             return await ingest_peer_metadata(
-                self._ingester, self._sumdb, self.mesh.bans, key, node, body, at=self._clock()
+                self._ingester, self._sumdb, mesh.bans, key, node, body, at=self._clock()
             )
         except PeerError:
-            self.mesh.lookups.forget_response(key.module)
+            mesh.lookups.forget_response(key.module)
             return None
 
-    def new_buffer(self, key: FileKey, spool: Spool) -> PieceBuffer:
+    def new_buffer(self, mesh: Mesh, key: FileKey, spool: Spool) -> PieceBuffer:
         """Return a buffer for `receive_zip`. If a source fails, `spool` keeps its pieces for the next attempt."""
-        return PieceBuffer(spool, self._stream_prover.new_gate(self.mesh, key))
+        return PieceBuffer(spool, self._stream_prover.new_gate(mesh, key))
 
     async def receive_zip(
-        self, key: FileKey, source: FetchFrom | StreamFromFetcher, claim: ClaimDriver, buffer: PieceBuffer
+        self,
+        mesh: Mesh,
+        key: FileKey,
+        source: FetchFrom | StreamFromFetcher,
+        claim: ClaimDriver,
+        buffer: PieceBuffer,
+        on_progress: Callable[[], None],
     ) -> FetchResult:
         """Download a zip from peers and verify it. On success, `buffer` is consumed. Raises PeerError."""
-        receiving = self.mesh.receiver
+        receiving = mesh.receiver
         provider = source.holders[0].node if isinstance(source, FetchFrom) else source.download.fetcher
-        record = ProviderRecordRequest(self._sumdb, self.mesh, key.module, provider)
+        record = ProviderRecordRequest(self._sumdb, mesh, key.module, provider)
 
         def received(count: int) -> None:
             record.on_transfer_started()
             claim.received(count)
+            on_progress()
 
         try:
-            with self._stream_prover.gate_for_peers(self.mesh, key, record) as buffer.gate:
+            with self._stream_prover.gate_for_peers(mesh, key, record) as buffer.gate:
                 if isinstance(source, FetchFrom):
-                    self.mesh.learn_records(source.records)
-                    self.mesh.lookups.last_seen.record(key, source.holders)
-                    holders = [holder for holder in source.holders if not self.mesh.bans.is_banned(holder.node)]
+                    mesh.learn_records(source.records)
+                    mesh.lookups.last_seen.record(key, source.holders)
+                    holders = [holder for holder in source.holders if not mesh.bans.is_banned(holder.node)]
                     # Prefer nearby peers, to save bandwidth between sites.
-                    holders.sort(key=lambda holder: not self.mesh.is_on_local_subnet(holder.node))
+                    holders.sort(key=lambda holder: not mesh.is_on_local_subnet(holder.node))
                     providers = await receiving.from_holders(key, holders, buffer, received)
                 else:
-                    self.mesh.learn_records([source.record] if source.record is not None else [])
+                    mesh.learn_records([source.record] if source.record is not None else [])
                     providers = await receiving.from_fetcher(key, source.download, buffer, received)
                 claim.complete()
                 await record.wait()
-                return await self._ingest_zip(key, buffer, providers)
+                return await self._ingest_zip(mesh, key, buffer, providers)
         except StoreError as error:
             raise PeerError("", f"cannot store the download: {error}") from error
         finally:
             record.on_transfer_started()
 
-    async def _ingest_zip(self, key: FileKey, buffer: PieceBuffer, providers: list[str]) -> FetchResult:
+    async def _ingest_zip(self, mesh: Mesh, key: FileKey, buffer: PieceBuffer, providers: list[str]) -> FetchResult:
         """Verify and store a downloaded zip. Raises PeerError.
 
         On a mismatch, the first of several providers is banned. If it were the last, a peer could get another one
@@ -357,7 +372,7 @@ class PeerFetcher:
         content, at = buffer.storage.content(), self._clock()
         try:
             return await ingest_peer_zip(
-                self._ingester, self.mesh.bans, key, content, provider=providers[-1], culprit=providers[0], at=at
+                self._ingester, mesh.bans, key, content, provider=providers[-1], culprit=providers[0], at=at
             )
         except PeerError:
             buffer.restart()
@@ -367,42 +382,58 @@ class PeerFetcher:
 
     @contextmanager
     def stream_to_peers(
-        self, key: FileKey, lease: OwnedLease | None, claim: ClaimDriver, spool: Spool
+        self, key: FileKey, leases: Sequence[HeldLease], spool: Spool
     ) -> Iterator[IncomingFile | None]:
         """Let peers stream a zip while this node downloads it from the upstream, until the block exits.
 
         The block must write the zip to the IncomingFile, which passes it on to `spool`. Peers can read as much as its
-        gate allows. Yields None if the node has no lease.
+        gate allows, which is that of the last and least trusted swarm. Yields None if the node has no lease.
         """
-        if lease is None:
+        if not leases:
             yield None
             return
-        gate = self._stream_prover.gate_for_upstream(self.mesh, key)
-        incoming = IncomingFile(spool, gate, claim.progress)
-        claim.release_if_gate_closes(lease, gate)
+        gate = self._stream_prover.gate_for_upstream(leases[-1].mesh, key)
+        incoming = IncomingFile(spool, gate, partial(report_progress, leases))
+        report_progress(leases, 0, 0, 0.0)
         try:
-            with self.mesh.incoming_files.share(key, lease.terms.token, incoming):
+            with ExitStack() as shared:
+                for held in leases:
+                    held.claim.release_if_gate_closes(held.lease, gate)
+                    shared.enter_context(held.mesh.incoming_files.share(key, held.lease.terms.token, incoming))
                 yield incoming
         finally:
             if not gate.is_open or not gate.is_hashed:
                 gate.close("the download failed or could not be verified")
 
-    async def advertise(self, result: FetchResult, incoming: IncomingFile, claim: ClaimDriver) -> None:
-        """Advertise a zip that was downloaded under a lease, once it is verified. The lease is held until then.
+    async def wait_verified(self, result: FetchResult, incoming: IncomingFile) -> bool:
+        """Wait until a zip that was downloaded under a lease is verified, and return whether that succeeded.
 
         Verification of a small zip waits for the current burst of downloads to end. That of a large zip does not,
         because until it is verified, peers can get it only under the lease.
         """
-        gate, holding = incoming.gate, None
+        gate = incoming.gate
         gate.set_computed_hash(result.h1)
         if result.size <= MAX_IN_MEMORY:
             await self._prover.wait_idle()
         with trio.move_on_after(self._limits.lease_proof_timeout):
             gate.note_waiter()
-            if await gate.wait_decided():
-                key = key_of_file(self.mesh.swarm, result.key)
-                holding = Holding(key, bytes.fromhex(result.sha256), result.size)
-        claim.finished(holding)
+            return await gate.wait_decided()
+        return False
+
+
+@dataclass(frozen=True, slots=True)
+class HeldLease:
+    """A lease that `claim` has obtained in `mesh`."""
+
+    mesh: Mesh
+    claim: ClaimDriver
+    lease: OwnedLease
+
+
+def report_progress(leases: Sequence[HeldLease], size: int, visible_size: int, pause: float) -> None:
+    """Report the progress of a download under all of its leases. See `ClaimDriver.progress`."""
+    for held in leases:
+        held.claim.progress(size, visible_size, pause)
 
 
 def _may_ask(mesh: Mesh, path: str) -> bool:

@@ -161,8 +161,10 @@ class PeerMetadataCache:
 
     async def _from_provider(self, key: FileKey) -> tuple[bytes, Source] | None:
         """Get the file from a peer that has advertised it to this node, along with a record to verify it against."""
-        found = await self._peer_fetcher.mesh.lookups.metadata_as_home(key)
-        if found is None:
+        for mesh in self._peer_fetcher.directories(key.module.path):
+            if (found := await mesh.lookups.metadata_as_home(key)) is not None:
+                break
+        else:
             return None
         node, body = found
         data = body.files.info if key.kind is FileKind.INFO else body.files.mod

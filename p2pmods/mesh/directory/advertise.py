@@ -92,7 +92,7 @@ class StoreAdvertiser:
                 await trio.sleep(BATCH_DELAY)
                 await self._offer_changed()
         finally:
-            self._store.watch(None)
+            self._store.unwatch(changed)
             self._needs_full_scan = True  # Changes go unreported until the next run, so that run must start over.
 
     def expect_from_home(self, key: FileKey) -> None:

@@ -171,6 +171,16 @@ class LookupClient:
         ]
         return await self.first_metadata(key, holders[:1], held_only=True, first_response_timeout=DEFAULT_HEAD_START)
 
+    async def metadata_from_provider(self, key: FileKey, seconds: float) -> tuple[str, MetadataBody] | None:
+        """Get metadata from one peer that has it, without causing an upstream request. Give up after `seconds`."""
+        if (cached := self._cached_response(key)) is not None:
+            return cached
+        with lag_tolerant_timeout(seconds):
+            holders = await self.locate(FileKey(key.module, FileKind.MOD))
+            nodes = [holder.node for holder in holders if holder.node != self._context.node]
+            return await self.first_metadata(key, nodes[:1], held_only=True)
+        return None
+
     async def metadata_from_anyone(self, key: FileKey) -> tuple[str, MetadataBody] | None:
         """Get metadata after the upstream has failed: from providers of the `.mod`, or from a home's upstream.
 

@@ -62,11 +62,13 @@ log = structlog.get_logger()
 class ClaimDriver:
     """Drives the `Claimant` machine for one zip, while `run` is running in `nursery`.
 
-    `outcome` is one of OUTCOMES.
+    `outcome` is one of OUTCOMES. It is not counted if the caller sets `is_passed_on`, because a claim in another
+    swarm then has the real outcome.
     """
 
     def __init__(self, module: str, machine: Claimant, directory: DirectoryClient, nursery: trio.Nursery) -> None:
         self.outcome = FAILED
+        self.is_passed_on = False
         self._module = module
         self._machine = machine
         self._directory = directory
@@ -138,13 +140,17 @@ class ClaimDriver:
         self._is_over = True
         self._directory.tell_soon(self._machine.finished(holding))
 
-    def leave(self, *, upstream_unreachable: bool = False) -> None:
-        """End the claim, as a failure unless the zip has arrived. Do nothing if it has already ended."""
+    def leave(self, *, is_blameless: bool = False) -> None:
+        """End the claim, as a failure unless the zip has arrived. Do nothing if it has already ended.
+
+        `is_blameless` means that the claim was canceled or the upstream is unreachable, so the homes need not avoid
+        this node.
+        """
         if not self._is_over:
             self._is_over = True
             machine = self._machine
             self._directory.tell_soon(
-                machine.finished() if self._is_obtained else machine.failed(unreachable=upstream_unreachable)
+                machine.finished() if self._is_obtained else machine.failed(unreachable=is_blameless)
             )
 
     async def release_at_shutdown(self) -> None:
@@ -248,8 +254,8 @@ class OpenClaims:
             except Exception as error:  # Otherwise, the nursery would wrap it in an exception group.
                 failure = error
             finally:
-                claim.leave(upstream_unreachable=isinstance(failure, Unreachable))
-                self.outcomes[claim.outcome] += 1
+                claim.leave(is_blameless=isinstance(failure, Unreachable | None))
+                self.outcomes[claim.outcome] += not claim.is_passed_on
                 nursery.cancel_scope.cancel()
                 if self._claims.get(key) is claim:
                     del self._claims[key]

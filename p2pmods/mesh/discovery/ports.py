@@ -35,6 +35,10 @@ class Sockets:
     tcp: tuple[socket.socket, ...]
     udp: tuple[socket.socket, ...]
 
+    def duplicate(self) -> Sockets:
+        """Return the same sockets with new descriptors, which keep the port bound after `close`. Raises OSError."""
+        return Sockets(self.port, tuple(sock.dup() for sock in self.tcp), tuple(sock.dup() for sock in self.udp))
+
     def close(self) -> None:
         for sock in (*self.tcp, *self.udp):
             sock.close()
@@ -55,7 +59,7 @@ def open_sockets(listen: Address | None, data: Path, ports: Sequence[int] = (PEE
     for port in ports if listen is None else ():
         with contextlib.suppress(CannotListenForPeers):
             sockets = _open(host, port)
-            _save_port(data, sockets.port)
+            save_port(data, sockets.port)
             return sockets
     for attempt in range(MAX_BIND_ATTEMPTS):
         try:
@@ -64,7 +68,7 @@ def open_sockets(listen: Address | None, data: Path, ports: Sequence[int] = (PEE
             if attempt == MAX_BIND_ATTEMPTS - 1:
                 raise
         else:
-            _save_port(data, sockets.port)
+            save_port(data, sockets.port)
             return sockets
     raise AssertionError
 
@@ -127,6 +131,7 @@ def _is_literal(host: str) -> bool:
     return True
 
 
-def _save_port(data: Path, port: int) -> None:
+def save_port(data: Path, port: int) -> None:
+    """Make `port` the one that `open_sockets` tries first."""
     with contextlib.suppress(OSError):  # The next run may then get a different port.
         fs.write_atomic(data / PORT_FILE, f"{port}\n".encode(), scratch=data / "tmp", is_synced=False)

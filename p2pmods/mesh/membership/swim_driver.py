@@ -66,6 +66,7 @@ class SwimDriver:
         self._timer = math.inf  # the deadline that `_serve_timers` is waiting for
         self._datagram_waiters = trio.lowlevel.ParkingLot()  # tasks waiting for the next datagram
         self._nursery: Tasks | None = None
+        self._listening = trio.CancelScope()
         links.on(Ping, self._handle_request)
         links.on(TableDigests, self._handle_request)
         links.on(Missing, self._handle_notice)
@@ -79,8 +80,7 @@ class SwimDriver:
         """Run until canceled, then announce that this node is leaving."""
         try:
             async with open_tasks() as self._nursery, trio.open_nursery() as receiving:
-                for sock in self._sockets:
-                    receiving.start_soon(self._receive, sock)
+                receiving.start_soon(self._listen)
                 task_status.started()
                 try:
                     while True:
@@ -92,6 +92,16 @@ class SwimDriver:
             self._send()
             for sock in self._sockets:
                 sock.close()
+
+    async def _listen(self) -> None:
+        with self._listening:
+            async with trio.open_nursery() as nursery:
+                for sock in self._sockets:
+                    nursery.start_soon(self._receive, sock)
+
+    def stop_listening(self) -> None:
+        """Stop reading datagrams. Probes then fall back to links."""
+        self._listening.cancel()
 
     async def _serve_timers(self) -> None:
         self._changed = trio.Event()

@@ -227,7 +227,8 @@ class IncomingFiles:
 
     def __init__(self) -> None:
         self._files: dict[tuple[FileKey, bytes], IncomingFile] = {}
-        self._added = trio.lowlevel.ParkingLot()
+        self._expected: set[tuple[FileKey, bytes]] = set()
+        self._changed = trio.lowlevel.ParkingLot()
 
     def __len__(self) -> int:
         return len(self._files)
@@ -244,18 +245,33 @@ class IncomingFiles:
     async def find(self, key: FileKey, token: bytes) -> IncomingFile | None:
         """Return the file, or None if its download does not start within START_TIMEOUT.
 
-        The wait is needed because a peer may learn of a lease before the fetcher does.
+        The wait is needed because a peer may learn of a lease before the fetcher does. While the file is expected,
+        there is no timeout.
         """
+        name = key, token
         with trio.move_on_after(START_TIMEOUT):
-            while (key, token) not in self._files:
-                await self._added.park()
+            while name not in self._files and name not in self._expected:
+                await self._changed.park()
+        while name not in self._files and name in self._expected:
+            await self._changed.park()
         return self.get(key, token)
+
+    @contextmanager
+    def expect(self, key: FileKey, token: bytes) -> Iterator[None]:
+        """Keep peers waiting during the block, which either shares the file or puts it in the cache."""
+        self._expected.add((key, token))
+        self._changed.unpark_all()
+        try:
+            yield
+        finally:
+            self._expected.discard((key, token))
+            self._changed.unpark_all()
 
     @contextmanager
     def share(self, key: FileKey, token: bytes, incoming: IncomingFile) -> Iterator[IncomingFile]:
         """Let peers read the file during the block. Stop it afterward unless it is finished."""
         self._files[key, token] = incoming
-        self._added.unpark_all()
+        self._changed.unpark_all()
         try:
             yield incoming
         finally:

@@ -14,7 +14,7 @@ from p2pmods.upstream.proxy.goauth import GoAuth, has_credentials_below
 from p2pmods.upstream.proxy.url import RequestUrl, parse_request_url
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from p2pmods.upstream.proxy.goauth import Headers
     from p2pmods.upstream.proxy.pool import ConnectionPool
@@ -23,10 +23,10 @@ if TYPE_CHECKING:
 class AnonymityRules:
     """Decides which requests may be made on behalf of peers.
 
-    If `public_peers` is true, the peers may be anyone's machines, so internal hosts are never contacted for them.
+    While `public_peers()` is true, the peers may be anyone's machines, so internal hosts are not contacted for them.
     """
 
-    def __init__(self, pool: ConnectionPool, goauth: GoAuth, *, public_peers: bool) -> None:
+    def __init__(self, pool: ConnectionPool, goauth: GoAuth, *, public_peers: Callable[[], bool]) -> None:
         self._pool = pool
         self._goauth = goauth
         self._public_peers = public_peers
@@ -56,8 +56,8 @@ class AnonymityRules:
         await self.check_not_internal(url)
 
     async def check_not_internal(self, url: RequestUrl) -> None:
-        """Raise UpstreamRefused if `public_peers` is set and `url` is on an internal host or cannot be resolved."""
-        if not self._public_peers:
+        """Raise UpstreamRefused if peers may be anyone and `url` is on an internal host or cannot be resolved."""
+        if not self._public_peers():
             return
         try:
             is_internal = await self._pool.is_internal(url)

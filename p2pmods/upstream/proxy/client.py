@@ -149,14 +149,14 @@ class ProxyClient:
         environ: Mapping[str, str] | None = None,
         goauth: Callable[[], str] = str,
         netrc: Mapping[str, Headers] | None = None,
-        public_peers: bool = False,
+        public_peers: Callable[[], bool] = lambda: False,
         random_fraction: Callable[[], float] = random.random,
         clock: Callable[[], float] = time.time,
     ) -> None:
         """`environ` defaults to this process's environment, and `netrc` to the netrc file of that environment.
 
-        `goauth` returns the current value of GOAUTH. If `public_peers` is true, anonymous requests may be made for
-        anyone, so none of them goes to an internal host.
+        `goauth` returns the current value of GOAUTH. While `public_peers()` is true, anonymous requests may be made
+        for anyone, so none of them goes to an internal host.
         """
         environ = os.environ if environ is None else environ
         self.reachability = reachability

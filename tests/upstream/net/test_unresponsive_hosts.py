@@ -148,7 +148,11 @@ async def test_name_that_only_the_web_proxy_resolves_does_not_mark_the_host_unre
     monkeypatch.setattr(NameResolver, "resolve", resolve)
     environ = {"HTTPS_PROXY": "http://127.0.0.1:9"}
     client = ProxyClient(
-        HostReachability(), limits=replace(LIMITS, connect_timeout=0.2), environ=environ, netrc={}, public_peers=True
+        HostReachability(),
+        limits=replace(LIMITS, connect_timeout=0.2),
+        environ=environ,
+        netrc={},
+        public_peers=lambda: True,
     )
     with trio.fail_after(5):
         if is_for_public_peer:

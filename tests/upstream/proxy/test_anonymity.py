@@ -201,7 +201,7 @@ async def test_refused_entry_is_skipped_for_peers_only_before_a_pipe(
 
 
 async def test_internal_hosts_are_not_contacted_for_public_peers(fake: FakeUpstream) -> None:
-    client = client_with({}, public_peers=True)
+    client = client_with({}, public_peers=lambda: True)
     upstreams = upstream(fake.url, client)
     assert await is_refused_for_peers(upstreams)
     assert fake.connections == 0
@@ -221,7 +221,7 @@ async def test_redirect_to_an_internal_host_is_not_followed_for_public_peers(
     monkeypatch.setattr(ConnectionPool, "is_internal", fake_is_internal)
     async with internal.running():
         fake.fault("/", faults.redirect(f"{internal.url}/{MOD.url_path}"))
-        client = client_with({}, public_peers=True)
+        client = client_with({}, public_peers=lambda: True)
         with pytest.raises(Refused, match=r"internal (host|address)"):
             await upstream(fake.url, client).fetch_file(MOD, BytesSink(), accept_any, anonymous=True)
         assert internal.connections == 0
@@ -268,7 +268,7 @@ async def test_internal_host_detection(host: str, addresses: list[str], expected
 
 async def test_name_that_only_a_web_proxy_resolves_is_treated_as_internal(fake: FakeUpstream) -> None:
     trio.socket.set_custom_hostname_resolver(Resolver())
-    client = client_with({"HTTP_PROXY": fake.url}, public_peers=True)
+    client = client_with({"HTTP_PROXY": fake.url}, public_peers=lambda: True)
     assert await is_refused_for_peers(upstream("http://mirror.invalid", client))
     assert fake.log == []
     client.close()
