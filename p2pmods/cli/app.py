@@ -83,18 +83,9 @@ def up(flags: Flags, with_parent: bool, service_file: Path | None) -> int:
       p2pmods up --peer 10.1.2.3            # connect to a peer on another subnet
       p2pmods up --seed --disk-limit 200GB  # keep copies for the whole office
     """
-    from p2pmods.cli.gc_pause import paused_gc
+    from p2pmods.cli.service.node_process import run_node_process
 
-    if service_file is not None:
-        from p2pmods.cli.service.settings import enter_service
-
-        flags = enter_service(service_file)
-    with paused_gc():
-        from p2pmods.cli.commands.up import up
-        from p2pmods.cli.listen_port import ensure_free_port
-
-    ensure_free_port(flags)
-    return up(flags, with_parent=with_parent)
+    return run_node_process(flags, with_parent=with_parent, service_file=service_file)
 
 
 @app.command(context_settings={"allow_interspersed_args": False})
@@ -301,21 +292,23 @@ def resume(data: Path | None, as_json: bool) -> None:
 
 
 @app.command()
+@click.option("-v", "--verbose", is_flag=True, help="Show the full report.")
 @data_option
 @json_option
-def status(data: Path | None, as_json: bool) -> None:
-    """Show the state of the node, its cache and its peers.
+def status(verbose: bool, data: Path | None, as_json: bool) -> None:
+    """Show whether p2pmods is working.
 
-    Also shows where modules came from, recent `go` commands, alarms and failed downloads. The node does not have to
-    be running.
+    Summarizes the node, Go's settings, your team, today's savings and any problems. --verbose adds the cache, the
+    traffic, recent `go` commands and failed downloads. The node does not have to be running.
 
     Examples:
       p2pmods status
+      p2pmods status --verbose
       p2pmods status --json
     """
     from p2pmods.cli.commands.status import status
 
-    status(data, as_json=as_json)
+    status(data, as_json=as_json, verbose=verbose)
 
 
 @app.command(name="open")
@@ -340,9 +333,10 @@ def open_(data: Path | None, show: bool) -> None:
 @data_option
 @json_option
 def peers(data: Path | None, as_json: bool) -> None:
-    """List peers and the traffic exchanged with them.
+    """List teammates and other peers, and the traffic with each.
 
-    Shows each peer's name, state, address, round-trip time and version. If there are no peers, it explains why.
+    Shows each peer's name, swarm, state, address, round-trip time and version. If there are no peers, it explains
+    why.
 
     Examples:
       p2pmods peers
@@ -356,10 +350,10 @@ def peers(data: Path | None, as_json: bool) -> None:
 @data_option
 @json_option
 def offered(data: Path | None, as_json: bool) -> None:
-    """List the files that this node offers to peers.
+    """List what this node offers to peers.
 
-    Any peer can download these files from the running node. Teammates can also download a file whose hash is in
-    their go.sum.
+    Any peer can download the public modules. Only teammates can download the private modules, the compiled packages,
+    and other files whose hash is in their go.sum.
 
     Examples:
       p2pmods offered
@@ -396,7 +390,7 @@ def why(module: str, data: Path | None, as_json: bool) -> None:
 def doctor(data: Path | None, as_json: bool) -> int:
     """Diagnose configuration and network problems.
 
-    Checks your Go settings and the disk and, if the node is running, its upstream, clock, network and peers.
+    Checks your Go settings and the disk and, if the node is running, its upstream, clock, network, teams and peers.
     Suggests a fix for each problem, and exits with status 1 if it finds any.
 
     Examples:
@@ -519,8 +513,8 @@ def setup(flags: Flags, strict: bool, undo: bool, show: bool, as_json: bool) -> 
 def stop(data: Path | None) -> None:
     """Stop the running node.
 
-    Waits for downloads in progress to finish. If the node is installed as a service, it starts again at your next
-    login.
+    Waits for downloads in progress to finish. A service starts the node again at your next login and, after `p2pmods
+    init` or `p2pmods join`, at the next request from `go`.
 
     Examples:
       p2pmods stop
@@ -528,6 +522,48 @@ def stop(data: Path | None) -> None:
     from p2pmods.cli.commands.service import stop
 
     stop(data)
+
+
+@app.command()
+@data_option
+def restart(data: Path | None) -> None:
+    """Restart the node, or start it if it is stopped.
+
+    Use it after an upgrade or a change to config.toml. Downloads in progress finish first.
+
+    Examples:
+      p2pmods restart
+    """
+    from p2pmods.cli.commands.service import restart
+
+    restart(data)
+
+
+@app.command()
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new lines until you press Ctrl-C.")
+@click.option(
+    "-n",
+    "--lines",
+    type=click.IntRange(min=0),
+    default=50,
+    show_default=True,
+    metavar="N",
+    help="Print the last N lines.",
+)
+@data_option
+def logs(data: Path | None, follow: bool, lines: int) -> int:
+    """Show the node's log.
+
+    This is the log of a node that runs as a service or in the background. `p2pmods up` prints its log on the
+    terminal instead.
+
+    Examples:
+      p2pmods logs
+      p2pmods logs -n 200 --follow
+    """
+    from p2pmods.cli.commands.logs import show
+
+    return show(data, lines=lines, follow=follow)
 
 
 @app.command()

@@ -152,6 +152,7 @@ def build_cache(ctx: click.Context) -> None:
 
     Examples:
       p2pmods build-cache on --trimpath
+      p2pmods build-cache status
       p2pmods build-cache off
     """
     if ctx.invoked_subcommand is None:
@@ -198,6 +199,22 @@ def build_cache_off(data: Path | None) -> None:
     from p2pmods.cli.commands.build_cache import off
 
     off(data)
+
+
+@build_cache.command(name="status")
+@data_option
+@json_option
+def build_cache_status(data: Path | None, as_json: bool) -> None:
+    """Show whether compiled packages are shared, and how many.
+
+    Also explains what prevents sharing, such as a missing -trimpath. The node does not have to be running.
+
+    Examples:
+      p2pmods build-cache status
+    """
+    from p2pmods.cli.commands.build_cache import status
+
+    status(data, as_json=as_json)
 
 
 @click.group(cls=AlarmGroup, invoke_without_command=True)
@@ -291,6 +308,20 @@ def service_install(flags: Flags) -> None:
     from p2pmods.cli.commands.service import install
 
     install(flags)
+
+
+@service.command(name="start")
+def service_start() -> None:
+    """Start the service's node unless it is running.
+
+    Without a service manager, as in a container, put this command in the entrypoint or your shell's startup file.
+
+    Examples:
+      p2pmods service start
+    """
+    from p2pmods.cli.commands.service import start
+
+    start()
 
 
 @service.command(name="remove")

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 VERBS = {
     *("Check", "Clear", "Configure", "Copy", "Create", "Diagnose", "Disable", "Enable", "Import", "Install", "Join"),
     *("Leave", "List", "Open", "Pause", "Prefetch", "Print", "Publish", "Remove", "Resume", "Revoke", "Run", "Serve"),
-    *("Share", "Show", "Stop"),
+    *("Restart", "Set", "Share", "Show", "Start", "Stop"),
 }
 
 

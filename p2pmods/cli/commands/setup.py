@@ -35,6 +35,7 @@ from p2pmods.cli.go.goproxy import (
     write_goproxy,
 )
 from p2pmods.cli.listen_port import ensure_free_port, replacement_port
+from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.terminal.output import echo, echo_json, table
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record, write_setup_record
@@ -146,13 +147,17 @@ def node_lines(config: Config) -> list[str]:
         return [f"warning: {error}"]
     address = urlsplit(node_url(config))
     if node is not None:
-        elsewhere = f"The node is running at {node.api}, not at the address in GOPROXY.\nhint: {restart_hint()}"
+        elsewhere = (
+            f"The node is running at {node.api}, not at the address in GOPROXY.\nhint: {restart_hint(config.data)}"
+        )
         return [] if urlsplit(node.api).port == address.port else [elsewhere]
+    if held_address(config.data) is not None:  # The next request starts the node.
+        return []
     assert address.hostname is not None
     assert address.port is not None
     holder = find_listener(address.hostname, address.port)
     if holder is None:
-        problem, advice = "", f"start it with `{suggest('up')}`, or as a service with `{suggest('service install')}`"
+        problem, advice = "", start_hint(config.data)
     else:
         problem = f", and `go` now sends its requests to {holder} at {address.netloc}"
         advice = f"stop that program, or set listen to a free port and run `{suggest('setup')}` again"

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.load_settings import data_directory
-from p2pmods.cli.commands import build_cache, service
+from p2pmods.cli.commands import build_cache
 from p2pmods.cli.commands import setup as setup_command
+from p2pmods.cli.service import lifecycle
+from p2pmods.cli.service.settings import saved_settings
 from p2pmods.cli.service.systemd_unit import find_systemd_unit
 from p2pmods.cli.terminal.output import FailureLine, confirm, echo, echo_err, plural, size, table
 from p2pmods.config.build_cache_switch import is_on
@@ -62,12 +64,14 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
 
     Return 1 if anything remains.
     """
-    service_settings = service.saved_settings()
+    service_settings = saved_settings()
     directories = list(dict.fromkeys([*([service_settings.data] if service_settings else []), data_directory(data)]))
     used = [directory for directory in directories if directory.is_dir() and any(directory.iterdir())]
     foreign = {directory: reason for directory in used if (reason := reason_not_to_delete(directory)) is not None}
     owned = {directory: read_inventory(directory) for directory in used if directory not in foreign}
-    parts = [*_running_parts(used), *_go_setting_parts(directories), *_file_parts(owned)]
+    # Go's settings come first, so that `go` never points to a node that is gone, even after Ctrl-C.
+    go_parts, cache_parts = _go_setting_parts(directories), _build_cache_parts(directories)
+    parts = [*go_parts, *_running_parts(used), *cache_parts, *_file_parts(owned)]
     if parts:
         echo("This will remove or undo:")
         for line in [
@@ -99,8 +103,12 @@ def uninstall(data: Path | None, *, skip_confirmation: bool) -> int:
 
 
 def _running_parts(directories: Iterable[Path]) -> Iterator[_Part]:
-    if service.is_installed():
-        yield _Part("Service", "starts the node at login", service.remove_service, "try `p2pmods service remove`")
+    if lifecycle.is_installed():
+        settings = saved_settings()
+        text = (
+            "runs the node in the background" if settings and settings.is_background else "starts the node at login"
+        )
+        yield _Part("Service", text, lifecycle.remove_service, "try `p2pmods service remove`")
     for directory in directories:
         if is_locked(directory):
             text = f"running on {_printable_path(directory)}"
@@ -115,6 +123,10 @@ def _go_setting_parts(directories: Iterable[Path]) -> Iterator[_Part]:
             manual_fix = f"check `go env`; {record} is kept and may contain your old GOPROXY"
             text = "p2pmods's changes to GOPROXY and GOPRIVATE"
             yield _Part("Go settings", text, undo, manual_fix, "restore your Go settings")
+
+
+def _build_cache_parts(directories: Iterable[Path]) -> Iterator[_Part]:
+    for directory in directories:
         if is_on(directory):
             text = "teammates' packages in Go's build cache, and -trimpath in GOFLAGS if p2pmods added it"
             yield _Part("Shared build cache", text, partial(build_cache.undo, directory), "try `go clean -cache`")
@@ -167,7 +179,7 @@ def _stop(directory: Path) -> None:
     unit = find_systemd_unit(node.pid)
     if unit is not None and unit.restarts:
         raise UserError(f"systemd would restart it\nhint: run `{unit.control} disable --now {unit.name}`")
-    service.stop_node(node, directory)
+    lifecycle.stop_node(node, directory)
 
 
 def _delete_config(file: Path) -> None:
@@ -198,7 +210,7 @@ def program_removal_command() -> str:
         return command_line("pipx", "uninstall", prefix.name)
     if (prefix / "uv-receipt.toml").is_file():
         return command_line("uv", "tool", "uninstall", prefix.name)
-    if service.is_in_temporary_cache(prefix):
+    if lifecycle.is_in_temporary_cache(prefix):
         cached = ("uv", "cache", "clean", "p2pmods") if "uv" in prefix.parts else ("rm", "-r", str(prefix))
         return command_line(*cached)
     if importlib.util.find_spec("pip") is None:
