@@ -7,6 +7,7 @@ Start with README.md, and then `__main__.py`. The scenarios are:
 - `neighbour`: `offline_peer.py` and `peer_loss.py`.
 - `breakages`: `origin_failures.py`.
 - `canary`: `privacy_canary.py` and `team_privacy.py`, with `capture.py` and `leak_search.py`.
+- `team`: `team_setup.py`, with `office.py` and `workstation.py`.
 - `compiled`: `build_cache.py`.
 - `arrival`: `simultaneous_start.py`.
 - `quiet`: `idle.py`.

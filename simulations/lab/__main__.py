@@ -26,6 +26,7 @@ from simulations.lab import (
     simultaneous_start,
     suspend_resume,
     team_privacy,
+    team_setup,
 )
 from simulations.lab.caddy_subsets import make_subsets
 from simulations.lab.fault_runner import FaultRunner, format_verdicts
@@ -34,6 +35,7 @@ from simulations.lab.flash_crowd import FlashCrowd, StormResult
 from simulations.lab.machines import Machine, base_environ, running_upstream
 from simulations.lab.mirrors import MIRRORS, mirror_named
 from simulations.lab.netns import open_lab, unavailable_reason
+from simulations.lab.office import OFFICE_MACHINES, open_office
 from simulations.lab.offline_peer import build_from_offline_peer
 from simulations.lab.origin_failures import build_after_each
 from simulations.lab.privacy_canary import search_for_canaries
@@ -157,6 +159,22 @@ def _canary(options: argparse.Namespace, base: Path) -> int:
     return 1 if any(problems) else 0
 
 
+def _team_setup(options: argparse.Namespace, base: Path) -> int:
+    options.project = "caddy"
+    cases = team_setup.MIXED_CASES if options.older else team_setup.CASES
+    project, checks = _project(options, base), []
+    for name, case in _chosen(options.only, {name: (name, case) for name, case in cases.items()}):
+        with (
+            open_lab(OFFICE_MACHINES, uplink_mbit=options.uplink) as lab,
+            open_office(lab, base / name, project, _go(), options.older) as office,
+        ):
+            case(office)
+        print(f"{name}\n{_aligned(team_setup.table(office.checks))}\n", flush=True)
+        checks += office.checks
+    _write(options, [asdict(check) for check in checks])
+    return 0 if all(check.passed for check in checks) else 1
+
+
 def _suspend_resume(options: argparse.Namespace, base: Path) -> int:
     with open_lab(2, uplink_mbit=options.uplink) as lab:
         rows = suspend_resume.measure_recoveries(lab, base, _go(), base_environ(_go()))
@@ -205,6 +223,7 @@ _SCENARIOS: Final = {
     "faults": _faults,
     "breakages": _origin_failures,
     "canary": _canary,
+    "team": _team_setup,
     "sleeper": _suspend_resume,
     "quiet": _idle,
 }
@@ -284,7 +303,9 @@ def _parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="cache downloaded projects in DIR (default: %(default)s)",
     )
-    add("--only", metavar="NAME,…", help="run only these cases of `room`, `faults` or `canary` (default: all)")
+    add(
+        "--only", metavar="NAME,…", help="run only these cases of `room`, `faults`, `canary` or `team` (default: all)"
+    )
     add(
         "--mirror",
         default="outside",
@@ -299,7 +320,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     nodes = parser.add_mutually_exclusive_group()
     nodes.add_argument(
-        "--older", type=Path, metavar="DIR", help="run the p2pmods checkout in DIR on every second machine"
+        "--older", type=Path, metavar="DIR", help="run the p2pmods checkout in DIR on some of the machines"
     )
     nodes.add_argument(
         "--slower",

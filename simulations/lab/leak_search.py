@@ -42,6 +42,11 @@ def needles(module: ModuleVersion, swarms: Iterable[Swarm], digests: Iterable[by
     return found
 
 
+def text_needles(text: str) -> list[bytes]:
+    """Return the byte strings to search for to find `text` in plain text, hex or base64."""
+    return _hashes([text.encode()])
+
+
 def _hashes(hashes: Iterable[bytes]) -> list[bytes]:
     return [form for digest in hashes for form in (digest, digest.hex().encode(), *_base64(digest))]
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 import ctypes
 import math
 import os
+import signal
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -28,20 +29,33 @@ _ROUTER_OUTSIDE: Final = "192.31.196.10"
 INTERNAL_UPSTREAM: Final = "10.78.0.9"
 _ROUTER_TO_INSIDE: Final = "10.78.0.10"
 _ROUTER_INSIDE: Final = "10.77.0.1"
+_ROUTER_OTHER_SUBNET: Final = "10.79.0.1"
+_OTHER_SUBNET_HOST: Final = "10.79.0.11"
 _CLONE_NEWNET: Final = 0x40000000
 COMMAND_TIMEOUT: Final = 20.0  # Seconds for one `ip` or `tc` command.
 
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """A namespace with one interface, `eth0`, that has this address."""
+    """A namespace with one interface, `eth0`, that has this address.
+
+    Its commands see `hostname` as the name of the machine, or the real name if it is empty.
+    """
 
     namespace: str
     address: str
+    hostname: str = ""
 
     def command(self, *arguments: str) -> list[str]:
         """Return the command line that runs `arguments` in this namespace."""
-        return ["ip", "netns", "exec", self.namespace, *arguments]
+        named = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', self.hostname] if self.hostname else []
+        return ["ip", "netns", "exec", self.namespace, *named, *arguments]
+
+    def kill_processes(self) -> None:
+        """Send SIGKILL to every process in this namespace, including those that detached from their parent."""
+        for pid in _run("ip", "netns", "pids", self.namespace).split():
+            with suppress(ProcessLookupError):
+                os.kill(int(pid), signal.SIGKILL)
 
     def plug_in(self) -> None:
         """Bring the interface up again and restore the default route, which was lost when it went down."""
@@ -130,6 +144,16 @@ class Lab:
             self.router.run(
                 "bridge", "link", "set", "dev", f"port{number}", "isolated", "on" if is_enabled else "off"
             )
+
+    def move_to_other_subnet(self, host: Host) -> Host:
+        """Move one host to a routed subnet that the LAN's multicast does not reach, and return it as it is there."""
+        port = f"port{self.hosts.index(host) + 1}"
+        self.router.run("ip", "link", "set", port, "nomaster")
+        _configure(self.router.namespace, port, f"{_ROUTER_OTHER_SUBNET}/24")
+        host.run("ip", "-4", "addr", "flush", "dev", "eth0")
+        _configure(host.namespace, "eth0", f"{_OTHER_SUBNET_HOST}/24")
+        host.run("ip", "route", "replace", "default", "via", _ROUTER_OTHER_SUBNET)
+        return Host(host.namespace, _OTHER_SUBNET_HOST)
 
     def isolate(self, host: Host) -> None:
         """Unplug one machine."""
@@ -230,13 +254,14 @@ def _configure(namespace: str, device: str, address: str) -> None:
     _run("ip", "-n", namespace, "link", "set", device, "up")
 
 
-def _run(*arguments: str) -> None:
+def _run(*arguments: str) -> str:
     try:
         done = subprocess.run(arguments, check=False, capture_output=True, text=True, timeout=COMMAND_TIMEOUT)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise BenchFailed(f"{arguments[0]}: {error}") from error
     if done.returncode:
         raise BenchFailed(f"{_shown(arguments)}: {done.stderr.strip() or done.returncode}")
+    return done.stdout
 
 
 def _shown(arguments: Sequence[str]) -> str:
