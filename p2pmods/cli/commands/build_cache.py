@@ -85,10 +85,10 @@ def status(data: Path | None, *, as_json: bool) -> None:
 
 def _status_report(data: Path) -> BuildCacheStatus:
     from p2pmods.buildcache.index import BuildCacheIndex
-    from p2pmods.cli.commands.status import status_report_for
+    from p2pmods.cli.commands.status import status_report_for, with_verdict
     from p2pmods.control.verdict import teams
 
-    node, is_enabled = status_report_for(data), is_on(data)
+    node, is_enabled = with_verdict(status_report_for(data), data), is_on(data)
     members = {team["name"]: team["members"] for team in teams(node.get("swarms", []))}
     return {
         "enabled": is_enabled,
@@ -117,7 +117,7 @@ def _problems(node: StatusReport, *, has_team: bool) -> Iterator[str]:
         yield f"uploads are paused\nhint: resume them with `{suggest('resume')}`"
     elif reason := mesh.get("reluctance"):
         yield f"uploads are suspended: {printable(reason)}"
-    if node["api"] is not None and (go := node.get("go")) and not go["uses_node"]:
+    if node["api"] is not None and not node["go"]["uses_node"]:
         yield (
             "`go` does not use the node, so only builds under `p2pmods run` share packages\n"
             f"hint: run `{suggest('setup')}` to include all builds"
