@@ -26,7 +26,7 @@ EXEMPT_FILES = {
 }
 PROSE = (
     "p2pmods swarm join",  # typed on other machines
-    "`p2pmods status` on that machine",
+    "`p2pmods peers` on that machine",
     "the full URL that `p2pmods share` prints",
     "was blocked with `p2pmods rm`",
     "p2pmods swarm v1",

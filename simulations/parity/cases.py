@@ -349,7 +349,7 @@ SELF_CHECKS: Final = (
         "p2pmods get example.org/greet@v1.2.0",
         _release,
         "p2pmods get example.org/greet@v1.2.0",
-        check="p2pmods status | tee status && ! grep greet@v1.2.0 status",
+        check="p2pmods status --verbose | tee status && ! grep greet@v1.2.0 status",
     ),
 )
 

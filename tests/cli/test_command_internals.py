@@ -24,11 +24,9 @@ from p2pmods.cli.client.limits import CommandLimits
 from p2pmods.cli.client.node_lease import _wait_ready, node_command
 from p2pmods.cli.client.port_holder import describe_process_on
 from p2pmods.cli.commands.run import _project
-from p2pmods.cli.commands.status import format_status as status_human
 from p2pmods.cli.go.required_files import find_required_files
 from p2pmods.cli.modules.get_plan import Query, plan_targets
 from p2pmods.cli.run_child import NoSuchProgram, NotExecutable, execute, find_program
-from p2pmods.control.store_reports import status_report
 from p2pmods.errors import UsageError, UserError
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.gocmd.project import find_go_files, read_sums
@@ -38,7 +36,7 @@ from p2pmods.gomod.module import FileKind
 from p2pmods.store.datadir.fs import remove_tree
 from p2pmods.store.datadir.node_leases import NodeLease, is_leased
 from p2pmods.store.limits import StoreLimits
-from p2pmods.store.store import Store, StoreStatistics
+from p2pmods.store.store import Store
 from tests.cli.runner import is_one_error
 
 H1 = "h1:" + "A" * 43 + "="
@@ -481,48 +479,3 @@ def test_read_only_module_cache_can_be_removed(tmp_path: Path) -> None:
     directory.chmod(0o500)
     remove_tree(tmp_path / "cache")
     assert not (tmp_path / "cache").exists()
-
-
-def test_status_escapes_control_characters() -> None:
-    evil = "\x1b]0;owned\x07"
-    counts = {"files": 1, "bytes": 10}
-    failure = {"at": 0, "name": evil, "hint": "", "verdict": "not found", "tried": [[evil, evil]]}
-    failure["advice"] = f"run {evil}"
-    lines = status_human(
-        {
-            "api": "http://127.0.0.1:1",
-            "node_id": "n",
-            "uptime_s": 5,
-            "held": {"modules": 1, "files": 3, "bytes": 10, "unproven": 1, "limit": 100, "over": False},
-            "traffic": {"upstream": counts},
-            "given": counts,
-            "upstream": {"state": "online"},
-            "peer": evil,
-            "peers": [{"state": "alive"}],
-            "mesh": {"state": "on", "swarm": evil, "role": "leaf", "offered": 1, "received": counts},
-            "sumdb": {"name": "s", "state": "ok", "tree": 5, "records": 1, "problem": evil},
-            "trouble": evil,
-            "alarms": [{"text": evil, "since": 0}],
-            "failures": [failure] * 2,
-        },
-        Path("data"),
-    )
-    assert "\x1b" not in "\n".join(lines)
-    assert "Alarms (1)" in lines
-    assert len([line for line in lines if "hint: run \\x1b" in line]) == 1, "Repeated advice is shown once."
-
-
-@pytest.mark.parametrize(
-    ("used", "limit", "expected"),
-    [
-        (7 * 10**9, 10**10, "7.0 GB of 10 GB (70%)"),
-        (9 * 10**9, 10**10, "9.0 GB of 10 GB (90%; evicting"),
-        (9 * 10**9, None, "9.0 GB"),
-    ],
-)
-def test_status_shows_disk_usage_and_eviction(used: int, limit: int | None, expected: str) -> None:
-    report = status_report(StoreStatistics(modules=1, files=3, bytes=used), None, limit)
-    assert (report["held"]["bytes"], report["held"]["limit"]) == (used, limit)
-    [line] = [line for line in status_human(report, Path("data")) if "Disk usage" in line]
-    assert expected in line
-    assert ("%" in line) == (limit is not None)

@@ -115,7 +115,7 @@ async def test_node_neither_prints_nor_stores_the_secrets_of_its_upstream(home: 
             output = await trio.to_thread.run_sync(read_until, process, "ready ")
             for command in (
                 *(["get", GREET], ["get", "example.com/nowhere@v1.0.0"], ["why", GREET, "--json"]),
-                *(["status"], ["status", "--json"], ["doctor", "--json"], ["config", "--json"]),
+                *(["status", "--verbose"], ["status", "--json"], ["doctor", "--json"], ["config", "--json"]),
             ):
                 result = await world.p2pmods(*map(str, command), **env)
                 output += result.out, result.err

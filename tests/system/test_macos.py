@@ -42,5 +42,5 @@ async def test_doctor_names_the_permission_and_discovery_works_once_granted(monk
 def test_permission_is_mentioned_only_from_macos_15(monkeypatch, release, is_mentioned):
     simulate_macos(monkeypatch, release)
     mesh = {"unreached": [{"address": "10.0.0.2:3071", "reason": macos.NO_ROUTE}]}
-    assert (macos.ALLOW_HINT in str(check_peers(mesh, []))) == is_mentioned
+    assert (macos.ALLOW_HINT in str(check_peers([mesh], [], set()))) == is_mentioned
     assert (macos.ALLOW_HINT in str(service_manager("darwin").advice())) == is_mentioned

@@ -50,7 +50,7 @@ async def test_nodes_discover_each_other_and_build_from_each_others_caches(lan):
         lan.uplink.cancel()
         for receiver, provider in ((windows, linux), (linux, windows)):
             await receiver.run("go", "build", "./...", cwd=receiver.project(*modules[provider]))
-            status = (await receiver.run("p2pmods", "status")).out
+            status = (await receiver.run("p2pmods", "status", "--verbose")).out
             assert re.search(rf"go build \./\.\.\. .*Übung {provider.name} .*1 module from 1 teammate", status)
             assert re.search(r"2\.1 MB \(\d files\) from peers", status)
         await windows.run("p2pmods", "verify", "--all")

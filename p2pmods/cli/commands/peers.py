@@ -19,6 +19,7 @@ from p2pmods.cli.report.mesh import (
     peer_name,
     resume_hint,
     start_hint,
+    swarms_of,
 )
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import (
@@ -80,13 +81,14 @@ def format_peers(report: PeersReport, own_address: str | None, width: int | None
     traffic = {peer["node_id"]: peer for peer in report.get("all_peers", report["peers"])}
     compiled = report["compiled"]["peers"] if "compiled" in report else {}
     head = ("PEER", "STATE", "SWARM", "ADDRESS", "LATENCY", "SENT", "RECEIVED", "COMPILED PACKAGES", "VERSION")
+    unused = ["SWARM"] * (len(swarms_of(report)) < 2) + ["COMPILED PACKAGES"] * (not compiled)
 
     def layout(format_traffic: Callable[[TrafficReport], str], *omitted: str) -> list[str]:
         rows = [head] + [
             _peer_row(peer, traffic.get(peer["node_id"]), compiled.get(peer["node_id"]), format_traffic)
             for peer in peers
         ]
-        shown = [title not in omitted and (title != "COMPILED PACKAGES" or bool(compiled)) for title in head]
+        shown = [title not in (*unused, *omitted) for title in head]
         return table(list(compress(row, shown)) for row in rows)
 
     layouts = (

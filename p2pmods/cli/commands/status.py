@@ -119,7 +119,10 @@ def next_step(report: StatusReport, data: Path) -> str:
         return f"run `{suggest('init')}` to set it up, or `{suggest('join INVITE')}` to join a team"
     if report["api"] is None:
         return start_hint()
-    return "" if go["uses_node"] or go["set_up"] else f"run `{suggest('setup')}` to make `go` use it"
+    if go["uses_node"] or go["set_up"]:
+        return ""
+    shares_private = any(team.get("patterns") for team in report["swarms"])
+    return f"run `{suggest('setup' + ' --strict' * shares_private)}` to make `go` use it"
 
 
 def format_status(report: StatusReport, data: Path, advice: str = "") -> list[str]:

@@ -97,11 +97,12 @@ def _team_texts(report: StatusReport) -> list[str]:
 
 def _private_rows(report: StatusReport, *, bypasses_teams: bool) -> list[tuple[str, str]]:
     patterns = ",".join(filter(None, (team.get("patterns") for team in teams(swarms_of(report)))))
+    details = [f"{count:,} cached"] if (count := report["held"].get("private")) else []
     if not patterns:
-        return []
+        return [("Private modules", f"{text}, not shared") for text in details]
     is_routed = report["go"]["uses_node"] and not bypasses_teams
-    route = "shared with teammates" if is_routed else f"from teammates only with `{suggest('run')}`"
-    return [("Private modules", f"{printable(patterns, MAX_PATTERNS_LENGTH)} ({route})")]
+    details.append("shared with teammates" if is_routed else f"from teammates only with `{suggest('run')}`")
+    return [("Private modules", f"{printable(patterns, MAX_PATTERNS_LENGTH)} ({'; '.join(details)})")]
 
 
 def _lan_text(report: StatusReport) -> str:
@@ -121,10 +122,7 @@ def _lan_text(report: StatusReport) -> str:
 
 
 def _cache_text(report: StatusReport) -> str:
-    held = report["held"]
-    parts = [cached_text(held).replace(" cached", "")]
-    if private := held.get("private"):
-        parts.append(plural(private, "private module"))
+    parts = [cached_text(report["held"]).replace(" cached", "")]
     if builds := report.get("build_cache"):
         parts.append(plural(builds["own"]["packages"] + builds["taken"]["packages"], "compiled package"))
     return ", ".join(parts)

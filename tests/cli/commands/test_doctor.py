@@ -21,8 +21,10 @@ from p2pmods.cli.commands.doctor import check_goproxy
 from p2pmods.cli.doctor import disk_checks
 from p2pmods.cli.doctor.disk_checks import check_disk
 from p2pmods.cli.doctor.node_checks import node_findings
+from p2pmods.config.joined_swarms import PrivateSwarm, write_joined_swarms
 from p2pmods.config.load import load_config
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
+from p2pmods.config.values import Address
 from p2pmods.system.files import network_file_system_type
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until
@@ -35,6 +37,8 @@ if TYPE_CHECKING:
 
 GO_DEFAULTS = {"GOPROXY": "https://proxy.example,direct", "GOSUMDB": "sum.golang.org", "GOFLAGS": ""}
 PLACES = ("goroot", "user", "goroot user", "shell", "shell user", "shell goroot", "empty user", "goroot alone")
+PUBLIC = {"name": "public", "members": 1, "address": "10.0.0.5:3071"}
+OFFICE = {"name": "office", "members": 1, "address": "10.0.0.5:3072", "role": "director"}
 MOUNTS = """\
 22 1 8:1 / / rw - ext4 /dev/sda1 rw
 23 22 0:40 / /home/my\\040files rw,relatime shared:1 - nfs4 server:/export rw
@@ -65,10 +69,24 @@ async def test_healthy_node_passes_every_check(world: World) -> None:
         assert (await world.p2pmods("get", str(GREET))).status == 0
         assert await failed_checks(world) == {}
         output = (await world.p2pmods("doctor")).out
-    for label in ("Proxy port", "GOPROXY", "Disk", "Upstream", "Checksum database", "Clock", "Peers"):
+        done = await world.p2pmods("doctor", GOPROXY=json.loads((world.data / "node.json").read_text())["api"])
+    for label in ("Proxy port", "Disk", "Upstream", "Checksum database", "Clock"):
         assert f"✓ {label}  " in output
-    assert output.endswith("No problems found.\n")
+    assert "- GOPROXY  " in output
+    assert "`go` does not use it" in output
+    assert "✓ GOPROXY  " in done.out
+    assert done.out.endswith("No problems found.\n")
     assert "network checks were skipped" in (await world.p2pmods("doctor")).out
+
+
+async def test_fresh_machine_is_told_that_nothing_is_set_up(world: World) -> None:
+    output = (await world.p2pmods("doctor")).out
+    assert "not set up yet" in output
+    assert "p2pmods init" in output
+    assert "No problems found" not in output
+    report = json.loads((await world.p2pmods("doctor", "--json", PATH="")).out)
+    assert report["set_up"] is False
+    assert {check["name"] for check in report["checks"] if check["checked"]} == {"settings", "disk"}
 
 
 @pytest.mark.parametrize("flag", ["--no-mesh", "--sumdb=off"])
@@ -76,7 +94,7 @@ async def test_peer_sharing_that_a_flag_turned_off_is_not_a_problem(world: World
     with world.started("up", flag, P2PMODS_MESH="on") as process:
         await trio.to_thread.run_sync(read_until, process, "ready ")
         output = (await world.p2pmods("doctor", P2PMODS_MESH="on")).out
-    assert re.search(r"^✓ Peers +peer sharing is off", output, re.MULTILINE)
+    assert re.search(r"^- Peers +peer sharing is off", output, re.MULTILINE)
 
 
 async def test_port_in_use_fails_and_names_the_listener(world: World) -> None:
@@ -84,7 +102,7 @@ async def test_port_in_use_fails_and_names_the_listener(world: World) -> None:
         env = {"P2PMODS_LISTEN": f"127.0.0.1:{taken.getsockname()[1]}"}
         done = await world.p2pmods("doctor", **env)
         assert list(await failed_checks(world, **env)) == ["port"]
-    line, remedy, _, summary, *_ = [text for text in done.out.splitlines() if not text.startswith("✓")]
+    line, remedy, _, summary, *_ = [text for text in done.out.splitlines() if not text.startswith(("✓", "-"))]
     assert line.startswith("✗ Proxy port ")
     assert "is in use by" in line
     assert remedy.strip().startswith("hint: stop that")
@@ -193,8 +211,19 @@ def make_report(**changes: Any) -> dict[str, Any]:
         "held": {"unproven": 3},
         "upstream": {"state": "online"},
         "sumdb": {"name": "sum.golang.org", "state": "ok"},
-        "mesh": {"state": "on", "role": "director", "mdns": True, "unreached": [], "reluctance": None, "offered": 0},
-        "peers": [{"state": "alive", "node_id": "fpqapaj7xx", "name": "ada-laptop", "version": "9.9"}],
+        "mesh": {
+            "state": "on",
+            "swarm": "public",
+            "role": "director",
+            "mdns": True,
+            "unreached": [],
+            "reluctance": None,
+            "offered": 0,
+        },
+        "swarms": [PUBLIC],
+        "peers": [
+            {"state": "alive", "node_id": "fpqapaj7xx", "name": "ada-laptop", "version": "9.9", "swarm": "public"}
+        ],
         "health": {
             "clock_error": 2.0,
             "failing": [],
@@ -239,6 +268,10 @@ EXPIRED = [{"host": "proxy.example:443", "reason": "certificate verify failed: c
         ({"health__clock_error": -4000.0}, "clock", "time synchronization"),
         ({"mesh__unreached": [{"address": "h:1", "reason": "refused"}]}, "peers", "peer address"),
         ({"mesh__role": "leaf"}, "firewall", "TCP and UDP on port 3071"),
+        ({"swarms": [PUBLIC, {**OFFICE, "role": "leaf"}]}, "firewall", "TCP and UDP on port 3072"),
+        ({"swarms": [PUBLIC, {**OFFICE, "members": 0}]}, "team", "swarm invite office"),
+        ({"swarms": [PUBLIC, {**OFFICE, "members": 0, "address": None}]}, "team", "p2pmods logs"),
+        ({"swarms": [PUBLIC, {**OFFICE, "is_secret_stale": True}]}, "team", "new invite"),
         ({"health__silent": 2, "health__vpn": None}, "network", "--peer"),
         ({"health__silent": 2}, "network", "VPN"),
         ({"health__mdns": "Address already in use"}, "mDNS", "5353"),
@@ -263,12 +296,32 @@ def test_each_problem_in_the_node_status_has_a_remedy(
 def test_deliberate_or_transient_states_are_not_problems(home: Path) -> None:
     config = make_config(home)
     assert failures_in(make_report(mesh__role="leaf", uptime_s=5.0), config) == []
-    assert failures_in(make_report(mesh__role="leaf", peers=[]), config) == []
+    assert failures_in(make_report(mesh__role="leaf", peers=[], swarms=[{**PUBLIC, "members": 0}]), config) == []
     assert failures_in(make_report(mesh__reluctance="the battery is at 20 %"), config) == []
     metered = replace(config, metered=True)
     assert failures_in(make_report(mesh__reluctance="the connection is metered"), metered) == []
     off = make_report(mesh={"state": "off", "problem": "switched off"})
     assert failures_in(off, replace(config, mesh=False)) == []
+
+
+def test_checks_that_need_a_peer_or_the_upstream_are_not_ticked_without_one(home: Path) -> None:
+    report = make_report(
+        peers=[],
+        swarms=[{**PUBLIC, "members": 0}],
+        upstream__asked=False,
+        sumdb__state="unreached",
+        held__unproven=0,
+        health__clock_error=None,
+    )
+    ticked = {finding.name for finding in node_findings(report, make_config(home)) if finding.is_checked}
+    assert ticked == {"mDNS", "VPN", "metered"}
+
+
+def test_absent_author_of_the_invite_is_no_problem_while_another_teammate_is_online(home: Path) -> None:
+    write_joined_swarms(home, [PrivateSwarm("office", bytes(32), (Address("10.0.0.9", 3072),))])
+    unreached = [{"address": "10.0.0.9:3072", "reason": "timed out"}]
+    report = make_report(mesh__swarm="office", mesh__unreached=unreached, swarms=[OFFICE])
+    assert failures_in(report, make_config(home)) == []
 
 
 @pytest.mark.posix("a table of mounts")

@@ -113,13 +113,13 @@ async def test_peer_is_shown_by_its_name_in_every_command(world: World) -> None:
     cluster = Cluster(world)
     with cluster.up("bob"), cluster.up("ann", "bob", flags=("--name", "Ada's laptop")) as output:
         assert row("\n".join(output), "Node name").startswith("Ada's laptop (visible to")
-        assert row(await cluster.run_text("ann", "status"), "Name") == "Ada's laptop"
+        assert row(await cluster.run_text("ann", "status", "--verbose"), "Name") == "Ada's laptop"
         await cluster.run_text("ann", "get", str(GREET))
         await cluster.wait("ann", "offered", lambda report: len(report["files"]) == 2)
         [ann] = (await cluster.wait("bob", "peers", lambda report: any(p["name"] for p in report["peers"])))["peers"]
         await cluster.run_text("bob", "get", str(GREET))
         assert "\nAda's laptop  online" in await cluster.run_text("bob", "peers")
-        assert "1 online (Ada's laptop)" in await cluster.run_text("bob", "status")
+        assert "1 teammate online (Ada's laptop)" in await cluster.run_text("bob", "status")
         assert "1 online (Ada's laptop)\n" in await cluster.run_text("bob", "doctor")
         assert "not available from Ada's laptop" in await cluster.run_text(
             "bob", "get", "example.com/none@v1.0.0", status=1
@@ -135,7 +135,7 @@ async def test_status_has_stable_json_keys_and_describes_the_mesh(cluster: Clust
     assert bob.keys() == {"node_id", "name", "version", "address", "state", "swarm", "rtt_ms"}
     assert report["given"] == {"files": 0, "bytes": 0}
     assert report["mesh"]["state"] == "on"
-    output = await cluster.run_text("ann", "status")
+    output = await cluster.run_text("ann", "status", "--verbose")
     assert row(output, "Peers").startswith("1 online")
     assert SECRET not in output
     assert SECRET not in await cluster.run_text("ann", "status", "--json")
@@ -166,7 +166,7 @@ async def test_seed_serves_a_module_after_its_source_and_the_upstream_are_gone(w
             assert "1 module from upstream" in await cluster.run_text("ann", "get", str(GREET))
             report = await cluster.wait("seed", "status", lambda report: report["mesh"]["seed"]["copied"] == 1)
             assert report["mesh"]["seed"] == {"copied": 1, "waiting": 0, "problem": None}
-            assert row(await cluster.run_text("seed", "status"), "Seed") == "1 module copied, 0 queued"
+            assert row(await cluster.run_text("seed", "status", "--verbose"), "Seed") == "1 module copied, 0 queued"
             await cluster.wait("seed", "offered", lambda report: len(report["files"]) == 2)
         requests = list(world.upstream.requests)
         world.upstream.fault("", faults.status(500))
@@ -287,6 +287,7 @@ def test_control_characters_from_peers_are_escaped() -> None:
         "node_id": ESCAPE_SEQUENCE,
         "address": ESCAPE_SEQUENCE,
         "state": ESCAPE_SEQUENCE,
+        "swarm": ESCAPE_SEQUENCE,
         "rtt_ms": None,
         "given": counts,
         "received": counts,
@@ -310,7 +311,7 @@ def test_suspended_uploads_are_not_blamed_on_verification() -> None:
 def test_offered_counts_go_mod_files_without_a_zip_separately() -> None:
     names = (("a", "mod"), ("a", "zip"), ("b", "mod"), ("c", "mod"))
     files = [{"module": module, "version": "v1.0.0", "kind": kind, "bytes": 5} for module, kind in names]
-    total = format_offered({"mesh": mesh(), "files": files, "bytes": 20})[-1]
+    total = "\n".join(format_offered({"mesh": mesh(), "files": files, "bytes": 20}))
     assert "1 module and the go.mod files of 2 other versions" in total
 
 
@@ -328,7 +329,7 @@ def test_status_line_counts_online_peers() -> None:
         "held": {"modules": 1, "bytes": 1, "unproven": 0},
         "traffic": {},
         "upstream": {"state": "online"},
-        "peers": [{"state": state} for state in states],
+        "peers": [{"node_id": state, "swarm": "public", "state": state} for state in states],
         "mesh": mesh(state="paused"),
         "alarms": [],
     }

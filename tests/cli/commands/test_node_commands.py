@@ -73,7 +73,7 @@ def failure_report(stderr: str) -> str:
 
 async def cached_modules(world: World, env: dict[str, str]) -> str:
     """Return the row of `status` that counts the cached modules."""
-    return row((await world.p2pmods("status", **env)).out, "Modules")
+    return row((await world.p2pmods("status", "--verbose", **env)).out, "Modules")
 
 
 async def test_modules_in_the_module_cache_are_counted_as_cached(world: World) -> None:
@@ -172,7 +172,7 @@ async def test_status_why_verify_and_rm_work_on_modules_from_get(world: World, u
     assert report["held"]["unproven"] == 0
     assert report["traffic"]["upstream"]["files"] == 6
     assert report["upstream"]["state"] == "online"
-    text = (await world.p2pmods("status")).out
+    text = (await world.p2pmods("status", "--verbose")).out
     assert row(text, "Modules") == "2"
     assert 0 < report["held"]["bytes"] < report["held"]["limit"] <= 10 * 10**9
     why = json.loads((await world.p2pmods("why", str(COLOR), "--json")).out)
@@ -240,7 +240,9 @@ async def test_get_reports_failed_downloads_and_invalid_targets(world: World, up
     assert got.err.count("cannot download example.com/greet@v1.9.9") == 1, "reported once, not for each file"
     assert "\\n" not in got.err
     assert "example.com/none@latest" in got.err
-    failure = row((await world.p2pmods("status")).out.replace("ago  ", "ago\n"), "example.com/greet@v1.9.9")
+    failure = row(
+        (await world.p2pmods("status", "--verbose")).out.replace("ago  ", "ago\n"), "example.com/greet@v1.9.9"
+    )
     assert failure.startswith(f"not found ({world.upstream.url}: 404")
     for wrong in (
         "greet",
@@ -380,7 +382,7 @@ async def test_running_node_honors_the_private_patterns_of_a_command(
     world.add(SECRET)
     done = await world.p2pmods("check", world.project(SECRET), **private_env)
     assert done.status == 1
-    assert f"{SECRET.path} (remembered from GOPRIVATE" in (await world.p2pmods("status")).out
+    assert f"{SECRET.path} (remembered from GOPRIVATE" in (await world.p2pmods("status", "--verbose")).out
     code = "import os, sys, urllib.request as u; u.urlopen(os.environ['GOPROXY'] + sys.argv[1])"
     done = await world.p2pmods("run", "--", sys.executable, "-c", code, f"/{SECRET.path}/@v/list", **private_env)
     assert done.status == 1

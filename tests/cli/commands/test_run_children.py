@@ -34,7 +34,7 @@ async def test_each_go_command_in_a_script_is_checked_against_its_own_go_sum(wor
         script = "go -C ../a mod download && go -C ../b mod download"
         done = await world.p2pmods("run", "--", "sh", "-c", script, cwd=top)
         assert (done.status, done.err.partition(" (")[0]) == (0, "p2pmods: 2 modules from upstream")
-        status = (await world.p2pmods("status")).out
+        status = (await world.p2pmods("status", "--verbose")).out
         assert re.findall(r"go mod download +(\S+) .* 1 module from upstream", status) == ["~/b", "~/a"]
 
 

@@ -31,7 +31,7 @@ async def test_upstream_is_not_shown_as_online_before_it_is_contacted(home: Path
     async with world.upstream.running():
         with world.started("up") as node:
             await trio.to_thread.run_sync(read_until, node, "ready")
-            assert "not contacted yet" in (await world.p2pmods("status")).out
+            assert "not contacted yet" in (await world.p2pmods("status", "--verbose")).out
             assert "not contacted yet" in (await world.p2pmods("doctor")).out
             assert (await world.p2pmods("get", f"{GREET}")).status == 0
-            assert "online" in (await world.p2pmods("status")).out
+            assert "online" in (await world.p2pmods("status", "--verbose")).out

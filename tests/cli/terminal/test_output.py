@@ -66,7 +66,7 @@ def test_failures_are_red_only_on_a_color_terminal(monkeypatch: pytest.MonkeyPat
 def test_peers_table_fits_the_terminal_width() -> None:
     counts = {"files": 1201, "bytes": 181_000_000}
     peer = {"node_id": NODE, "name": "adas-thinkpad-x1", "version": "0.1.0", "state": "suspect", "rtt_ms": 1.2}
-    peer["address"] = "192.168.1.20:38125"
+    peer |= {"address": "192.168.1.20:38125", "swarm": "public"}
     mesh = {"state": "on", "swarm": "public", "role": "director", "mdns": True, "offered": 0}
     report = {"mesh": mesh, "peers": [{**peer, "given": counts, "received": counts}]}
     narrow, medium, wide = (format_peers(report, "10.0.0.1:3071", width)[-1] for width in (80, 100, None))
