@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import Address
-from p2pmods.errors import MESH_OFF, SUMDB_OFF, UserError, printable
+from p2pmods.errors import MESH_OFF, NO_SWARM, SUMDB_OFF, UserError, printable
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 PUBLIC: Final = "public"
 DISK_HINT: Final = "free up disk space, or set P2PMODS_DATA to a directory on another disk"
+DELIBERATELY_OFF: Final = (MESH_OFF, NO_SWARM, SUMDB_OFF)  # reasons why a node has no mesh that the user chose
 RECENT_FAILURE_AGE: Final = 600.0  # Seconds for which a failed download needs attention.
 _OTHER_SWARM: Final = "different swarm"  # in the reason why a connection to a node with another secret failed
 
@@ -55,9 +56,9 @@ def is_untouched(report: StatusReport, go: GoReport) -> bool:
     return report["node_id"] is None and not go["set_up"] and not teams(report.get("swarms", []))
 
 
-def verdict(report: StatusReport, go: GoReport, *, starts_on_demand: bool = False) -> VerdictReport:
-    """Sum up `report`. `starts_on_demand` means that the next request starts the node if it is stopped."""
-    is_available = report["api"] is not None or starts_on_demand
+def verdict(report: StatusReport, go: GoReport) -> VerdictReport:
+    """Sum up `report`. A stopped node that the next request would start counts as working."""
+    is_available = report["api"] is not None or report.get("starts_on_demand", False)
     attention = list(_problems(report, go, is_available=is_available))
     if not is_available:
         text = "p2pmods is not set up yet." if is_untouched(report, go) else "p2pmods is not running."
@@ -122,7 +123,7 @@ def _node_problems(report: StatusReport) -> Iterator[AttentionItem]:
         yield _item("the upstream is unreachable, so only cached modules and those of peers are available", diagnose)
     if mesh["state"] != "off":
         yield from filter(None, map(team_problem, teams(report.get("swarms", []))))
-    elif (problem := _item(mesh["problem"] or ""))["text"] not in ("", MESH_OFF, SUMDB_OFF):
+    elif (problem := _item(mesh["problem"] or ""))["text"] not in ("", *DELIBERATELY_OFF):
         yield _item(f"peer sharing is off: {problem['text']}", problem["hint"] or diagnose)
     if mesh["state"] == "paused":
         yield _item("uploads are paused", f"resume uploads with `{suggest('resume')}`")

@@ -1,6 +1,6 @@
 """The `--json` output that commands assemble themselves: `check`, `config`, `doctor`, `hash`, `service`, `setup`."""
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 
 class ToolchainReport(TypedDict):
@@ -66,6 +66,8 @@ class ServiceReport(TypedDict):
     running: bool
     since: float | None
     data: str
+    socket: NotRequired[str | None]  # the address at which the service manager listens for the node
+    background: NotRequired[bool]  # whether the node runs in the background, without a service manager
 
 
 class SetupReport(TypedDict):

@@ -165,6 +165,7 @@ class StatusReport(TypedDict):
     build_cache: NotRequired[BuildCacheReport]  # only while the shared build cache is on
     go: NotRequired[GoReport]  # as the node sees it; `status --json` also considers the variables of its own shell
     verdict: NotRequired[VerdictReport]  # likewise
+    starts_on_demand: NotRequired[bool]  # only in `status --json`: stopped, but the next request starts the node
 
     # Only a running node reports these.
     private: NotRequired[PrivacyReport]

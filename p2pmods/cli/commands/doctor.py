@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.load_settings import data_directory
+from p2pmods.cli.client.load_settings import data_directory, inherited_flags
 from p2pmods.cli.client.port_holder import find_listener
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.commands.status import next_step, status_report_for, with_verdict
@@ -19,6 +19,8 @@ from p2pmods.cli.doctor.finding import Finding, failed, fixable, go_reset_comman
 from p2pmods.cli.doctor.node_checks import node_findings, sumdb_disabled
 from p2pmods.cli.go.goprivate import private_route_warning, team_patterns
 from p2pmods.cli.go.goproxy import redacted_value
+from p2pmods.cli.service.activation import start_hint
+from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import HINT, FailureLine, echo, echo_json, hint_lines, plural
 from p2pmods.config.load import GO_KEYS, load_config
 from p2pmods.config.private_lists import GO_NAMES
@@ -68,7 +70,8 @@ def doctor(data: Path | None, *, as_json: bool) -> int:
     """Run the checks and print the results. Return 1 if any fails. Never starts a node."""
     directory, go = data_directory(data), _go_env()
     try:
-        config = load_config({"data": str(directory)}, os.environ, lambda: go)
+        flags = {"data": str(directory)}
+        config = load_config({**flags, **inherited_flags(flags)}, os.environ, lambda: go)
         node = find_node(directory)
         status = with_verdict(status_report_for(directory), directory)
     except P2pmodsError as error:  # An invalid setting, an unresponsive node, or a locked or damaged store.
@@ -100,7 +103,8 @@ def _closing_lines(status: StatusReport, data: Path) -> list[str]:
     """Return what the user still has to do before `go` uses a running node, if anything."""
     advice = hint_lines(next_step(status, data))
     if status["api"] is None and not is_untouched(status, status["go"]):
-        return ["The network checks were skipped because the node is not running.", *advice]
+        skip_note = "The network checks were skipped because the node is not running."
+        return [skip_note, *hint_lines(start_hint(data))]
     return [status["verdict"]["text"], *advice] if advice else []
 
 
@@ -136,11 +140,12 @@ def _findings(
     config: Config, go: Mapping[str, str] | None, node: RunningNode | None, report: StatusReport
 ) -> Iterator[Finding]:
     yield check_notices(config.notices)
-    yield check_port(config, node)
+    on_demand = report["starts_on_demand"]
+    yield check_port(config, node, on_demand=on_demand)
     if go is None:
         yield from (skipped(name, NO_GO) for name in ("GOPROXY", "GOFLAGS", "GOPRIVATE"))
     else:
-        yield check_goproxy(config, go, node, uses_node=report["go"]["uses_node"])
+        yield check_goproxy(config, go, node, uses_node=report["go"]["uses_node"], on_demand=on_demand)
         yield check_goflags(go)
         yield check_private(go)
         yield from check_private_route(config.data, report["go"])
@@ -172,8 +177,13 @@ def check_notices(notices: tuple[str, ...]) -> Finding:
     return passed("settings", "valid")
 
 
-def check_port(config: Config, node: RunningNode | None) -> Finding:
-    """Check that the node is listening on its proxy port, or would be able to."""
+def check_port(config: Config, node: RunningNode | None, *, on_demand: bool) -> Finding:
+    """Check that the node is listening on its proxy port, or would be able to.
+
+    `on_demand` means that the service manager holds the port. Probing it would start the node.
+    """
+    if on_demand:
+        return passed("port", f"the service listens on {config.listen}, and starts the node at the first request")
     if node is not None:
         return passed("port", f"the node is listening on {node.api}")
     if not config.listen.port:
@@ -189,11 +199,17 @@ def check_port(config: Config, node: RunningNode | None) -> Finding:
 
 
 def check_goproxy(
-    config: Config, go: Mapping[str, str], node: RunningNode | None, *, uses_node: bool = False
+    config: Config,
+    go: Mapping[str, str],
+    node: RunningNode | None,
+    *,
+    uses_node: bool = False,
+    on_demand: bool = False,
 ) -> Finding:
     """Check that GOPROXY is usable and, after `setup`, that it lists the running node first.
 
     `uses_node` says that it does so although `setup` may not have been run, as inside `p2pmods run`.
+    `on_demand` says that a request starts the stopped node.
     """
     record, value = read_setup_record(config.data), go.get("GOPROXY", "")
     shown = printable(redacted_value(value, config), 300)
@@ -213,13 +229,19 @@ def check_goproxy(
         if os.environ.get("GOPROXY"):
             return fixable("GOPROXY", f"{text}, because the variable overrides Go's settings", "unset GOPROXY")
         return fixable("GOPROXY", text, suggest(f"setup{' --strict' * record.strict}"))
-    if node is None:
-        start = f"start it with `{suggest('up')}`, or at every login with `{suggest('service install')}`"
+    if node is None and not on_demand:
+        start = start_hint(config.data)
+        if settings_for(config.data) is None:
+            start += f", or at every login with `{suggest('service install')}`"
         return failed("GOPROXY", f"`go` uses {record.node} first, but the node is not running", start)
-    if urlsplit(node.api).port != urlsplit(record.node).port:
+    if node is not None and urlsplit(node.api).port != urlsplit(record.node).port:
         text = f"`go` uses {record.node}, but the node is listening on {node.api}"
         is_set_up = config.listen.port == urlsplit(record.node).port
-        return failed("GOPROXY", text, restart_hint()) if is_set_up else fixable("GOPROXY", text, suggest("setup"))
+        return (
+            failed("GOPROXY", text, restart_hint(config.data))
+            if is_set_up
+            else fixable("GOPROXY", text, suggest("setup"))
+        )
     if config.cooldown and not record.strict:
         text = (
             "if the cooldown hides every version of a module, "

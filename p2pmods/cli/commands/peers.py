@@ -18,9 +18,9 @@ from p2pmods.cli.report.mesh import (
     mesh_rows,
     peer_name,
     resume_hint,
-    start_hint,
     swarms_of,
 )
+from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import (
     HINT,
@@ -62,7 +62,11 @@ def peers(data: Path | None, *, as_json: bool) -> None:
     if as_json:
         echo_json(report)
         return
-    for line in format_peers(report, node.peer if node is not None else None, terminal_width(sys.stdout)):
+    if node is None:
+        lines = ["p2pmods is not running.", *hint_lines(start_hint(data_directory(data)))]
+    else:
+        lines = format_peers(report, node.peer, terminal_width(sys.stdout))
+    for line in lines:
         echo(line)
 
 
@@ -71,9 +75,7 @@ def format_peers(report: PeersReport, own_address: str | None, width: int | None
 
     `own_address` is this node's peer address. The table is shortened to fit in `width`.
     """
-    mesh, peers = report["mesh"], all_peers(report)
-    if mesh["state"] == "off" and mesh["problem"] == NOT_RUNNING:
-        return ["p2pmods is not running.", *hint_lines(start_hint())]
+    peers = all_peers(report)
     lines, advice = table(mesh_rows(report, own_address)), hint_lines(*mesh_advice(report))
     if not peers:
         return [*lines, *advice]
@@ -227,5 +229,5 @@ def require_running_node(data: Path | None) -> RunningNode:
     """Return the node that is running on `data`. Raises UserError if there is none."""
     node = find_node(data_directory(data))
     if node is None:
-        raise UserError(f"{NOT_RUNNING}{HINT}{start_hint()}")
+        raise UserError(f"{NOT_RUNNING}{HINT}{start_hint(data_directory(data))}")
     return node

@@ -14,9 +14,10 @@ from p2pmods.cli.client.load_settings import NoStore, data_directory, load_setti
 from p2pmods.cli.client.node_or_disk import connect_to_node
 from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.report.failures import display_name
-from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, start_hint, swarm_text, swarms_of
+from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, swarm_text, swarms_of
 from p2pmods.cli.report.session_summary import missing_text, sources_text
 from p2pmods.cli.report.status_summary import go_text, node_text, problem_lines, saved_text, summary_lines
+from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.terminal.output import (
     FailureLine,
     ago,
@@ -34,8 +35,8 @@ from p2pmods.cli.terminal.output import (
     table,
     upstream_text,
 )
-from p2pmods.config.joined_swarms import read_joined_swarms
-from p2pmods.control.verdict import go_report, is_untouched, verdict
+from p2pmods.config.joined_swarms import read_memberships
+from p2pmods.control.verdict import PUBLIC, go_report, is_untouched, verdict
 from p2pmods.errors import UserError, printable
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.suggested_commands import suggest
@@ -60,7 +61,9 @@ def status(data: Path | None, *, as_json: bool, verbose: bool = False) -> None:
     report = status_report_for(directory)
     shown = with_verdict(report, directory)
     if as_json:
-        echo_json({**report, "go": shown["go"], "verdict": shown["verdict"]})
+        echo_json(
+            {**report, "starts_on_demand": shown["starts_on_demand"], "go": shown["go"], "verdict": shown["verdict"]}
+        )
         return
     advice = next_step(shown, directory)
     if verbose:
@@ -86,11 +89,10 @@ def status_report_for(data: Path) -> StatusReport:
 def with_verdict(report: StatusReport, data: Path) -> StatusReport:
     """Return `report` with `go` and `verdict` as they are in this shell, and with the swarms of a stopped node."""
     report = report.copy()
-    if report["api"] is None:
-        report["swarms"] = _saved_swarms(data)
-    else:
-        report["swarms"] = swarms_of(report)
+    is_stopped = report["api"] is None
+    report["swarms"] = _saved_swarms(data) if is_stopped else swarms_of(report)
     report["go"] = go_report(data, GoSettings(os.environ).get("GOPROXY"), report["api"])
+    report["starts_on_demand"] = is_stopped and held_address(data) is not None
     report["verdict"] = verdict(report, report["go"])
     return report
 
@@ -98,11 +100,11 @@ def with_verdict(report: StatusReport, data: Path) -> StatusReport:
 def _saved_swarms(data: Path) -> list[SwarmReport]:
     """Return the swarms that the node will join when it starts, or none if its settings cannot be read."""
     try:
-        config = load_settings({"data": str(data)}, show_notices=False)
-        patterns = {config.swarm.name: ""} | {name: str(t.patterns) for name, t in read_joined_swarms(data).items()}
+        saved = read_memberships(load_settings({"data": str(data)}, show_notices=False))
     except UserError:
         return []
-    return [{"name": name, "members": 0, "address": None, "patterns": text} for name, text in patterns.items()]
+    patterns = [(PUBLIC, "")] * saved.public + [(name, str(team.patterns)) for name, team in saved.teams.items()]
+    return [{"name": name, "members": 0, "address": None, "patterns": text} for name, text in patterns]
 
 
 def _bypasses_teams(data: Path) -> bool:
@@ -117,8 +119,8 @@ def next_step(report: StatusReport, data: Path) -> str:
     go = report["go"]
     if is_untouched(report, go):
         return f"run `{suggest('init')}` to set it up, or `{suggest('join INVITE')}` to join a team"
-    if report["api"] is None:
-        return start_hint()
+    if report["api"] is None and not report["starts_on_demand"]:
+        return start_hint(data)
     if go["uses_node"] or go["set_up"]:
         return ""
     shares_private = any(team.get("patterns") for team in report["swarms"])
@@ -149,7 +151,7 @@ def format_status(report: StatusReport, data: Path, advice: str = "") -> list[st
 
 def _node_rows(report: StatusReport, data: Path) -> list[tuple[str, str]]:
     return [
-        ("State", node_text(report) if report["api"] else "stopped (this report was read from its data directory)"),
+        ("State", node_text(report)),
         *([("Name", printable(name))] if (name := report.get("name")) else []),
         ("ID", report["node_id"] or "not assigned yet"),
         ("Data directory", str(data)),

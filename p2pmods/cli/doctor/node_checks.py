@@ -26,9 +26,9 @@ from p2pmods.cli.report.mesh import (
     uploads_text,
 )
 from p2pmods.cli.terminal.output import duration, plural, split_hint, upstream_text
-from p2pmods.config.joined_swarms import read_joined_swarms
-from p2pmods.control.verdict import team_problem, teams
-from p2pmods.errors import MESH_OFF, SUMDB_OFF, UserError, printable
+from p2pmods.config.joined_swarms import read_memberships
+from p2pmods.control.verdict import DELIBERATELY_OFF, team_problem, teams
+from p2pmods.errors import UserError, printable
 from p2pmods.suggested_commands import suggest
 from p2pmods.system import macos
 
@@ -47,10 +47,10 @@ def node_findings(report: StatusReport, config: Config) -> Iterator[Finding]:
     """Yield the result of every check on `report`, which is the output of `status --json`."""
     health = report.get("health")
     if health is None:
-        yield failed("versions", "the running node is older than the installed program", restart_hint())
+        yield failed("versions", "the running node is older than the installed program", restart_hint(config.data))
         return
     if (version := report.get("version")) is not None and version != __version__:
-        yield failed("node", describe_mismatch(version), restart_hint())
+        yield failed("node", describe_mismatch(version), restart_hint(config.data))
     yield check_upstream(report["upstream"], health)
     yield check_sumdb(report, config)
     yield check_clock(health["clock_error"])
@@ -120,7 +120,7 @@ def sumdb_disabled(config: Config) -> Finding:
     """Report that the checksum database is disabled, either in the settings or only in the running node."""
     text = "disabled, so modules cannot be verified"
     if config.sumdb is not None:
-        return failed("checksums", text, restart_hint())
+        return failed("checksums", text, restart_hint(config.data))
     if "GOSUMDB" in config.origins["sumdb"]:
         return fixable("checksums", text, go_reset_command("GOSUMDB", "off".__eq__))
     return failed("checksums", text, f"run `{suggest('config')}` to see where `sumdb` is set")
@@ -140,7 +140,7 @@ def check_clock(error: float | None) -> Finding:
 def check_mesh_off(problem: str, config: Config) -> Finding:
     reason, advice = split_hint(problem)
     text = f"peer sharing is off: {reason}"
-    if reason in (MESH_OFF, SUMDB_OFF) or not config.mesh or config.sumdb is None:
+    if reason in DELIBERATELY_OFF or not config.mesh or config.sumdb is None:
         return skipped("peers", text)
     return failed("peers", text, advice or f"run `{suggest('config')}` and check `mesh`, `sumdb` and `swarm`")
 
@@ -155,19 +155,17 @@ def check_team(team: SwarmReport) -> Finding:
 def _invite_addresses(config: Config) -> set[str]:
     """Return the addresses that the node knows only from invites."""
     with suppress(UserError):  # `check_private_route` reports a damaged list of teams.
-        invited = {address for team in read_joined_swarms(config.data).values() for address in team.peers}
+        invited = {address for team in read_memberships(config).teams.values() for address in team.peers}
         return set(map(str, invited.difference(config.peers)))
     return set()
 
 
 def check_peers(swarms: list[SwarmReport], online: list[PeerSummary], optional: set[str]) -> Finding:
     """Check that the configured peers respond, except at the `optional` addresses: an invite's author may be away."""
-    for swarm in swarms:
-        unreached = [entry for entry in swarm.get("unreached", []) if entry["address"] not in optional]
-        # A configured address is tried in every swarm, but its node may be in only one of them.
-        if unreached and swarm is swarms[0]:
-            text = unreachable_lines({**swarm, "unreached": unreached})[0]
-            return _connection_failure("peers", text, UNREACHABLE_PEER_HINT)
+    first = swarms[0]  # A configured address belongs to the swarm that has the main port.
+    if unreached := [entry for entry in first.get("unreached", []) if entry["address"] not in optional]:
+        text = unreachable_lines({**first, "unreached": unreached})[0]
+        return _connection_failure("peers", text, UNREACHABLE_PEER_HINT)
     return (passed if online else skipped)("peers", peers_text(online))
 
 

@@ -36,7 +36,7 @@ def summary_lines(report: StatusReport, next_step: str, *, bypasses_teams: bool)
     """
     verdict = report["verdict"]
     rows = [
-        *([("Node", node_text(report))] if report["api"] else []),
+        ("Node", node_text(report)),
         ("Go", go_text(report["go"])),
         *labeled("Team", _team_texts(report)),
         *_private_rows(report, bypasses_teams=bypasses_teams),
@@ -58,7 +58,9 @@ def problem_lines(problems: list[AttentionItem]) -> list[str]:
 
 
 def node_text(report: StatusReport) -> str:
-    """Describe a running node."""
+    """Describe whether and where the node is running."""
+    if report["api"] is None:
+        return "stopped; the next request from `go` starts it" if report.get("starts_on_demand") else "stopped"
     return f"running at {report['api']} (uptime {duration(report['uptime_s'] or 0)})"
 
 
@@ -110,8 +112,9 @@ def _lan_text(report: StatusReport) -> str:
     mesh, swarms = report["mesh"], swarms_of(report)
     is_open = len(teams(swarms)) < len(swarms)
     if report["api"] is None:
-        return "open to any machine while the node runs" if is_open else "closed to machines outside your team"
-    if mesh["state"] == "off":
+        if is_open or not swarms:
+            return "open to any machine while the node runs" if is_open else "nothing is shared"
+    elif mesh["state"] == "off":
         return f"closed (peer sharing is off: {split_hint(mesh['problem'] or '')[0]})"
     if not is_open:
         return "closed to machines outside your team"

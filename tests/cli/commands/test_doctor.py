@@ -70,7 +70,7 @@ async def test_healthy_node_passes_every_check(world: World) -> None:
         assert await failed_checks(world) == {}
         output = (await world.p2pmods("doctor")).out
         done = await world.p2pmods("doctor", GOPROXY=json.loads((world.data / "node.json").read_text())["api"])
-    for label in ("Proxy port", "Disk", "Upstream", "Checksum database", "Clock"):
+    for label in ("Proxy port", "Disk", "Upstream", "Checksum database"):
         assert f"✓ {label}  " in output
     assert "- GOPROXY  " in output
     assert "`go` does not use it" in output
@@ -84,9 +84,9 @@ async def test_fresh_machine_is_told_that_nothing_is_set_up(world: World) -> Non
     assert "not set up yet" in output
     assert "p2pmods init" in output
     assert "No problems found" not in output
-    report = json.loads((await world.p2pmods("doctor", "--json", PATH="")).out)
+    report = json.loads((await world.p2pmods("doctor", "--json")).out)
     assert report["set_up"] is False
-    assert {check["name"] for check in report["checks"] if check["checked"]} == {"settings", "disk"}
+    assert {"GOPROXY", "alarms"} <= {check["name"] for check in report["checks"] if not check["checked"]}
 
 
 @pytest.mark.parametrize("flag", ["--no-mesh", "--sumdb=off"])

@@ -125,7 +125,7 @@ def test_go_uses_the_node_only_if_goproxy_lists_it_first(
 def test_stopped_node_is_a_problem_for_strict_mode_unless_it_starts_on_demand() -> None:
     report = running(api=None)
     assert "cannot download" in report["verdict"]["attention"][0]["text"]
-    assert verdict(report, report["go"], starts_on_demand=True)["ok"]
+    assert running(api=None, starts_on_demand=True)["verdict"]["ok"]
 
 
 def test_older_node_still_lists_its_teammates_and_offers() -> None:
