@@ -2,23 +2,75 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.client.load_settings import load_settings
-from p2pmods.cli.terminal.output import echo, echo_json, table
-from p2pmods.errors import printable
+from p2pmods.cli.client.load_settings import data_directory_from_flags, load_service_settings, load_settings
+from p2pmods.cli.service.settings import settings_for
+from p2pmods.cli.terminal.output import echo, echo_json, table, warn
+from p2pmods.config.joined_swarms import FILE_NAME, read_memberships
+from p2pmods.config.settings import SETTINGS
+from p2pmods.errors import UserError, printable
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from p2pmods.cli.service.settings import ServiceSettings
+    from p2pmods.config import Config
+
 
 def show(flags: Mapping[str, object], *, as_json: bool) -> None:
-    """Print all settings as a table, or as JSON of the form {key: {value, origin}}. Secrets are hidden."""
-    config = load_settings(flags)
-    settings = config.to_json()
+    """Print all settings as a table, or as JSON of the form {key: {value, origin}}. Secrets are hidden.
+
+    On the service's data directory, these are the settings of the service's node. In the table, `swarm` lists every
+    swarm that the node is a member of. JSON has that list under `swarms`, and the setting alone under `swarm`.
+    """
+    service = settings_for(data_directory_from_flags(flags))
+    config = load_settings(flags) if service is None else _service_config(service, flags)
+    settings, swarms = config.to_json(), _swarms(config)
     if as_json:
-        echo_json(settings)
+        names, origins = [text.partition(":")[0] for text, _ in swarms], [origin for _, origin in swarms]
+        echo_json({**settings, "swarms": {"value": ",".join(names), "origin": ", ".join(dict.fromkeys(origins))}})
         return
-    rows = [(key, f"{printable(entry['value'], 1000) or '-'} ({entry['origin']})") for key, entry in settings.items()]
+    values = {key: [(entry["value"], entry["origin"])] for key, entry in settings.items()}
+    values["swarm"] = swarms or [("none", FILE_NAME)]
+    rows = [
+        (key, ", ".join(f"{printable(value, 1000) or '-'} ({origin})" for value, origin in entries))
+        for key, entries in values.items()
+    ]
     for line in table(rows):
         echo(printable(line, 2000))
+
+
+def _service_config(service: ServiceSettings, flags: Mapping[str, object]) -> Config:
+    """Return the settings of the service's node, and warn of variables that it does not see."""
+    config = load_service_settings(service, flags)
+    names = [setting.variable for setting in SETTINGS if setting.key != "data"]
+    ignored = [name for name in names if os.environ.get(name) and os.environ[name] != service.environ.get(name)]
+    for text in config.notices:
+        warn(text)
+    if ignored:
+        warn(
+            f"the service's node does not use this shell's {', '.join(ignored)}\n"
+            "hint: save your current variables for the service with `p2pmods init`"
+        )
+    return config
+
+
+def _swarms(config: Config) -> list[tuple[str, str]]:
+    """Return each swarm that the node is a member of, teams first, with the source of that membership."""
+    from p2pmods.node.swarm_runner import has_custom_sumdb
+
+    setting = config.texts["swarm"], config.origins["swarm"]
+    try:
+        memberships = read_memberships(config)
+    except UserError as error:
+        warn(str(error))
+        return [setting]
+    swarms = [
+        setting if name == config.swarm.name and name not in memberships.joined else (f"{name}:(secret)", FILE_NAME)
+        for name in memberships.teams
+    ]
+    if memberships.public and not has_custom_sumdb(config):
+        swarms.append(setting if memberships.public_choice is None else ("public", FILE_NAME))
+    return swarms

@@ -1,0 +1,271 @@
+"""With socket activation, `go` never meets a closed port and never waits for a node that cannot start.
+
+The tests play the service manager themselves, so they need no systemd.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import json
+import os
+import plistlib
+import select
+import shutil
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import contextmanager
+from pathlib import Path
+from types import SimpleNamespace
+from typing import TYPE_CHECKING
+
+import httpx
+import pytest
+import trio
+
+from p2pmods.cli import listen_port
+from p2pmods.cli.service import lifecycle, node_process
+from p2pmods.cli.service.activation import can_be_held
+from p2pmods.cli.service.managers import (
+    launchd_agent,
+    node_arguments,
+    service_manager,
+    systemd_socket_unit,
+    systemd_unit,
+)
+from p2pmods.cli.service.settings import ServiceSettings, environment_to_save, write_settings
+from p2pmods.config.values import Address
+from p2pmods.errors import UserError
+from p2pmods.httpd import inherited
+from tests.cli.runner import p2pmods_in_process
+from tests.cli.world import GREET, World
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Iterator
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="systemd's protocol")
+
+# Runs a command with the socket on its standard input as descriptor 3, as sd_listen_fds(3) expects.
+PASS_SOCKET = ["sh", "-c", 'LISTEN_PID=$$ LISTEN_FDS=1 exec "$@" 3<&0 </dev/null', "sh"]
+
+
+class Manager:
+    """Listens like a socket unit, and starts the service's node for a connection that no node is there to accept."""
+
+    def __init__(self, listener: socket.socket) -> None:
+        self.listener = listener
+        self.address = Address(*listener.getsockname())
+        self.nodes: list[subprocess.Popen[bytes]] = []
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        done, environ = threading.Event(), dict(os.environ)
+        command = [*PASS_SOCKET, sys.executable, *node_arguments()]
+
+        def watch() -> None:
+            while not done.wait(0.02):
+                if (
+                    all(node.poll() is not None for node in self.nodes)
+                    and select.select([self.listener], [], [], 0)[0]
+                ):
+                    self.nodes.append(subprocess.Popen(command, stdin=self.listener, env=environ))
+
+        thread = threading.Thread(target=watch)
+        thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            thread.join()
+            for node in self.nodes:
+                node.terminate()
+                node.wait(30)
+
+
+@pytest.fixture
+async def world(home: Path) -> AsyncIterator[World]:
+    world = World(home)
+    async with world.upstream.running():
+        yield world
+
+
+@pytest.fixture
+def systemctl_log(home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The calls of a fake `systemctl` that always succeeds."""
+    (home / "bin").mkdir()
+    (home / "bin" / "systemctl").write_text(f'#!/bin/sh\necho "$@" >> {home}/systemctl.log\n')
+    (home / "bin" / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(home / "bin"), prepend=os.pathsep)
+    return home / "systemctl.log"
+
+
+@pytest.fixture
+def manager(world: World, systemctl_log: Path) -> Iterator[Manager]:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        manager = Manager(listener)
+        flags = {"data": str(world.data), "listen": str(manager.address)}
+        write_settings(ServiceSettings(flags, environment_to_save(world.env), manager.address))
+        with manager.running():
+            yield manager
+
+
+@pytest.mark.go
+async def test_go_starts_the_node_and_a_stopped_node_is_started_again(
+    world: World, manager: Manager, go_command: Path
+) -> None:
+    url = f"http://{manager.address}"
+    environ = {**os.environ, **world.env, "GOPROXY": url}
+    await trio.run_process([go_command, "mod", "download"], cwd=world.project(GREET), env=environ)
+    assert (world.home / "go" / "pkg" / "mod" / str(GREET) / "greet.go").exists()
+
+    assert "at the next request" in (await world.p2pmods("stop")).out
+    assert await trio.to_thread.run_sync(manager.nodes[0].wait, 30) == 0
+    assert "the next request starts it" in (await world.p2pmods("service", "status")).out
+    refused = await world.p2pmods("up", "--listen", str(manager.address))
+    assert (refused.status, "belongs to the p2pmods service" in refused.err) == (1, True)
+    assert len(manager.nodes) == 1, "looking at the service does not start it"
+
+    assert (await world.p2pmods("get", str(GREET))).status == 0
+    node = json.loads((world.data / "node.json").read_text())
+    assert (node["api"], node["pid"]) == (url, manager.nodes[1].pid), "`get` uses the service, not a node of its own"
+
+
+async def test_a_node_that_cannot_start_refuses_requests_and_commands_say_why(world: World, manager: Manager) -> None:
+    world.data.mkdir()
+    (world.data / "config.toml").write_text('disk_limit = "plenty"\n')
+    async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
+        response = await client.get(f"http://{manager.address}/example.com/greet/@v/list")
+    assert (response.status_code, "p2pmods logs" in response.text) == (503, True)
+    assert "plenty" not in response.text, "any local user can send a request"
+    assert "invalid value 'plenty'" in (await world.p2pmods("logs")).out
+    with pytest.raises(UserError, match="failed to start the node: invalid value 'plenty'"):
+        await trio.to_thread.run_sync(lifecycle.activate, world.data)
+
+
+async def test_after_a_change_of_listen_the_node_serves_both_ports(world: World, manager: Manager) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        new = Address(*probe.getsockname())
+    flags = {"data": str(world.data), "listen": str(new)}
+    write_settings(ServiceSettings(flags, environment_to_save(world.env), manager.address))
+    async with httpx.AsyncClient(trust_env=False, timeout=60) as client:
+        for address in (manager.address, new):
+            assert (await client.get(f"http://{address}/example.com/greet/@v/v1.0.0.mod")).status_code == 200
+
+
+def test_a_socket_that_is_open_to_the_lan_is_not_served_without_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.socket() as listener:
+        listener.bind(("0.0.0.0", 0))  # Never listening, so nothing can connect.
+        monkeypatch.setattr(node_process, "systemd_listeners", lambda: [listener])
+        monkeypatch.setattr(node_process, "RETRY_DELAY", 0)
+        done = p2pmods_in_process("up", "--listen", "127.0.0.1:0", "--no-mesh", "--upstream", "off")
+    assert (done.status, "not a loopback address" in done.err) == (1, True)
+
+
+def test_the_port_that_the_manager_holds_does_not_count_as_taken(home: Path, systemctl_log: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address, flags = Address(*listener.getsockname()), {"data": str(home)}
+        (home / "listen.port").write_text(str(address.port))
+        write_settings(ServiceSettings(flags, {}, address))
+        assert listen_port.replacement_port(flags) is None
+        (home / "bin" / "systemctl").write_text("#!/bin/sh\nexit 3\n")  # Another user got the port first.
+        assert listen_port.replacement_port(flags) is not None
+
+
+def pass_descriptor(monkeypatch: pytest.MonkeyPatch, descriptor: int, pid: int, count: str = "1") -> None:
+    monkeypatch.setattr(inherited, "FIRST_DESCRIPTOR", descriptor)
+    for name, value in {"LISTEN_PID": str(pid), "LISTEN_FDS": count, "LISTEN_FDNAMES": "x"}.items():
+        monkeypatch.setenv(name, value)
+
+
+@pytest.mark.parametrize("is_standalone", [False, True])
+def test_children_inherit_neither_the_socket_nor_the_variables(
+    monkeypatch: pytest.MonkeyPatch, is_standalone: bool
+) -> None:
+    descriptor = socket.create_server(("127.0.0.1", 0)).detach()
+    os.set_inheritable(descriptor, True)
+    pass_descriptor(monkeypatch, descriptor, os.getppid())
+    assert inherited.systemd_listeners() == [], "these variables were meant for another process"
+    monkeypatch.setattr(sys, "frozen", is_standalone, raising=False)
+    pass_descriptor(monkeypatch, descriptor, os.getppid() if is_standalone else os.getpid())
+    [listener] = inherited.systemd_listeners()
+    with listener:
+        assert (listener.fileno(), listener.get_inheritable()) == (descriptor, False)
+    assert not [name for name in os.environ if name.startswith("LISTEN_")]
+
+
+@pytest.mark.parametrize("count", ["-1", "x", "9" * 5000, "17"])
+def test_an_invalid_number_of_sockets_is_an_error(monkeypatch: pytest.MonkeyPatch, count: str) -> None:
+    pass_descriptor(monkeypatch, 1000, os.getpid(), count)
+    with pytest.raises(UserError, match="LISTEN_FDS"):
+        inherited.systemd_listeners()
+
+
+@pytest.mark.parametrize("kind", ["closed", "udp", "unix", "not listening"])
+def test_a_descriptor_that_is_no_tcp_listener_is_an_error(monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+    arguments = {"udp": (socket.AF_INET, socket.SOCK_DGRAM), "unix": (socket.AF_UNIX,)}.get(kind, ())
+    descriptor = socket.socket(*arguments).detach()
+    if kind == "closed":
+        os.close(descriptor)
+    pass_descriptor(monkeypatch, descriptor, os.getpid())
+    with pytest.raises(UserError, match=r"cannot use socket activation.*\nhint: "):
+        inherited.systemd_listeners()
+
+
+def test_the_socket_unit_is_replaced_and_removed_with_the_service(home: Path, systemctl_log: Path) -> None:
+    systemd, units = service_manager(), home / ".config" / "systemd" / "user"
+    systemd.install(Path(sys.executable), Address("127.0.0.1", 4000))
+    assert "Wants=p2pmods.socket" in (units / "p2pmods.service").read_text()
+    systemd.install(Path(sys.executable), Address("::1", 4001))
+    assert "ListenStream=[::1]:4001\n" in (units / "p2pmods.socket").read_text()
+    assert "stop p2pmods.socket" in systemctl_log.read_text(), "systemd would keep listening on the old port"
+    systemd.remove()
+    assert "--now p2pmods.socket p2pmods.service" in systemctl_log.read_text()
+    assert not units.exists()
+
+
+def test_a_socket_unit_written_by_the_user_is_not_replaced(home: Path, systemctl_log: Path) -> None:
+    unit = home / ".config" / "systemd" / "user" / "p2pmods.socket"
+    unit.parent.mkdir(parents=True)
+    unit.write_text("[Socket]\n")
+    with pytest.raises(UserError, match="not created by p2pmods"):
+        service_manager().install(Path(sys.executable), Address("127.0.0.1", 4000))
+    service_manager().remove()
+    assert unit.read_text() == "[Socket]\n"
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze")
+def test_systemd_accepts_the_units(tmp_path: Path) -> None:
+    (tmp_path / "p2pmods.service").write_text(systemd_unit([sys.executable], has_socket=True))
+    (tmp_path / "p2pmods.socket").write_text(systemd_socket_unit(Address("127.0.0.1", 3070)))
+    command = ["systemd-analyze", "--user", "verify", *tmp_path.glob("p2pmods.*")]
+    done = subprocess.run(
+        command, env={**os.environ, "XDG_RUNTIME_DIR": str(tmp_path)}, capture_output=True, check=False
+    )
+    assert (done.returncode, done.stderr) == (0, b"")
+
+
+def test_only_addresses_that_exist_at_login_are_held() -> None:
+    hosts = ["127.0.0.1", "::1", "0.0.0.0", "localhost", "192.0.2.7"]
+    assert [host for host in hosts if can_be_held(Address(host, 3070))] == hosts[:3]
+    assert not can_be_held(Address("127.0.0.1", 0))
+
+
+def test_the_node_takes_the_socket_that_its_launchd_agent_declares(monkeypatch: pytest.MonkeyPatch) -> None:
+    agent = plistlib.loads(launchd_agent(["/python"], Address("127.0.0.1", 3070)))
+    [(name, declared)] = agent["Sockets"].items()
+    assert (declared["SockNodeName"], declared["SockServiceName"], agent["RunAtLoad"]) == ("127.0.0.1", "3070", True)
+    array, freed = (ctypes.c_int * 1)(socket.create_server(("127.0.0.1", 0)).detach()), []
+
+    @ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_char_p, ctypes.POINTER(ctypes.c_void_p), ctypes.POINTER(ctypes.c_size_t))
+    def launch_activate_socket(wanted, descriptors, count) -> int:
+        descriptors[0], count[0] = ctypes.addressof(array), 1
+        return int(wanted != name.encode())
+
+    def call(wanted: bytes, descriptors: object, count: object) -> int:
+        return launch_activate_socket(wanted, ctypes.cast(descriptors, ctypes.POINTER(ctypes.c_void_p)), count)
+
+    monkeypatch.setattr(ctypes, "CDLL", lambda _path: SimpleNamespace(launch_activate_socket=call, free=freed.append))
+    [listener] = inherited.launchd_listeners()
+    with listener:
+        assert (listener.fileno(), len(freed)) == (array[0], 1)
