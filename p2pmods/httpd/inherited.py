@@ -9,8 +9,9 @@ from __future__ import annotations
 import os
 import select
 import socket
+import sys
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import UserError
@@ -39,12 +40,7 @@ def systemd_listeners() -> list[socket.socket]:
         return []
     if count not in map(str, range(MAX_SOCKETS + 1)):
         raise UserError(f"cannot use socket activation: LISTEN_FDS is not a number from 0 to {MAX_SOCKETS}")
-    listeners = _listeners(range(FIRST_DESCRIPTOR, FIRST_DESCRIPTOR + int(count)))
-    if not all(listener.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) for listener in listeners):
-        raise UserError(
-            "cannot use socket activation: the socket is not listening\nhint: set Accept=no in the socket unit"
-        )
-    return listeners
+    return _listeners(range(FIRST_DESCRIPTOR, FIRST_DESCRIPTOR + int(count)))
 
 
 def launchd_listeners() -> list[socket.socket]:
@@ -63,24 +59,29 @@ def launchd_listeners() -> list[socket.socket]:
 
 def _listeners(descriptors: Sequence[int]) -> list[socket.socket]:
     listeners = []
-    for descriptor in descriptors:
-        try:
-            listener = socket.socket(fileno=descriptor)
-        except OSError:
-            listener = None
-        if listener is None or listener.family not in (socket.AF_INET, socket.AF_INET6) or not _is_stream(listener):
-            raise UserError(
-                f"cannot use socket activation: file descriptor {descriptor} is not a TCP socket\n"
-                "hint: use an address such as ListenStream=127.0.0.1:3070 in the socket unit"
-            )
-        listener.set_inheritable(False)
-        listener.setblocking(False)
-        listeners.append(listener)
+    with ExitStack() as on_error:
+        for descriptor in descriptors:
+            try:
+                listener = on_error.enter_context(socket.socket(fileno=descriptor))
+            except OSError:
+                listener = None
+            if listener is None or not _is_tcp_listener(listener):
+                raise UserError(
+                    f"cannot use socket activation: file descriptor {descriptor} is not a listening TCP socket\n"
+                    "hint: use Accept=no and an address such as ListenStream=127.0.0.1:3070 in the socket unit"
+                )
+            listener.set_inheritable(False)
+            listener.setblocking(False)
+            listeners.append(listener)
+        on_error.pop_all()
     return listeners
 
 
-def _is_stream(listener: socket.socket) -> bool:
-    return listener.type == socket.SOCK_STREAM
+def _is_tcp_listener(sock: socket.socket) -> bool:
+    if sock.family not in (socket.AF_INET, socket.AF_INET6) or sock.type != socket.SOCK_STREAM:
+        return False
+    # macOS cannot report SO_ACCEPTCONN.
+    return sys.platform != "linux" or bool(sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN))
 
 
 def refuse_requests(listeners: Sequence[socket.socket], message: str, duration: float) -> None:

@@ -61,11 +61,6 @@ class CoreParts:
     swarms: Swarms  # has no meshes until `build_sharing` has run
 
 
-def effective_config(config: Config) -> Config:
-    """Return `config` unchanged. `Swarms` now decides which swarms the node joins."""
-    return config
-
-
 def build_core(context: NodeContext) -> CoreParts:
     """Build the core objects, and create the node key if this is the first start."""
     config = context.config

@@ -13,7 +13,7 @@ from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.httpd.listening import adopt, listen, listener_url
 from p2pmods.httpd.server import shield
 from p2pmods.node.assembly import build_node, serve
-from p2pmods.node.build_core import NodeContext, effective_config
+from p2pmods.node.build_core import NodeContext
 from p2pmods.node.limits import NodeLimits
 from p2pmods.store.store import Store
 from p2pmods.upstream.net.dial import use_resolver_threads
@@ -58,7 +58,7 @@ async def run_node(
                 cleanup.enter_context(listener)
             host, port = listeners[0].getsockname()[:2]
             context = NodeContext(
-                config=effective_config(config),
+                config=config,
                 environ=environ,
                 limits=limits,
                 store=store,

@@ -24,7 +24,6 @@ from p2pmods.cli.service.lifecycle import (
     check_not_leased,
     install_service,
     installed_settings,
-    is_in_temporary_cache,
     is_installed,
     is_on_configured_port,
     permanent_executable,
@@ -61,8 +60,6 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.service.managers import ServiceManager
     from p2pmods.reports.local import ServiceReport
-
-__all__ = ["is_in_temporary_cache", "is_installed", "remove_service", "saved_settings", "stop_node"]
 
 RESTART_DELAY: Final = 10.0  # Seconds before a failed node is restarted, as with systemd and launchd.
 _WAS_IN_USE: Final = "Another p2pmods command, such as `run` or `get`, was using it and may now fail."
@@ -129,6 +126,11 @@ def remove() -> None:
     echo("Removed the service. The node no longer starts automatically.")
     if settings is not None:
         echo(f"Its data is still in {settings.data}.")
+        if settings.all_flags.get("swarm", "public") != "public":
+            warn(
+                "the `swarm` setting was saved only for the service, so the next node may join the public swarm\n"
+                "hint: put the setting in config.toml"
+            )
         if (record := read_setup_record(settings.data)) is not None:
             point_hints_at(settings.data)
             echo(f"GOPROXY still lists {'only the node, so downloads will fail' if record.strict else 'the node'}.")

@@ -247,16 +247,15 @@ def _mesh_rows(node: Node, status: StatusReport) -> list[tuple[str, str]]:
     config, mesh = node.config, status["mesh"]
     if mesh["state"] == "off":
         return [("Peer sharing", f"off: {split_hint(mesh['problem'] or '')[0]}")]
-    teams = [swarm["name"] for swarm in status["swarms"][1:]]
+    names = [swarm["name"] for swarm in status["swarms"]]
     uploads = ["public modules that the checksum database has verified"]
-    if teams or config.swarm.secret is not None:
+    if any(swarm.get("team") for swarm in status["swarms"]):
         uploads.append(
             "teammates also get the team's private modules, and any cached module whose hash is in their go.sum"
         )
     name = f"{status['name']} (visible to teammates and on the LAN; change it with --name)"
     return [
-        ("Swarm", swarm_text(config.swarm.name)),
-        *([("Teams", ", ".join(teams))] if teams else []),
+        *labeled("Swarm" if len(names) == 1 else "Swarms", map(swarm_text, names)),
         *([("Node name", name)] if status["name"] else []),
         ("Peer address", f"{status['peer']} (TCP and UDP)"),
         ("Discovery", _discovery(config, has_mdns=mesh["mdns"])),
