@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
+from contextlib import closing
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -250,11 +251,12 @@ class SwarmRunner:
 
 async def _run_until_cloned(mesh: Mesh, status: OnceTaskStatus) -> None:
     """Run `mesh` until it finds another running node with the same key."""
-    async with trio.open_nursery() as nursery:
-        await nursery.start(mesh.run)
-        status.started()
-        await mesh.key_cloned.wait()
-        nursery.cancel_scope.cancel()
+    with closing(mesh.zip_claims):
+        async with trio.open_nursery() as nursery:
+            await nursery.start(mesh.run)
+            status.started()
+            await mesh.key_cloned.wait()
+            nursery.cancel_scope.cancel()
 
 
 def current_capabilities(

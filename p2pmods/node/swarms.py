@@ -20,6 +20,7 @@ import trio
 
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.config.joined_swarms import MAX_ADDRESSES, MAX_SWARMS, Memberships, PrivateSwarm, read_memberships
+from p2pmods.config.private_lists import PrivateLists
 from p2pmods.config.saved_port import read_port
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, Address, SwarmSetting
@@ -144,7 +145,9 @@ class Swarms:
 
     def may_serve_strangers(self) -> bool:
         """Return whether work on behalf of a peer may be for someone who is not a teammate."""
-        return not self._runners or any(runner.setting == PUBLIC_SWARM for runner in self._runners)
+        if not self._runners:  # guests of `p2pmods share` need no mesh
+            return self._config.swarm == PUBLIC_SWARM
+        return any(runner.setting == PUBLIC_SWARM for runner in self._runners)
 
     def sumdb_peers(self) -> PeerSumdbSource:
         """Return the source that requests checksum records from the peers in all swarms."""
@@ -193,6 +196,9 @@ class Swarms:
 
     async def start(self) -> None:
         """Start the meshes of all swarms."""
+        if patterns := self._config.swarm.patterns:
+            # The team's modules stay cached, so their paths must stay private if a later start lacks the setting.
+            await trio.to_thread.run_sync(self._privacy.remember, [PrivateLists(no_sumdb=patterns)])
         if self.commands.replicator is not None:
             await self._nursery.start(supervised, "seed replication", self.commands.replicator.run)
         async with self.lock:

@@ -14,15 +14,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from p2pmods.config import load_config
 from p2pmods.config.joined_swarms import (
     INVALID_INVITE_MESSAGE,
     MAX_SWARMS,
+    Memberships,
     PrivateSwarm,
     _checksum,
     format_invite,
+    new_secret,
     parse_invite,
+    parse_swarm_setting,
     read_joined_swarms,
-    with_joined_swarm,
     write_joined_swarms,
 )
 from p2pmods.config.team_patterns import MAX_PATTERNS_LENGTH
@@ -37,7 +40,6 @@ if TYPE_CHECKING:
 PEERS = (Address("192.168.1.5", 3072), Address("2001:db8::5", 40000))
 OFFICE = PrivateSwarm("office", bytes(range(32)), PEERS)
 INVITE = format_invite(OFFICE)
-PUBLIC = SwarmSetting("public", None)
 names = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,20}[a-z0-9])?", fullmatch=True).filter(lambda name: name != "public")
 patterns = st.lists(st.from_regex(r"(\*\.)?[a-z]{1,9}\.example(/[A-Za-z0-9*?]{1,9})?", fullmatch=True), max_size=3)
 addresses = st.builds(Address, st.ip_addresses().map(str), st.integers(1, 65535))
@@ -213,6 +215,8 @@ def test_swarms_file_round_trips_and_is_private(tmp_path: Path) -> None:
         "[]",
         '{"swarms": 5}',
         '{"swarms": [5]}',
+        '{"swarms": [], "public": "no"}',
+        '{"swarms": [], "rotated": {"secret": "5a", "replaces": []}}',
         '{"swarms": [{"name": "office", "secret": "5a", "peers": []}]}',
         '{"swarms": [{"name": "../x", "secret": "' + "5a" * 32 + '", "peers": []}]}',
         '{"swarms": [{"name": "office", "secret": "' + "5a" * 32 + '", "peers": ["a b"]}]}',
@@ -229,21 +233,75 @@ def test_corrupt_swarms_file_is_reported_and_left_unchanged(tmp_path: Path, text
 
 def test_joining_a_different_team_with_the_same_name_is_rejected() -> None:
     with pytest.raises(UserError, match=r"different team.*\nhint: .*swarm leave office"):
-        with_joined_swarm({"office": OFFICE}, PrivateSwarm("office", bytes(32)), PUBLIC)
+        Memberships().with_team(OFFICE).with_team(PrivateSwarm("office", bytes(32)))
     with pytest.raises(UserError, match="office: the `swarm` setting has a different team"):
-        with_joined_swarm({}, OFFICE, SwarmSetting("office", bytes(32)))
-    with pytest.raises(UserError, match="already in team office"):
-        with_joined_swarm({}, OFFICE, OFFICE.setting)
+        Memberships(SwarmSetting("office", bytes(32))).with_team(OFFICE)
 
 
 def test_rejoining_updates_addresses_but_keeps_them_if_the_invite_has_none() -> None:
     moved = PrivateSwarm("office", OFFICE.secret, (Address("10.0.0.1", 3072),))
-    assert with_joined_swarm({"office": OFFICE}, moved, PUBLIC) == {"office": moved}
-    assert with_joined_swarm({"office": OFFICE}, PrivateSwarm("office", OFFICE.secret), PUBLIC) == {"office": OFFICE}
+    member = Memberships().with_team(OFFICE)
+    assert member.with_team(moved).teams == {"office": moved}
+    assert member.with_team(PrivateSwarm("office", OFFICE.secret)).teams == {"office": OFFICE}
 
 
 def test_the_number_of_swarms_is_bounded() -> None:
-    full = {f"s{i}": PrivateSwarm(f"s{i}", bytes(32)) for i in range(MAX_SWARMS)}
+    full = Memberships(joined={f"s{i}": PrivateSwarm(f"s{i}", bytes(32)) for i in range(MAX_SWARMS)})
     with pytest.raises(UserError, match="leave one first"):
-        with_joined_swarm(full, OFFICE, PUBLIC)
-    assert with_joined_swarm(full, full["s3"], PUBLIC) == full
+        full.with_team(OFFICE)
+    assert full.with_team(full.teams["s3"]) == full
+
+
+TEAM = replace(OFFICE, patterns=Patterns("git.corp.example"))
+
+
+def rotated(memberships: Memberships) -> Memberships:
+    old = memberships.teams["office"]
+    return memberships.with_secret(old, replace(old, secret=new_secret(old.secret), peers=()))
+
+
+@pytest.mark.parametrize("form", ["{}", " {}\n", "p2pmods join {}", "p2pmods swarm join '{}'"])
+def test_the_swarm_setting_accepts_an_invite_and_never_shows_it(form: str) -> None:
+    invite = format_invite(TEAM)
+    config = load_config({}, {"P2PMODS_SWARM": form.format(invite), "GOENV": "off"}, lambda: None)
+    memberships = Memberships(config.swarm)
+    assert (memberships.teams, memberships.public) == ({"office": TEAM}, False)
+    assert config.texts["swarm"] == "office:(secret)"
+    assert invite[10:30] not in repr(config) + repr(memberships)
+
+
+def test_a_truncated_invite_in_the_setting_is_reported_without_showing_it() -> None:
+    invite = format_invite(TEAM)
+    with pytest.raises(UserError, match=r"P2PMODS_SWARM.*incomplete or mistyped\nhint: copy it") as error:
+        load_config({}, {"P2PMODS_SWARM": invite[:-9], "GOENV": "off"}, lambda: None)
+    assert invite[10:30] not in str(error.value)
+
+
+def test_a_name_and_secret_in_the_setting_shares_no_private_modules() -> None:
+    assert not Memberships(parse_swarm_setting(f"office:{OFFICE.secret.hex()}")).teams["office"].patterns
+
+
+def test_a_rotated_secret_overrides_every_earlier_one_in_the_setting(tmp_path: Path) -> None:
+    first = Memberships(parse_swarm_setting(format_invite(TEAM)))
+    second = rotated(first)
+    last = rotated(rotated(second))
+    last.write(tmp_path)
+    assert Memberships.read(tmp_path, first.setting).teams == {"office": replace(TEAM, secret=last.successor)}
+    assert Memberships.read(tmp_path, second.teams["office"].setting).teams["office"].secret == last.successor
+    assert Memberships.read(tmp_path, SwarmSetting("office", bytes(32))).teams["office"].secret == bytes(32)
+    assert Memberships.read(tmp_path).teams == {}, "removing the setting leaves the team"
+
+
+def test_a_team_that_is_joined_and_in_the_setting_never_returns_to_an_old_secret() -> None:
+    both = rotated(rotated(Memberships(OFFICE.setting).with_team(TEAM)))
+    assert both.teams["office"].patterns == TEAM.patterns
+    assert both.without_team("office").teams["office"].secret == both.teams["office"].secret != OFFICE.secret
+    unaware = replace(rotated(Memberships().with_team(TEAM)), setting=OFFICE.setting)  # rotated without the setting
+    assert unaware.without_team("office").teams["office"].secret == unaware.teams["office"].secret != OFFICE.secret
+
+
+def test_a_team_in_the_setting_replaces_the_public_swarm_even_if_that_was_once_rejoined() -> None:
+    rejoined = Memberships().with_public(is_member=False).with_public(is_member=True)
+    assert rejoined.public
+    assert not replace(rejoined, setting=OFFICE.setting).public
+    assert Memberships(OFFICE.setting).with_public(is_member=True).public

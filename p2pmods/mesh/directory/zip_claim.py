@@ -76,12 +76,13 @@ class ClaimDriver:
         self._next: ZipSource | None = None  # the machine's latest choice, until `next_source` returns it
         self._scope = trio.CancelScope()  # cancels the download from the source that `next_source` returned last
         self._changes = trio.lowlevel.ParkingLot()
+        self._is_upstream = False  # whether the latest choice is the upstream
         self._is_obtained = False
         self._is_over = False
 
     async def run(self) -> None:
-        """Run the machine's timers until canceled."""
-        while True:
+        """Run the machine's timers until the claim is over."""
+        while not self._is_over:
             self._carry_out(self._machine.handle_timer(now=trio.current_time()))
             with trio.move_on_after(seconds_until(self._machine.next_timer(now=trio.current_time()))):
                 await self._changes.park()
@@ -162,6 +163,17 @@ class ClaimDriver:
                     if isinstance(action, Tell):
                         nursery.start_soon(self._directory.tell, action)
 
+    def abandon(self) -> None:
+        """Continue without the swarm, because its mesh has stopped. A download from the upstream is not disturbed."""
+        self._is_over = True
+        if not self._is_upstream and not self._is_obtained:
+            self._choose(GoUpstream(None))
+            self.wake()
+
+    def _choose(self, source: ZipSource | None) -> None:
+        self._next, self._is_upstream = source, isinstance(source, GoUpstream)
+        self._scope.cancel()
+
     def on_stop(self, home: str, stop: Stop) -> None:
         """Handle a home's notice that another fetcher has taken over. Ignore it if the zip has already arrived."""
         if not self._is_obtained:
@@ -197,8 +209,7 @@ class ClaimDriver:
             if isinstance(action, Ask):
                 self._nursery.start_soon(self._ask, action)
             elif isinstance(action, ZipSource | CancelTransfers):
-                self._next = None if isinstance(action, CancelTransfers) else action
-                self._scope.cancel()
+                self._choose(None if isinstance(action, CancelTransfers) else action)
         if actions:
             self._changes.unpark_all()
 
@@ -223,6 +234,7 @@ class OpenClaims:
         self._capabilities = capabilities
         self._record = record
         self._claims: dict[bytes, ClaimDriver] = {}
+        self._is_closed = False
         self.outcomes = dict.fromkeys(OUTCOMES, 0)  # claims that have ended since the start, by outcome
 
     async def wait_warmed_up(self) -> None:
@@ -249,6 +261,8 @@ class OpenClaims:
             claim = ClaimDriver(str(module), machine, self._directory, nursery)
             self._claims[key] = claim
             nursery.start_soon(claim.run)
+            if self._is_closed:
+                claim.abandon()
             try:
                 yield claim
             except Exception as error:  # Otherwise, the nursery would wrap it in an exception group.
@@ -273,6 +287,12 @@ class OpenClaims:
         async with trio.open_nursery() as nursery:
             for claim in self._claims.values():
                 nursery.start_soon(claim.release_at_shutdown)
+
+    def close(self) -> None:
+        """Send all open and future claims to the upstream, because the mesh has stopped."""
+        self._is_closed = True
+        for claim in self._claims.values():
+            claim.abandon()
 
     def on_resume(self) -> None:
         """Handle a resume from sleep."""
