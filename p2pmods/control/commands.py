@@ -23,14 +23,16 @@ from p2pmods.control.store_reports import held_report, refused_report, why_repor
 from p2pmods.errors import InvalidPath, InvalidVersion, P2pmodsError, UserError
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.protocol.identity.key import NODE_ID_SIZE
+from p2pmods.protocol.membership.messages import MAX_REVOKED
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from p2pmods.reports.alarms import AlarmReport, AlarmsReport, ClearReport
     from p2pmods.reports.dashboard import RefusedReport
-    from p2pmods.reports.mesh import InviteReport, JoinReport, RotateReport, SwarmReport, SwarmsReport
+    from p2pmods.reports.mesh import InviteReport, JoinReport, SwarmReport, SwarmsReport
     from p2pmods.reports.modules import RemovalReport, SearchReport, VerifyReport, WhyReport
+    from p2pmods.reports.rotation import RotationReport
     from p2pmods.reports.status import StatusReport
 
 MAX_MODULES: Final = 100_000  # in one request
@@ -62,11 +64,10 @@ class SwarmControl(Protocol):
     def invite_for(self, name: str) -> PrivateSwarm | None:
         """Return the team's secret and addresses for an invite, or None if the node is not in that team."""
 
-    async def rotate(self, name: str, revoke_prefix: str | None) -> tuple[str | None, dict[str, str | None]]:
-        """Change the swarm's secret, and revoke the member whose ID starts with `revoke_prefix`, if that is given.
+    async def rotate(self, name: str, prefixes: Sequence[str], *, is_online_only: bool) -> RotationReport:
+        """Change the team's secret, and revoke the members whose IDs start with `prefixes`. Raises UserError.
 
-        Return the revoked member's ID or None, and for each other member None or the reason why it did not receive
-        the new secret. Raises UserError.
+        The other members that are offline get the secret when they return, unless `is_online_only` is set.
         """
 
 
@@ -225,12 +226,16 @@ async def _leave(node: CommandTarget, request: CommandRequest) -> object:
 
 
 @command("POST", "rotate")
-async def _rotate(node: CommandTarget, request: CommandRequest) -> RotateReport:
-    without = request.body.get("without")
-    if not isinstance(without, str | None) or (without is not None and not 0 < len(without) <= NODE_ID_SIZE):
-        raise BadRequest('invalid request: "without" must be a node ID, a prefix of one, or null')
-    revoked, notified = await node.swarms.rotate(request.rest, without)
-    return {"out": revoked, "told": notified}
+async def _rotate(node: CommandTarget, request: CommandRequest) -> RotationReport:
+    without, is_online_only = request.body.get("without"), request.body.get("online_only", False)
+    prefixes = without if isinstance(without, list) else [] if without is None else [without]
+    if len(prefixes) > MAX_REVOKED or not all(isinstance(p, str) and 0 < len(p) <= NODE_ID_SIZE for p in prefixes):
+        raise BadRequest(
+            f'invalid request: "without" must be a node ID or a prefix of one, a list of up to {MAX_REVOKED}, or null'
+        )
+    if not isinstance(is_online_only, bool):
+        raise BadRequest('invalid request: "online_only" must be true or false')
+    return await node.swarms.rotate(request.rest, prefixes, is_online_only=is_online_only)
 
 
 def parse_body(content: bytes) -> dict[str, Any]:

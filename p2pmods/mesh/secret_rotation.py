@@ -9,54 +9,96 @@ import trio
 
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import PeerError, PeerRefused
-from p2pmods.protocol.membership.messages import MAX_ADDRESSES, NewSecret, NewSecretAck
+from p2pmods.protocol.membership.messages import (
+    MAX_ADDRESSES,
+    CatchUp,
+    GetRoster,
+    NewSecret,
+    NewSecretAck,
+    RosterContents,
+    RosterEntry,
+    Rotate,
+)
+from p2pmods.protocol.wire.codec import evolve
 from p2pmods.protocol.wire.events import Code
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.identity.records import Endpoint
 
 RESPONSE_TIMEOUT: Final = 10.0  # seconds; a member opens its sockets for the new secret before it responds
 DIAL_TIMEOUT: Final = 5.0  # seconds
+ROSTER_TIMEOUT: Final = 3.0  # seconds
+OUTDATED_REASON: Final = "its version of p2pmods is too old"
+
+
+async def collect_rosters(mesh: Mesh, nodes: Iterable[str]) -> dict[str, tuple[RosterEntry, ...]]:
+    """Request the rosters of `nodes` concurrently, and return those of the nodes that respond.
+
+    An older node has an empty roster.
+    """
+    rosters: dict[str, tuple[RosterEntry, ...]] = {}
+
+    async def collect(node: str) -> None:
+        with suppress(PeerError):
+            try:
+                response = await mesh.links.ask(node, GetRoster(), ROSTER_TIMEOUT)
+            except PeerRefused:
+                response = None
+            rosters[node] = response.members if isinstance(response, RosterContents) else ()
+
+    async with open_tasks() as requests:
+        for node in nodes:
+            requests.start_soon(collect, node)
+    return rosters
 
 
 async def distribute_secret(
-    old: Mesh, new: Mesh, nodes: Iterable[str], revoked: str | None, nursery: Tasks
+    old: Mesh, new: Mesh, nodes: Iterable[str], message: Rotate | NewSecret, nursery: Tasks
 ) -> dict[str, str | None]:
-    """Send `new`'s secret to all of `nodes` concurrently, naming `revoked` as the node that is being removed.
+    """Send `message` with this node's addresses to all of `nodes` concurrently, as `send_secret` does.
 
-    Each node that accepts is then dialed in the new mesh, by a task in `nursery`. Return a map from each node to the
-    reason why it did not accept the secret, or to None if it did.
+    Return a map from each node to the reason why it did not accept the secret, or to None if it did.
     """
-    message = NewSecret(new.swarm.secret, revoked, own_addresses(new))
+    message = evolve(message, addresses=own_addresses(new))
     failures: dict[str, str | None] = {}
 
-    async def send_secret(node: str) -> None:
-        try:
-            response = await old.links.request(node, message, deadline=trio.current_time() + RESPONSE_TIMEOUT)
-            await response.discard()
-        except PeerRefused as error:
-            failures[node] = (
-                "its version of p2pmods does not support secret rotation"
-                if error.code == Code.UNKNOWN
-                else error.text
-            )
-        except PeerError as error:
-            failures[node] = error.reason
-        else:
-            if isinstance(response.message, NewSecretAck):
-                failures[node] = None
-                nursery.start_soon(connect_member, new, node, response.message.addresses)
-            else:
-                failures[node] = "unexpected response"
+    async def send(node: str) -> None:
+        failures[node] = await send_secret(old.links, new, node, message, nursery)
+        # An older node passes the secret on to all of its leaves except one, so it must not get a secret that
+        # several nodes are to be denied.
+        if failures[node] == OUTDATED_REASON and isinstance(message, Rotate) and len(message.revoked) <= 1:
+            fallback = NewSecret(message.secret, next(iter(message.revoked), None), message.addresses)
+            failures[node] = await send_secret(old.links, new, node, fallback, nursery)
 
     async with open_tasks() as senders:
         for node in nodes:
-            senders.start_soon(send_secret, node)
+            senders.start_soon(send, node)
     return failures
+
+
+async def send_secret(
+    links: Links, new: Mesh, node: str, message: Rotate | NewSecret | CatchUp, nursery: Tasks
+) -> str | None:
+    """Send `message` to `node` over `links`. Return the reason why it did not accept the secret, or None if it did.
+
+    A node that accepts is then dialed in the mesh `new`, by a task in `nursery`.
+    """
+    try:
+        response = await links.request(node, message, deadline=trio.current_time() + RESPONSE_TIMEOUT)
+        await response.discard()
+    except PeerRefused as error:
+        return OUTDATED_REASON if error.code == Code.UNKNOWN else error.text
+    except PeerError as error:
+        return error.reason
+    if not isinstance(response.message, NewSecretAck):
+        return "unexpected response"
+    nursery.start_soon(connect_member, new, node, response.message.addresses)
+    return None
 
 
 async def connect_member(new: Mesh, node: str, addresses: Iterable[Endpoint]) -> None:

@@ -3,42 +3,70 @@
 To the mesh, a team with a new secret is a different swarm. During a rotation the node therefore runs two meshes for
 the team:
 
-1. It starts a mesh with the new secret and saves that secret.
-2. The old mesh stops accepting new members, and disconnects the revoked one.
-3. The node sends the new secret to the remaining members over the old mesh. They switch too.
-4. Once those members are connected to the new mesh and their downloads have finished, the old mesh stops.
+1. It merges the rosters of the online members into its own, and removes the revoked members.
+2. It starts a mesh with the new secret and saves that secret.
+3. The old mesh stops accepting new members, and disconnects those that are not on the roster.
+4. The node sends the new secret and the roster to the online members over the old mesh. They switch too.
+5. Once those members are connected to the new mesh and their downloads have finished, the old mesh stops.
+
+Every member that has switched then runs a `CatchUpServer` for the old secret, from which the offline members on the
+roster get the new one. A node adopts a secret only over a link of its *current* secret. A revoked machine can
+therefore mislead a member that missed the rotation, but never one that has switched.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final, Protocol
 
 import structlog
 import trio
 
-from p2pmods.config.joined_swarms import PrivateSwarm, new_secret, with_joined_swarm
+from p2pmods.concurrency.supervision import supervised
+from p2pmods.config.joined_swarms import PrivateSwarm, is_successor, new_secret
+from p2pmods.config.values import SwarmSetting
 from p2pmods.errors import UserError, printable
-from p2pmods.mesh.secret_rotation import connect_member, distribute_secret, own_addresses
-from p2pmods.protocol.membership.messages import NewSecret, NewSecretAck
+from p2pmods.mesh.roster import Roster, read_roster, roster_path, write_roster
+from p2pmods.mesh.secret_rotation import (
+    OUTDATED_REASON,
+    collect_rosters,
+    connect_member,
+    distribute_secret,
+    own_addresses,
+)
+from p2pmods.node.catch_up import CatchUpServer
+from p2pmods.protocol.identity.swarm import Swarm
+from p2pmods.protocol.membership.messages import (
+    CatchUp,
+    GetRoster,
+    NewSecret,
+    NewSecretAck,
+    RosterContents,
+    RosterEntry,
+    Rotate,
+)
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Collection, Sequence
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
-    from p2pmods.config.values import SwarmSetting
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
+    from p2pmods.reports.rotation import OfflineMember, RosterReport, RotationReport
 
 # Seconds between checks of whether the members have connected with the new secret.
 ROTATION_POLL_INTERVAL: Final = 0.05
+ROSTER_REFRESH_INTERVAL: Final = 30.0  # seconds between updates of a roster from the mesh
+ROSTER_SAVE_DELAY: Final = 0.5  # seconds; lets a new member's name and addresses arrive, and batches writes
 ROTATED_REASON: Final = "the team's secret was rotated"
-SHORT_ID_LENGTH: Final = 8  # The number of characters of a node ID to show in error messages.
 
 log = structlog.get_logger()
 
@@ -67,114 +95,304 @@ class Teams(Protocol):
         """Let the downloads in the mesh of `old` finish, and then stop it and delete its files."""
 
 
+@dataclass(slots=True)
+class _Team:
+    """A team's roster, and the servers for its former secrets."""
+
+    roster: Roster
+    mesh: Mesh | None = None  # the mesh on whose port the servers run
+    servers: dict[Swarm, CatchUpServer] = field(default_factory=dict)
+    is_switching: bool = False  # whether the team may already have a newer secret than the roster
+
+
 class Rotation:
-    """Changes the secrets of a node's teams."""
+    """Changes the secrets of a node's teams, and keeps their rosters."""
 
     def __init__(self, teams: Teams, config: Config, nursery: Tasks, limits: MeshLimits) -> None:
         self._teams = teams
-        self._config = config
+        self._data = config.data
         self._nursery = nursery
         self._limits = limits
+        self._state: dict[str, _Team] = {}
+        self._changed = trio.Event()
 
     def attach(self, mesh: Mesh) -> None:
         """Let the members of a team's new mesh rotate its secret. Call this before the mesh runs."""
-        mesh.links.on(NewSecret, partial(self._handle_new_secret, mesh))
+        self._team(mesh.swarm)
+        for message_class in (NewSecret, Rotate, CatchUp):
+            mesh.links.on(message_class, partial(self._handle_secret, mesh))
+        mesh.links.on(GetRoster, partial(self._handle_get_roster, mesh))
+        mesh.links.on_seen = partial(self._on_seen, mesh)
+        self._changed.set()
 
     async def start(self) -> None:
         """Start the background work. Call this once, after the meshes of the saved teams have started."""
+        self._nursery.start_soon(supervised, "team rosters", self._maintain)
 
     async def forget(self, name: str) -> None:
         """Delete what is known about the team `name`, which the node has left. The caller holds the lock."""
+        self._unload(name)
+        with suppress(OSError):
+            roster_path(self._data, name).unlink()
+
+    def report(self, swarm: SwarmSetting) -> RosterReport:
+        """Return the keys that the roster adds to the report of a swarm. There are none for the public swarm."""
+        if (current := self._teams.team(swarm.name)) is None or current.setting != swarm:
+            return {}
+        mesh, roster = self._teams.find_mesh(current.setting), self._team(_swarm(current)).roster
+        return {
+            "offline": _offline(roster, () if mesh is None else mesh.connected()),
+            "is_secret_stale": mesh is not None and mesh.links.is_secret_stale,
+        }
+
+    # Rosters
+
+    def _team(self, swarm: Swarm) -> _Team:
+        """Return the state of the team whose current secret is that of `swarm`, and load it if necessary."""
+        team = self._state.get(swarm.name)
+        if team is None or not (team.roster.swarm == swarm or team.is_switching):
+            self._unload(swarm.name)
+            team = self._state[swarm.name] = _Team(read_roster(self._data, swarm))
+        return team
+
+    def _unload(self, name: str) -> None:
+        if (team := self._state.pop(name, None)) is not None:
+            for server in team.servers.values():
+                server.stop()
+
+    def _current_roster(self, mesh: Mesh) -> Roster | None:
+        """Return the team's roster, or None if `mesh` does not have the current secret."""
+        team = self._state.get(mesh.swarm.name)
+        return team.roster if team is not None and team.roster.swarm == mesh.swarm else None
+
+    def _on_seen(self, mesh: Mesh, node: str, host: str | None) -> None:
+        if (roster := self._current_roster(mesh)) is not None:
+            _record(roster, mesh, node, host)
+            if not roster.is_saved:
+                self._changed.set()
+
+    async def _handle_get_roster(self, mesh: Mesh, call: PeerRequest) -> None:
+        if (roster := self._current_roster(mesh)) is None:
+            await call.refuse(FIRST_MESSAGE_CODE, ROTATED_REASON)
+        else:
+            _refresh(roster, mesh)
+            await call.reply(RosterContents(roster.entries(mesh.links.linked(), now=time.time())))
+
+    async def _maintain(self) -> None:
+        """Keep the rosters up to date and saved, and their servers running. Runs until canceled."""
+        try:
+            while True:
+                self._changed = trio.Event()
+                for team in self._state.values():
+                    self._update(team)
+                with trio.move_on_after(ROSTER_REFRESH_INTERVAL):
+                    await self._changed.wait()
+                    await trio.sleep(ROSTER_SAVE_DELAY)
+        finally:
+            for team in self._state.values():
+                if not team.roster.is_saved:
+                    write_roster(self._data, team.roster)
+
+    def _update(self, team: _Team) -> None:
+        """Refresh and save the team's roster, and run one server for each of its former secrets."""
+        roster = team.roster
+        mesh = self._teams.find_mesh(_setting(roster.swarm))
+        if mesh is not None:
+            _refresh(roster, mesh)
+        roster.expire(now=time.time())
+        if not roster.is_saved:
+            write_roster(self._data, roster)
+        wanted = [entry.swarm for entry in roster.former]
+        for former in list(team.servers):
+            if mesh is not team.mesh or former not in wanted:
+                team.servers.pop(former).stop()
+        team.mesh = mesh
+        for former in wanted:
+            if mesh is not None and former not in team.servers:
+                try:
+                    team.servers[former] = CatchUpServer(former, mesh, roster, partial(self._is_retired, former))
+                except OSError as error:
+                    log.warning("failed to serve a former secret; will retry", swarm=former.name, reason=str(error))
+                else:
+                    self._nursery.start_soon(team.servers[former].run)
+
+    def _is_retired(self, swarm: Swarm) -> bool:
+        return self._teams.find_mesh(_setting(swarm)) is None
+
+    # Rotations that start on this node
+
+    async def rotate(self, name: str, prefixes: Sequence[str], *, is_online_only: bool) -> RotationReport:
+        """Switch a team to a new secret, and send it to the online members. Raises UserError.
+
+        The members whose IDs start with `prefixes` are revoked. The offline members get the secret when they return,
+        unless `is_online_only` is set.
+        """
+        old, mesh = self._running_team(name)
+        # A member that is about to be revoked has no say in who else is a member.
+        asked = [node for node in _online(mesh) if not node.startswith(tuple(prefixes))]
+        rosters = await collect_rosters(mesh, asked)
+        async with self._teams.lock:
+            if self._running_team(name) != (old, mesh):
+                raise UserError(f"secret not rotated: team {name} changed in the meantime\nhint: try again")
+            roster, now = self._team(mesh.swarm).roster, time.time()
+            listed = [entry for entries in rosters.values() for entry in entries if entry.node_id != mesh.node_id]
+            roster.merge(listed, now=now)
+            _refresh(roster, mesh)
+            roster.expire(now=now)
+            revoked = tuple(dict.fromkeys(_find_member(roster, prefix) for prefix in prefixes))
+            online = (mesh.links.linked() | rosters.keys()).difference(revoked)
+            members = online.union(entry.node_id for entry in listed if not entry.absence)
+            entries = tuple(
+                entry
+                for entry in roster.entries(members, now=now)
+                if entry.node_id not in revoked and (entry.node_id in members or not is_online_only)
+            )
+            message = Rotate(new_secret(old.secret), entries, revoked, not is_online_only, ())
+            allowed = online.union(entry.node_id for entry in entries)
+            new = await self._switch(old, [message.secret], allowed, () if is_online_only else entries)
+        told: dict[str, str | None] = {}
+        try:
+            if (new_mesh := self._teams.find_mesh(new.setting)) is not None:
+                told = await distribute_secret(mesh, new_mesh, online, message, self._nursery)
+        finally:
+            self._nursery.start_soon(self._retire, old, new)
+        settled = [node for node, problem in told.items() if problem in (None, OUTDATED_REASON)]
+        return {
+            "out": next(iter(revoked), None),
+            "told": told,
+            "revoked": list(revoked),
+            "offline": [] if is_online_only else _offline(roster, settled),
+        }
+
+    def _running_team(self, name: str) -> tuple[PrivateSwarm, Mesh]:
+        """Return the team `name` and its mesh. Raises UserError."""
+        team = self._teams.team(name)
+        if team is None:
+            raise UserError(
+                f"cannot rotate the secret: this node has not joined a team named {printable(name)}"
+                f"\nhint: list your teams with `{suggest('swarm list')}`"
+            )
+        mesh = self._teams.find_mesh(team.setting)
+        if mesh is None:
+            raise UserError(
+                f"cannot rotate the secret: this node is not connected to team {name}"
+                f"\nhint: find the cause with `{suggest('doctor')}`"
+            )
+        if mesh.links.is_secret_stale and not mesh.links.linked():
+            raise UserError(
+                f"cannot rotate the secret: team {name} already has a newer secret than this node"
+                "\nhint: ask a teammate for a new invite"
+            )
+        return team, mesh
 
     async def adopt_invite(self, old: PrivateSwarm, new: PrivateSwarm) -> None:
-        """Switch to the secret of a newer invite. The caller holds the lock. Raises UserError."""
-        await self._switch_secret(old, new, None)
-        self._nursery.start_soon(self._retire_old_secret, old, new)
+        """Switch to the secret of a newer invite. The caller holds the lock. Raises UserError.
 
-    async def rotate(self, name: str, revoke_prefix: str | None) -> tuple[str | None, dict[str, str | None]]:
-        """Switch a team to a new secret, and send it to the connected members. Raises UserError.
-
-        The member whose ID starts with `revoke_prefix` is revoked: it does not get the secret. Returns that member's
-        full ID or None, and for each other member None or the reason why it did not accept the secret.
+        An invite does not say who was revoked, so the roster starts empty and all old links are closed.
         """
-        async with self._teams.lock:
-            old = self._teams.team(name)
-            if old is None:
-                raise UserError(
-                    f"cannot rotate the secret: this node has not joined a team named {printable(name)}"
-                    f"\nhint: list your teams with `{suggest('swarm list')}`"
-                )
-            mesh = self._teams.find_mesh(old.setting)
-            members = frozenset[str]() if mesh is None else mesh.links.linked() | mesh.lookups.other_directors
-            revoked = _find_member(members, revoke_prefix) if revoke_prefix else None
-            new = replace(old, secret=new_secret(old.secret), peers=())
-            await self._switch_secret(old, new, revoked)
+        await self._switch(old, [new.secret], frozenset(), (), new)
+        self._nursery.start_soon(self._retire, old, new)
+
+    # Rotations that start on other nodes
+
+    async def _handle_secret(self, mesh: Mesh, call: PeerRequest) -> None:
         try:
-            new_mesh = self._teams.find_mesh(new.setting)
-            if mesh is None or new_mesh is None:
-                return revoked, {}
-            return revoked, await distribute_secret(mesh, new_mesh, members - {revoked}, revoked, self._nursery)
-        finally:
-            self._nursery.start_soon(self._retire_old_secret, old, new)
-
-    async def _handle_new_secret(self, mesh: Mesh, call: PeerRequest) -> None:
-        with trio.CancelScope(shield=True):  # finish even if the sender disconnects
-            found = await self._adopt_secret(mesh, call.peer, call.message)
-        if isinstance(found, str):
-            await call.refuse(FIRST_MESSAGE_CODE, found)
+            with trio.CancelScope(shield=True):  # finish even if the sender disconnects
+                async with self._teams.lock:
+                    new_mesh = await self._adopt(mesh, call.peer, call.message)
+        except UserError as error:
+            # The hint is useless on the sender's machine.
+            await call.refuse(FIRST_MESSAGE_CODE, str(error).partition("\nhint: ")[0])
         else:
-            await call.reply(NewSecretAck(own_addresses(found)))
+            await call.reply(NewSecretAck(own_addresses(new_mesh)))
 
-    async def _adopt_secret(self, mesh: Mesh, sender: str, message: NewSecret) -> Mesh | str:
-        """Adopt a new secret that a teammate sent over `mesh`. Return the new mesh, or the reason for refusing."""
-        async with self._teams.lock:
-            old = self._teams.team(mesh.swarm.name)
-            new_mesh = None if old is None else self._teams.find_mesh(old.setting)
-            if old is None or new_mesh is None or old.secret not in (mesh.swarm.secret, message.secret):
-                return "it has left the team or already has a different secret"
-            if old.secret == message.secret:
-                return new_mesh
-            new = replace(old, secret=message.secret, peers=())
-            try:
-                with_joined_swarm({old.name: old}, new, self._config.swarm)  # refuses an unrelated secret
-                await self._switch_secret(old, new, message.revoked)
-            except UserError as error:
-                return str(error).partition("\nhint: ")[0]  # the hint is useless on the sender's machine
-            new_mesh = self._teams.find_mesh(new.setting)
+    async def _adopt(self, mesh: Mesh, sender: str, message: NewSecret | Rotate | CatchUp) -> Mesh:
+        """Adopt the secret that a teammate sent over `mesh`, and return its mesh. Raises UserError."""
+        secrets = message.secrets if isinstance(message, CatchUp) else (message.secret,)
+        old = self._teams.team(mesh.swarm.name)
+        current = None if old is None else self._teams.find_mesh(old.setting)
+        if old is None or current is None or old.secret not in (mesh.swarm.secret, secrets[-1]):
+            raise UserError("it has left the team or already has a different secret")
+        if isinstance(message, NewSecret):  # An older release promises its user that offline members are excluded.
+            allowed, entries = _online(mesh) - {message.revoked}, []
+        else:
+            allowed = frozenset(entry.node_id for entry in message.members) | {sender}
+            allows_catch_up = isinstance(message, CatchUp) or message.allows_catch_up
+            entries = [entry for entry in message.members if allows_catch_up and entry.node_id != mesh.node_id]
+        if old.secret == secrets[-1]:
+            if isinstance(message, Rotate):  # An older node may have forwarded the secret first, without the roster.
+                self._team(current.swarm).roster.merge(entries, now=time.time())
+                self._changed.set()
+            return current
+        if not all(is_successor(*pair) for pair in pairwise((old.secret, *secrets))):
+            raise UserError(f"cannot join team {old.name}: the new secret does not follow from the current one")
+        new = await self._switch(old, secrets, allowed, [*entries, RosterEntry(sender, b"", 0)])
+        new_mesh = self._teams.find_mesh(new.setting)
         assert new_mesh is not None
-        log.info("a teammate rotated the team's secret", swarm=new.name, without=printable(message.revoked or ""))
+        log.info("a teammate sent the team's new secret", swarm=new.name, peer=sender)
         self._nursery.start_soon(connect_member, new_mesh, sender, message.addresses)
-        self._nursery.start_soon(self._forward_secret, mesh, new_mesh, old, new, message.revoked)
+        self._nursery.start_soon(self._forward, mesh, new_mesh, old, new, message)
         return new_mesh
 
-    async def _forward_secret(
-        self, mesh: Mesh, new_mesh: Mesh, old: PrivateSwarm, new: PrivateSwarm, revoked: str | None
+    async def _forward(
+        self, mesh: Mesh, new_mesh: Mesh, old: PrivateSwarm, new: PrivateSwarm, message: NewSecret | Rotate | CatchUp
     ) -> None:
-        """Forward the new secret to the leaves connected to this node, and then stop the old mesh.
+        """Forward the new secret to the leaves that are still connected to this node, and then stop the old mesh.
 
         A leaf accepts no connections and is linked only to directors, so the rotating member may not reach it itself.
+        After a CatchUp, this node's own server passes the secret on instead.
         """
-        await distribute_secret(
-            mesh, new_mesh, mesh.links.linked() - mesh.lookups.other_directors, revoked, self._nursery
-        )
-        await self._retire_old_secret(old, new)
+        if not isinstance(message, CatchUp):
+            leaves = mesh.links.linked() - mesh.lookups.other_directors
+            await distribute_secret(mesh, new_mesh, leaves, message, self._nursery)
+        await self._retire(old, new)
 
-    async def _switch_secret(self, old: PrivateSwarm, new: PrivateSwarm, revoked: str | None) -> None:
-        """Start a mesh with the new secret, and save that secret. Raises UserError.
+    # Steps that all rotations share
 
-        The meshes with older secrets keep running, but accept no new members and disconnect `revoked`.
+    async def _switch(
+        self,
+        old: PrivateSwarm,
+        secrets: Sequence[bytes],
+        allowed: frozenset[str],
+        entries: Sequence[RosterEntry],
+        new: PrivateSwarm | None = None,
+    ) -> PrivateSwarm:
+        """Start a mesh with the last of `secrets`, save it, and return the team with that secret. Raises UserError.
+
+        `entries` become the roster. The meshes with older secrets keep running, but accept no new members, and
+        disconnect those that are not `allowed`.
         """
-        earlier = [mesh for mesh in self._teams.meshes() if mesh.swarm.name == old.name]
+        team = self._team(_swarm(old))
+        swarms = [team.roster.swarm, *(entry.swarm for entry in team.roster.former)]
+        earlier = [mesh for mesh in self._teams.meshes() if mesh.swarm in swarms]
         if len(earlier) >= (max_secrets := self._limits.members.max_active_secrets):
             raise UserError(
                 f"rate limited: the secret of {old.name} was just rotated {max_secrets} times"
                 "\nhint: try again in a minute"
             )
-        await self._teams.switch_secret(old, new)
-        for mesh in earlier:
-            mesh.links.keep_only((mesh.links.linked() | mesh.lookups.other_directors) - {revoked}, ROTATED_REASON)
+        new = new or replace(old, secret=secrets[-1], peers=())
+        team.is_switching = True
+        try:
+            with trio.CancelScope(shield=True):
+                await self._teams.switch_secret(old, new)
+        except UserError:
+            if self._has_secret(new):  # The secret was saved, but its mesh could not start.
+                self._nursery.start_soon(self._retire, old, new)
+            raise
+        finally:
+            team.is_switching = False
+            if self._has_secret(new):
+                for mesh in earlier:
+                    mesh.links.keep_only(_online(mesh) & allowed, ROTATED_REASON)
+                team.roster.rotate(secrets, {entry.node_id for entry in entries}, now=time.time())
+                team.roster.merge(entries, now=time.time())
+                self._update(team)
+        return new
 
-    async def _retire_old_secret(self, old: PrivateSwarm, new: PrivateSwarm) -> None:
+    def _has_secret(self, team: PrivateSwarm) -> bool:
+        return (current := self._teams.team(team.name)) is not None and current.secret == team.secret
+
+    async def _retire(self, old: PrivateSwarm, new: PrivateSwarm) -> None:
         """Stop the old mesh once its members have connected to the new one and finished downloading."""
         old_mesh, mesh = self._teams.find_mesh(old.setting), self._teams.find_mesh(new.setting)
         if old_mesh is not None and mesh is not None:
@@ -184,9 +402,40 @@ class Rotation:
         await self._teams.retire_secret(old)
 
 
-def _find_member(members: Iterable[str], prefix: str) -> str:
+def _swarm(team: PrivateSwarm) -> Swarm:
+    return Swarm(team.name, team.secret)
+
+
+def _setting(swarm: Swarm) -> SwarmSetting:
+    return SwarmSetting(swarm.name, swarm.secret)
+
+
+def _online(mesh: Mesh) -> frozenset[str]:
+    return mesh.links.linked() | mesh.lookups.other_directors
+
+
+def _record(roster: Roster, mesh: Mesh, node: str, host: str | None) -> None:
+    """Record that `node` is in `mesh`, with a link from the IP address `host` unless that is None."""
+    confirmed = [endpoint for endpoint in mesh.records.addresses(node) if endpoint.host == host]
+    roster.seen(node, mesh.context.names.display_names([node]).get(node, ""), confirmed, now=time.time())
+
+
+def _refresh(roster: Roster, mesh: Mesh) -> None:
+    for node in _online(mesh):
+        _record(roster, mesh, node, mesh.links.host(node))
+
+
+def _offline(roster: Roster, online: Collection[str]) -> list[OfflineMember]:
+    return [
+        {"node_id": node, "name": member.name or None, "last_seen": member.last_seen}
+        for node, member in sorted(roster.members.items(), key=lambda item: -item[1].last_seen)
+        if node not in online
+    ]
+
+
+def _find_member(roster: Roster, prefix: str) -> str:
     """Return the member whose ID starts with `prefix`. Raises UserError unless there is exactly one."""
-    found = [node for node in members if node.startswith(prefix)]
+    found = [node for node in roster.members if node.startswith(prefix)]
     if len(found) == 1:
         return found[0]
     if found:
@@ -194,9 +443,8 @@ def _find_member(members: Iterable[str], prefix: str) -> str:
             f"secret not rotated: several teammates have a node ID that starts with {prefix}"
             "\nhint: use a longer prefix"
         )
-    connected = ", ".join(sorted(node[:SHORT_ID_LENGTH] for node in members)) or "none"
     raise UserError(
-        f"secret not rotated: no connected teammate's node ID starts with {printable(prefix)}"
-        f" (connected: {connected})"
-        "\nhint: if that machine is offline, omit `--without`; only connected teammates receive the new secret"
+        f"secret not rotated: no teammate's node ID starts with {printable(prefix)}"
+        f"\nhint: look up the ID with `{suggest('swarm list')}`, "
+        "or exclude all offline machines with `--online-only`"
     )

@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from p2pmods.node.swarm_runner import MeshParts
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.reports.mesh import SwarmReport
+    from p2pmods.reports.rotation import RotationReport
     from p2pmods.sharing.replicator import Replicator
     from p2pmods.sumdb_client.peer_source import PeerSumdbSource
 
@@ -176,12 +177,12 @@ class Swarms:
         Each item has the swarm's `name`, the number of connected `members`, those members as `nodes`, this node's
         `address` in the swarm, and the `patterns` of the private paths that the swarm shares.
         """
-        return [
-            swarm_report(
-                swarm.name, self.find_mesh(swarm), is_team=bool(team), patterns=str(team.patterns if team else "")
-            )
-            for swarm, team in self._wanted().items()
-        ]
+        reports: list[SwarmReport] = []
+        for swarm, team in self._wanted().items():
+            patterns = str(team.patterns if team else "")
+            report = swarm_report(swarm.name, self.find_mesh(swarm), is_team=bool(team), patterns=patterns)
+            reports.append({**report, **self.rotation.report(swarm)})
+        return reports
 
     def find_mesh(self, swarm: SwarmSetting) -> Mesh | None:
         return next((runner.mesh for runner in self._runners if runner.setting == swarm), None)
@@ -270,9 +271,9 @@ class Swarms:
 
     # Secret rotation. See `Teams` in `p2pmods.node.rotation` for the methods that it calls.
 
-    async def rotate(self, name: str, revoke_prefix: str | None) -> tuple[str | None, dict[str, str | None]]:
+    async def rotate(self, name: str, prefixes: Sequence[str], *, is_online_only: bool) -> RotationReport:
         """See `Rotation.rotate`."""
-        return await self.rotation.rotate(name, revoke_prefix)
+        return await self.rotation.rotate(name, prefixes, is_online_only=is_online_only)
 
     def team(self, name: str) -> PrivateSwarm | None:
         """Return the team `name` with its current secret, or None if the node is not in it."""

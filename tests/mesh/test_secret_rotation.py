@@ -14,7 +14,7 @@ from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.mesh.limits import MemberLimits, MeshLimits
 from p2pmods.protocol.identity.records import Endpoint
-from p2pmods.protocol.membership.messages import NewSecret
+from p2pmods.protocol.membership.messages import CatchUp, GetRoster, NewSecret, Rotate
 from tests.mesh.test_private_swarms import OFFICE, TEAM, get_zip, join, members, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
@@ -35,6 +35,12 @@ def saved_team(client: Client, name: str = OFFICE.name) -> PrivateSwarm:
 
 async def rotate(client: Client, without: str | None = None) -> Any:
     return (await client.control("POST", f"rotate/{OFFICE.name}", {"without": without}))["told"]
+
+
+def make_older(client: Client) -> None:
+    """Make the team's mesh understand only NewSecret, like a release that has no rosters."""
+    for message_class in (GetRoster, Rotate, CatchUp):
+        del team_mesh(client).links._handlers[message_class]
 
 
 async def start_team(world: World, room: Cluster) -> tuple[Client, Client, Client]:
@@ -196,9 +202,10 @@ async def test_node_that_crashes_during_rotation_restarts_with_the_new_secret(
 
 async def test_older_member_keeps_the_old_secret_and_is_reported(world: World, cluster: Cluster) -> None:
     ann, bob, eve = await start_team(world, cluster)
+    make_older(eve)
     del team_mesh(eve).links._handlers[NewSecret]
     outcomes = await rotate(ann)
-    assert outcomes == {bob.node_id: None, eve.node_id: "its version of p2pmods does not support secret rotation"}
+    assert outcomes == {bob.node_id: None, eve.node_id: "its version of p2pmods is too old"}
     assert saved_team(eve).secret == OFFICE.secret
 
 

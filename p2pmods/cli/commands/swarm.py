@@ -1,4 +1,4 @@
-"""`p2pmods swarm …`: manage the teams that a node is in, besides the swarm in its `swarm` setting.
+"""`p2pmods swarm …`: manage the teams that a node is in, and its membership of the public swarm.
 
 A running node applies each change at once and saves it. If no node is running, the change is saved for the next
 start.
@@ -9,46 +9,40 @@ from __future__ import annotations
 import os
 import time
 from dataclasses import dataclass, replace
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from p2pmods.cli.client.control_api import RunningNode
+from p2pmods.cli.client.control_api import NodeRefused, RunningNode
 from p2pmods.cli.client.load_settings import data_directory
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
-from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.go.goprivate import add_to_go, is_strict, remove_from_go, route_private, team_patterns
-from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
-from p2pmods.cli.terminal.output import HINT, echo, echo_json, hint_lines, plural, split_hint, table
+from p2pmods.cli.team_plan import team_to_create, team_to_join
+from p2pmods.cli.terminal.output import HINT, ago, echo, echo_json, hint_lines, plural, split_hint, table
 from p2pmods.config.joined_swarms import (
     MAX_ADDRESSES,
     MAX_INVITE_LENGTH,
     PrivateSwarm,
     format_invite,
-    new_secret,
-    parse_invite,
     read_joined_swarms,
 )
 from p2pmods.config.machine_names import node_label, read_names
-from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import (
     MAX_PATTERNS_LENGTH,
     NO_PATTERNS,
-    parse_team_patterns,
-    subtract_patterns,
-    team_patterns_from_goprivate,
 )
 from p2pmods.config.values import parse_peers
 from p2pmods.errors import UsageError, UserError, printable
-from p2pmods.gocmd.settings import GoSettings
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
     from pathlib import Path
 
     from p2pmods.gomod.patterns import Patterns
-    from p2pmods.reports.mesh import InviteReport, RotateReport, SwarmReport, SwarmsReport
+    from p2pmods.reports.mesh import InviteReport, SwarmReport, SwarmsReport
+    from p2pmods.reports.rotation import OfflineMember, RotationReport
 
 JOIN_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
 
@@ -61,30 +55,7 @@ def create(name: str, data: Path | None, private: str | None) -> None:
     """
     directory = data_directory(data)
     existing = read_joined_swarms(directory)
-    swarm, notes = existing.get(name), list[str]()
-    if swarm is None:
-        try:
-            swarm = PrivateSwarm(name, new_secret())
-        except ValueError as error:
-            raise UsageError(
-                f"invalid team name {printable(name)!r}\n"
-                "hint: use up to 63 lowercase letters, digits and hyphens; the name `public` is reserved"
-            ) from error
-        if private is None:
-            patterns, notes = team_patterns_from_goprivate(GoSettings(os.environ).get("GOPRIVATE"))
-            swarm = replace(swarm, patterns=patterns)
-    if private is not None:
-        try:
-            swarm = replace(swarm, patterns=parse_team_patterns(private))
-        except ValueError as error:
-            problem = HINT.join(filter(None, split_hint(str(error))))
-            raise UsageError(f"invalid value for --private: {problem}") from error
-        reject_public_patterns(directory, swarm.patterns, os.environ)
-    if swarm != existing.get(name):
-        others = [team for team in existing.values() if team.name != name]
-        notes += SharedPaths(swarms=(*others, swarm)).pattern_warnings(name)
-        for other in others:
-            swarm = replace(swarm, patterns=subtract_patterns(swarm.patterns, other.patterns))
+    swarm, notes = team_to_create(directory, name, private)
     joined = _join(directory, swarm)
     if name not in existing:
         echo(f"Created team {name}.")
@@ -104,7 +75,13 @@ def _print_invite(swarm: PrivateSwarm) -> None:
 
 def invite(name: str, data: Path | None) -> None:
     """Print the invite for a team. Raises UserError if the node is not in a team of that name."""
-    directory = data_directory(data)
+    swarm, problem = _require_team(data_directory(data), name)
+    _print_lines(filter(None, [problem]))
+    _print_invite(swarm)
+
+
+def _require_team(directory: Path, name: str) -> tuple[PrivateSwarm, str | None]:
+    """Like `_find_team`, but raise UserError if the node is not in the team."""
     swarm, problem = _find_team(directory, name)
     if swarm is None:
         raise UserError(
@@ -112,8 +89,7 @@ def invite(name: str, data: Path | None) -> None:
             f"hint: list your teams with `{suggest('swarm list')}`, "
             f"or create one with `{suggest('swarm create NAME')}`"
         )
-    _print_lines(filter(None, [problem]))
-    _print_invite(swarm)
+    return swarm, problem
 
 
 def _find_team(directory: Path, name: str) -> tuple[PrivateSwarm | None, str | None]:
@@ -140,44 +116,76 @@ def _not_connected_message(problem: str | None, node: object) -> str | None:
     return f"warning: the node {state} to the team: {reason}{HINT}{advice}"
 
 
-def rotate(name: str, data: Path | None, without: str | None) -> None:
-    """Change a team's secret, send it to the connected teammates and print the new invite for the others.
+def rotate(name: str, data: Path | None, without: Sequence[str] | str | None, *, online_only: bool = False) -> None:
+    """Change a team's secret, send it to the online teammates, list the offline ones and print the new invite.
 
-    `without` is a prefix of the node ID of a teammate who must not get the new secret.
+    `without` has prefixes of the node IDs of the teammates who must not get the new secret. If `online_only` is set,
+    the offline teammates do not get it either.
     """
-    if without is not None and not without.strip():
+    prefixes = [prefix.strip().lower() for prefix in ([without] if isinstance(without, str) else without or ())]
+    if not all(prefixes):
         raise UsageError(
             f"--without is empty\nhint: pass a node ID or a prefix of one, as shown by `{suggest('swarm list')}`"
         )
     directory = data_directory(data)
     with connect_to_node(directory) as node:
-        if without and not isinstance(node, RunningNode):
+        if not isinstance(node, RunningNode):
             raise UserError(f"cannot send a new secret to your teammates: {NOT_RUNNING}{HINT}{start_hint()}")
-        response: RotateReport = node.post(
-            f"rotate/{quote(name, safe='')}", {"without": without and without.strip().lower()}
-        )
-    names, outcomes = read_names(directory), response["told"]
-    if response["out"] is not None:
-        echo(f"Revoked {node_label(response['out'], names)}.")
-    delivered = sum(problem is None for problem in outcomes.values())
-    echo(f"Changed the secret of team {name} and sent it to {plural(delivered, 'online teammate')}.")
-    for member, problem in outcomes.items():
-        if problem is not None:
-            echo(f"warning: {node_label(member, names)} did not get the new secret: {printable(problem)}")
-    echo("Teammates without the new secret cannot connect to this node until they join again with the new invite.")
+        if len(prefixes) > 1 and not any("offline" in swarm for swarm in node.get("swarms")["swarms"]):
+            _require_team(directory, name)
+            raise NodeTooOld
+        # An older node accepts only a single prefix.
+        body = {"without": prefixes if len(prefixes) > 1 else next(iter(prefixes), None), "online_only": online_only}
+        response: RotationReport = node.post(f"rotate/{quote(name, safe='')}", body)
+    _print_rotation(name, response, read_names(directory))
+    if online_only or "offline" not in response:
+        echo("Offline teammates cannot connect until they join again with the new invite.")
     invite(name, data)
 
 
+def _print_rotation(name: str, response: RotationReport, names: Mapping[str, str]) -> None:
+    offline = response.get("offline", [])
+    for member in response.get("revoked") or filter(None, [response["out"]]):
+        echo(f"Revoked {node_label(member, names)}.")
+    delivered = sorted(node_label(member, names) for member, problem in response["told"].items() if problem is None)
+    echo(f"Changed the secret of team {name} and sent it to {plural(len(delivered), 'online teammate')}.")
+    for label in delivered:
+        echo(f"  {label}")
+    for member, problem in response["told"].items():
+        if problem is not None:
+            echo(f"warning: {node_label(member, names)} did not get the new secret: {printable(problem)}")
+    if offline:
+        echo(f"{plural(len(offline), 'offline teammate')} will get it after reconnecting:")
+        _print_lines(table([(_label(m, names), f"last seen {ago(m['last_seen'])}") for m in offline], indent="  "))
+    if delivered or offline:
+        command = suggest(f"swarm rotate {name} --without ID")
+        echo(f"hint: if one of these machines is lost or unknown to you, revoke it now with `{command}`")
+
+
+def _label(member: OfflineMember, names: Mapping[str, str]) -> str:
+    """Return the label of a member, which this node may know only from a teammate's roster."""
+    node = member["node_id"]
+    return node_label(node, {node: names.get(node) or printable(member["name"] or "")})
+
+
 def join(invite_text: str, data: Path | None) -> None:
-    """Join the team of a pasted invite, and print whether any teammate is online."""
-    directory, swarm = data_directory(data), parse_invite(invite_text)
+    """Join the team of a pasted invite, and print whether any teammate is online. `public` needs no invite."""
+    if invite_text.strip().lower() == PUBLIC:
+        _join_public(data_directory(data))
+        return
+    directory = data_directory(data)
+    swarm = team_to_join(directory, invite_text)
     old = read_joined_swarms(directory).get(swarm.name)
-    if old is not None and not swarm.patterns:  # The invite is from an older version, or is `NAME:SECRET`.
-        swarm = replace(swarm, patterns=old.patterns)
-    if old is None or swarm.patterns != old.patterns:
-        reject_public_patterns(directory, swarm.patterns, os.environ)
     joined = _join(directory, swarm)
     members = 0 if joined.problem else _wait_for_members(directory, swarm.name)
+    if members is None:
+        if old is None:
+            with connect_to_node(directory) as node:
+                node.delete(f"swarms/{swarm.name}")
+        raise UserError(
+            f"cannot join team {swarm.name}: the invite has expired because the team's secret was rotated\n"
+            f"hint: ask a teammate for a new invite, which `p2pmods swarm invite {swarm.name}` prints"
+        )
     if joined.problem is not None:
         advice = ""
         _print_lines([f"Joined team {swarm.name}.", joined.problem])
@@ -190,6 +198,42 @@ def join(invite_text: str, data: Path | None) -> None:
     _print_shared_patterns(swarm, joined.notes)
     _update_go_settings(directory, swarm.patterns)
     _print_lines(hint_lines(advice))
+
+
+def _join_public(directory: Path) -> None:
+    if _is_member(directory, PUBLIC):
+        echo("This node is already in the public swarm.")
+        return
+    with connect_to_node(directory) as node:
+        try:
+            response = node.post("swarms", {"name": PUBLIC})
+        except NodeRefused as error:
+            if error.status == HTTPStatus.BAD_REQUEST:
+                raise NodeTooOld from error
+            raise
+    echo("Joined the public swarm. This node shares public modules with any p2pmods node on its network.")
+    if response["problem"] is not None:
+        reason, advice = split_hint(response["problem"])
+        _print_lines([f"warning: peer sharing is off: {reason}{HINT}{advice}"])
+
+
+def _leave_public(directory: Path) -> None:
+    with connect_to_node(directory) as node:
+        has_left = node.delete(f"swarms/{PUBLIC}")["left"]
+        remaining = [swarm["name"] for swarm in node.get("swarms")["swarms"]]
+        if PUBLIC in remaining:
+            raise NodeTooOld
+    if not has_left:
+        echo("This node is not in the public swarm.")
+    elif remaining:
+        echo("Left the public swarm. This node now shares modules only with its teammates.")
+    else:
+        echo("Left the public swarm. This node is in no team, so it now has no peers.")
+        echo(f"hint: create a team with `{suggest('swarm create NAME')}`, or run `{suggest('swarm join public')}`")
+
+
+def _is_member(directory: Path, name: str) -> bool:
+    return any(swarm["name"] == name for swarm in _swarm_reports(directory))
 
 
 def _update_go_settings(directory: Path, new: Patterns) -> None:
@@ -235,11 +279,17 @@ def _join(directory: Path, swarm: PrivateSwarm) -> _JoinResult:
     )
 
 
-def _wait_for_members(directory: Path, name: str) -> int:
-    """Wait for a teammate to connect and return how many are connected, or 0 after JOIN_TIMEOUT."""
+def _wait_for_members(directory: Path, name: str) -> int | None:
+    """Wait for a teammate to connect and return how many are connected, or 0 after JOIN_TIMEOUT.
+
+    Return None if a teammate has refused the node because its secret is stale.
+    """
     deadline = time.monotonic() + JOIN_TIMEOUT
     while True:
-        members = next((entry["members"] for entry in _swarm_reports(directory) if entry["name"] == name), 0)
+        team = next((entry for entry in _swarm_reports(directory) if entry["name"] == name), None)
+        if team is not None and team.get("is_secret_stale"):
+            return None
+        members = 0 if team is None else team["members"]
         if members or time.monotonic() > deadline:
             return int(members)
         time.sleep(0.1)
@@ -268,7 +318,7 @@ def show(data: Path | None, *, as_json: bool) -> None:
 
 
 def _listing(swarms: list[SwarmReport], names: Mapping[str, str]) -> list[str]:
-    """Tabulate the swarms, and then the nodes that are online in each. Older nodes report no patterns or nodes."""
+    """Tabulate the swarms, their online peers and their offline teammates. Older nodes report only the swarms."""
     rows = [
         (
             printable(swarm["name"]),
@@ -285,12 +335,30 @@ def _listing(swarms: list[SwarmReport], names: Mapping[str, str]) -> list[str]:
         for node in swarm.get("nodes", [])
     ]
     lines = table([("SWARM", "TYPE", "PEERS ONLINE", "LOCAL ADDRESS", "PRIVATE MODULES"), *rows])
-    return [*lines, "", *table([("PEER (NODE ID)", "SWARM", "ADDRESS"), *online])] if online else lines
+    if online:
+        lines += ["", *table([("PEER (NODE ID)", "SWARM", "ADDRESS"), *online])]
+    offline = [
+        (_label(member, names), printable(swarm["name"]), ago(member["last_seen"]))
+        for swarm in swarms
+        for member in swarm.get("offline", [])
+    ]
+    if offline:
+        lines += ["", *table([("OFFLINE TEAMMATE (NODE ID)", "SWARM", "LAST SEEN"), *offline])]
+    for name in (printable(swarm["name"]) for swarm in swarms if swarm.get("is_secret_stale")):
+        lines += [
+            "",
+            f"warning: the secret of team {name} was rotated, and this node did not get the new one",
+            f"hint: ask a teammate for a new invite, which `p2pmods swarm invite {name}` prints",
+        ]
+    return lines
 
 
 def leave(name: str, data: Path | None) -> None:
-    """Leave a team. Raises UserError if the node has not joined it."""
+    """Leave a team or the public swarm. Raises UserError if the node has not joined that team."""
     directory = data_directory(data)
+    if name == PUBLIC:
+        _leave_public(directory)
+        return
     if name not in read_joined_swarms(directory):
         raise UserError(
             f"cannot leave {printable(name)}: this node has not joined a team with that name\n"
@@ -301,5 +369,6 @@ def leave(name: str, data: Path | None) -> None:
         node.delete(f"swarms/{name}")
     echo(f"Left team {name} and deleted its secret.")
     _update_go_settings(directory, NO_PATTERNS)
-    if any(entry["name"] == name for entry in _swarm_reports(directory)):
-        _print_lines([f"warning: the running node stays in the team until it is restarted{HINT}{restart_hint()}"])
+    if _is_member(directory, name):
+        echo("warning: the node is still in the team")
+        echo(f"hint: remove the team from the `swarm` setting if it is there, then run `{suggest('restart')}`")

@@ -113,6 +113,8 @@ class Link:
             with self._scope:
                 async with trio.open_nursery() as self._nursery:
                     await self._open()
+                    if not self.mux.is_open:  # Read nothing more from a peer that was rejected.
+                        return
                     self._nursery.start_soon(self._write)
                     self._nursery.start_soon(self._run_timers)
                     while await self._read():

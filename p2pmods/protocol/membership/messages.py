@@ -1,6 +1,6 @@
 """The messages of failure detection and secret rotation.
 
-Numbers 20 to 24 are sent in encrypted datagrams. Numbers 20, 21 and 25 to 29 are sent over links.
+Numbers 20 to 24 are sent in encrypted datagrams. Numbers 20, 21, 25 to 29 and 33 to 36 are sent over links.
 """
 
 from __future__ import annotations
@@ -9,12 +9,14 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
+from p2pmods.errors import MalformedData
 from p2pmods.protocol.identity.key import (
     NODE_ID_SIZE,
     PUBLIC_SIZE,
     SIGNATURE_SIZE,
     check_signature,
     public_bytes,
+    public_key_from_id,
     sign,
 )
 from p2pmods.protocol.identity.records import MAX_RECORD, SESSION_SIZE, Endpoint, NodeRecord
@@ -185,4 +187,71 @@ class NewSecret:
 class NewSecretAck:
     """Response: the sender has joined under the new secret, at these addresses."""
 
+    addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))
+
+
+MAX_ROSTER: Final = 512  # members in a roster; with the longest names, they fill one message
+MAX_NAME_SIZE: Final = 63  # bytes of UTF-8
+MAX_REVOKED: Final = 16  # members that one rotation revokes
+MAX_FORMER_SECRETS: Final = 8  # rotations that a member can miss and still catch up
+MAX_ABSENCE: Final = (1 << 32) - 1  # seconds
+
+
+def _check_node_id(_: object, __: object, node_id: str) -> None:
+    try:
+        public_key_from_id(node_id)
+    except MalformedData as error:
+        raise ValueError(error.reason) from error
+
+
+@part
+class RosterEntry:
+    """A member of a team. `name` may be empty. `absence` is the seconds since it was last seen, or 0 if it is online.
+
+    Times are relative because clocks differ.
+    """
+
+    node_id: str = attrs.field(validator=_check_node_id)
+    name: bytes = attrs.field(validator=at_most(MAX_NAME_SIZE))
+    absence: int = attrs.field(validator=between(0, MAX_ABSENCE))
+
+
+@message(33)
+class GetRoster:
+    """Request: the members that the receiver knows. The response is RosterContents."""
+
+
+@message(34)
+class RosterContents:
+    """Response: the members that the sender knows, without itself."""
+
+    members: tuple[RosterEntry, ...] = attrs.field(validator=at_most(MAX_ROSTER))
+
+
+@message(35)
+class Rotate:
+    """Request: this link's swarm is moving to `secret`. The response is NewSecretAck.
+
+    Only the sender and `members` may get the secret. If `allows_catch_up` is set, they may also get it later.
+    `revoked` is needed only to pass the secret to a node that knows NewSecret but not this message.
+    """
+
+    secret: bytes = attrs.field(validator=size(SECRET_SIZE), repr=False)
+    members: tuple[RosterEntry, ...] = attrs.field(validator=at_most(MAX_ROSTER))
+    revoked: tuple[str, ...] = attrs.field(validator=each(MAX_REVOKED, _check_node_id))
+    allows_catch_up: bool
+    addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))
+
+
+@message(36)
+class CatchUp:
+    """Request: the receiver has missed rotations. The response is NewSecretAck.
+
+    `secrets` are all the successors of this link's secret, oldest first. `members` is the sender's roster.
+    """
+
+    secrets: tuple[bytes, ...] = attrs.field(
+        validator=[attrs.validators.min_len(1), *each(MAX_FORMER_SECRETS, size(SECRET_SIZE))], repr=False
+    )
+    members: tuple[RosterEntry, ...] = attrs.field(validator=at_most(MAX_ROSTER))
     addresses: tuple[Endpoint, ...] = attrs.field(validator=at_most(MAX_ADDRESSES))

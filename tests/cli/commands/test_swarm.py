@@ -137,12 +137,12 @@ async def test_rotate_sends_the_secret_to_online_teammates_and_others_rejoin(
         )
 
 
-async def test_rotate_without_a_running_node_applies_at_the_next_start(ann: Person) -> None:
+async def test_rotate_without_a_running_node_is_refused(ann: Person) -> None:
+    """Otherwise only this machine would get the new secret, and the leaked one would stay valid for the others."""
     old = parse_invite((await ann.run("swarm", "create", "office")).out.splitlines()[-1])
-    changed = await ann.run("swarm", "rotate", "office")
-    assert "0 online teammates" in changed.out
-    assert parse_invite(changed.out.splitlines()[-1]).secret != old.secret
-    assert (await ann.run("swarm", "rotate", "office", "--without", "abc")).status == 1
+    refused = await ann.run("swarm", "rotate", "office")
+    assert (refused.status, refused.out, "not running" in refused.err) == (1, "", True)
+    assert parse_invite((await ann.run("swarm", "invite", "office")).out.splitlines()[-1]).secret == old.secret
 
 
 async def test_create_shows_the_same_secret_again(ann: Person) -> None:
