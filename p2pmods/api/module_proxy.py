@@ -68,7 +68,7 @@ class ModuleProxyApi:
         if session is not None and not session.accept(cached.result):
             return None
         self._store.count_served(SourceKind.STORE, cached.result.size)
-        self._store.savings.count_file(cached.result.key, SourceKind.STORE, cached.result.size)
+        self._count_saving(cached.result, session)
         return cached.data
 
     def is_final(self, route: object) -> bool:
@@ -145,8 +145,8 @@ class ModuleProxyApi:
                     response = self._file_response(result, target)
                 self._failures.record_success(str(key))
                 self._record_served(result, access.session, client, pinned=pinned)
-                if not cached_only:  # Only `p2pmods get` has no client address.
-                    self._store.savings.count_file(key, result.source, result.size, in_advance=not client)
+                if not cached_only:
+                    self._count_saving(result, access.session)
                 return response
             case ListRoute(path):
                 listing = await self._version_lists.versions(path, cached_only=cached_only)
@@ -187,6 +187,10 @@ class ModuleProxyApi:
         if not result.proven:
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)
         self._store.count_served(result.source, result.size)
+
+    def _count_saving(self, result: FetchResult, session: Session | None) -> None:
+        in_advance = session is not None and session.is_in_advance
+        self._store.savings.count_file(result.key, result.source, result.size, in_advance=in_advance)
 
     def _pin(self, result: FetchResult, pin: Pin) -> None:
         """Record the go.sum as evidence for the stored file, provided that it is the file that was served."""

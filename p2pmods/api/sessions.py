@@ -55,6 +55,11 @@ class Session:
     last_used_at: float = 0.0
     has_ended: bool = False
 
+    @property
+    def is_in_advance(self) -> bool:
+        """Whether this is a command such as `p2pmods get`, which downloads files for a later build."""
+        return bool(self.token) and not self.is_launcher
+
     def listed_h1(self, key: FileKey) -> str | None:
         """Return the hash that the command's go.sum lists for the file, if any."""
         return None if self.pins is None else self.pins.h1(key)

@@ -15,10 +15,14 @@ from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.wait import WebDriverWait
 
+from p2pmods.api.go_sessions import GoSessions
+from p2pmods.api.session_stats import SessionStats
+from p2pmods.buildcache.service import BuildCache
 from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import Source, SourceKind
 from tests.api import test_go_sessions as plain
+from tests.mesh.test_private_swarms import OFFICE
 from tests.world import WIDGET, open_cluster, wait_met, wait_offered
 
 if TYPE_CHECKING:
@@ -172,6 +176,33 @@ def quiet_peer(node: str, name: str) -> dict[str, Any]:
     about = {"node_id": node, "name": name, "version": None, "address": None, "state": "alive", "swarm": "public"}
     link = {"rtt_ms": 1.0, "linked": True, "given": nothing, "received": nothing, "giving": None, "receiving": None}
     return about | link | {"swarms": ["public"], "teammate": False}
+
+
+async def test_dashboard_shows_the_verdict_the_team_and_compiled_packages(
+    world: World, page: Page, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    teammate = quiet_peer("a" * 52, "ann") | {"swarms": ["office"], "teammate": True}
+    monkeypatch.setattr(MeshCommands, "peers_in_all_swarms", lambda _: [quiet_peer("b" * 52, "ann"), teammate])
+    traffic = {"given": {"packages": 0, "bytes": 0}, "received": {"packages": 362, "bytes": 9_000_000}}
+    monkeypatch.setattr(BuildCache, "traffic", lambda _: traffic | {"peers": {teammate["node_id"]: traffic}})
+    build = {"command": "go build", "directory": "/src", "count": 1, "at": 1.0, "running": False}
+    build |= {"givers": {"colleagues": 0, "strangers": 0}, "compiled": {"packages": 362, "peers": 1}}
+    monkeypatch.setattr(GoSessions, "report", lambda _: [{**SessionStats().summary(), **build}])
+    async with world.node(**world.meshed()) as node:
+        await node.control("POST", "swarms", {**OFFICE.to_json(), "patterns": "corp.example"})
+        await open_page(page, node)
+        verdict = (await node.status())["verdict"]
+        assert page.text("#verdict") == verdict["text"].replace("`", "")
+        assert verdict["attention"][0]["text"] in page.text("#attention")
+        for text in ("Team office", "corp.example", "Closed to the LAN"):
+            assert text in page.text("#swarms")
+        assert "1 teammate and 1 other peer are online" in page.text("#lead")
+        assert page.text("#machines .teammate").split() == ["ann", "teammate"]
+        assert "not a teammate" in page.text("#machines")
+        assert "362 compiled packages from teammates" in page.text("#headline")
+        assert "362 compiled packages from 1 teammate" in page.text("#commands")
+        assert "362 compiled packages" in page.text("#transfers")
+        assert page.problems() == []
 
 
 async def test_untrusted_names_and_errors_are_rendered_as_text(

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from p2pmods.testing import upstream_faults as faults
+from tests.mesh.test_private_swarms import OFFICE, join, members
 from tests.polling import wait_until
-from tests.world import WIDGET, Client, World
+from tests.world import WIDGET, Client, World, open_cluster
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -101,6 +102,26 @@ async def test_metrics_count_links_peers_and_transfers(world: World) -> None:
         uploaded = (await ann.get("/-/metrics")).text
         assert metric(uploaded, "given_bytes_total") >= size
         assert metric(uploaded, "mesh_offered_files") == 2
+
+
+async def test_metrics_cover_every_swarm_and_do_not_drop_when_the_node_leaves_one(world: World) -> None:
+    world.publish()
+    async with open_cluster(world) as cluster:
+        ann, bob = await cluster.start("ann"), await cluster.start("bob", swarm=f"bobs:{OFFICE.secret.hex()}")
+        for kind in ("mod", "zip"):
+            await ann.file(WIDGET, kind)
+        await join(ann)
+        await join(bob, ann)
+        await wait_until(lambda: members(bob))
+        await wait_for_response(lambda: check(bob, [KEYS[2]]), lambda report: report["peer"])
+        assert (await bob.file(WIDGET, "zip")).headers["P2pmods-Source"] == "peer"
+        text = (await bob.get("/-/metrics")).text
+        assert (metric(text, "mesh_peers"), metric(text, "mesh_teammates")) == (1, 1)
+        assert (received := metric(text, "received_bytes_total")) >= len(world.zips[WIDGET])
+        await bob.control("DELETE", f"swarms/{OFFICE.name}")
+        text = (await bob.get("/-/metrics")).text
+        assert metric(text, "mesh_teammates") == 0
+        assert metric(text, "received_bytes_total") >= received
 
 
 async def test_metrics_and_status_show_a_disabled_mesh(world: World) -> None:

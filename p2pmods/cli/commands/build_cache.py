@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.load_settings import data_directory
 from p2pmods.cli.go.goflags import add_trimpath, plan_trimpath, remove_trimpath
-from p2pmods.cli.report.mesh import start_hint
 from p2pmods.cli.terminal.output import confirm, echo, echo_json, plural, size, table
 from p2pmods.config.build_cache_switch import disable, enable, goflags_edit, is_on, wrote_trimpath
 from p2pmods.errors import UserError, describe_error, printable
@@ -97,12 +96,14 @@ def _status_report(data: Path) -> BuildCacheStatus:
         "teams": members,
         **BuildCacheIndex(data).count(),
         "traffic": node.get("compiled"),
-        "problems": list(_problems(node, has_team=bool(members))) if is_enabled else [],
+        "problems": list(_problems(node, data, has_team=bool(members))) if is_enabled else [],
     }
 
 
-def _problems(node: StatusReport, *, has_team: bool) -> Iterator[str]:
+def _problems(node: StatusReport, data: Path, *, has_team: bool) -> Iterator[str]:
     """Yield the reasons why an enabled cache shares less than the user expects, each with a hint if there is one."""
+    from p2pmods.cli.service.activation import start_hint
+
     mesh = node["mesh"]
     if not has_team:
         yield (
@@ -110,7 +111,7 @@ def _problems(node: StatusReport, *, has_team: bool) -> Iterator[str]:
             f"hint: create one with `{suggest('init TEAM')}`, or join one with `{suggest('join INVITE')}`"
         )
     if node["api"] is None:
-        yield f"nothing is shared while the node is not running\nhint: {start_hint()}"
+        yield f"nothing is shared while the node is not running\nhint: {start_hint(data)}"
     elif mesh["state"] == "off":
         yield f"peer sharing is off\nhint: run `{suggest('doctor')}` to see why"
     elif mesh["state"] == "paused":
@@ -119,7 +120,7 @@ def _problems(node: StatusReport, *, has_team: bool) -> Iterator[str]:
         yield f"uploads are suspended: {printable(reason)}"
     if node["api"] is not None and not node["go"]["uses_node"]:
         yield (
-            "`go` does not use the node, so only builds under `p2pmods run` share packages\n"
+            f"`go` does not use the node, so only builds under `{suggest('run')}` share packages\n"
             f"hint: run `{suggest('setup')}` to include all builds"
         )
 

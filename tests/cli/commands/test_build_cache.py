@@ -135,6 +135,22 @@ def test_turning_on_as_one_step_of_several_is_reverted_exactly(tmp_path, env, mo
         assert state() == expected
 
 
+def test_status_says_why_nothing_is_shared_without_a_node(tmp_path, env):
+    assert "is disabled" in p2pmods_in_process("build-cache", "status", env=env).out
+    assert not (tmp_path / "data").exists()
+    p2pmods_in_process("build-cache", "on", env=env)
+    output = p2pmods_in_process("build-cache", "status", env=env).out
+    for fact in ("standard library only", "only within a team", "not running", "--trimpath"):
+        assert fact in output
+    report = json.loads(p2pmods_in_process("build-cache", "status", "--json", env=env).out)
+    assert (report["enabled"], report["running"], report["traffic"], len(report["problems"])) == (
+        True,
+        False,
+        None,
+        2,
+    )
+
+
 def test_uninstall_disables_the_shared_build_cache(tmp_path, env):
     p2pmods_in_process("build-cache", "on", "--trimpath", env=env)
     home = {name: str(tmp_path) for name in ("HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME")}
@@ -160,7 +176,11 @@ async def test_get_build_downloads_compiled_packages_and_commands_report_them(tm
             "taken": 0,
             "bytes": 0,
         }
-        assert "0 packages compiled locally, 3 downloaded" in await run_command("status")
+        assert "0 packages compiled locally, 3 downloaded" in await run_command("status", "--verbose")
+        output = await run_command("build-cache", "status")
+        assert "(1 teammate online)" in output
+        assert re.search(r"From teammates +3 packages .*3 of them today", output)
+        assert "warning" not in output
         for name in ("unicode/utf8", HIGH.path, str(HIGH)):
             assert re.search(r"COMPILED BY\n.* annes", await run_command("why", name))
         assert await bob.build() == set()
