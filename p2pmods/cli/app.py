@@ -64,6 +64,77 @@ def app(ctx: click.Context, version: bool, licences: bool) -> None:
     version_check_pending.set(ctx.invoked_subcommand not in _WITHOUT_VERSION_WARNING)
 
 
+_public_option = click.option("--public", is_flag=True, help="Also share public modules with nodes outside the team.")
+_build_cache_option = click.option(
+    "--build-cache/--no-build-cache",
+    default=None,
+    help=with_default(
+        "Share compiled packages with the team. This trusts teammates to run code as you, and adds -trimpath to "
+        "GOFLAGS.",
+        "ask on a terminal, otherwise no",
+    ),
+)
+_yes_option = click.option("-y", "--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
+
+
+@app.command()
+@click.argument("team", metavar="[TEAM]", required=False)
+@click.option(
+    "--private",
+    "patterns",
+    metavar="LIST",
+    help=with_default("Share the private modules that match these patterns; '' shares none.", "your GOPRIVATE"),
+)
+@_public_option
+@_build_cache_option
+@_yes_option
+@with_settings
+def init(
+    flags: Flags, team: str | None, patterns: str | None, public: bool, build_cache: bool | None, is_sure: bool
+) -> None:
+    """Set up this machine, and optionally create a team.
+
+    Starts a node as a background service and makes the `go` command use it. With TEAM, also creates a team, leaves
+    the public swarm and prints the command that teammates run to join. Without TEAM, the node shares public modules
+    with any node on the LAN.
+
+    Shows its plan and asks before it changes anything, and undoes its changes if a step fails. It is safe to run
+    again. `p2pmods uninstall` removes everything.
+
+    Examples:
+      p2pmods init
+      p2pmods init office
+      p2pmods init office --private git.corp.example --yes
+    """
+    from p2pmods.cli.commands.init import init
+    from p2pmods.cli.init_plan import Request
+
+    request = Request(flags, name=team, private=patterns, public=public, build_cache=build_cache)
+    init(request, skip_confirmation=is_sure)
+
+
+@app.command()
+@click.argument("words", metavar="INVITE", nargs=-1, required=True)
+@_public_option
+@_build_cache_option
+@_yes_option
+@with_settings
+def join(flags: Flags, words: tuple[str, ...], public: bool, build_cache: bool | None, is_sure: bool) -> None:
+    """Set up this machine and join a team.
+
+    Does the same as `p2pmods init TEAM`, for the team of an invite. INVITE is printed by `p2pmods init TEAM` and
+    `p2pmods swarm invite TEAM`. Afterward, `go build` gets public and private modules from your teammates.
+
+    Examples:
+      p2pmods join office:vxxi4kabhqzg...
+      p2pmods join office:vxxi4kabhqzg... --build-cache --yes
+    """
+    from p2pmods.cli.commands.init import init
+    from p2pmods.cli.init_plan import Request
+
+    init(Request(flags, invite=" ".join(words), public=public, build_cache=build_cache), skip_confirmation=is_sure)
+
+
 @app.command()
 @click.option("--with-parent", is_flag=True, hidden=True)
 @click.option("--service", "service_file", type=Path, hidden=True)
@@ -73,7 +144,7 @@ def up(flags: Flags, with_parent: bool, service_file: Path | None) -> int:
 
     The node serves modules to the `go` command and shares them with peers, which it discovers on the LAN. It prints
     `ready URL` once it accepts requests, and runs until you press Ctrl-C. To run it in the background, use `p2pmods
-    service install`.
+    init`.
 
     Each node flag can also be set in config.toml or in a P2PMODS_* environment variable. `p2pmods config` shows the
     effective settings.
@@ -487,7 +558,7 @@ def setup(flags: Flags, strict: bool, undo: bool, show: bool, as_json: bool) -> 
     """Configure the `go` command to use p2pmods.
 
     Puts the node first in GOPROXY with `go env -w`, so that you no longer need `p2pmods run`. If the node is not
-    running, `go` falls back to your previous proxy. To keep the node running, use `p2pmods service install`.
+    running, `go` falls back to your previous proxy. To also keep the node running, use `p2pmods init`.
 
     Examples:
       p2pmods setup
@@ -567,12 +638,12 @@ def logs(data: Path | None, follow: bool, lines: int) -> int:
 
 
 @app.command()
-@click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
+@_yes_option
 @data_option
 def uninstall(data: Path | None, is_sure: bool) -> int:
     """Remove p2pmods's service, settings and data.
 
-    Lists what it will remove and asks for confirmation. It then stops the node, restores your Go settings, deletes
+    Lists what it will remove and asks for confirmation. It then restores your Go settings, stops the node, deletes
     the data directory and config.toml, and prints the command that removes the program itself.
 
     Examples:

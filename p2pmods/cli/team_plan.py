@@ -6,16 +6,28 @@ import os
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from p2pmods.cli.client.load_settings import inherited_flags
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.terminal.output import HINT, split_hint
-from p2pmods.config.joined_swarms import PrivateSwarm, new_secret, parse_invite, read_joined_swarms
+from p2pmods.config.joined_swarms import Memberships, PrivateSwarm, new_secret, parse_invite
+from p2pmods.config.settings import BY_KEY
+from p2pmods.config.sources import collect, parse_raw_value
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import parse_team_patterns, subtract_patterns, team_patterns_from_goprivate
+from p2pmods.config.values import PUBLIC_SWARM, SwarmSetting
 from p2pmods.errors import UsageError, printable
 from p2pmods.gocmd.settings import GoSettings
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+
+def current_teams(data: Path) -> dict[str, PrivateSwarm]:
+    """Return the teams of the node on `data`, including one in the `swarm` setting. Raises UserError."""
+    given = collect(inherited_flags({"data": str(data)}), os.environ)[0].get("swarm")
+    setting = PUBLIC_SWARM if given is None else parse_raw_value(BY_KEY["swarm"], given)
+    assert isinstance(setting, SwarmSetting)
+    return Memberships.read(data, setting).teams
 
 
 def team_to_create(directory: Path, name: str, private: str | None) -> tuple[PrivateSwarm, list[str]]:
@@ -24,7 +36,7 @@ def team_to_create(directory: Path, name: str, private: str | None) -> tuple[Pri
     `private` has the patterns of the module paths that the team shares. If it is None, a new team takes them from
     GOPRIVATE and an existing team keeps its own. Raises UserError.
     """
-    existing = read_joined_swarms(directory)
+    existing = current_teams(directory)
     swarm, notes = existing.get(name), list[str]()
     if swarm is None:
         try:
@@ -55,7 +67,7 @@ def team_to_create(directory: Path, name: str, private: str | None) -> tuple[Pri
 def team_to_join(directory: Path, invite_text: str) -> PrivateSwarm:
     """Return the team of a pasted invite. Raises UserError."""
     swarm = parse_invite(invite_text)
-    old = read_joined_swarms(directory).get(swarm.name)
+    old = current_teams(directory).get(swarm.name)
     if old is not None and not swarm.patterns:  # The invite is from an older version, or is `NAME:SECRET`.
         swarm = replace(swarm, patterns=old.patterns)
     if old is None or swarm.patterns != old.patterns:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import click
 import pytest
 
+from p2pmods import __version__
 from p2pmods.cli.app import app
 from p2pmods.cli.options import SettingOption, setting_options
 from tests.cli.runner import p2pmods_in_process
@@ -74,6 +75,15 @@ def test_the_top_level_help_says_what_p2pmods_is() -> None:
     assert "peer-to-peer Go module proxy" in help_text("p2pmods")
 
 
+def test_the_help_lists_the_commands_for_a_new_user_first() -> None:
+    section = help_text("p2pmods").partition("\nGet started:\n")[2].partition("\n\n")[0]
+    assert [line.split()[0] for line in section.splitlines()][:3] == ["init", "join", "status"]
+
+
+def test_the_version_command_prints_the_same_as_the_flag() -> None:
+    assert p2pmods_in_process("version").out == p2pmods_in_process("--version").out == f"p2pmods {__version__}\n"
+
+
 @pytest.mark.parametrize("path", SUBCOMMANDS)
 def test_help_has_a_summary_that_starts_with_a_verb_and_a_description(path: str) -> None:
     _usage, summary, *description = help_text(path).partition("\n\nExamples:\n")[0].split("\n\n")
@@ -120,7 +130,7 @@ def test_only_up_lists_the_node_flags(path: str) -> None:
     if path == "p2pmods up":
         assert flags <= listed
     else:
-        assert flags.isdisjoint(listed)
+        assert flags & listed == ({"--private"} if path == "p2pmods init" else set())  # `init` has its own.
         assert "`p2pmods up --help`" in " ".join(text.split())
 
 

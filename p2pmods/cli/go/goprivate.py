@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.config.joined_swarms import read_joined_swarms
+from p2pmods.cli.team_plan import current_teams
 from p2pmods.config.private_lists import GO_NAMES
 from p2pmods.config.private_patterns import VIA_NODE
 from p2pmods.config.secret_files import write_private_json
@@ -35,8 +35,8 @@ MAX_FILE_SIZE: Final = 1 << 20
 
 
 def team_patterns(data: Path) -> Patterns:
-    """Return the private patterns of all joined teams."""
-    return Patterns(SharedPaths(swarms=tuple(read_joined_swarms(data).values())).patterns())
+    """Return the private patterns of all teams."""
+    return Patterns(SharedPaths(swarms=tuple(current_teams(data).values())).patterns())
 
 
 def add_to_go(data: Path, patterns: Patterns, environ: Mapping[str, str]) -> list[str]:

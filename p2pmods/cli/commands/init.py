@@ -1,0 +1,290 @@
+"""`p2pmods init` and `p2pmods join`: set up a machine in one step, or leave it as it was.
+
+The order of the steps keeps `go` working even if this process is killed:
+
+1. Save the swarms, so that the node never announces itself in a swarm that it is about to leave.
+2. Start the node, and wait for teammates. An invite that they reject is found out here.
+3. Change Go's settings: GOPRIVATE first, so that no private path leaks, and GOPROXY only now that the node answers.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from p2pmods.cli.client.control_api import find_node
+from p2pmods.cli.client.load_settings import load_settings
+from p2pmods.cli.client.node_or_disk import connect_to_node
+from p2pmods.cli.commands import build_cache
+from p2pmods.cli.commands.setup import apply_goproxy, node_url, plan_goproxy, print_messages
+from p2pmods.cli.go import goprivate
+from p2pmods.cli.go.goproxy import read_goproxy
+from p2pmods.cli.init_plan import make_plan
+from p2pmods.cli.rollback import Rollback
+from p2pmods.cli.service.activation import start_hint
+from p2pmods.cli.service.lifecycle import start_service
+from p2pmods.cli.terminal.output import HINT, confirm, echo, echo_err, plural, split_hint, table, warn
+from p2pmods.config import setup_record
+from p2pmods.config.build_cache_switch import is_on
+from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
+from p2pmods.control.verdict import PUBLIC, go_report
+from p2pmods.errors import UsageError, UserError, printable
+from p2pmods.gocmd.settings import env_file
+from p2pmods.store.datadir.prepare import delete, is_locked, reason_not_to_delete
+from p2pmods.suggested_commands import suggest
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.cli.init_plan import Plan, Request, TeamChange
+    from p2pmods.config import Config
+    from p2pmods.reports.mesh import InviteReport, SwarmReport
+
+TEAMMATE_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
+SETTLE_DELAY: Final = 0.5  # Seconds that the first teammate gets to introduce the others.
+POLL_INTERVAL: Final = 0.1  # Seconds.
+MAX_NAMED: Final = 4  # Maximum number of teammates that the result names.
+_REJECTIONS: Final = ("not in this swarm", "different swarm")  # A node at that address has another secret.
+
+
+def init(request: Request, *, skip_confirmation: bool) -> None:
+    """Print the plan, ask for confirmation, carry it out and print the checked result. Raises UserError."""
+    plan = make_plan(request)
+    if steps := plan.steps():
+        echo("This will:")
+        for line in table([("-", step) for step in steps], indent="  "):
+            echo(line)
+        plan = plan if skip_confirmation else _confirm(plan)
+        echo()
+    data = plan.service.config.data
+    with _all_or_nothing(data) as rollback:
+        warnings = _change_swarms(plan, rollback)
+        started = start_service(plan.service)
+        rollback.add("undo the changes to the service", started.undo)
+        config = load_settings(request.flags, show_notices=False)  # The node may have moved to a free port.
+        invite = None if plan.team is None else _connect_to_team(started.node, plan.team, request)
+        warnings += _change_go_settings(plan, config, rollback)
+        node = _check_node(config)
+        swarms = node.get("swarms")["swarms"]
+    echo("p2pmods is ready." if steps else "p2pmods is already set up.")
+    for line in table(_result_rows(plan, node, swarms), indent="  "):
+        echo(line)
+    print_messages([*dict.fromkeys(warnings), *(f"hint: {text}" for text in (*started.hints, *_hints(plan, swarms)))])
+    if invite is not None and request.name is not None:
+        echo("\nRun this on each teammate's machine. Anyone who has the invite can join, so keep it secret:")
+        print(f"p2pmods join {format_invite(invite)}", flush=True)  # Never wrap the invite.
+
+
+def _confirm(plan: Plan) -> Plan:
+    """Ask whether to go ahead and, for a new team, whether to share compiled packages. Raises UserError."""
+    sys.stdout.flush()
+    if not sys.stdin.isatty():
+        raise UsageError(
+            f"nothing was changed: cannot ask for confirmation without a terminal{HINT}add --yes to the command"
+        )
+    if not confirm("Continue?"):
+        raise UserError("canceled: nothing was changed")
+    is_new_team = plan.team is not None and plan.team.current is None
+    if not is_new_team or plan.request.build_cache is not None or is_on(plan.service.config.data):
+        return plan
+    echo(
+        "\nTeammates can also share compiled packages, which speeds up cold builds and adds -trimpath to GOFLAGS. "
+        "No checksum covers them, so a teammate could run code as you."
+    )
+    sys.stdout.flush()
+    return replace(plan, enables_build_cache=confirm("Share compiled packages?"))
+
+
+@contextmanager
+def _all_or_nothing(data: Path) -> Iterator[Rollback]:
+    """Undo the block's changes if it fails or is interrupted, and tell the user whether that worked."""
+    rollback, was_running = Rollback(), is_locked(data)
+    if not data.exists():
+        rollback.add(f"delete {data}", partial(_delete_data, data))
+    try:
+        yield rollback
+    except BaseException:
+        failures = rollback.run()
+        with suppress(OSError):  # The terminal may be gone.
+            for failure in failures:
+                warn(f"{failure}{HINT}run this command again, or remove everything with `{suggest('uninstall')}`")
+            if not failures:
+                echo_err("Setup did not finish, so its changes were undone.")
+            if was_running and not is_locked(data):  # The user had started that node, so its flags are unknown.
+                warn(f"the node that was running before has been stopped{HINT}{start_hint(data)}")
+        raise
+
+
+def _delete_data(data: Path) -> None:
+    """Delete a data directory that this command created, unless it still records changes to Go's settings."""
+    if data.is_dir() and not (data / setup_record.FILE_NAME).exists():
+        names = [path.name for path in data.iterdir()]
+        if names in ([], [".gitignore"]) or reason_not_to_delete(data) is None:
+            delete(data)
+
+
+def _change_swarms(plan: Plan, rollback: Rollback) -> list[str]:
+    """Join the team, and join or leave the public swarm. Return warnings."""
+    data, notes = plan.service.config.data, list[str]()
+    if plan.team is not None:
+        wanted, joined, notes = plan.team.wanted, plan.team.joined, list(plan.team.notes)
+        if wanted != plan.team.current:
+            # A rotated secret is kept, because the old one is revoked and a node never returns to it.
+            before = joined and replace(joined, secret=wanted.secret)
+            rollback.add(f"undo the changes to team {wanted.name}", partial(_set_team, data, wanted.name, before))
+            notes += _set_team(data, wanted.name, wanted)
+    if plan.public is not None:
+        rollback.add("undo the change to the public swarm", partial(_set_public, data, is_member=not plan.public))
+        _set_public(data, is_member=plan.public)
+    return [f"warning: {note}" for note in notes]
+
+
+def _set_team(data: Path, name: str, team: PrivateSwarm | None) -> list[str]:
+    """Join or update a team, or leave it if `team` is None. Return notes on patterns that it does not share."""
+    with connect_to_node(data) as node:
+        if team is None:
+            node.delete(f"swarms/{name}")
+            return []
+        return node.post("swarms", team.to_json()).get("notes", [])
+
+
+def _set_public(data: Path, *, is_member: bool) -> None:
+    with connect_to_node(data) as node:
+        if is_member:
+            node.post("swarms", {"name": PUBLIC})
+        else:
+            node.delete(f"swarms/{PUBLIC}")
+
+
+def _connect_to_team(node: RunningNode, team: TeamChange, request: Request) -> PrivateSwarm:
+    """Check that the node is in the team, and wait briefly for teammates. Return the team with this node's addresses.
+
+    Raises UserError if the node cannot connect to the team, or if the invite turns out to be revoked.
+    """
+    name = team.wanted.name
+    response: InviteReport = node.get(f"swarms/{name}")
+    saved = response.get("swarm")
+    if response["problem"] is not None or saved is None:
+        cause, advice = split_hint(response["problem"] or "the node did not join it")
+        advice = advice or f"run `{suggest('doctor')}`"
+        raise UserError(f"cannot connect to team {name}: {cause}{HINT}{advice}")
+    if request.invite is not None:
+        report = _wait_for_teammates(node, name)
+        if (problem := _rejection(report)) is not None and team.current is None:
+            raise UserError(
+                f"cannot join team {name}: {problem}{HINT}ask a teammate for a new invite, which "
+                f"`p2pmods swarm invite {name}` prints"
+            )
+    return PrivateSwarm.from_json(saved)
+
+
+def _rejection(team: SwarmReport) -> str | None:
+    """Return why the invite is no longer valid, or None if nothing suggests that."""
+    if team.get("is_secret_stale"):  # Revoked machines may still be connected.
+        return "the invite is outdated, because the team's secret was rotated"
+    for entry in () if team["members"] else team.get("unreached", []):
+        if any(text in entry["reason"] for text in _REJECTIONS):
+            address = printable(entry["address"])
+            return f"the node at {address} rejected the invite, probably because the team's secret was rotated"
+    return None
+
+
+def _wait_for_teammates(node: RunningNode, name: str) -> SwarmReport:
+    """Return the team's report once teammates have stopped arriving, or after TEAMMATE_TIMEOUT."""
+    latest = deadline = time.monotonic() + TEAMMATE_TIMEOUT
+    members = 0
+    while True:
+        report = next((entry for entry in node.get("swarms")["swarms"] if entry["name"] == name), None)
+        if report is None or report["address"] is None:
+            raise UserError(f"the node is not connected to team {name}{HINT}read the log with `{suggest('logs')}`")
+        if report["members"] > members:
+            members, deadline = report["members"], min(latest, time.monotonic() + SETTLE_DELAY)
+        if time.monotonic() >= deadline or report.get("is_secret_stale"):
+            return report
+        time.sleep(POLL_INTERVAL)
+
+
+def _change_go_settings(plan: Plan, config: Config, rollback: Rollback) -> list[str]:
+    """Point `go` at the node, and enable the build cache if that is planned. Return warnings."""
+    data, environ = config.data, os.environ
+    # The records are restored last, so that `setup --undo` still works if Go's file cannot be restored.
+    for name in (setup_record.FILE_NAME, goprivate.FILE_NAME):
+        rollback.keep_file(data / name)
+    if (file := env_file(environ)) is not None:
+        rollback.keep_file(file, in_place=True)
+    messages = goprivate.remove_from_go(data, plan.patterns, environ)
+    messages += goprivate.add_to_go(data, plan.patterns, environ)
+    if not (change := plan_goproxy(config, strict=plan.strict)).is_done:
+        if not plan.strict:
+            goprivate.route_private(data, environ, is_only_proxy=False)
+        apply_goproxy(config, change)
+    routing = goprivate.route_private(data, environ, is_only_proxy=plan.strict)
+    if plan.enables_build_cache:
+        rollback.add("disable the shared build cache", build_cache.turn_on(data, trimpath=True))
+    # The plan has already described what these functions report on success.
+    problems = [*messages, *(routing if routing and routing[0].startswith("warning: ") else ())]
+    warnings = [text for text in problems if text.startswith(("warning: ", "hint: "))]
+    if (bypass := goprivate.private_route_warning(data, environ)) is not None:
+        warnings.append(f"warning: {bypass}")
+    return warnings
+
+
+def _check_node(config: Config) -> RunningNode:
+    """Return the node if it answers at the first address in `go env GOPROXY`. Raises UserError otherwise."""
+    node, url = find_node(config.data), node_url(config)
+    if node is None:
+        raise UserError(f"the node stopped unexpectedly{HINT}run `{suggest('up')}` to see why")
+    if urlsplit(node.api).port != config.listen.port:
+        raise UserError(
+            f"the node is running at {node.api}, but its settings say {url}"
+            f"{HINT}stop it with `{suggest('stop')}`, then run this command again"
+        )
+    if not go_report(config.data, read_goproxy(os.environ).effective, node.api)["uses_node"]:
+        raise UserError(f"`go env GOPROXY` does not start with {url}{HINT}run `{suggest('doctor')}`")
+    return node
+
+
+def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> Iterator[tuple[str, str]]:
+    """Describe the state that was observed after the changes."""
+    data = plan.service.config.data
+    yield "Node", f"running {'in the background' if plan.service.is_background else 'as a service'} at {node.api}"
+    is_routed = plan.patterns and goprivate.private_route_warning(data, os.environ) is None
+    yield "Go", f"uses the node{f', also for {plan.patterns}' if is_routed else ''}"
+    for swarm in swarms:
+        if swarm["name"] != PUBLIC:
+            yield "Team", f"{printable(swarm['name'])}, {_teammates_text(swarm)}"
+    if any(swarm["name"] == PUBLIC for swarm in swarms):
+        yield "LAN", "open: public modules are shared with any p2pmods node"
+    else:
+        yield "LAN", "closed: only teammates can connect" if swarms else "closed: peer sharing is off"
+    if is_on(data):
+        scope = "and dependencies" if build_cache.has_trimpath(os.environ) else "only (GOFLAGS lacks -trimpath)"
+        yield "Build cache", f"shared for the standard library {scope}"
+
+
+def _teammates_text(swarm: SwarmReport) -> str:
+    if not swarm["members"]:
+        return "no teammate is online yet"
+    names = sorted(printable(name) for node in swarm.get("nodes", []) if (name := node["name"]))
+    listed = f" ({', '.join(names[:MAX_NAMED])}{', …' * (len(names) > MAX_NAMED)})" if names else ""
+    return f"{plural(swarm['members'], 'teammate')} online{listed}"
+
+
+def _hints(plan: Plan, swarms: list[SwarmReport]) -> Iterator[str]:
+    if plan.team is not None and plan.request.invite is not None:
+        name = plan.team.wanted.name
+        if not any(swarm["members"] for swarm in swarms if swarm["name"] == name):
+            yield (
+                f"the node keeps looking for teammates; if some are online, run `{suggest('doctor')}`, "
+                "or ask one for a new invite"
+            )
+    if plan.strict and plan.patterns and not plan.is_go_ready:
+        yield "if you override GOPROXY for a command, set GONOPROXY too, or `go` sends private paths to that proxy"

@@ -1,0 +1,41 @@
+"""Tests that a rollback restores files exactly, and finishes whatever happens."""
+
+from __future__ import annotations
+
+import signal
+from typing import TYPE_CHECKING
+
+import pytest
+
+from p2pmods.cli.rollback import Rollback
+from p2pmods.errors import UserError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+@pytest.mark.posix("symbolic links")
+def test_a_linked_file_is_restored_in_place_and_a_new_file_is_removed(tmp_path: Path) -> None:
+    target, link, new = tmp_path / "dotfiles-env", tmp_path / "env", tmp_path / "new"
+    target.write_bytes(b"B=1\r\nA=\xff")
+    link.symlink_to(target)
+    rollback = Rollback()
+    rollback.keep_file(link, in_place=True)
+    rollback.keep_file(new)
+    link.write_text("A=2\n")
+    new.touch()
+    assert rollback.run() == []
+    assert (link.is_symlink(), target.read_bytes(), new.exists()) == (True, b"B=1\r\nA=\xff", False)
+
+
+def test_neither_a_failure_nor_a_second_ctrl_c_stops_the_rollback() -> None:
+    def fail() -> None:
+        raise UserError("it is stuck\nhint: wait")
+
+    done, rollback, handler = list[str](), Rollback(), signal.getsignal(signal.SIGINT)
+    rollback.add("undo the first step", lambda: done.append("first"))
+    rollback.add("stop the node", fail)
+    rollback.add("press Ctrl-C", lambda: signal.raise_signal(signal.SIGINT))
+    rollback.add("undo the last step", lambda: done.append("last"))
+    assert rollback.run() == ["failed to stop the node: it is stuck"]
+    assert (done, signal.getsignal(signal.SIGINT)) == (["last", "first"], handler)
