@@ -10,10 +10,10 @@ from p2pmods.cli.commands.build_cache import has_trimpath
 from p2pmods.cli.commands.setup import plan_goproxy
 from p2pmods.cli.go.goprivate import is_strict, private_route_warning, strict_mode_obstacle
 from p2pmods.cli.service.lifecycle import plan_service
-from p2pmods.cli.team_plan import team_to_create, team_to_join
+from p2pmods.cli.team_plan import OutdatedInvite, team_to_create, team_to_join
 from p2pmods.cli.terminal.output import HINT
 from p2pmods.config.build_cache_switch import is_on
-from p2pmods.config.joined_swarms import is_successor, read_memberships
+from p2pmods.config.joined_swarms import read_memberships
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
 from p2pmods.errors import MESH_OFF, SUMDB_OFF, UsageError, UserError
@@ -151,7 +151,10 @@ def make_plan(request: Request) -> Plan:
 def _plan_team(request: Request, config: Config) -> TeamChange | None:
     notes = list[str]()
     if request.invite is not None:
-        wanted = team_to_join(config.data, request.invite)
+        try:
+            wanted = team_to_join(config.data, request.invite)
+        except OutdatedInvite as error:
+            wanted, notes = error.team, ["the invite is outdated, so this node keeps the team's newer secret"]
     elif request.name is not None:
         wanted, notes = team_to_create(config.data, request.name, request.private)
     else:
@@ -164,8 +167,6 @@ def _plan_team(request: Request, config: Config) -> TeamChange | None:
         )
     memberships = read_memberships(config)
     current, joined = memberships.teams.get(wanted.name), memberships.joined.get(wanted.name)
-    if current is not None and request.invite is not None and is_successor(wanted.secret, current.secret):
-        wanted, notes = current, ["the invite is outdated, so this node keeps the team's newer secret"]
     return TeamChange(memberships.with_team(wanted).teams[wanted.name], current, joined, tuple(notes))
 
 

@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 def swarm(ctx: click.Context) -> None:
     """Create, join and manage teams (private swarms).
 
-    A team is a group of nodes that share a secret. Teammates can download from each other any module that is listed
-    in their go.sum, including the team's private modules, even when the internet or your Git host is down. A node
-    stays in the public swarm when it joins a team.
+    A team is a group of nodes that share a secret. Teammates share public modules and the team's private modules,
+    even when the internet or your Git host is down. These commands change only the node's swarms. To set up a whole
+    machine, use `p2pmods init TEAM` or `p2pmods join INVITE`.
 
     Examples:
       p2pmods swarm create office  # on one machine; prints an invite
@@ -57,13 +57,15 @@ def swarm_create(name: str, private: str | None, data: Path | None) -> None:
 @click.argument("line", metavar="INVITE", nargs=-1, required=True)
 @data_option
 def swarm_join(line: tuple[str, ...], data: Path | None) -> None:
-    """Join a team with an invite.
+    """Join a team with an invite, or rejoin the public swarm.
 
     INVITE is printed by `p2pmods swarm create` and `p2pmods swarm invite`; NAME:SECRET works too. If the team
-    shares private modules, their patterns are added to your GOPRIVATE.
+    shares private modules, their patterns are added to your GOPRIVATE. Unlike `p2pmods join`, this does not start a
+    node, change GOPROXY or leave the public swarm.
 
     Examples:
       p2pmods swarm join office:vxxi4kabhqzg...
+      p2pmods swarm join public
     """
     from p2pmods.cli.commands.swarm import join
 
@@ -91,14 +93,19 @@ def swarm_invite(name: str, data: Path | None) -> None:
 @click.option(
     "--without",
     metavar="NODE",
-    help=with_default("Revoke the teammate with this node ID or ID prefix (see `p2pmods swarm list`).", "none"),
+    multiple=True,
+    help=with_default(
+        "Revoke the teammate with this node ID or ID prefix (see `p2pmods swarm list`). Can be repeated.", "none"
+    ),
 )
+@click.option("--online-only", is_flag=True, help="Exclude all offline teammates too. They then need the new invite.")
 @data_option
-def swarm_rotate(name: str, without: str | None, data: Path | None) -> None:
+def swarm_rotate(name: str, without: tuple[str, ...], online_only: bool, data: Path | None) -> None:
     """Revoke a lost machine or a leaked invite.
 
-    Replaces the team's secret and sends the new one to all connected teammates, except the one given with
-    --without. Teammates who are offline must join again with the new invite.
+    Replaces the team's secret and sends the new one to all teammates, except those given with --without. Teammates
+    who are offline get it when they return within 30 days, so name a lost machine even if it is offline. The node
+    must be running.
 
     Examples:
       p2pmods swarm rotate office --without fpqapaj7  # revoke a machine
@@ -106,14 +113,14 @@ def swarm_rotate(name: str, without: str | None, data: Path | None) -> None:
     """
     from p2pmods.cli.commands.swarm import rotate
 
-    rotate(name, data, without)
+    rotate(name, data, without, online_only=online_only)
 
 
 @swarm.command(name="list")
 @data_option
 @json_option
 def swarm_list(data: Path | None, as_json: bool) -> None:
-    """List this node's swarms and connected teammates.
+    """List this node's swarms and teammates.
 
     Also shows this node's address in each swarm and the private module patterns that each team shares.
 
@@ -129,13 +136,14 @@ def swarm_list(data: Path | None, as_json: bool) -> None:
 @click.argument("name", metavar="NAME")
 @data_option
 def swarm_leave(name: str, data: Path | None) -> None:
-    """Leave a team.
+    """Leave a team or the public swarm.
 
     Deletes the team's secret from this machine, and removes the patterns that were added to your GOPRIVATE for the
-    team.
+    team. After leaving the public swarm, the node shares only with its teams.
 
     Examples:
       p2pmods swarm leave office
+      p2pmods swarm leave public
     """
     from p2pmods.cli.commands.swarm import leave
 

@@ -9,17 +9,28 @@ from typing import TYPE_CHECKING
 from p2pmods.cli.client.load_settings import inherited_flags
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.terminal.output import HINT, split_hint
-from p2pmods.config.joined_swarms import Memberships, PrivateSwarm, new_secret, parse_invite
+from p2pmods.config.joined_swarms import Memberships, PrivateSwarm, is_successor, new_secret, parse_invite
 from p2pmods.config.settings import BY_KEY
 from p2pmods.config.sources import collect, parse_raw_value
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import parse_team_patterns, subtract_patterns, team_patterns_from_goprivate
 from p2pmods.config.values import PUBLIC_SWARM, SwarmSetting
-from p2pmods.errors import UsageError, printable
+from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import GoSettings
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+
+class OutdatedInvite(UserError):
+    """The invite is from before a rotation, and the node is already in `team`, which has the newer secret."""
+
+    def __init__(self, team: PrivateSwarm) -> None:
+        super().__init__(
+            f"the invite is from before the secret of team {team.name} was rotated\n"
+            "hint: ignore it, because this machine is already in the team with the new secret"
+        )
+        self.team = team
 
 
 def current_teams(data: Path) -> dict[str, PrivateSwarm]:
@@ -68,8 +79,18 @@ def team_to_join(directory: Path, invite_text: str) -> PrivateSwarm:
     """Return the team of a pasted invite. Raises UserError."""
     swarm = parse_invite(invite_text)
     old = current_teams(directory).get(swarm.name)
+    if old is not None and old.secret != swarm.secret and _is_former_secret(directory, swarm, old):
+        raise OutdatedInvite(old)
     if old is not None and not swarm.patterns:  # The invite is from an older version, or is `NAME:SECRET`.
         swarm = replace(swarm, patterns=old.patterns)
     if old is None or swarm.patterns != old.patterns:
         reject_public_patterns(directory, swarm.patterns, os.environ)
     return swarm
+
+
+def _is_former_secret(directory: Path, invited: PrivateSwarm, team: PrivateSwarm) -> bool:
+    from p2pmods.mesh.roster import read_roster  # Imported late, because they are slow to load.
+    from p2pmods.protocol.identity.swarm import Swarm
+
+    roster = read_roster(directory, Swarm(team.name, team.secret))
+    return is_successor(invited.secret, team.secret) or bool(roster.successors(Swarm(invited.name, invited.secret)))

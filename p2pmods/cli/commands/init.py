@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.client.load_settings import load_settings
 from p2pmods.cli.client.node_or_disk import connect_to_node
+from p2pmods.cli.client.version_check import other_running_version
 from p2pmods.cli.commands import build_cache
 from p2pmods.cli.commands.setup import apply_goproxy, node_url, plan_goproxy, print_messages
 from p2pmods.cli.go import goprivate
@@ -30,12 +31,13 @@ from p2pmods.cli.rollback import Rollback
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.lifecycle import start_service
 from p2pmods.cli.terminal.output import HINT, confirm, echo, echo_err, plural, split_hint, table, warn
-from p2pmods.config import setup_record
+from p2pmods.config import joined_swarms, setup_record
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.joined_swarms import PrivateSwarm, format_invite
 from p2pmods.control.verdict import PUBLIC, go_report
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import env_file
+from p2pmods.node.swarm_runner import has_custom_sumdb
 from p2pmods.store.datadir.prepare import delete, is_locked, reason_not_to_delete
 from p2pmods.suggested_commands import suggest
 
@@ -66,9 +68,11 @@ def init(request: Request, *, skip_confirmation: bool) -> None:
         echo()
     data = plan.service.config.data
     with _all_or_nothing(data) as rollback:
-        warnings = _change_swarms(plan, rollback)
+        is_old_node = other_running_version(data) is not None  # It may be unable to leave the public swarm.
+        warnings = [] if is_old_node else _change_swarms(plan, rollback)
         started = start_service(plan.service)
         rollback.add("undo the changes to the service", started.undo)
+        warnings += _change_swarms(plan, rollback) if is_old_node else []
         config = load_settings(request.flags, show_notices=False)  # The node may have moved to a free port.
         invite = None if plan.team is None else _connect_to_team(started.node, plan.team, request)
         warnings += _change_go_settings(plan, config, rollback)
@@ -133,16 +137,19 @@ def _delete_data(data: Path) -> None:
 
 def _change_swarms(plan: Plan, rollback: Rollback) -> list[str]:
     """Join the team, and join or leave the public swarm. Return warnings."""
-    data, notes = plan.service.config.data, list[str]()
-    if plan.team is not None:
-        wanted, joined, notes = plan.team.wanted, plan.team.joined, list(plan.team.notes)
-        if wanted != plan.team.current:
-            # A rotated secret is kept, because the old one is revoked and a node never returns to it.
-            before = joined and replace(joined, secret=wanted.secret)
-            rollback.add(f"undo the changes to team {wanted.name}", partial(_set_team, data, wanted.name, before))
-            notes += _set_team(data, wanted.name, wanted)
+    config, team = plan.service.config, plan.team
+    data, notes = config.data, list(team.notes if team else ())
+    # A rotated secret is kept, because the old one is revoked and a node never returns to it.
+    if team is None or team.current is None or team.current.secret == team.wanted.secret:
+        rollback.keep_file(data / joined_swarms.FILE_NAME)
+    if team is not None and team.wanted != team.current:
+        name, before = team.wanted.name, team.joined and replace(team.joined, secret=team.wanted.secret)
+        rollback.add(f"undo the changes to team {name}", partial(_set_team, data, name, before))
+        notes += _set_team(data, name, team.wanted)
     if plan.public is not None:
-        rollback.add("undo the change to the public swarm", partial(_set_public, data, is_member=not plan.public))
+        if plan.public or not has_custom_sumdb(config):  # Otherwise the node could never be in the public swarm.
+            undo = partial(_set_public, data, is_member=not plan.public)
+            rollback.add("undo the change to the public swarm", undo)
         _set_public(data, is_member=plan.public)
     return [f"warning: {note}" for note in notes]
 

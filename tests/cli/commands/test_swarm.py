@@ -124,7 +124,7 @@ async def test_rotate_sends_the_secret_to_online_teammates_and_others_rejoin(
         assert parse_invite(shown).secret == parse_invite(new).secret != parse_invite(old).secret
         assert "Joined team office" in (await cat.run("swarm", "join", new)).out, "it replaces the old secret"
         refused = await ann.run("swarm", "join", old)
-        assert "in a different team with that name" in refused.err, "the old invite no longer works"
+        assert "was rotated" in refused.err, "the old invite no longer works"
         for without in ("", "zzz"):  # An unset shell variable must revoke nobody and change no secret.
             result = await ann.run("swarm", "rotate", "office", "--without", without)
             assert (result.status in (1, 2), result.out, is_one_error(result.err)) == (True, "", True)
