@@ -51,7 +51,7 @@ class NodeCommands(StoreCommands):
         is_scanned: Callable[[], bool],
         build_status: Callable[[StoreCommands], StatusReport],
         cooldown_report: Callable[[ModuleVersion], Awaitable[CooldownReport | None]],
-        module_cache: ModuleCache | None = None,
+        module_cache: ModuleCache | None,
     ) -> None:
         super().__init__(
             store,

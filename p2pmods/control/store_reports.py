@@ -124,7 +124,7 @@ def why_report(store: Store, module: ModuleVersion, cooldown: CooldownReport | N
     }
 
 
-def held_report(store: Store, text: str, is_public: Callable[[str], bool] = lambda _path: True) -> SearchReport:
+def held_report(store: Store, text: str, is_public: Callable[[str], bool]) -> SearchReport:
     """Return the cached versions whose PATH@VERSION contains `text`, or the newest if it is empty. Blocks."""
     count, rows = store.search(text, MAX_LISTED)
     return {

@@ -156,10 +156,3 @@ class JoinReport(TypedDict):
     addresses: list[str]  # where teammates can reach this node
     problem: str | None  # why the node is not connected to its swarms
     notes: NotRequired[list[str]]  # why some of the team's patterns share nothing
-
-
-class RotateReport(TypedDict):
-    """The response to `POST rotate/NAME`."""
-
-    out: str | None  # the ID of the revoked member
-    told: dict[str, str | None]  # for each other member, None or why it did not receive the new secret

@@ -303,12 +303,12 @@ class Store:
         """
         return self._core.rows.filter_unproven([module for module in modules if not self._core.marks.lookup(module)])
 
-    def watch(self, on_change: Callable[[Iterable[FileKey]], None] | None) -> None:
+    def watch(self, on_change: Callable[[Iterable[FileKey]], None]) -> None:
         """Register `on_change` to receive the keys of changed rows, for both the store and the module cache.
 
         It may be called from any thread.
         """
-        self._core.rows.watchers = () if on_change is None else (*self._core.rows.watchers, on_change)
+        self._core.rows.watchers += (on_change,)
 
     def unwatch(self, on_change: Callable[[Iterable[FileKey]], None]) -> None:
         """Stop calling `on_change`."""

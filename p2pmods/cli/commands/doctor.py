@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
+    from p2pmods.config.setup_record import SetupRecord
     from p2pmods.reports.local import DoctorCheck, DoctorReport
     from p2pmods.reports.status import GoReport, StatusReport
 
@@ -229,6 +230,11 @@ def check_goproxy(
         if os.environ.get("GOPROXY"):
             return fixable("GOPROXY", f"{text}, because the variable overrides Go's settings", "unset GOPROXY")
         return fixable("GOPROXY", text, suggest(f"setup{' --strict' * record.strict}"))
+    return _check_set_up_node(config, record, node, on_demand=on_demand)
+
+
+def _check_set_up_node(config: Config, record: SetupRecord, node: RunningNode | None, *, on_demand: bool) -> Finding:
+    """Check that the node is where `setup` has pointed the `go` command."""
     if node is None and not on_demand:
         start = start_hint(config.data)
         if settings_for(config.data) is None:

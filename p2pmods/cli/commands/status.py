@@ -100,10 +100,12 @@ def with_verdict(report: StatusReport, data: Path) -> StatusReport:
 def _saved_swarms(data: Path) -> list[SwarmReport]:
     """Return the swarms that the node will join when it starts, or none if its settings cannot be read."""
     try:
-        saved = read_memberships(load_settings({"data": str(data)}, show_notices=False))
+        config = load_settings({"data": str(data)}, show_notices=False)
+        saved = read_memberships(config)
     except UserError:
         return []
-    patterns = [(PUBLIC, "")] * saved.public + [(name, str(team.patterns)) for name, team in saved.teams.items()]
+    is_public = saved.public and config.mesh and config.sumdb is not None and config.sumdb.is_public
+    patterns = [(PUBLIC, "")] * is_public + [(name, str(team.patterns)) for name, team in saved.teams.items()]
     return [{"name": name, "members": 0, "address": None, "patterns": text} for name, text in patterns]
 
 
