@@ -100,7 +100,7 @@ def limited(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[LimitedS
     created: list[LimitedStore] = []
     limits = limits_of(request)
     store = Store.open(
-        tmp_path / "data", clock=lambda: created[0].now if created else 0.0, limits=limits.get("store")
+        tmp_path / "data", clock=lambda: created[0].now if created else 0.0, limits=limits.get("store", StoreLimits())
     )
     created.append(LimitedStore(store, limits.get("maintenance")))
     created[0].fill()

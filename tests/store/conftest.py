@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from tests.world import limits_of
 
@@ -36,6 +37,6 @@ def data(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def store(request: pytest.FixtureRequest, data: Path, clock: Clock) -> Iterator[Store]:
-    opened = Store.open(data, clock=clock, limits=limits_of(request).get("store"))
+    opened = Store.open(data, clock=clock, limits=limits_of(request).get("store", StoreLimits()))
     yield opened
     opened.close()

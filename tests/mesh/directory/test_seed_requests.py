@@ -50,7 +50,7 @@ class ReplicationHarness:
     slow: dict[str, float] = field(default_factory=dict)  # seconds until each node responds
     requests: list[tuple[str, tuple[str, ...]]] = field(default_factory=list)
     answer: Any = None
-    limits: SeedLimits | None = None
+    limits: SeedLimits = field(default_factory=SeedLimits)
 
     def __post_init__(self) -> None:
         self.own_record = SimpleNamespace(seeds=frozenset())

@@ -143,7 +143,7 @@ class DirectoryHarness:
             lambda name: key_of_name(SWARM, name),
             self.policy,
             LeafIndex(self.advertiser, holdings.book, Random(3), DirectoryLimits()),
-            limits,
+            limits or DirectoryLimits(),
         )
         self.client = DirectoryClient(
             ANN,

@@ -144,7 +144,7 @@ async def test_request_over_a_link_succeeds_or_fails(case: Case) -> None:
 async def test_new_link_is_reported_to_the_machine(case: Case) -> None:
     assert await case.act(DialEndpoint(ENDPOINT)) == []
     case.links.response = ACK
-    assert await case.act(DialEndpoint(ENDPOINT)) == [("met", "bob")]
+    assert await case.act(DialEndpoint(ENDPOINT)) == [("on_connected", "bob")]
 
 
 async def test_notice_is_sent_over_a_link(case: Case) -> None:

@@ -69,7 +69,7 @@ def make_home(
         key_for,
         is_uplink_slow,
         fetcher_bans or BanList(duration=SHORT_BAN_DURATION),
-        limits,
+        limits or DirectoryLimits(),
     )
 
 

@@ -28,6 +28,7 @@ class AdvertNetwork:
     """One provider, Ann, and the homes that she advertises to. Time advances in steps."""
 
     def __init__(self, directors: list[str], limits: DirectoryLimits | None = None) -> None:
+        limits = limits or DirectoryLimits()
         self.view = Rendezvous(directors)
         self.ann = Advertiser(b"session1", ANN.record, self.view, limits)
         self.homes = {home: ProviderRecords(Random(1), limits) for home in HOMES}

@@ -35,8 +35,9 @@ posix = pytest.mark.posix("POSIX permissions and links")
 LOCK_HOLDER_SCRIPT = """
 import sys
 from pathlib import Path
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
-store = Store.open(Path(sys.argv[1]))
+store = Store.open(Path(sys.argv[1]), limits=StoreLimits())
 print("open", flush=True)
 sys.stdin.read()
 """
