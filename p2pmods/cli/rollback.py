@@ -55,7 +55,7 @@ class Rollback:
     def run(self) -> list[str]:
         """Run all actions, the latest first, and return a message for each that failed. Ctrl-C has no effect."""
         failures = []
-        with _uninterrupted():
+        with uninterrupted():
             while self._actions:
                 description, action = self._actions.pop()
                 try:
@@ -75,7 +75,7 @@ def _read(path: Path) -> bytes | None:
 
 
 @contextmanager
-def _uninterrupted() -> Iterator[None]:
+def uninterrupted() -> Iterator[None]:
     """Discard termination signals. This uses a handler, because a restarted node would inherit SIG_IGN."""
     numbers = ALL_TERMINATION_SIGNALS if threading.current_thread() is threading.main_thread() else ()
     handlers = {number: signal.signal(number, lambda *_: None) for number in numbers}

@@ -38,7 +38,7 @@ from p2pmods.control.verdict import PUBLIC, go_report
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import env_file
 from p2pmods.node.swarm_runner import has_custom_sumdb
-from p2pmods.store.datadir.prepare import delete, is_locked, reason_not_to_delete
+from p2pmods.store.datadir.prepare import delete, is_locked
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
@@ -130,9 +130,7 @@ def _all_or_nothing(data: Path) -> Iterator[Rollback]:
 def _delete_data(data: Path) -> None:
     """Delete a data directory that this command created, unless it still records changes to Go's settings."""
     if data.is_dir() and not (data / setup_record.FILE_NAME).exists():
-        names = [path.name for path in data.iterdir()]
-        if names in ([], [".gitignore"]) or reason_not_to_delete(data) is None:
-            delete(data)
+        delete(data)
 
 
 def _change_swarms(plan: Plan, rollback: Rollback) -> list[str]:
