@@ -52,10 +52,7 @@ def ensure_free_port(flags: Mapping[str, object]) -> None:
     echo_err(
         f"p2pmods: port {old_port} is in use by another user or program, so your node uses port {port} from now on"
     )
-    try:
-        _move_goproxy(data, old_port, port)
-    except UserError as error:
-        warn(f"GOPROXY still points to port {old_port}: {error}\nhint: run `{suggest('setup')}` again")
+    move_goproxy(data, old_port, port)
 
 
 def replacement_port(flags: Mapping[str, object]) -> int | None:
@@ -108,8 +105,15 @@ def _current_port(data: Path) -> int:
     return read_port(data / LISTEN_PORT_FILE) or DEFAULT_PORT
 
 
+def move_goproxy(data: Path, old_port: int, new_port: int) -> None:
+    """Point GOPROXY at the new port, unless the user has changed it since `setup`. A failure prints a warning."""
+    try:
+        _move_goproxy(data, old_port, new_port)
+    except UserError as error:
+        warn(f"GOPROXY still points to port {old_port}: {error}\nhint: run `{suggest('setup')}` again")
+
+
 def _move_goproxy(data: Path, old_port: int, new_port: int) -> None:
-    """Point GOPROXY at the new port, unless the user has changed it since `setup`. Raises UserError."""
     record = read_setup_record(data)
     if record is None or record.node != f"http://{DEFAULT_HOST}:{old_port}":
         return

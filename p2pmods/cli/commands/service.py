@@ -18,7 +18,7 @@ from p2pmods.cli.client.load_settings import (
     version_check_pending,
 )
 from p2pmods.cli.client.version_check import warn_if_node_differs
-from p2pmods.cli.listen_port import ensure_free_port
+from p2pmods.cli.listen_port import ensure_free_port, move_goproxy
 from p2pmods.cli.service.activation import activate, held_address
 from p2pmods.cli.service.lifecycle import (
     check_not_leased,
@@ -48,6 +48,7 @@ from p2pmods.cli.service.settings import (
 from p2pmods.cli.service.systemd_unit import find_systemd_unit, restart_unit
 from p2pmods.cli.terminal.output import date, duration, echo, echo_json, table, warn
 from p2pmods.config.setup_record import read_setup_record
+from p2pmods.config.values import DEFAULT_HOST
 from p2pmods.errors import UserError
 from p2pmods.store.datadir.node_leases import is_leased
 from p2pmods.suggested_commands import suggest
@@ -169,6 +170,8 @@ def status(*, as_json: bool) -> int:
             "running": node is not None,
             "since": since,
             "data": str(data),
+            "socket": None if held is None else str(held),
+            "background": settings is not None and settings.is_background,
         }
         echo_json(report)
     else:
@@ -217,7 +220,7 @@ def stop(data: Path | None) -> None:
 
 def _explain_next_start(data: Path) -> None:
     """Print what starts the service's stopped node, and what happens to `go` until then."""
-    if held_address(data) is not None:
+    if (held := held_address(data)) is not None and _goproxy_port(data) in (None, held.port):
         echo("The service will start it again at the next request from `go`, or at your next login.")
         echo(f"hint: stop uploads with `{suggest('pause')}`, or turn p2pmods off with `p2pmods service remove`")
         return
@@ -246,10 +249,27 @@ def restart(data: Path | None) -> None:
     echo(f"{'Started' if old is None else 'Restarted'} the node. It is running at {node.api}.")
     if old is not None and is_used:
         echo(_WAS_IN_USE)
-    record = read_setup_record(directory)
-    if record is not None and urlsplit(record.node).port != urlsplit(node.api).port:
+    _follow_with_goproxy(directory, node)
+
+
+def _follow_with_goproxy(data: Path, node: RunningNode) -> None:
+    """If the `listen` setting has moved the node away from the port in GOPROXY, update GOPROXY or warn."""
+    old_port, new = _goproxy_port(data), urlsplit(node.api)
+    if old_port is None or new.port is None or old_port == new.port:
+        return
+    if new.hostname == DEFAULT_HOST:
+        move_goproxy(data, old_port, new.port)
+    if (record := read_setup_record(data)) is not None and urlsplit(record.node).port != new.port:
         setup = suggest("setup --strict" if record.strict else "setup")
-        warn(f"GOPROXY still points to {record.node}\nhint: update it with `{setup}`")
+        warn(f"GOPROXY does not point to {node.api}\nhint: update it with `{setup}`")
+
+
+def _goproxy_port(data: Path) -> int | None:
+    """Return the port that `setup` put into GOPROXY, if any."""
+    with suppress(UserError, ValueError):
+        if (record := read_setup_record(data)) is not None:
+            return urlsplit(record.node).port
+    return None
 
 
 def _restart_other_unit(node: RunningNode, data: Path) -> RunningNode:

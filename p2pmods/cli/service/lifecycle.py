@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
 
+START_TIMEOUT: Final = 20.0  # Seconds in which a service manager's node must lock the data directory.
 STOP_TIMEOUT: Final = 360.0  # Seconds. Longer than a stopping node waits for downloads (see `ServerLimits`).
 STOP_NOTICE_DELAY: Final = 3.0  # Seconds until the user is told why stopping is taking a while.
 POLL_INTERVAL: Final = 0.1  # Seconds between checks on the node.
@@ -179,9 +180,11 @@ def _restore(before: ServiceSettings | None, *, was_running: bool) -> None:
         write_settings(before)
     elif before is not None:
         install_service(before)
-        wait_for_node(before)
-        if not was_running:
-            stop_running_node(before.data)
+        if was_running:
+            wait_for_node(before)
+        else:
+            with suppress(UserError):  # It may have been stopped because it cannot start.
+                stop_node(wait_for_node(before), before.data)
     else:
         remove_service()
 
@@ -201,10 +204,11 @@ def restart_service(settings: ServiceSettings) -> RunningNode:
 
 def wait_for_node(settings: ServiceSettings) -> RunningNode:
     """Wait for the service's node to respond. Raises UserError, with the cause from its log if possible."""
-    data, deadline = settings.data, time.monotonic() + LIMITS.start_timeout
+    data, started = settings.data, time.monotonic()
     while (node := find_node(data) or activate(data)) is None:
-        has_failed = settings.is_background and Background.has_exited() and not is_locked(data)
-        if has_failed or time.monotonic() > deadline:
+        waited = time.monotonic() - started
+        seems_gone = Background.has_exited() if settings.is_background else waited > START_TIMEOUT
+        if (seems_gone and not is_locked(data)) or waited > LIMITS.start_timeout:
             raise start_failure(data)
         time.sleep(POLL_INTERVAL)
     return node

@@ -16,10 +16,10 @@ import tempfile
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, ClassVar, Final, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TextIO
 from xml.sax.saxutils import escape
 
-from p2pmods.cli.service.log_file import LOG_FILE
+from p2pmods.cli.service.log_file import LOG_FILE, open_log
 from p2pmods.cli.service.settings import settings_file
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.errors import UserError, printable
@@ -384,9 +384,9 @@ class Background:
         make_data_directory(data)
         flags = getattr(subprocess, "CREATE_NO_WINDOW", 0) | getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)
         with ExitStack() as stack:
-            output: IO[bytes] | int = subprocess.DEVNULL
+            output: TextIO | int = subprocess.DEVNULL
             with suppress(OSError):  # The node opens the log itself. This catches only the errors before that.
-                output = stack.enter_context((data / LOG_FILE).open("ab"))
+                output = stack.enter_context(open_log(data / LOG_FILE))
             process = subprocess.Popen(
                 [program, *node_arguments()],
                 stdin=subprocess.DEVNULL,

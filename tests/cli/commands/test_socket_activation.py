@@ -153,6 +153,22 @@ async def test_after_a_change_of_listen_the_node_serves_both_ports(world: World,
             assert (await client.get(f"http://{address}/example.com/greet/@v/v1.0.0.mod")).status_code == 200
 
 
+@pytest.mark.go
+def test_restart_moves_the_socket_and_goproxy_to_a_new_listen_port(
+    home: Path, systemctl_log: Path, go_command: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    data = home / "data"
+    monkeypatch.setenv("P2PMODS_DATA", str(data))
+    monkeypatch.setattr(lifecycle, "wait_for_node", lambda _settings: SimpleNamespace(api="http://127.0.0.1:4001"))
+    write_settings(ServiceSettings({"data": str(data)}, {}, Address("127.0.0.1", 4000)))
+    service_manager().install(Path(sys.executable), Address("127.0.0.1", 4000))
+    assert p2pmods_in_process("setup", "--listen", "127.0.0.1:4000").status == 0
+    (data / "config.toml").write_text('listen = "127.0.0.1:4001"\n')
+    assert p2pmods_in_process("restart").status == 0
+    assert "ListenStream=127.0.0.1:4001" in (home / ".config" / "systemd" / "user" / "p2pmods.socket").read_text()
+    assert subprocess.check_output([go_command, "env", "GOPROXY"], text=True).startswith("http://127.0.0.1:4001")
+
+
 def test_a_socket_that_is_open_to_the_lan_is_not_served_without_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket() as listener:
         listener.bind(("0.0.0.0", 0))  # Never listening, so nothing can connect.
