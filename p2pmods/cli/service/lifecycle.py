@@ -20,6 +20,7 @@ from p2pmods.cli.client.limits import LIMITS
 from p2pmods.cli.client.load_settings import data_directory_from_flags, load_service_settings
 from p2pmods.cli.client.version_check import other_running_version
 from p2pmods.cli.listen_port import ensure_free_port
+from p2pmods.cli.rollback import uninterrupted
 from p2pmods.cli.service.activation import activate, can_be_held, held_address
 from p2pmods.cli.service.log_file import start_failure
 from p2pmods.cli.service.managers import Background, manager_of, service_manager
@@ -137,7 +138,8 @@ def start_service(plan: ServicePlan) -> StartedService:
         node = wait_for_node(settings)
     except BaseException:
         try:
-            undo()
+            with uninterrupted():
+                undo()
         except (UserError, OSError) as error:
             warn(f"cannot restore the previous state of the service: {error}")
         raise
