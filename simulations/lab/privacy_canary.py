@@ -124,7 +124,8 @@ def search_for_canaries(lab: Lab, base: Path, go: Path, environ: Mapping[str, st
         capturing(lab.router, packets, environ),
         ExitStack() as stack,
     ):
-        shells = [Shell(machine, _THROUGH_NODE | {"GONOSUMDB": _pattern(PRIVATE)}) for machine in machines[:3]]
+        variables = {**services.environ, **_THROUGH_NODE, "GONOSUMDB": _pattern(PRIVATE)}
+        shells = [Shell(machine, variables) for machine in machines[:3]]
         for machine in machines[:3]:
             stack.enter_context(
                 running_node(machine, services, "--private", _pattern(PRIVATE) * (machine is machines[0]))
@@ -150,7 +151,7 @@ _THROUGH_NODE: Final = {"GONOPROXY": "none", "GOSUMDB": sumdb.verifier_key()}
 
 def _private_by_env_file(machine: Machine, services: ExternalServices, stack: ExitStack) -> None:
     """Test a node that runs without a `go` command, and must read what `go env -w` wrote before it started."""
-    shell = _shell_without_patterns(machine, SERVICE)
+    shell = _shell_without_patterns(machine, services, SERVICE)
     go_env_w(machine, _pattern(SERVICE))
     no_go = {"PATH": _PATH_WITHOUT_GO, NO_GO_VARIABLE: "1"}
     stack.enter_context(running_node(machine, services, "--upstream", f"{UPSTREAM_URL},direct", **no_go))
@@ -161,7 +162,7 @@ def _private_by_env_file(machine: Machine, services: ExternalServices, stack: Ex
 
 def _private_while_running(machine: Machine, services: ExternalServices, stack: ExitStack) -> None:
     """Test a request that arrives as soon as `go env -w` has returned."""
-    shell = _shell_without_patterns(machine, TYPED)
+    shell = _shell_without_patterns(machine, services, TYPED)
     stack.enter_context(running_node(machine, services, "--upstream", f"{UPSTREAM_URL},direct"))
     wait_until(lambda: has_peers(machine, 1), DISCOVERY_TIMEOUT)
     shell.go("mod", "download", str(CONTROL))
@@ -171,7 +172,7 @@ def _private_while_running(machine: Machine, services: ExternalServices, stack: 
 
 def _private_by_shell(machine: Machine, services: ExternalServices, stack: ExitStack) -> None:
     """Test a pattern that is set only in the shell. The files that it matches must stay private after a restart."""
-    _shell_without_patterns(machine, SHELL)
+    _shell_without_patterns(machine, services, SHELL)
     upstream = ("--upstream", f"{UPSTREAM_URL},direct")
     variables = {**services.environ, "GOPRIVATE": _pattern(SHELL), "GOSUMDB": sumdb.verifier_key()}
     with running_node(machine, services, *upstream):
@@ -190,10 +191,10 @@ def _private_by_shell(machine: Machine, services: ExternalServices, stack: ExitS
         wait_proven(machine)
 
 
-def _shell_without_patterns(machine: Machine, module: ModuleVersion) -> Shell:
+def _shell_without_patterns(machine: Machine, services: ExternalServices, module: ModuleVersion) -> Shell:
     """Return a shell in a project that requires `module`. Only the node consults the checksum database, not `go`."""
     write_project(machine.directory / "work", {module.path: module.version})
-    return Shell(machine, _THROUGH_NODE | {"GOSUMDB": "off"})
+    return Shell(machine, {**services.environ, **_THROUGH_NODE, "GOSUMDB": "off"})
 
 
 def go_env_w(machine: Machine, patterns: str) -> None:
