@@ -266,6 +266,12 @@ class Memberships:
             return dict(self.joined)
         return {**self.joined, team.name: team}
 
+    @property
+    def all_teams(self) -> list[PrivateSwarm]:
+        """All teams, including one that `teams` omits. An earlier team has priority for a private path."""
+        teams, configured = list(self.teams.values()), self.configured
+        return teams if configured is None or configured in teams else [*teams, configured]
+
     def with_public(self, *, is_member: bool) -> Memberships:
         """Return the memberships after joining or leaving the public swarm.
 
@@ -275,8 +281,32 @@ class Memberships:
         return replace(self, public_choice=None if is_member and self.setting.secret is None else is_member)
 
     def with_team(self, new: PrivateSwarm) -> Memberships:
-        """Return the memberships after joining `new`. Raises UserError, as `with_joined_swarm` does."""
-        old, new = self.teams.get(new.name), with_joined_swarm(self.teams, new, self.setting)[new.name]
+        """Return the memberships after joining `new`.
+
+        `new` replaces a team of the same name if it has the same secret or that secret's successor. If the secret is
+        the same and `new` has no addresses, the old addresses are kept.
+
+        Raises UserError if another team has that name, or if the node has already joined MAX_SWARMS teams.
+        """
+        old = self.teams.get(new.name)
+        if old is not None and new.secret != old.secret and not is_successor(old.secret, new.secret):
+            cause = "a different team with that name, or the invite is from before its secret was changed"
+            if new.name not in self.joined:
+                raise UserError(
+                    f"cannot join team {new.name}: the `swarm` setting has {cause}\n"
+                    "hint: change that setting, or use another team name"
+                )
+            raise UserError(
+                f"cannot join team {new.name}: this node is in {cause}\n"
+                f"hint: to switch teams, first run `{suggest(f'swarm leave {new.name}')}`"
+            )
+        if new.name not in self.joined and len(self.joined) >= MAX_SWARMS:
+            raise UserError(
+                f"cannot join team {new.name}: a node can be in at most {MAX_SWARMS} teams\n"
+                f"hint: leave one first with `{suggest('swarm leave NAME')}`"
+            )
+        if old is not None and old.secret == new.secret and not new.peers:
+            new = replace(new, peers=old.peers)
         current = self if old is None or old.secret == new.secret else self.with_secret(old, new)
         return replace(current, joined={**self.joined, new.name: new})
 
@@ -362,35 +392,3 @@ def read_joined_swarms(data: Path) -> dict[str, PrivateSwarm]:
 def write_joined_swarms(data: Path, swarms: Iterable[PrivateSwarm]) -> None:
     """Replace the joined teams in DATA/swarms.json. Raises UserError."""
     replace(Memberships.read(data), joined={swarm.name: swarm for swarm in swarms}).write(data)
-
-
-def with_joined_swarm(
-    swarms: dict[str, PrivateSwarm], new: PrivateSwarm, setting: SwarmSetting
-) -> dict[str, PrivateSwarm]:
-    """Return `swarms` with `new` added.
-
-    `new` replaces a team of the same name if it has the same secret or that secret's successor. If the secret is the
-    same and `new` has no addresses, the old addresses are kept. `setting` is the node's `swarm` setting.
-
-    Raises UserError if another team has that name, or if the node is already in MAX_SWARMS teams.
-    """
-    old = swarms.get(new.name)
-    if old is not None and new.secret != old.secret and not is_successor(old.secret, new.secret):
-        cause = "a different team with that name, or the invite is from before its secret was changed"
-        if new.name == setting.name:
-            raise UserError(
-                f"cannot join team {new.name}: the `swarm` setting has {cause}\n"
-                "hint: change that setting, or use another team name"
-            )
-        raise UserError(
-            f"cannot join team {new.name}: this node is in {cause}\n"
-            f"hint: to switch teams, first run `{suggest(f'swarm leave {new.name}')}`"
-        )
-    if old is None and len(swarms) >= MAX_SWARMS:
-        raise UserError(
-            f"cannot join team {new.name}: a node can be in at most {MAX_SWARMS} teams\n"
-            f"hint: leave one first with `{suggest('swarm leave NAME')}`"
-        )
-    if old is not None and old.secret == new.secret and not new.peers:
-        new = replace(new, peers=old.peers)
-    return {**swarms, new.name: new}

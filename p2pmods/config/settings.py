@@ -271,7 +271,7 @@ class Config:
     )
     peers: tuple[Address, ...] = setting(
         values.parse_peers,
-        "HOST or HOST:PORT, with commas between peers (`p2pmods status` on a peer shows its address)",
+        "HOST or HOST:PORT, with commas between peers (`p2pmods peers` on a peer shows its address)",
         default=(),
         option=Flag(
             "--peer", "HOST", "Connect to this peer (HOST or HOST:PORT); repeatable.", "none", is_repeated=True
@@ -377,7 +377,7 @@ class Config:
     )
     signers: tuple[str, ...] = setting(  # Empty means all teammates.
         values.parse_signers,
-        "a comma-separated list of full node IDs, as `p2pmods status` shows on each machine",
+        "a comma-separated list of full node IDs, as `p2pmods status --verbose` shows on each machine",
         default=(),
         may_be_empty=True,
         unset="all teammates",

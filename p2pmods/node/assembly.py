@@ -80,6 +80,7 @@ async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_statu
             swarms.on_change = partial(_save_node_file, parts)
             task_status.started(_node_handle(parts))
     finally:
+        swarms.on_change = lambda: None  # a mesh that stops from now on must not bring node.json back
         remove_node_file(parts.context.config.data)
         with trio.CancelScope(shield=True, deadline=trio.current_time() + SHUTDOWN_TIMEOUT):
             for step in (swarms.graceful_leave, parts.ingest.write_behind.wait_empty):

@@ -27,6 +27,7 @@ from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, Address, SwarmSetting
 from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.errors import UserError
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
+from p2pmods.mesh.discovery.known_peers import KnownPeers
 from p2pmods.mesh.discovery.ports import PORT_FILE, open_sockets, save_port
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.mesh import directories
@@ -99,7 +100,7 @@ class Swarms:
             log.warning("failed to load teams; not joining them or the public swarm", reason=str(error))
             self._memberships = Memberships(config.swarm, public_choice=False)
         # Do this before any task starts, so that none can leak these paths.
-        privacy.set_shared(SharedPaths.from_config(config, self._memberships.teams.values()))
+        privacy.set_shared(SharedPaths.from_config(config, self._memberships.all_teams))
         self._runners: list[SwarmRunner] = []
         # during a rotation, maps the old setting to the new one
         self._successors: dict[SwarmSetting, SwarmSetting] = {}
@@ -250,7 +251,7 @@ class Swarms:
             await self._apply(memberships.without_team(name))
             if team not in self._wanted():
                 await self.rotation.forget(name)
-                await trio.to_thread.run_sync(remove_tree, swarm_directory(self._config.data, team))
+                await trio.to_thread.run_sync(self._delete_files, team)
             return True
 
     def invite_for(self, name: str) -> PrivateSwarm | None:
@@ -303,7 +304,7 @@ class Swarms:
             self._successors.pop(old.setting, None)
             await self._update_meshes()
             if old.setting not in self._wanted():  # the user may have left and rejoined with the old invite
-                await trio.to_thread.run_sync(remove_tree, swarm_directory(self._config.data, old.setting))
+                await trio.to_thread.run_sync(self._delete_files, old.setting)
 
     # Keeping the meshes in step with the memberships. The caller holds the lock.
 
@@ -312,7 +313,7 @@ class Swarms:
 
     async def _save(self, memberships: Memberships) -> None:
         """Write the memberships to disk, and update the private paths that the teams share. Raises UserError."""
-        shared = SharedPaths.from_config(self._config, memberships.teams.values())
+        shared = SharedPaths.from_config(self._config, memberships.all_teams)
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(memberships.write, self._config.data)
             await trio.to_thread.run_sync(self._privacy.set_shared, shared)
@@ -373,6 +374,12 @@ class Swarms:
         except OSError as error:
             raise UserError(f"cannot create {directory}: {error.strerror or error}") from error
         return directory
+
+    def _delete_files(self, swarm: SwarmSetting) -> None:
+        """Delete the files of a mesh that has stopped, whether or not it had the main port. Blocks."""
+        remove_tree(swarm_directory(self._config.data, swarm))
+        with suppress(OSError):
+            KnownPeers(self._config.data, swarm_identity(swarm).discovery_tag).path.unlink()
 
     async def _update_meshes(self, required: SwarmSetting | None = None) -> None:
         """Stop and start meshes until they match the memberships.

@@ -47,11 +47,10 @@ class WithdrawalReports:
 
     def send(self, module: ModuleVersion, senders: set[str]) -> None:
         """Report `module` to the peers that sent it, and to those that the directory lists as having its zip."""
-        for index, mesh in enumerate(self._meshes()):
+        for mesh in self._meshes():
             if mesh.policy.may_ask(module.path) and not mesh.lookups.is_alone:
                 self._notify(mesh, module, senders)
-                # Nodes advertise their stores only in their first swarm, so other directories list no holders.
-                if index == 0 and mesh.policy.may_look_up(module.path):
+                if mesh.policy.may_look_up(module.path):
                     self._nursery.start_soon(self._notify_holders, mesh, module, senders)
 
     async def _notify_holders(self, mesh: Mesh, module: ModuleVersion, notified: set[str]) -> None:

@@ -300,6 +300,11 @@ def test_a_team_that_is_joined_and_in_the_setting_never_returns_to_an_old_secret
     assert unaware.without_team("office").teams["office"].secret == unaware.teams["office"].secret != OFFICE.secret
 
 
+def test_private_paths_in_the_setting_count_even_if_another_team_has_the_same_name() -> None:
+    other = PrivateSwarm("office", bytes(32))
+    assert Memberships(parse_swarm_setting(format_invite(TEAM)), {"office": other}).all_teams == [other, TEAM]
+
+
 def test_a_team_in_the_setting_replaces_the_public_swarm_even_if_that_was_once_rejoined() -> None:
     rejoined = Memberships().with_public(is_member=False).with_public(is_member=True)
     assert rejoined.public

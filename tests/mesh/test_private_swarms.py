@@ -343,7 +343,7 @@ async def test_a_private_path_is_in_no_message_to_another_swarm(
 async def test_private_path_is_never_sent_to_a_home(world: World, cluster: Cluster) -> None:
     """A home would pass it on to its upstream.
 
-    Here the team is the first swarm, and an older member has no patterns.
+    Here an older member has no patterns.
     """
     world.publish()
     bob = await cluster.start("bob", swarm="public", offline=True)

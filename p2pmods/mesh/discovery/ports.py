@@ -37,7 +37,11 @@ class Sockets:
 
     def duplicate(self) -> Sockets:
         """Return the same sockets with new descriptors, which keep the port bound after `close`. Raises OSError."""
-        return Sockets(self.port, tuple(sock.dup() for sock in self.tcp), tuple(sock.dup() for sock in self.udp))
+        with contextlib.ExitStack() as stack:
+            tcp = tuple(stack.enter_context(sock.dup()) for sock in self.tcp)
+            udp = tuple(stack.enter_context(sock.dup()) for sock in self.udp)
+            stack.pop_all()
+        return Sockets(self.port, tcp, udp)
 
     def close(self) -> None:
         for sock in (*self.tcp, *self.udp):
