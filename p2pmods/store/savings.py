@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.gomod.module import FileKind
 from p2pmods.store.types import FileTraffic
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.util.bounded_dict import BoundedDict
@@ -44,6 +45,8 @@ class Savings:
         `in_advance` means that `p2pmods get` requested it. That download and the first build that uses the file
         replace a single download by `go`, so they count once.
         """
+        if key.kind is FileKind.INFO:
+            return  # The node may have made it up, or received it with another file.
         if source is SourceKind.PEER:
             self._counters.add(_PEERS, 1, size)
         if source not in _CACHES:
