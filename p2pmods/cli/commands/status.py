@@ -227,10 +227,15 @@ def _private_rows(private: PrivacyReport | None) -> list[tuple[str, str]]:
     """Return the rows for the effective private patterns. Older nodes send None."""
     if private is None:
         return []
-    configured = [printable(private["patterns"], 500)] if private["patterns"] else []
+    configured = [_patterns_text(private["patterns"])] if private["patterns"] else []
     origin = "remembered from GOPRIVATE in an earlier command, or from a team you left"
-    remembered = [f"{printable(text, 500)} ({origin})" for text in private["shells"]]
+    remembered = [f"{_patterns_text(text)} ({origin})" for text in private["shells"]]
     return labeled("Private patterns", [*configured, *remembered] or ["none"])
+
+
+def _patterns_text(patterns: str) -> str:
+    """Return the patterns without repetitions. The node concatenates several of Go's settings."""
+    return printable(",".join(dict.fromkeys(patterns.split(","))), 500)
 
 
 def _traffic_rows(report: StatusReport) -> list[tuple[str, str]]:

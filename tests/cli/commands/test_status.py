@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 import time
 from contextlib import ExitStack
 from pathlib import Path
@@ -16,11 +17,13 @@ from p2pmods.cli.commands.peers import format_offered, format_peers
 from p2pmods.cli.commands.status import format_status
 from p2pmods.cli.report.status_summary import summary_lines
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
+from p2pmods.config.values import Address
 from p2pmods.control.store_reports import status_report
 from p2pmods.control.verdict import go_report, verdict
 from p2pmods.store.store import StoreStatistics
 from tests.cli.commands.test_mesh_commands import MESH_ENV, Cluster
 from tests.cli.reports import row, squeezed
+from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until
 
 if TYPE_CHECKING:
@@ -163,6 +166,23 @@ async def test_fresh_machine_is_pointed_to_init_and_left_untouched(world: World)
     assert first == "p2pmods is not set up yet."
     assert "p2pmods init" in hint
     assert not world.data.exists()
+
+
+def test_status_and_doctor_do_not_start_a_node_through_its_socket(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as held:
+        address = Address(*held.getsockname())
+        monkeypatch.setattr("p2pmods.cli.commands.status.held_address", lambda _: address)
+        url, data = f"http://{address}", home / "data"
+        write_setup_record(data, SetupRecord(url, f"{url}/token", None, "direct", "token"))
+        env = {"GOPROXY": f"{url}/token", "P2PMODS_LISTEN": str(address), "P2PMODS_DATA": str(data)}
+        assert p2pmods_in_process("status", env=env).out.startswith("p2pmods starts on demand, and `go` uses it.")
+        doctor = p2pmods_in_process("doctor", env=env)
+        assert doctor.status == 0, doctor.out
+        held.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            held.accept()
 
 
 async def test_teammate_who_shares_only_a_joined_team_appears_in_every_command(world: World) -> None:
