@@ -63,6 +63,10 @@ class _PendingResponse:
     done: trio.Event = field(default_factory=trio.Event)
 
 
+def _is_former(link: Link) -> bool:
+    return link.socket.tls.selected_alpn_protocol() == FORMER_SECRET_ALPN
+
+
 class Links:
     """All links of the node with this `key` in `swarm`.
 
@@ -284,7 +288,7 @@ class Links:
                 link.end(reason)
 
     def stop_listening(self) -> None:
-        """Accept no more connections, because another pool takes over the port. Open links are not affected."""
+        """Open no more links, because the pool for a newer secret takes over. Open links are not affected."""
         self._listening.cancel()
 
     def for_former_secret(
@@ -348,6 +352,9 @@ class Links:
     def admit(self, link: Link) -> None:
         if not self._is_allowed(link.peer):
             raise PeerError(link.peer, "the team's secret was rotated")
+        # During a rotation, a link to the peer's pool for a former secret must not replace the one to its old mesh.
+        if link.is_dialer and _is_former(link) and self.is_linked(link.peer):
+            raise PeerError(link.peer, "duplicate connection")
         loser = self.table.admit(link)
         if loser is not None:
             loser.retire("duplicate connection")
@@ -384,6 +391,8 @@ class Links:
     async def _open(self, endpoint: Endpoint | Address, expect: str | None) -> Link:
         """Open a link to the node at `endpoint`, which must be `expect` unless that is None. Raise PeerError."""
         nursery = self._require_nursery()
+        if self._listening.cancel_called:
+            raise PeerError(expect or str(endpoint), "the team's secret was rotated")
         if not self.table.has_capacity():
             raise PeerError(expect or str(endpoint), "this node has reached its connection limit")
         try:
@@ -407,7 +416,7 @@ class Links:
         if link.mux.is_open:
             return link
         # The peer sets the protocol name before it is authenticated, so the name counts only after the handshake.
-        if link.is_secure and secure.tls.selected_alpn_protocol() == FORMER_SECRET_ALPN:
+        if link.is_secure and _is_former(link):
             self.is_secret_stale = True
             raise PeerError(expect or str(endpoint), STALE_SECRET_REASON)
         raise PeerError(expect or str(endpoint), link.reason)
