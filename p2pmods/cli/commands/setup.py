@@ -39,7 +39,7 @@ from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.terminal.output import echo, echo_json, table
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.setup_record import FILE_NAME, delete_setup_record, read_setup_record, write_setup_record
-from p2pmods.config.team_patterns import NO_PATTERNS, subtract_patterns
+from p2pmods.config.team_patterns import NO_PATTERNS, split_patterns, subtract_patterns
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.patterns import Patterns
@@ -172,11 +172,12 @@ def sharing_lines(config: Config) -> list[str]:
     if problem is not None or config.sumdb is None:
         reason, separator, advice = (problem or "").partition("\nhint: ")
         return [f"Peer sharing is off: {reason}.{separator}{advice}"]
-    private = f", except {config.private}" if str(config.private) else ", because no private patterns are set"
+    patterns = ",".join(dict.fromkeys(split_patterns(config.private)))
+    private = f", except {patterns}" if patterns else ", because no private patterns are set"
     return [
         f"Peers can see the path of every module you request{private}.",
         f"Peers can download your cached modules that were verified by {config.sumdb.name}.",
-        *([] if str(config.private) else ["hint: list your private modules in GOPRIVATE to hide their paths"]),
+        *([] if patterns else ["hint: list your private modules in GOPRIVATE to hide their paths"]),
         "hint: set mesh = false in config.toml to turn off peer sharing",
     ]
 
