@@ -478,17 +478,19 @@ function drawSummary() {
   if (cached?.zips) rows.push(["Go's module cache", `${count(cached.zips, "more module")}, ${size(cached.bytes)}`]);
   if (held.private || teams().some((team) => team.patterns))
     rows.push(["Private modules", held.private == null ? "not counted yet" : `${held.private.toLocaleString("en")} cached`]);
+  const addLines = (label, ...lines) => rows.push(...lines.filter(Boolean).map((line, i) => [i ? "" : label, line]));
   if (builds) {
-    const [taken, own] = [count(builds.taken.packages, "package"), builds.own.packages.toLocaleString("en")];
-    rows.push(["Build cache", `${taken} from teammates, ${own} compiled here`]);
+    const own = builds.own.packages && `${count(builds.own.packages, "package")} compiled here`;
+    addLines("Build cache", `${count(builds.taken.packages, "package")} from teammates`, own);
   } else if (teams().length) rows.push(["Build cache", "not shared"]);
   const bytes = today.peers.bytes + today.cache.bytes;
-  const byPeers = today.peers.bytes && today.cache.bytes ? ` (${size(today.peers.bytes)} from peers)` : "";
-  const saved = [
+  const isMixed = today.peers.bytes && size(today.peers.bytes) !== size(bytes);
+  const byPeers = isMixed ? ` (${size(today.peers.bytes)} from peers)` : "";
+  addLines(
+    "Saved today",
     bytes && `${size(bytes)} of downloads${byPeers}`,
     builds?.today.packages && `compiling ${count(builds.today.packages, "package")}`,
-  ].filter(Boolean);
-  if (saved.length) rows.push(["Saved today", saved.join(", ")]);
+  );
   if (sumdb.state === "off") rows.push(["Checksums", "disabled"]);
   else if (sumdb.state === "frozen")
     rows.push(["Checksums", `${sumdb.name} is frozen because it signed conflicting trees`]);
@@ -631,10 +633,8 @@ const PEER_STATES = { alive: "online", leaf: "online", linked: "online", suspect
 
 const PANELS = {
   peers() {
-    const traffic = (peer, direction) => {
-      const { packages } = packageTraffic(peer)[direction];
-      return [size(peer[direction].bytes), packages ? el("small", `and ${count(packages, "compiled package")}`) : null];
-    };
+    const traffic = (peer, direction) =>
+      amount(peer[direction].bytes, packageTraffic(peer)[direction].packages) || size(0);
     const byName = (a, b) => peerName(a.node_id).localeCompare(peerName(b.node_id));
     const peers = [...live.peers].sort((a, b) => b.teammate - a.teammate || byName(a, b));
     const rows = peers.map((peer) => [
