@@ -6,6 +6,7 @@ const STORAGE_KEY = "p2pmods-key"; // in the tab's session storage
 const LINK_FRAGMENT = /^#[\w-]{32}$/; // the fragment that `p2pmods open` appends to the URL
 const MAX_DRAWN_PEERS = 9; // peers drawn around this machine
 const MAX_ROWS = 8; // rows in the lists of transfers, commands, alarms and recent modules
+const MAX_OFFLINE_NAMES = 3; // offline teammates that are named for each team
 const ACTIVE_POLL_INTERVAL = 1000; // milliseconds between polls of `live` during a transfer
 const IDLE_POLL_INTERVAL = 2000; // milliseconds between polls of `live` otherwise
 const IDLE_STATUS_INTERVAL = 15000; // milliseconds between polls of `status`, for which the node counts its cache
@@ -160,7 +161,7 @@ const names = new Map(); // node ID -> machine name
 const rate = (name) => rates.get(name) ?? 0;
 const peerName = (node) => names.get(node) ?? node.slice(0, 8);
 const isOnline = (peer) => ["alive", "suspect", "leaf", "linked"].includes(peer.state);
-const teams = () => live.swarms.filter((swarm) => swarm.name !== "public");
+const teams = () => live.swarms.filter((swarm) => swarm.team);
 const NO_PACKAGES = { given: { packages: 0, bytes: 0 }, received: { packages: 0, bytes: 0 } };
 const packageTraffic = (peer) => live.compiled.peers[peer.node_id] ?? NO_PACKAGES;
 
@@ -208,6 +209,18 @@ function drawVerdict({ ok, text, attention }) {
   fill("attention", attention.slice(0, MAX_ROWS), (items) =>
     items.map((item) => el("li", withCode(item.text), item.hint ? el("small", withCode(`hint: ${item.hint}`)) : null)),
   );
+}
+
+/** Return the node's verdict, with the advice that `p2pmods status` gives on a machine that is not set up. */
+function verdict() {
+  const { ok, text, attention } = status.verdict;
+  if (status.go.uses_node || status.go.set_up) return status.verdict;
+  const setup = hint(teams().some((team) => team.patterns) ? "setup --strict" : "setup");
+  const advice = {
+    text: "GOPROXY in Go's env file does not begin with this node",
+    hint: `run \`${setup}\` to make \`go\` use it`,
+  };
+  return { ok, text, attention: [...attention, advice] };
 }
 
 /** Return the traffic since the node started, or that of all time if there has been none. */
@@ -268,11 +281,12 @@ function drawHeadline() {
   const online = live.peers.filter(isOnline);
   const teammates = online.filter((peer) => peer.teammate).length;
   const others = online.length - teammates;
-  const who = [teammates && count(teammates, "teammate"), others && count(others, teams().length ? "other peer" : "peer")];
+  const noun = teams().length ? "other peer" : "peer";
+  const who = [teammates && count(teammates, "teammate"), others && count(others, noun)];
   const presence = online.length
     ? `${who.filter(Boolean).join(" and ")} ${online.length === 1 ? "is" : "are"} online.`
     : `No ${teams().length ? "teammates" : "peers"} are online.`;
-  const since = totals.isSinceStart
+  const since = totals.isSinceStart || !(downloaded || fromUpstream || uploaded)
     ? `The node started ${duration(status.uptime_s)} ago.`
     : "Nothing has been downloaded or uploaded since the node started.";
   $("lead").textContent = `${since} ${presence}`;
@@ -280,13 +294,18 @@ function drawHeadline() {
 
 /** List each team with what it shares, and say whether machines outside the teams can connect. */
 function drawSwarms() {
-  const rows = teams().map(({ name, members, address, patterns }) => [
+  const nameList = (members) => {
+    const shown = members.slice(0, MAX_OFFLINE_NAMES).map((member) => member.name ?? peerName(member.node_id));
+    return shown.join(", ") + (members.length > shown.length ? ` and ${members.length - shown.length} more` : "");
+  };
+  const rows = teams().map(({ name, members, offline, address, patterns }) => [
     `Team ${name}`,
     address ? `${count(members, "teammate")} online` : "not connected",
+    offline?.length && `Offline: ${nameList(offline)}`,
     patterns ? `Private modules: ${patterns.replaceAll(",", ", ")}` : "No private modules",
     address && `Listening on ${address}`,
   ]);
-  const open = live.swarms.find((swarm) => swarm.name === "public");
+  const open = live.swarms.find((swarm) => !swarm.team);
   if (live.mesh.state === "off") rows.push(["Peer sharing", "off"]);
   else if (open) {
     const others = live.peers.filter((peer) => isOnline(peer) && !peer.teammate).length;
@@ -296,7 +315,10 @@ function drawSwarms() {
       "Any machine can download public modules from this node.",
       open.address && `Listening on ${open.address}`,
     ]);
-  } else rows.push(["Closed to the LAN", "", "Only teammates can connect to this node."]);
+  } else {
+    const guests = status.share ? " and your guests" : "";
+    rows.push(["Closed to the LAN", "", `Only teammates${guests} can connect to this node.`]);
+  }
   fill("swarms", rows, () =>
     rows.map(([name, state, ...details]) =>
       el(
@@ -477,7 +499,7 @@ function drawSummary() {
   ];
   if (cached?.zips) rows.push(["Go's module cache", `${count(cached.zips, "more module")}, ${size(cached.bytes)}`]);
   if (held.private || teams().some((team) => team.patterns))
-    rows.push(["Private modules", held.private == null ? "not counted yet" : `${held.private.toLocaleString("en")} cached`]);
+    rows.push(["Private modules", held.private == null ? "not counted yet" : `${held.private} cached`]);
   const addLines = (label, ...lines) => rows.push(...lines.filter(Boolean).map((line, i) => [i ? "" : label, line]));
   if (builds) {
     const own = builds.own.packages && `${count(builds.own.packages, "package")} compiled here`;
@@ -721,7 +743,7 @@ async function refresh() {
       : "";
   }
   drawState();
-  drawVerdict(status.verdict);
+  drawVerdict(verdict());
   drawHeadline();
   drawSwarms();
   drawNetwork();
