@@ -227,7 +227,8 @@ class Rotation:
         The members whose IDs start with `prefixes` are revoked. The offline members get the secret when they return,
         unless `is_online_only` is set.
         """
-        old, mesh = self._running_team(name)
+        async with self._teams.lock:
+            old, mesh = self._running_team(name)
         # A member that is about to be revoked has no say in who else is a member.
         asked = [node for node in _online(mesh) if not node.startswith(tuple(prefixes))]
         rosters = await collect_rosters(mesh, asked)
@@ -397,7 +398,7 @@ class Rotation:
         old_mesh, mesh = self._teams.find_mesh(old.setting), self._teams.find_mesh(new.setting)
         if old_mesh is not None and mesh is not None:
             with trio.move_on_after(self._limits.swarms.rotation_timeout):
-                while not old_mesh.links.linked() <= mesh.links.linked():  # noqa: ASYNC110 - either may change
+                while not old_mesh.links.linked() <= mesh.links.confirmed():  # noqa: ASYNC110 - both change
                     await trio.sleep(ROTATION_POLL_INTERVAL)
         await self._teams.retire_secret(old)
 

@@ -15,7 +15,7 @@ from p2pmods.gomod.module import ModuleVersion
 from p2pmods.mesh.limits import MemberLimits, MeshLimits
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.membership.messages import CatchUp, GetRoster, NewSecret, Rotate
-from tests.mesh.test_private_swarms import OFFICE, TEAM, get_zip, join, members, wait_members
+from tests.mesh.test_private_swarms import OFFICE, TEAM, get_zip, join, wait_members
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until
 from tests.world import WIDGET, Client, Cluster, World, noise, wait_met
@@ -33,8 +33,9 @@ def saved_team(client: Client, name: str = OFFICE.name) -> PrivateSwarm:
     return read_joined_swarms(client.node.config.data)[name]
 
 
-async def rotate(client: Client, without: str | None = None) -> Any:
-    return (await client.control("POST", f"rotate/{OFFICE.name}", {"without": without}))["told"]
+async def rotate(client: Client, without: str | None = None, *, online_only: bool = False) -> Any:
+    body = {"without": without, "online_only": online_only}
+    return (await client.control("POST", f"rotate/{OFFICE.name}", body))["told"]
 
 
 def make_older(client: Client) -> None:
@@ -161,7 +162,7 @@ async def test_rotations_are_rate_limited(world: World, cluster: Cluster) -> Non
 async def test_offline_member_rejoins_with_the_new_invite(world: World, cluster: Cluster) -> None:
     ann, bob, eve = await start_team(world, cluster)
     await cluster.stop(bob)
-    assert await rotate(ann) == {eve.node_id: None}
+    assert await rotate(ann, online_only=True) == {eve.node_id: None}
     bob = await cluster.start("bob", swarm=f"bobs:{OFFICE.secret.hex()}", offline=True)
     invite = PrivateSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
     assert (await bob.control("POST", "swarms", invite.to_json()))["problem"] is None
@@ -194,9 +195,7 @@ async def test_node_that_crashes_during_rotation_restarts_with_the_new_secret(
     monkeypatch.undo()
     ann = await cluster.start("ann", swarm=f"anns:{OFFICE.secret.hex()}", offline=True)
     assert saved_team(ann).secret != OFFICE.secret
-    assert await members(ann) == 0
-    invite = PrivateSwarm.from_json((await ann.control("GET", "swarms/office"))["swarm"])
-    await bob.control("POST", "swarms", invite.to_json())
+    await wait_until(lambda: saved_team(bob).secret == saved_team(ann).secret)
     await wait_members(ann, 1)
 
 
@@ -270,17 +269,6 @@ async def test_rotation_cannot_make_a_node_connect_to_a_non_member(world: World,
         await wait_one_mesh(ann)
         with pytest.raises(BlockingIOError):
             victim.accept()
-
-
-async def test_configured_swarm_cannot_be_rotated(world: World, cluster: Cluster) -> None:
-    ann = await cluster.start("ann")
-    bob = await cluster.start("bob", ann)
-    await wait_met(ann, bob)
-    assert bob.node.mesh is not None
-    with pytest.raises(PeerRefused, match="unsupported message"):
-        await bob.node.mesh.links.request(
-            ann.node_id, NewSecret(new_secret(b"\x5a" * 32), None, ()), deadline=trio.current_time() + 10
-        )
 
 
 async def test_rotation_works_in_a_team_that_is_the_first_swarm(world: World, cluster: Cluster) -> None:

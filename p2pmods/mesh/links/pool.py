@@ -257,6 +257,10 @@ class Links:
         """Return the nodes that have a usable link."""
         return self.table.linked()
 
+    def confirmed(self) -> frozenset[str]:
+        """Return the linked nodes that are known to have finished their side of the handshake too."""
+        return frozenset(link.peer for link in self.table if link.is_usable and link.mux.is_open)
+
     def is_linked(self, node_id: str) -> bool:
         return self.table.find(node_id) is not None
 
