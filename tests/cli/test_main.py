@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 
 def test_help_lists_commands_in_groups_with_a_line_for_each() -> None:
     output = p2pmods_in_process("--help").out
-    groups = re.findall(r"^(\w+):$", output, re.MULTILINE)
-    assert groups == ["Examples", "Build", "Share", "Inspect", "Manage", "Options"]
-    rows = re.findall(r"^  ([\w-]+) +\S.*$", output.partition("Build:")[2].partition("Options:")[0], re.MULTILINE)
+    groups = re.findall(r"^([\w ]+):$", output, re.MULTILINE)
+    assert groups == ["Examples", "Get started", "Build", "Share", "Inspect", "Manage", "Options"]
+    rows = re.findall(r"^  ([\w-]+) +\S.*$", output.partition("started:")[2].partition("Options:")[0], re.MULTILINE)
     assert sorted(rows) == sorted(name for name, command in app.commands.items() if not command.hidden)
     assert max(map(len, output.splitlines())) < 80
 
