@@ -181,13 +181,12 @@ def _connect_to_team(node: RunningNode, team: TeamChange, request: Request) -> P
         cause, advice = split_hint(response["problem"] or "the node did not join it")
         advice = advice or f"run `{suggest('doctor')}`"
         raise UserError(f"cannot connect to team {name}: {cause}{HINT}{advice}")
-    if request.invite is not None:
-        report = _wait_for_teammates(node, name)
-        if (problem := _rejection(report)) is not None and team.current is None:
-            raise UserError(
-                f"cannot join team {name}: {problem}{HINT}ask a teammate for a new invite, which "
-                f"`p2pmods swarm invite {name}` prints"
-            )
+    report = _wait_for_teammates(node, name, 0 if request.invite is None else TEAMMATE_TIMEOUT)
+    if (problem := _rejection(report)) is not None and team.current is None:
+        raise UserError(
+            f"cannot join team {name}: {problem}{HINT}ask a teammate for a new invite, which "
+            f"`p2pmods swarm invite {name}` prints"
+        )
     return PrivateSwarm.from_json(saved)
 
 
@@ -202,9 +201,9 @@ def _rejection(team: SwarmReport) -> str | None:
     return None
 
 
-def _wait_for_teammates(node: RunningNode, name: str) -> SwarmReport:
-    """Return the team's report once teammates have stopped arriving, or after TEAMMATE_TIMEOUT."""
-    latest = deadline = time.monotonic() + TEAMMATE_TIMEOUT
+def _wait_for_teammates(node: RunningNode, name: str, timeout: float) -> SwarmReport:
+    """Return the team's report once teammates have stopped arriving, or after `timeout`. Raises UserError."""
+    latest = deadline = time.monotonic() + timeout
     members = 0
     while True:
         report = next((entry for entry in node.get("swarms")["swarms"] if entry["name"] == name), None)
@@ -276,6 +275,8 @@ def _result_rows(plan: Plan, node: RunningNode, swarms: list[SwarmReport]) -> It
 
 
 def _teammates_text(swarm: SwarmReport) -> str:
+    if swarm.get("is_secret_stale"):
+        return "but this node did not get its new secret (ask a teammate for a new invite)"
     if not swarm["members"]:
         return "no teammate is online yet"
     names = sorted(printable(name) for node in swarm.get("nodes", []) if (name := node["name"]))

@@ -21,7 +21,7 @@ from p2pmods.errors import UserError
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.patterns import Patterns
 from simulations.virtual.git_repos import GitHost
-from tests.cli.runner import is_one_error
+from tests.cli.runner import is_one_error, p2pmods
 from tests.cli.world import World
 from tests.scripts import require_git, script
 
@@ -134,7 +134,8 @@ async def test_one_command_each_gives_plain_go_the_private_modules_of_the_team(m
     assert (bob.pid(), bob.goenv.read_text()) == (pid, settings)
     assert (await ann.set_up("init", "office")).splitlines()[-1] == command
 
-    assert (await bob.run("uninstall", "--yes")).status == 0
+    # In this process, the command would also end ann's node, which it would take for one that it started itself.
+    assert (await trio.to_thread.run_sync(lambda: p2pmods("uninstall", "--yes", env=bob.env))).status == 0
     assert list(bob.files()) == [str(bob.goenv)]
     assert sorted(bob.goenv.read_text().splitlines()) == sorted(untouched.splitlines())
 
