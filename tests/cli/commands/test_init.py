@@ -208,7 +208,8 @@ async def test_go_keeps_its_fallback_unless_strict_mode_brings_private_modules(m
     ann = machine()
     await ann.set_up("init", "lab")
     assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.world.upstream.url}")
-    out = await ann.set_up("join", INVITE, GONOPROXY="git.corp.example")
+    ann.goenv.write_text(f"{ann.goenv.read_text()}GONOPROXY=git.corp.example\n")
+    out = await ann.set_up("join", INVITE)
     assert read_env_file(ann.goenv)["GOPROXY"].endswith(f"|{ann.world.upstream.url}")
     assert "only from your Git host" in out
     assert "p2pmods run" in out
