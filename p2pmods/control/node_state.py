@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -115,6 +116,7 @@ class NodeCommands(StoreCommands):
         report["private"], report["compiled"] = [], None
         if teams:
 
+            @cache
             def team_for(path: str) -> str | None:
                 return next((mesh.swarm.name for mesh in teams if mesh.policy.is_team_module(path)), None)
 

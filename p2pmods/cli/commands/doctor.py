@@ -17,7 +17,7 @@ from p2pmods.cli.commands.status import next_step, status_report_for, with_verdi
 from p2pmods.cli.doctor.disk_checks import check_disk
 from p2pmods.cli.doctor.finding import Finding, failed, fixable, go_reset_command, go_set_command, passed, skipped
 from p2pmods.cli.doctor.node_checks import node_findings, sumdb_disabled
-from p2pmods.cli.go.goprivate import private_route_warning, team_patterns
+from p2pmods.cli.go.goprivate import is_strict, private_route_warning, strict_mode_obstacle, team_patterns
 from p2pmods.cli.go.goproxy import redacted_value
 from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.settings import settings_for
@@ -216,7 +216,11 @@ def check_goproxy(
     shown = printable(redacted_value(value, config), 300)
     if go.get("GONOPROXY") == VIA_NODE and (record is None or not record.strict or value != record.written):
         text = f"GONOPROXY={VIA_NODE} makes `go` send private module paths to {shown}"
-        return fixable("GOPROXY", text, go_reset_command("GONOPROXY", VIA_NODE.__eq__))
+        command = go_reset_command("GONOPROXY", VIA_NODE.__eq__)
+        if is_strict(config.data, os.environ):  # Only this shell's variable differs from the setup.
+            advice = f"run `unset GOPROXY` to use the node again, or `{command}` to keep that proxy"
+            return failed("GOPROXY", f"the GOPROXY variable bypasses the node, and {text}", advice)
+        return fixable("GOPROXY", text, command)
     if record is None and value == config.texts["upstream"] == "off":
         return fixable(
             "GOPROXY", "GOPROXY=off disables all module downloads", go_reset_command("GOPROXY", "off".__eq__)
@@ -296,6 +300,10 @@ def check_private_route(data: Path, go: GoReport) -> Iterator[Finding]:
         return
     if warning is None and go["uses_node"]:
         yield passed("private", f"`go` requests {patterns} from the node")
+    elif warning is None and go["set_up"]:  # `check_goproxy` reports the cause.
+        yield skipped("private", "not checked (`go` does not use the node)")
+    elif warning is not None and strict_mode_obstacle(os.environ) is not None:  # No setting of ours would fix it.
+        yield skipped("private", warning.replace(HINT, "; "))
     else:
         text = warning or f"`go` does not get {patterns} from teammates, because it does not use the node"
         yield failed("private", text, f"run `{suggest('setup --strict')}`")

@@ -17,7 +17,7 @@ import pytest
 import trio
 
 from p2pmods import __version__
-from p2pmods.cli.commands.doctor import check_goproxy
+from p2pmods.cli.commands.doctor import check_goproxy, check_private_route
 from p2pmods.cli.doctor import disk_checks
 from p2pmods.cli.doctor.disk_checks import check_disk
 from p2pmods.cli.doctor.node_checks import node_findings
@@ -25,6 +25,7 @@ from p2pmods.config.joined_swarms import PrivateSwarm, write_joined_swarms
 from p2pmods.config.load import load_config
 from p2pmods.config.setup_record import SetupRecord, write_setup_record
 from p2pmods.config.values import Address
+from p2pmods.gomod.patterns import Patterns
 from p2pmods.system.files import network_file_system_type
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until
@@ -197,6 +198,25 @@ def test_goproxy_that_does_not_reach_the_node_is_reported(home: Path) -> None:
     )
     assert check_goproxy(config, {"GOPROXY": "direct"}, node).remedy == "p2pmods setup"
     assert check_goproxy(make_config(home, cooldown="7d"), go_settings, node).remedy == "p2pmods setup --strict"
+
+
+@pytest.mark.skipif(sys.platform == "darwin", reason="strict mode does not route private modules on macOS")
+def test_private_modules_that_go_cannot_get_from_the_team_are_reported(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def check(*, uses_node: bool = True) -> list[Finding]:
+        return list(check_private_route(home, {"set_up": uses_node, "uses_node": uses_node, "strict": False}))
+
+    assert check() == []
+    write_joined_swarms(home, [PrivateSwarm("office", bytes(32), (), Patterns("corp.example"))])
+    monkeypatch.setenv("GOPRIVATE", "corp.example")
+    assert "setup --strict" in (check()[0].remedy or "")
+    monkeypatch.setenv("GONOPROXY", "p2pmods")
+    assert (check()[0].remedy, check()[0].is_checked) == (None, True)
+    assert check(uses_node=False)[0].remedy is not None
+    monkeypatch.setenv("GONOPROXY", "corp.example")
+    assert "you have set GONOPROXY" in check()[0].text
+    assert not check()[0].is_checked
 
 
 def make_config(data: Path, **settings: str) -> Config:
