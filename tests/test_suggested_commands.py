@@ -26,6 +26,11 @@ EXEMPT_FILES = {
 }
 PROSE = (
     "p2pmods swarm join",  # typed on other machines
+    "p2pmods join ",  # likewise
+    "which `p2pmods swarm invite ",  # likewise
+    "a node started with `p2pmods up`",
+    "for the service with `p2pmods init`",  # Each user has only one service.
+    "failed to start\nhint: run `p2pmods logs`",  # likewise
     "`p2pmods peers` on that machine",
     "the full URL that `p2pmods share` prints",
     "was blocked with `p2pmods rm`",
