@@ -17,7 +17,7 @@ from p2pmods.cli.client.load_settings import (
     point_hints_at,
     version_check_pending,
 )
-from p2pmods.cli.client.version_check import warn_if_node_differs
+from p2pmods.cli.client.version_check import describe_mismatch, other_running_version, warn_if_node_differs
 from p2pmods.cli.listen_port import ensure_free_port, move_goproxy
 from p2pmods.cli.service.activation import activate, held_address
 from p2pmods.cli.service.lifecycle import (
@@ -34,7 +34,7 @@ from p2pmods.cli.service.lifecycle import (
     wait_for_node,
     with_socket,
 )
-from p2pmods.cli.service.managers import manager_of, service_manager, start_without_window
+from p2pmods.cli.service.managers import Systemd, manager_of, service_manager, start_without_window
 from p2pmods.cli.service.settings import (
     ServiceSettings,
     read_settings,
@@ -212,7 +212,10 @@ def stop(data: Path | None) -> None:
     echo(f"Stopped the node (data directory {directory}).")
     if is_used:
         echo(_WAS_IN_USE)
-    if settings_for(directory) is not None:
+    if (settings := settings_for(directory)) is not None:
+        if settings.socket is not None and isinstance(manager := service_manager(), Systemd):
+            with suppress(UserError):
+                manager.reset_start_limit()  # Stopping the node often is not a crash loop.
         _explain_next_start(directory)
     elif unit is not None:
         echo(unit.after_stop_message)
@@ -249,6 +252,9 @@ def restart(data: Path | None) -> None:
     echo(f"{'Started' if old is None else 'Restarted'} the node. It is running at {node.api}.")
     if old is not None and is_used:
         echo(_WAS_IN_USE)
+    if (version := other_running_version(directory)) is not None:
+        advice = "upgrade that installation" + f", or switch to this one with `{suggest('init')}`" * bool(settings)
+        warn(f"{describe_mismatch(version)}, because its service runs another installation\nhint: {advice}")
     _follow_with_goproxy(directory, node)
 
 

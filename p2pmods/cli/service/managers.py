@@ -149,8 +149,12 @@ class Systemd:
         except UserError:
             return False
 
+    def reset_start_limit(self) -> None:
+        """Make systemd forget earlier starts. After too many, it refuses to start the node and closes its port."""
+        _run("systemctl", "--user", "reset-failed", NAME, SOCKET_UNIT)
+
     def restart(self) -> None:
-        _run("systemctl", "--user", "reset-failed", NAME, SOCKET_UNIT)  # Lifts the limit on repeated starts.
+        self.reset_start_limit()
         _run_checked("systemctl", "--user", "restart", NAME)
 
     def remove(self) -> None:

@@ -121,6 +121,7 @@ async def test_go_starts_the_node_and_a_stopped_node_is_started_again(
 
     assert "at the next request" in (await world.p2pmods("stop")).out
     assert await trio.to_thread.run_sync(manager.nodes[0].wait, 30) == 0
+    assert "reset-failed" in (world.home / "systemctl.log").read_text(), "a stop does not count as a crash"
     assert "the next request starts it" in (await world.p2pmods("service", "status")).out
     refused = await world.p2pmods("up", "--listen", str(manager.address))
     assert (refused.status, "belongs to the p2pmods service" in refused.err) == (1, True)
@@ -164,7 +165,9 @@ def test_restart_moves_the_socket_and_goproxy_to_a_new_listen_port(
     service_manager().install(Path(sys.executable), Address("127.0.0.1", 4000))
     assert p2pmods_in_process("setup", "--listen", "127.0.0.1:4000").status == 0
     (data / "config.toml").write_text('listen = "127.0.0.1:4001"\n')
-    assert p2pmods_in_process("restart").status == 0
+    monkeypatch.setattr("p2pmods.cli.commands.service.other_running_version", lambda _data: "0.1.0")
+    restarted = p2pmods_in_process("restart")
+    assert (restarted.status, "runs another installation" in restarted.err) == (0, True)
     assert "ListenStream=127.0.0.1:4001" in (home / ".config" / "systemd" / "user" / "p2pmods.socket").read_text()
     assert subprocess.check_output([go_command, "env", "GOPROXY"], text=True).startswith("http://127.0.0.1:4001")
 
