@@ -60,7 +60,7 @@ class CatchUpServer:
         self._links.on(CatchUp, self._handle_catch_up)
         self._scope = trio.CancelScope()
         self._offering: set[str] = set()
-        self._warned: set[str] = set()  # members that need a new invite; they are not dialed again
+        self._warned: set[str] = set()  # members that were logged as needing a new invite
 
     async def run(self) -> None:
         """Serve until `stop` is called."""
@@ -79,8 +79,7 @@ class CatchUpServer:
         return node in self._roster.members
 
     def _behind(self) -> list[str]:
-        members = self._roster.members
-        return [node for node, member in members.items() if member.is_behind and node not in self._warned]
+        return [node for node, member in self._roster.members.items() if member.is_behind]
 
     async def _find_members(self, nursery: trio.Nursery) -> None:
         """Dial a few of the members that are behind in each round, and listen to mDNS while there are any."""
@@ -108,7 +107,7 @@ class CatchUpServer:
     async def _dial_announced(self, mdns: Mdns) -> None:
         """Dial the members that announce the former secret, one at a time, because anyone can forge announcements."""
         async for hint in mdns.hints:
-            if self._is_member(hint.node_id) and hint.node_id not in self._warned:
+            if self._is_member(hint.node_id):
                 await self._dial(hint.node_id, hint.addresses)
 
     async def _dial(self, node: str, addresses: Iterable[Endpoint | Address]) -> None:

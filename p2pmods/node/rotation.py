@@ -279,11 +279,6 @@ class Rotation:
                 f"cannot rotate the secret: this node is not connected to team {name}"
                 f"\nhint: find the cause with `{suggest('doctor')}`"
             )
-        if mesh.links.is_secret_stale and not mesh.links.linked():
-            raise UserError(
-                f"cannot rotate the secret: team {name} already has a newer secret than this node"
-                "\nhint: ask a teammate for a new invite"
-            )
         return team, mesh
 
     async def adopt_invite(self, old: PrivateSwarm, new: PrivateSwarm) -> None:

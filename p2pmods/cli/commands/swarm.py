@@ -23,6 +23,7 @@ from p2pmods.cli.terminal.output import HINT, ago, echo, echo_json, hint_lines, 
 from p2pmods.config.joined_swarms import (
     MAX_ADDRESSES,
     MAX_INVITE_LENGTH,
+    Memberships,
     PrivateSwarm,
     format_invite,
     read_joined_swarms,
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from p2pmods.reports.mesh import InviteReport, SwarmReport, SwarmsReport
     from p2pmods.reports.rotation import OfflineMember, RotationReport
 
+MAX_OFFLINE_SHOWN: Final = 30
 JOIN_TIMEOUT: Final = 5.0  # Seconds that `join` waits for the first teammate to connect.
 
 
@@ -65,19 +67,21 @@ def create(name: str, data: Path | None, private: str | None) -> None:
     _print_shared_patterns(swarm, [*notes, *joined.notes])
     if private is not None:
         _update_go_settings(directory, swarm.patterns)
-    _print_invite(replace(swarm, peers=parse_peers(joined.addresses[:MAX_ADDRESSES])))
+    _print_invite(directory, replace(swarm, peers=parse_peers(joined.addresses[:MAX_ADDRESSES])))
 
 
-def _print_invite(swarm: PrivateSwarm) -> None:
+def _print_invite(directory: Path, swarm: PrivateSwarm) -> None:
+    """Print the command that sets up a teammate like this machine: `join` leaves the public swarm too."""
+    command = "join" if Memberships.read(directory).public_choice is False else "swarm join"
     echo("Teammates join with the command below. Anyone who has this invite can join, so keep it secret:")
-    print(f"p2pmods swarm join {format_invite(swarm)}", flush=True)  # Never wrap the invite.
+    print(f"p2pmods {command} {format_invite(swarm)}", flush=True)  # Never wrap the invite.
 
 
 def invite(name: str, data: Path | None) -> None:
     """Print the invite for a team. Raises UserError if the node is not in a team of that name."""
     swarm, problem = _require_team(data_directory(data), name)
     _print_lines(filter(None, [problem]))
-    _print_invite(swarm)
+    _print_invite(data_directory(data), swarm)
 
 
 def _require_team(directory: Path, name: str) -> tuple[PrivateSwarm, str | None]:
@@ -343,7 +347,9 @@ def _listing(swarms: list[SwarmReport], names: Mapping[str, str]) -> list[str]:
         for member in swarm.get("offline", [])
     ]
     if offline:
-        lines += ["", *table([("OFFLINE TEAMMATE (NODE ID)", "SWARM", "LAST SEEN"), *offline])]
+        lines += ["", *table([("OFFLINE TEAMMATE (NODE ID)", "SWARM", "LAST SEEN"), *offline[:MAX_OFFLINE_SHOWN]])]
+    if len(offline) > MAX_OFFLINE_SHOWN:  # Each CI job with a fresh data directory leaves one behind.
+        lines.append(f"and {len(offline) - MAX_OFFLINE_SHOWN:,} more, which `{suggest('swarm list --json')}` shows")
     for name in (printable(swarm["name"]) for swarm in swarms if swarm.get("is_secret_stale")):
         lines += [
             "",

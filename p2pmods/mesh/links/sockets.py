@@ -101,6 +101,8 @@ def describe_connection_error(error: OSError) -> str:
         return "not a peer port: the server does not use TLS"
     if isinstance(error, ssl.SSLError):
         return f"TLS error: {printable(error.reason or 'unknown cause')}"
+    if (error.strerror or "").startswith("Error connecting to"):  # trio's prefix, with the address as a Python tuple
+        return str(error.strerror).rpartition("): ")[2]
     return error.strerror or str(error)
 
 

@@ -339,3 +339,15 @@ def test_older_node_gives_a_restart_hint(
     assert run(["swarm", "create", "office", "--data", str(home / "data")]) == 1
     assert "too old for this command\nhint: restart" in capsys.readouterr().err
     assert not (home / "data").exists()
+
+
+async def test_leaving_and_joining_the_public_swarm_is_saved(ann: Person) -> None:
+    """The node stays stopped, so that it never announces itself."""
+
+    async def names() -> list[str]:
+        listed = await ann.run("swarm", "list", "--json", P2PMODS_SWARM="public", P2PMODS_SUMDB="sum.golang.org")
+        return [swarm["name"] for swarm in json.loads(listed.out)["swarms"]]
+
+    for command, expected in (("leave", []), ("join", ["public"])):
+        result = await ann.run("swarm", command, "public", P2PMODS_SWARM="public", P2PMODS_SUMDB="sum.golang.org")
+        assert (result.status, await names()) == (0, expected), result
