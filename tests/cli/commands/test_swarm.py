@@ -191,7 +191,7 @@ async def test_join_adds_private_patterns_to_go_settings_until_leave(
         "GOPRIVATE=git.corp.example,mine.example,*.corp.example,lib.example",
     ]
     await bob.run("swarm", "create", "other", "--private", "lib.example", **go_env)
-    assert [swarm_entry["patterns"] for swarm_entry in await bob.swarms()] == ["*.corp.example,lib.example", ""]
+    assert [swarm_entry["patterns"] for swarm_entry in await bob.swarms()][1:] == ["*.corp.example,lib.example", ""]
     await bob.run("swarm", "leave", "office", **go_env)
     assert settings(go_env) == ["GONOSUMDB=none", "GOPRIVATE=git.corp.example,mine.example"]
 
@@ -246,7 +246,7 @@ async def test_pattern_that_matches_a_known_public_module_is_rejected(
         refused = await bob.run("swarm", *arguments, **env)
         assert (refused.status, refused.out, is_one_error(refused.err)) == (1, "", True)
         assert "github.com/Corp: it matches the public module github.com/Corp/open" in refused.err
-    assert await bob.swarms() == []
+    assert [swarm_entry["name"] for swarm_entry in await bob.swarms()] == ["bob"]
     Path(go_env["GOENV"]).write_text("GOPRIVATE=github.com/Corp\n")
     assert (await bob.run("swarm", "join", invite, **env)).status == 0
 
@@ -277,14 +277,14 @@ async def test_patterns_of_an_existing_team_change_only_with_the_private_flag(an
     ):
         created = await ann.run("swarm", "create", "office", *arguments, GOPRIVATE="other.example")
         assert str(parse_invite(created.out.splitlines()[-1]).patterns) == found
-        assert [swarm_entry["patterns"] for swarm_entry in await ann.swarms()] == [found]
+        assert [swarm_entry["patterns"] for swarm_entry in await ann.swarms()][1:] == [found]
 
 
 async def test_invite_without_patterns_keeps_the_existing_ones(ann: Person) -> None:
     created = await ann.run("swarm", "create", "office", "--private", "git.corp.example")
     swarm = parse_invite(created.out.splitlines()[-1])
     assert (await ann.run("swarm", "join", f"office:{swarm.secret.hex()}")).status == 0
-    assert [swarm_entry["patterns"] for swarm_entry in await ann.swarms()] == ["git.corp.example"]
+    assert [swarm_entry["patterns"] for swarm_entry in await ann.swarms()][1:] == ["git.corp.example"]
 
 
 @pytest.mark.parametrize(
