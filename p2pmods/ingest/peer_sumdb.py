@@ -23,7 +23,7 @@ from p2pmods.protocol.wire.sumdb_messages import AskHead, HeadBundle, NotHeld
 from p2pmods.store.files.sumdb import SumdbDirectory, SumdbFiles
 from p2pmods.sumdb.note import parse_verifier
 from p2pmods.sumdb.tlog import TreeHead, open_head
-from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbStorage
 from p2pmods.sumdb_client.local_go_state import LocalGoState
 
 if TYPE_CHECKING:
@@ -157,15 +157,12 @@ class PeerSumdbClient:
         go_state = _MainClientHead(sumdb, key)
         self._new_client: Callable[[], CachingSumdbClient] = lambda: CachingSumdbClient(
             key,
-            data=data,
+            storage=SumdbStorage(data=data, files=_MemoryFiles(data, sumdb.name, memory_cache), go_state=go_state),
             source=AnonymousUpstream(upstream),
             url=url,
             nursery=nursery,
             on_alarm=freeze_both,
-            peers=peers,
-            may_share_path=may_share_path,
-            files=_MemoryFiles(data, sumdb.name, memory_cache),
-            go_state=go_state,
+            peering=SumdbPeering(peers=peers, may_share_path=may_share_path),
             limits=sumdb.limits,
         )
         self._client: CachingSumdbClient | None = None

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.ingest.peer_sumdb import AnonymousUpstream, MemorySumdbCache, PeerSumdbClient
 from p2pmods.store.files.sumdb import SumdbFiles
-from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbStorage
 from p2pmods.sumdb_client.interface import NoSumdb
 
 if TYPE_CHECKING:
@@ -39,19 +39,23 @@ def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts) 
     memory_cache = MemorySumdbCache(files.root, context.limits.for_peers.max_cache_bytes)
     client = CachingSumdbClient(
         setting.verifier_key,
-        data=config.data,
+        storage=SumdbStorage(
+            data=config.data,
+            gopath=config.gopath,
+            module_cache=config.module_cache,
+            files=files,
+            memory_cache=memory_cache,
+        ),
         source=upstream.client,
         url=setting.url,
         nursery=context.background,
-        gopath=config.gopath,
-        module_cache=config.module_cache,
         on_alarm=on_alarm,
-        peers=core.swarms.sumdb_peers,
-        may_share_path=is_public,
-        files=files,
-        memory_cache=memory_cache,
-        source_for_heads=AnonymousUpstream(upstream.client),
-        public_peers=core.swarms.may_serve_strangers,
+        peering=SumdbPeering(
+            peers=core.swarms.sumdb_peers,
+            may_share_path=is_public,
+            source_for_heads=AnonymousUpstream(upstream.client),
+            public_peers=core.swarms.may_serve_strangers,
+        ),
         track_growth=config.cooldown > 0,
         limits=context.limits.sumdb,
     )

@@ -8,8 +8,9 @@ concurrent requests, and verified before use.
 from __future__ import annotations
 
 import contextlib
+from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -45,23 +46,42 @@ if TYPE_CHECKING:
     from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SumdbStorage:
+    """Where a client keeps its records and tiles, and where else it may read them from."""
+
+    data: Path  # the node's data directory
+    gopath: Path | None = None  # the local `go` command's GOPATH
+    module_cache: Path | None = None  # the local `go` command's GOMODCACHE
+    files: SumdbFiles | None = None  # replaces the files in `data`
+    go_state: LocalGoState | None = None  # replaces the state in `gopath` and `module_cache`
+    memory_cache: SumdbDirectory | None = None  # an extra cache, which is read and verified like the `go` command's
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SumdbPeering:
+    """How a client works with peers. By default it has none."""
+
+    peers: Callable[[], PeerSumdbSource] = NoPeers  # returns the peers to ask for what the upstream cannot deliver
+    may_share_path: Callable[[str], bool] = lambda _: False  # whether a module path may be sent to peers
+    # Replaces the client's source when a peer's tree head is checked, while `public_peers()` is true.
+    source_for_heads: SumdbSource | None = None
+    public_peers: Callable[[], bool] = lambda: True
+
+
+NO_PEERING: Final = SumdbPeering()
+
+
 class CachingSumdbClient:
     """The SumdbClient for a real checksum database. See SumdbClient for the methods.
 
     Arguments:
 
     - `key`: the database's verifier key, `name+hash+key`.
-    - `data`: the node's data directory.
     - `source`: the way to reach the database.
     - `nursery`: runs the shared fetches, and must outlive this object.
     - `url`: the URL from GOSUMDB, if it has one. No other URL is then used.
-    - `gopath`, `module_cache`: the local `go` command's GOPATH and GOMODCACHE.
     - `on_alarm`: called once if the database contradicts itself.
-    - `peers`: returns the mesh, which is asked for whatever `source` cannot deliver.
-    - `may_share_path`: says whether a module path may be sent to peers.
-    - `files`, `go_state`: replace the objects that are otherwise built from the paths.
-    - `memory_cache`: an extra cache, which is read and verified like the `go` command's.
-    - `source_for_heads`: replaces `source` when a peer's tree head is checked, while `public_peers()` is true.
     - `track_growth`: fetch a tree head every day, so that `growth` can date records.
     """
 
@@ -69,40 +89,32 @@ class CachingSumdbClient:
         self,
         key: str,
         *,
-        data: Path,
+        storage: SumdbStorage,
         source: SumdbSource,
         nursery: Tasks,
         url: str | None = None,
-        gopath: Path | None = None,
-        module_cache: Path | None = None,
         on_alarm: Callable[[DatabaseAlarm], None] = lambda _: None,
-        peers: Callable[[], PeerSumdbSource] = NoPeers,
-        may_share_path: Callable[[str], bool] = lambda _: False,
-        files: SumdbFiles | None = None,
-        go_state: LocalGoState | None = None,
-        memory_cache: SumdbDirectory | None = None,
-        source_for_heads: SumdbSource | None = None,
-        public_peers: Callable[[], bool] = lambda: True,
+        peering: SumdbPeering = NO_PEERING,
         track_growth: bool = False,
         limits: SumdbLimits,
     ) -> None:
-        verifier = parse_verifier(key)
-        files = files or SumdbFiles(data, verifier.name)
+        verifier, may_share_path = parse_verifier(key), peering.may_share_path
+        files = storage.files or SumdbFiles(storage.data, verifier.name)
         remote = RemoteLog(verifier.name, source, url)
-        go_state = go_state or LocalGoState(verifier, gopath, module_cache)
+        go_state = storage.go_state or LocalGoState(verifier, storage.gopath, storage.module_cache)
         cache = go_state.directory
-        if memory_cache is not None:
+        if (memory_cache := storage.memory_cache) is not None:
             cache = memory_cache if cache is None else LayeredSumdbDirectory(memory_cache, cache)
         log = VerifiedLog(verifier, files, cache, nursery=nursery, on_alarm=on_alarm, limits=limits)
-        sources = LogSources(log, remote, peers, may_share_path, nursery)
+        sources = LogSources(log, remote, peering.peers, may_share_path, nursery)
         anonymous = sources
-        if source_for_heads is not None:
+        if peering.source_for_heads is not None:
             anonymous = LogSources(
-                log, RemoteLog(verifier.name, source_for_heads, url), NoPeers, may_share_path, nursery
+                log, RemoteLog(verifier.name, peering.source_for_heads, url), NoPeers, may_share_path, nursery
             )
 
         def head_sources() -> LogSources:
-            return anonymous if public_peers() else sources
+            return anonymous if peering.public_peers() else sources
 
         checker = HeadChecker(verifier, log, sources, head_sources, nursery=nursery)
         heads = TreeHeads(log, checker, sources, go_state, nursery=nursery)

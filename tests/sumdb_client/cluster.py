@@ -11,7 +11,7 @@ import trio
 
 from p2pmods.errors import PeerError
 from p2pmods.protocol.wire.codec import decode, encode
-from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbStorage
 from p2pmods.sumdb_client.limits import SumdbLimits
 
 if TYPE_CHECKING:
@@ -57,13 +57,13 @@ class Cluster:
         async with trio.open_nursery() as nursery:
             self.nodes[node_id] = CachingSumdbClient(
                 key or source.log.verifier_key,
-                data=data,
+                storage=SumdbStorage(data=data, gopath=gopath),
                 source=source,
                 nursery=nursery,
-                gopath=gopath,
                 on_alarm=self.alarms.append,
-                peers=partial(ClusterPeers, self, node_id),
-                may_share_path=lambda path: path != private,
+                peering=SumdbPeering(
+                    peers=partial(ClusterPeers, self, node_id), may_share_path=lambda path: path != private
+                ),
                 limits=self.limits,
             )
             yield self.nodes[node_id]

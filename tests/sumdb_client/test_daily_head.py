@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from p2pmods.store.files.sumdb import SumdbFiles
-from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbStorage
 from p2pmods.testing.sumdb import ForkableLog
 from tests.sumdb_client.world import LIMITS, LogSource
 
@@ -37,10 +37,9 @@ async def run_for_days(data: Path, source: LogSource, days: int, *, track_growth
     async with trio.open_nursery() as nursery:
         sumdb = CachingSumdbClient(
             source.log.verifier_key,
-            data=data,
+            storage=SumdbStorage(data=data, files=files),
             source=source,
             nursery=nursery,
-            files=files,
             track_growth=track_growth,
             limits=LIMITS,
         )

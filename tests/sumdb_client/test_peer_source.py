@@ -27,7 +27,7 @@ from p2pmods.sumdb.note import make_signer
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb.tlog import Tree, format_tree
 from p2pmods.sumdb_client import peer_replies
-from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbStorage
 from p2pmods.sumdb_client.interface import NoSumdb, PeerHeadResult
 from p2pmods.sumdb_client.limits import SumdbLimits
 from p2pmods.sumdb_client.peer_source import incomplete_levels
@@ -621,11 +621,10 @@ async def test_unresponsive_peer_times_out_and_is_banned(
     async with trio.open_nursery() as nursery:
         node = CachingSumdbClient(
             log.verifier_key,
-            data=tmp_path,
+            storage=SumdbStorage(data=tmp_path),
             source=LogSource(log, online=False),
             nursery=nursery,
-            peers=lambda: unresponsive,
-            may_share_path=lambda _: True,
+            peering=SumdbPeering(peers=lambda: unresponsive, may_share_path=lambda _: True),
             limits=LIMITS,
         )
         started = trio.current_time()

@@ -15,7 +15,7 @@ from p2pmods.ingest.limits import PeerFetchLimits
 from p2pmods.ingest.peer_sumdb import MemorySumdbCache, PeerSumdbClient
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, AskTile, NotHeld, RecordBundle, TileBytes
 from p2pmods.store.files.sumdb import SumdbFiles
-from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbStorage
 from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 from p2pmods.sumdb_client.peer_source import NoPeers
 from tests.sumdb_client.test_peer_heads import tiles_on_disk
@@ -61,12 +61,11 @@ async def open_clients(data: Path, source: LogSource, **overrides: int) -> Async
     async with trio.open_nursery() as nursery:
         main = CachingSumdbClient(
             key,
-            data=data,
+            storage=SumdbStorage(data=data, memory_cache=memory_cache),
             source=upstream,
             nursery=nursery,
             on_alarm=alarms.append,
-            memory_cache=memory_cache,
-            source_for_heads=peer_sumdb.AnonymousUpstream(upstream),
+            peering=SumdbPeering(source_for_heads=peer_sumdb.AnonymousUpstream(upstream)),
             limits=LIMITS,
         )
         for_peers = PeerSumdbClient(

@@ -12,7 +12,7 @@ from p2pmods.errors import NotFound, Unavailable
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.sumdb.records import lookup_path, parse_lookup
 from p2pmods.sumdb_client import log as checked_log
-from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbStorage
 from p2pmods.sumdb_client.interface import NoSumdb
 from p2pmods.sumdb_client.limits import SumdbLimits
 from tests.sumdb_client.world import LogSource, go_client, open_node
@@ -117,7 +117,7 @@ async def test_unknown_module_is_not_found_with_the_databases_reason(data: Path,
 async def test_the_url_of_gosumdb_reaches_the_source(data: Path, source: LogSource, nursery: trio.Nursery) -> None:
     node = CachingSumdbClient(
         source.log.verifier_key,
-        data=data,
+        storage=SumdbStorage(data=data),
         source=source,
         nursery=nursery,
         url="https://db.example.org",

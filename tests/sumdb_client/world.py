@@ -15,7 +15,7 @@ import trio.testing
 from p2pmods.errors import NotFound, P2pmodsError, Unavailable
 from p2pmods.gomod.module import ModuleVersion, unescape_path, unescape_version
 from p2pmods.sumdb.records import lookup_path
-from p2pmods.sumdb_client.client import CachingSumdbClient
+from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbStorage
 from p2pmods.sumdb_client.limits import SumdbLimits
 from tests.sumdb.reference import BuildFails, GoClient
 
@@ -69,11 +69,9 @@ async def open_node(
     async with trio.open_nursery() as nursery:
         yield CachingSumdbClient(
             key or source.log.verifier_key,
-            data=data,
+            storage=SumdbStorage(data=data, gopath=gopath, module_cache=module_cache),
             source=source,
             nursery=nursery,
-            gopath=gopath,
-            module_cache=module_cache,
             on_alarm=(alarms if alarms is not None else []).append,
             limits=limits or LIMITS,
         )
