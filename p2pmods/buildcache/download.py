@@ -40,24 +40,26 @@ class AttestedPackage:
 
 async def request_attestations(
     teammates: Collection[BuildCacheClient], build: Build, need: int
-) -> dict[str, list[Attestation]]:
-    """Request attestations from all teammates. Return those that arrive in time, by node ID.
+) -> tuple[dict[str, list[Attestation]], list[BuildCacheClient]]:
+    """Request attestations from all teammates. Return those that arrive in time by node ID, and the late teammates.
 
     Once `need` teammates have responded, the others get only `straggler_timeout` more.
     """
     responses: dict[str, list[Attestation]] = {}
+    pending = {teammate.node: teammate for teammate in teammates}
 
     async def ask(teammate: BuildCacheClient) -> None:
         with suppress(PeerError):
             responses[teammate.node] = await teammate.attestations(build)
             if len(responses) >= need:
                 scope.deadline = min(scope.deadline, trio.current_time() + build.limits.straggler_timeout)
+        del pending[teammate.node]
 
     with trio.move_on_after(build.limits.attestation_timeout) as scope:
         async with open_tasks() as tasks:
             for teammate in teammates:
                 tasks.start_soon(ask, teammate)
-    return responses
+    return responses, list(pending.values())
 
 
 def choose_downloads(

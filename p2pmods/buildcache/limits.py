@@ -20,7 +20,7 @@ class BuildCacheLimits:
     listing_ttl: float = 600.0  # How long teammates are not asked again about a build that lacked nothing.
     max_attestation_bytes: int = 8 << 20  # One teammate's attestations: about 30,000 packages.
     attestation_timeout: float = 3.0  # For getting attestations from as many teammates as are needed.
-    # Further wait for the remaining teammates. This is the cost of an unresponsive one.
+    # Further wait for the remaining teammates before downloads start. This is the cost of an unresponsive one.
     straggler_timeout: float = 0.25
     max_package_size: int = 128 << 20  # One package, which is held in memory twice. A larger one is compiled locally.
     max_in_flight: int = 4  # Concurrent packages. Fewer leave the network idle; more take CPU time from `go`.

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.protocol.buildcache import CompiledPackage
+    from p2pmods.protocol.buildcache import Attestation, CompiledPackage
     from p2pmods.reports.build_cache import BuildCacheTraffic
     from p2pmods.reports.sessions import CompiledCounts
     from p2pmods.trust.manifest import Signers
@@ -286,26 +286,42 @@ class BuildCache:
         await self._download(download)
 
     async def _download(self, download: BuildDownload, only: Collection[str] | None = None) -> None:
-        """Download what teammates have for the build. `only` restricts that to the packages with these names."""
-        build = download.build
-        in_thread, need, distrusted = trio.to_thread.run_sync, self._signers.required, self._conflicts.distrusted
+        """Download what teammates have for the build. `only` restricts that to the packages with these names.
+
+        The downloads start with the first responses. The teammates with the most packages take longest to list them,
+        so those that were late are asked again afterward.
+        """
         async with self._lock:
             await self._conflicts.refresh()
             teammates = await self._teammates()
-            teammates = {node: teammates[node] for node in self._signers.trusted(teammates) - distrusted}
-            responses = await request_attestations(teammates.values(), build, need)
-            download.attestations = [attestation for response in responses.values() for attestation in response]
-            if not download.attestations:
-                return
-            if (reason := await in_thread(build.cache.unusable_reason)) is not None:
-                raise UserError(f"cannot use the build cache {build.cache.directory}: {reason}")
-            wanted, conflicts = await in_thread(choose_downloads, responses.values(), build, need)
-            wanted = [package for package in wanted if only is None or package.compiled.package in only]
-            for conflict in conflicts:
-                self._tasks.start_soon(self._conflicts.report_conflict, conflict, build.cache)
-            await in_thread(self._index.record_downloaded, build.cache, [package.attestations for package in wanted])
-            download.teammates = teammates
-            await download.run(wanted, partial(self._may_download, build))
+            trusted = self._signers.trusted(teammates) - self._conflicts.distrusted
+            download.teammates = {node: teammates[node] for node in trusted}
+            responses, late = await request_attestations(
+                download.teammates.values(), download.build, self._signers.required
+            )
+            await self._download_attested(download, responses.values(), only)
+        # Other builds must not wait for an unresponsive teammate, so the lock is not held here.
+        more, _ = await request_attestations(late, download.build, len(late))
+        if more:
+            async with self._lock:
+                await self._download_attested(download, (responses | more).values(), only)
+
+    async def _download_attested(
+        self, download: BuildDownload, responses: Collection[Sequence[Attestation]], only: Collection[str] | None
+    ) -> None:
+        """Download the packages that `responses` justify and the cache lacks. The caller holds the lock."""
+        build, in_thread = download.build, trio.to_thread.run_sync
+        download.attestations = [attestation for response in responses for attestation in response]
+        if not download.attestations:
+            return
+        if (reason := await in_thread(build.cache.unusable_reason)) is not None:
+            raise UserError(f"cannot use the build cache {build.cache.directory}: {reason}")
+        wanted, conflicts = await in_thread(choose_downloads, responses, build, self._signers.required)
+        wanted = [package for package in wanted if only is None or package.compiled.package in only]
+        for conflict in conflicts:
+            self._tasks.start_soon(self._conflicts.report_conflict, conflict, build.cache)
+        await in_thread(self._index.record_downloaded, build.cache, [package.attestations for package in wanted])
+        await download.run(wanted, partial(self._may_download, build))
 
     async def _record_downloads(self, download: BuildDownload) -> None:
         """Index the downloads again. An alarm or `build-cache off` may have evicted rows while they were written."""

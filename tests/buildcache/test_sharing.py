@@ -48,6 +48,22 @@ async def test_packages_are_shared_between_plain_go_commands(team):
     assert (await ann.client.status())["build_cache"]["taken"]["packages"] == 0
 
 
+async def test_a_quick_teammate_with_few_packages_does_not_hide_a_slow_one_with_many(team, ann, monkeypatch):
+    cid, bob = await team.machine("cid"), await team.machine("bob")
+    attestations, slow = BuildCacheClient.attestations, {ann.id}
+
+    async def late_the_first_time(teammate, build):
+        if teammate.node == cid.id:
+            return []
+        if teammate.node in slow:
+            slow.clear()
+            await trio.sleep_forever()
+        return await attestations(teammate, build)
+
+    monkeypatch.setattr(BuildCacheClient, "attestations", late_the_first_time)
+    assert (await bob.get_build())["taken"] == 3
+
+
 async def test_killed_build_leaves_a_usable_cache(team, ann):
     bob = await team.machine("bob")
     await bob.build_while_watched(partial(bob.signers, "unicode/utf8"), is_killed=True)
