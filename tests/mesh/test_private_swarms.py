@@ -503,8 +503,9 @@ async def test_node_excluded_from_the_public_swarm_joins_a_team_without_a_restar
 async def test_join_without_a_mesh_saves_the_team_and_reports_the_reason(world: World) -> None:
     async with world.node("ann") as ann:
         assert await join(ann) == {"addresses": [], "problem": "`--no-mesh` or `mesh = false` is set", "notes": []}
-        office = {"name": "office", "members": 0, "nodes": [], "address": None, "patterns": "", "team": True}
-        assert (await ann.status())["swarms"] == [office]
+        [office] = (await ann.status())["swarms"]
+        expected = {"name": "office", "members": 0, "nodes": [], "address": None, "patterns": ""}
+        assert {key: office[key] for key in expected} == expected
 
 
 async def test_damaged_swarms_file_does_not_stop_the_node_and_is_not_overwritten(

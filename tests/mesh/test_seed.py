@@ -331,6 +331,8 @@ async def test_public_seed_looks_up_without_credentials(world: World, cluster: C
         refused.fail(SumdbError("lookup failed"))
         return refused
 
+    assert seed.node.mesh is not None
+    seed.node.mesh.policy.is_public = True
     replicator._peer_sumdb = SimpleNamespace(start=start)  # type: ignore[assignment]
     ann = await cluster.start("ann", seed)
     await wait_met(seed, ann)
