@@ -115,6 +115,24 @@ async def test_member_that_only_a_teammate_knows_catches_up_from_that_teammate(c
     await wait_caught_up(await start(cluster, "cat"), bob)
 
 
+async def test_member_from_the_swarm_setting_catches_up_and_keeps_the_secret(cluster: Cluster) -> None:
+    setting = f"{OFFICE.name}:{OFFICE.secret.hex()}"
+    ann = await cluster.start("ann", swarm=setting)
+    bob = await cluster.start("bob", ann, swarm=setting)
+    await wait_members(ann)
+    await cluster.stop(bob)
+    await rotate(ann)
+    await rotate(ann)
+    current = ann.node.swarms.team(OFFICE.name)
+    assert current is not None
+    bob = await cluster.start("bob", ann, swarm=setting)
+    await wait_until(lambda: (mesh := bob.node.swarms.find_mesh(current.setting)) and mesh.links.linked())
+    await cluster.stop(bob)
+    bob = await cluster.start("bob", swarm=setting)
+    assert [mesh.swarm.secret for mesh in bob.node.swarms.meshes()] == [current.secret]
+    await wait_members(bob)
+
+
 @pytest.mark.parametrize("is_older_release", [False, True])
 async def test_online_only_rotation_excludes_offline_members_for_good(
     world: World, cluster: Cluster, is_older_release: bool
