@@ -7,7 +7,6 @@ joins. eve is the laptop that is stolen.
 from __future__ import annotations
 
 import re
-import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -71,14 +70,14 @@ def share(office: Office) -> None:
 
 def revoke(office: Office) -> None:
     """Revoke eve while cy is offline, and then rotate the secret again while bob is offline."""
-    ada, bob, cy, _, eve = office.machines.values()
+    ada, bob, cy, dan, eve = office.machines.values()
     team = [ada, bob, cy]
     old_invite = _set_up(office, [*team, eve])
     _download_libraries(office, team, office.private)
-    secrets = {ada.secret()}
+    secrets, revoked_id = {ada.secret()}, eve.node_id
 
     cy.kill_node()
-    ada.p2pmods("swarm", "rotate", TEAM, "--without", eve.node_id[:8])
+    ada.p2pmods("swarm", "rotate", TEAM, "--without", revoked_id[:8])
     office.record("bob, who was online, has the new secret", bob.secret() == ada.secret() not in secrets, True)
     ada.kill_node()  # cy must get the secret from a member whose address was not in the invite.
     cy.p2pmods("restart")
@@ -92,8 +91,9 @@ def revoke(office: Office) -> None:
     eve.p2pmods("restart")
     _check_revoked(office, "eve returns with her old key", team, secrets, office.private[1])
     eve.kill_node()
-    shutil.rmtree(eve.data)
-    eve.p2pmods("join", old_invite, *_CONSENT)
+    (eve.data / "identity.key").unlink()
+    eve.p2pmods("restart")
+    office.record("eve has a new node ID", eve.node_id != revoked_id, True)
     _check_revoked(office, "eve returns with a new key", team, secrets, office.private[2])
 
     bob.kill_node()
@@ -103,6 +103,8 @@ def revoke(office: Office) -> None:
     _check_connected(office, "after the second rotation", team)
     _check_builds(office, "after the second rotation: private modules", team, office.private[3])
     _check_revoked(office, "eve after the second rotation", team, secrets, office.private[3])
+    refusal = dan.p2pmods("join", old_invite, *_CONSENT, check=False)
+    office.record("the first invite is refused as outdated", "outdated" in refusal and dan.secret() is None, True)
     for machine in (ada, eve):
         machine.p2pmods("status", check=False)
 
