@@ -54,6 +54,13 @@ class Workstation(Machine):
         places = {"HOME": self.directory, "TMPDIR": self.directory / "tmp", "PYTHONPATH": self._checkout}
         return {**inherited, **{name: str(path) for name, path in places.items()}, "P2PMODS_LOG": "debug"}
 
+    def go(self, *arguments: str) -> list[str]:
+        """Return the command line that runs `go` as a shell's child.
+
+        Older nodes examine each process only once, and would miss one that becomes `go` after a series of execs.
+        """
+        return self.host.command("sh", "-c", '"$@"; exit', "sh", str(self._go), *arguments)
+
     def p2pmods(self, *arguments: str, check: bool = True, program: Path | None = None) -> str:
         """Run p2pmods, in a copy of `program` if one is given, and return its output.
 
