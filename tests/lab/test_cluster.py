@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 import subprocess
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -33,7 +35,7 @@ def skip_reason() -> str:
     """Return the reason why no lab can run here, or "" if one can."""
     if GO is None:
         return "no go command"
-    if missing := [tool for tool in ("ip", "tc") if shutil.which(tool) is None]:
+    if missing := [tool for tool in ("ip", "tc", "unshare", "hostname") if shutil.which(tool) is None]:
         return f"no {missing[0]} command"
     return unavailable_reason() or ""
 
@@ -88,3 +90,15 @@ def test_cluster_downloads_each_module_once_from_a_corporate_proxy(tmp_path: Pat
         ).mesh()
     assert storm.failures == []
     assert storm.copies <= 1.05
+
+
+def test_host_on_another_subnet_has_its_own_name_and_is_reached_through_the_router() -> None:
+    with open_lab(2, uplink_mbit=8.0) as lab:
+        remote = replace(lab.move_to_other_subnet(lab.hosts[1]), hostname="cy-laptop")
+        name, route = (
+            subprocess.run(remote.command(*command), capture_output=True, text=True, check=True).stdout
+            for command in (["hostname"], ["ip", "route", "get", lab.hosts[0].address])
+        )
+    assert name.strip() == "cy-laptop" != socket.gethostname()
+    assert " via " in route
+    assert f"src {remote.address}" in route
