@@ -20,7 +20,7 @@ import re
 import secrets
 import unicodedata
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from p2pmods.config.data_directory import make_data_directory
 from p2pmods.config.secret_files import write_private_json
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from pathlib import Path
 
-    from p2pmods.config.settings import Config
     from p2pmods.gomod.patterns import Patterns
 
 FILE_NAME: Final = "swarms.json"
@@ -379,7 +378,16 @@ def _fingerprint(swarm: SwarmSetting) -> str:
     return hmac.digest(swarm.secret or b"", b"p2pmods replaced secret " + swarm.name.encode(), "sha256")[:16].hex()
 
 
-def read_memberships(config: Config) -> Memberships:
+class _Settings(Protocol):
+    """The part of `Config` that memberships depend on. That class imports this module to parse invites."""
+
+    @property
+    def data(self) -> Path: ...
+    @property
+    def swarm(self) -> SwarmSetting: ...
+
+
+def read_memberships(config: _Settings) -> Memberships:
     """Return the swarms that the node with these settings is a member of. Raises UserError."""
     return Memberships.read(config.data, config.swarm)
 

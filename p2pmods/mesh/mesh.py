@@ -45,25 +45,7 @@ if TYPE_CHECKING:
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.store.store import Store
 
-__all__ = ["Mesh", "MeshContext", "MeshStart", "directories", "teams_first"]
-
-
-def teams_first(meshes: Iterable[Mesh]) -> list[Mesh]:
-    """Sort meshes into the order in which to try them: the teams, then the public swarm.
-
-    All nodes must agree on this order; see `p2pmods.fetch.peers.claim_chain`.
-    """
-    return sorted(meshes, key=lambda mesh: (mesh.policy.is_public, mesh.swarm.name, mesh.swarm.secret))
-
-
-def directories(meshes: Iterable[Mesh], path: str | None = None) -> list[Mesh]:
-    """Return the meshes that have peers, teams first. With `path`, return only those whose directory may see it.
-
-    A private path is never sent to a directory, even that of a team that shares it.
-    """
-    return teams_first(
-        mesh for mesh in meshes if not mesh.lookups.is_alone and (path is None or mesh.policy.may_look_up(path))
-    )
+__all__ = ["Mesh", "MeshContext", "MeshStart"]
 
 
 class Mesh:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import chain, zip_longest
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -25,7 +24,6 @@ if TYPE_CHECKING:
     from p2pmods.mesh.directory.metadata_and_lookups import LookupClient
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.request import PeerRequest
-    from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.directory.bans import BanList
 
@@ -100,36 +98,3 @@ class SumdbPeers:
                 return
             request = AskHead(request.database, None)
         await call.reply(self._reply(request))
-
-
-class AllSumdbPeers:
-    """The peers of several meshes, as one source for the checksum database client. Earlier meshes are preferred."""
-
-    def __init__(self, meshes: Sequence[Mesh]) -> None:
-        self._meshes = meshes
-
-    async def candidates(self, module: ModuleVersion | None) -> Sequence[str]:
-        """Return the nodes to ask. The meshes take turns, because the client tries only the first few nodes."""
-        found: list[Sequence[str]] = [()] * len(self._meshes)
-
-        async def find(index: int) -> None:
-            found[index] = await self._meshes[index].sumdb_peers.candidates(module)
-
-        async with trio.open_nursery() as nursery:
-            for index in range(len(found)):
-                nursery.start_soon(find, index)
-        return list(dict.fromkeys(filter(None, chain.from_iterable(zip_longest(*found)))))
-
-    async def ask(self, node_id: str, request: SumdbRequest) -> object:
-        """Return the peer's response, preferably over an existing link. Raise PeerTimeout if the request fails."""
-        if not self._meshes:
-            raise PeerTimeout(node_id, "unreachable because this node has no peers")
-        mesh = max(
-            self._meshes, key=lambda mesh: (node_id in mesh.links.linked(), bool(mesh.records.addresses(node_id)))
-        )
-        return await mesh.sumdb_peers.ask(node_id, request)
-
-    def ban(self, error: PeerError) -> None:
-        """Ban the peer that caused `error` in every mesh."""
-        for mesh in self._meshes:
-            mesh.sumdb_peers.ban(error)

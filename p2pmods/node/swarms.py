@@ -26,14 +26,13 @@ from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, Address, SwarmSetting
 from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.errors import UserError
+from p2pmods.mesh.all_meshes import AllSumdbPeers, directories
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.known_peers import KnownPeers
 from p2pmods.mesh.discovery.ports import PORT_FILE, open_sockets, save_port
 from p2pmods.mesh.limits import MeshLimits
-from p2pmods.mesh.mesh import directories
 from p2pmods.mesh.report import swarm_report
 from p2pmods.mesh.sharing_policy import SharingPolicy
-from p2pmods.mesh.sumdb_peers import AllSumdbPeers
 from p2pmods.mesh.upload_policy import UploadPolicy
 from p2pmods.node.rotation import ROTATED_REASON, Rotation
 from p2pmods.node.swarm_runner import (

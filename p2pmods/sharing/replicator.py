@@ -23,8 +23,8 @@ from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, SourceError, 
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.ingester import ingest_peer_metadata, ingest_peer_zip
 from p2pmods.ingest.spool import Spool
+from p2pmods.mesh.all_meshes import directories
 from p2pmods.mesh.directory.keys import parse_directory_name
-from p2pmods.mesh.mesh import directories
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.copy_queue import CopyQueue
 from p2pmods.protocol.directory.messages import Replicate, ReplicateAck

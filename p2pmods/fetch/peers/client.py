@@ -37,7 +37,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.ingester import Ingester, ingest_peer_metadata, ingest_peer_zip
 from p2pmods.ingest.spool import MAX_IN_MEMORY, Spool
 from p2pmods.ingest.stream_prover import ProviderRecordRequest, StreamProver
-from p2pmods.mesh.mesh import directories, teams_first
+from p2pmods.mesh.all_meshes import directories, teams_first
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.protocol.directory.claimant import FetchFrom

@@ -1,7 +1,7 @@
 """Exchanges machine names and p2pmods versions with peers.
 
 A node sends its name only to teammates and to peers on its own network. A name is what a machine claims about itself
-over its own link, so it proves nothing. Nodes never forward each other's names.
+over its own link, so it proves nothing. Only a team's roster passes names on.
 """
 
 from __future__ import annotations
