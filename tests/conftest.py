@@ -15,7 +15,7 @@ import structlog
 from p2pmods import suggested_commands
 from p2pmods.concurrency import supervision
 from p2pmods.fetch.prefetch import Prefetcher
-from p2pmods.gocmd.env import find_go
+from p2pmods.gocmd.run_go import find_go
 from p2pmods.mesh.transfer import streaming_gate
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.util.bounded_dict import BoundedDict

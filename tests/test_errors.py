@@ -14,7 +14,7 @@ import trio
 
 import p2pmods
 from p2pmods.errors import describe_error
-from p2pmods.upstream.net.sockets import ConnectFailed, ConnectionLost, root_cause_message
+from p2pmods.upstream.net.streams import ConnectFailed, ConnectionLost, root_cause_message
 
 SOURCES = sorted(path for path in Path(p2pmods.__file__).parent.rglob("*.py") if path.name != "errors.py")
 

@@ -20,7 +20,7 @@ COMMAND = re.compile(rf"(?<![\w/.-])p2pmods ({'|'.join(app.commands)})\b")
 EXEMPT_FILES = {
     "cli/app.py": "the help of p2pmods itself",
     "cli/help_format.py": "help text",
-    "cli/subcommands.py": "help text",
+    "cli/command_groups.py": "help text",
     "config/settings.py": "the settings reference, and commands for other machines",
     "cli/commands/export.py": "for another machine",
 }

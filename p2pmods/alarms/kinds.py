@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import MalformedData, Withdrawn, printable
-from p2pmods.store.index.side_tables import UPSTREAM_STATES, MarkState
+from p2pmods.store.index.marks_refusals_alarms import UPSTREAM_STATES, MarkState
 from p2pmods.sumdb.tlog import parse_tree
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.reports.alarms import AlarmFacts, AlarmReport, BuildResult, TreeHead
-    from p2pmods.store.index.side_tables import Mark
+    from p2pmods.store.index.marks_refusals_alarms import Mark
     from p2pmods.store.store import Store
     from p2pmods.store.types import Alarm
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.protocol.buildcache import AttestationConflict
-    from p2pmods.store.index.side_tables import Mark
+    from p2pmods.store.index.marks_refusals_alarms import Mark
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import DatabaseAlarm
     from p2pmods.trust.evidence import Source, SumdbProof

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.api.dashboard import STATIC_FILES, static_response
+from p2pmods.api.module_proxy_responses import CACHE_ONE_MINUTE
 from p2pmods.api.publishing import is_upload
-from p2pmods.api.responses import CACHE_ONE_MINUTE
 from p2pmods.api.routes import BadRoute, FileRoute, NodeRoute, SumdbRoute, describe_route, parse_route
 from p2pmods.api.sessions import Access, SessionRegistry
-from p2pmods.concurrency.waiters import client_waits
+from p2pmods.concurrency.waiting_clients import client_waits
 from p2pmods.errors import MalformedData
-from p2pmods.httpd.guard import decode_path, is_host_allowed, is_read, is_same_origin
+from p2pmods.httpd.browser_guard import decode_path, is_host_allowed, is_read, is_same_origin
 from p2pmods.httpd.message import Response, Upload, text
 
 if TYPE_CHECKING:

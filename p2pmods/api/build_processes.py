@@ -21,8 +21,8 @@ from p2pmods.api.client_process import (
     process_name,
     read_go_command,
 )
-from p2pmods.buildcache.build_info import RECOMPILE_MARKER, compiles
 from p2pmods.buildcache.eligibility import find_tools, is_stock_toolchain, untrusted_reason
+from p2pmods.buildcache.go_build_query import RECOMPILE_MARKER, compiles
 from p2pmods.gocmd.arguments import GO_PROGRAM_NAME
 
 if TYPE_CHECKING:

@@ -19,10 +19,10 @@ import structlog
 import trio
 
 from p2pmods.api.build_processes import BuildScanner, temporary_directory, wait_for_exit
+from p2pmods.api.build_start_detector import NewWorkDirs, open_watcher
 from p2pmods.api.client_process import is_alive
-from p2pmods.api.go_work_dirs import NewWorkDirs, open_watcher
-from p2pmods.buildcache.build_info import NoCache, NotShared, describe_build
 from p2pmods.buildcache.command_history import Period
+from p2pmods.buildcache.go_build_query import NoCache, NotShared, describe_build
 from p2pmods.buildcache.service import BuildProcess
 from p2pmods.concurrency.supervision import open_tasks, supervised
 from p2pmods.config.private_lists import lists_from_go_env
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from p2pmods.api.build_processes import RunningBuild
     from p2pmods.api.go_sessions import GoSessions
-    from p2pmods.buildcache.build_info import Build
+    from p2pmods.buildcache.go_build_query import Build
     from p2pmods.buildcache.service import BuildCache
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config.privacy import Privacy

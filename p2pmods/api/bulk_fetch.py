@@ -10,7 +10,7 @@ import trio
 
 from p2pmods.api.routes import FileRoute
 from p2pmods.concurrency.supervision import error_boundary, internal_error_message
-from p2pmods.concurrency.waiters import client_waits
+from p2pmods.concurrency.waiting_clients import client_waits
 from p2pmods.httpd.parser import ServerLimits
 
 if TYPE_CHECKING:

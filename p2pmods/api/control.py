@@ -17,7 +17,7 @@ from p2pmods.api.endpoints.endpoint import NO_STORE, Endpoint, NoSuchSession, js
 from p2pmods.control.alarm_commands import NoSuchAlarm
 from p2pmods.control.commands import BadRequest, UnknownModule, parse_body
 from p2pmods.errors import StoreError, UserError, printable
-from p2pmods.httpd.guard import is_read, is_same_origin
+from p2pmods.httpd.browser_guard import is_read, is_same_origin
 from p2pmods.httpd.message import Response, text
 from p2pmods.httpd.socket_table import client_socket
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.api.limits import ApiLimits
-    from p2pmods.control.node_state import NodeCommands
+    from p2pmods.control.running_node_commands import NodeCommands
     from p2pmods.httpd.message import Headers, Request
 
 API: Final = "/-/api/v1/"

@@ -24,7 +24,7 @@ import trio
 
 from p2pmods.api.client_process import GoProcesses, find_process_using_token, is_alive, parent_editor, read_go_command
 from p2pmods.api.prefix_searches import PrefixSearches
-from p2pmods.api.project_reader import ProjectReader
+from p2pmods.api.project_read_threads import ProjectReader
 from p2pmods.api.session_stats import SessionStats
 from p2pmods.api.sessions import Access, Session
 from p2pmods.concurrency.singleflight import Singleflight

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from p2pmods.api.module_proxy_responses import failure_response, file_response, listing_response
 from p2pmods.api.response_cache import CachedResponse, ResponseCache
-from p2pmods.api.responses import failure_response, file_response, listing_response
 from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.errors import HashMismatch, Refused, StoreChanged, StoreError, Unavailable, ZipRefused
 from p2pmods.fetch.cache_contents import final_file_nowait
-from p2pmods.fetch.prefix_probes import may_be_probe
+from p2pmods.fetch.probe_failure_filter import may_be_probe
 from p2pmods.fetch.version_lists import list_name, query_name
 from p2pmods.httpd.message import prerender
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult

@@ -18,7 +18,7 @@ from p2pmods.control.publishing import NotPublishable, VersionConflict
 from p2pmods.errors import MalformedData, StoreError, Unavailable, ZipRefused, ZipTooLarge, printable
 from p2pmods.gomod.info import time_in_utc
 from p2pmods.gomod.zipdirectory import MAX_ZIP
-from p2pmods.httpd.guard import is_same_origin
+from p2pmods.httpd.browser_guard import is_same_origin
 from p2pmods.httpd.message import Response, text
 from p2pmods.httpd.parser import Refusal
 from p2pmods.store.free_space import using_reserved_space

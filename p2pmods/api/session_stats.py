@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.fetch.prefix_probes import find_probes
+from p2pmods.fetch.probe_failure_filter import find_probes
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.trust.evidence import SourceKind
 

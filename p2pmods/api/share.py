@@ -26,7 +26,7 @@ from p2pmods.gomod.info import format_info, synthesize_info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import TOOLCHAIN_PATH, is_toolchain
 from p2pmods.gomod.version_list import format_list, latest
-from p2pmods.httpd.guard import decode_path, is_read
+from p2pmods.httpd.browser_guard import decode_path, is_read
 from p2pmods.httpd.listening import CannotListen, address, listen
 from p2pmods.httpd.message import FileBody, Response, text
 from p2pmods.httpd.parser import ServerLimits
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from p2pmods.api.limits import ApiLimits
     from p2pmods.api.routes import Route
     from p2pmods.concurrency.supervision import Tasks
-    from p2pmods.fetch.policy_check import PolicyCheck
+    from p2pmods.fetch.upstream_block_check import PolicyCheck
     from p2pmods.httpd.message import Request
     from p2pmods.ingest.peer_sumdb import PeerSumdbClient
     from p2pmods.reports.status import GuestReport, ShareReport

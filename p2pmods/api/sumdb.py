@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.api.responses import CACHE_ONE_MINUTE, failure_response
+from p2pmods.api.module_proxy_responses import CACHE_ONE_MINUTE, failure_response
 from p2pmods.errors import (
     InvalidPath,
     InvalidVersion,

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.alarms.raising import Alarms
-    from p2pmods.buildcache.client import BuildCacheClient
     from p2pmods.buildcache.gocache import GoCache
     from p2pmods.buildcache.index import BuildCacheIndex
     from p2pmods.buildcache.limits import BuildCacheLimits
+    from p2pmods.buildcache.teammate_client import BuildCacheClient
     from p2pmods.protocol.buildcache import Attestation, CompiledPackage
 
 

@@ -19,8 +19,8 @@ from p2pmods.protocol.buildcache import STDLIB, AttestationConflict
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-    from p2pmods.buildcache.build_info import Build
-    from p2pmods.buildcache.client import BuildCacheClient
+    from p2pmods.buildcache.go_build_query import Build
+    from p2pmods.buildcache.teammate_client import BuildCacheClient
     from p2pmods.protocol.buildcache import Attestation, CompiledPackage
 
 log = structlog.get_logger()

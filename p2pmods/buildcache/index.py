@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.buildcache.build_info import SourceModule
+from p2pmods.buildcache.go_build_query import SourceModule
 from p2pmods.buildcache.gocache import GoCache
 from p2pmods.errors import MalformedData, StoreError
 from p2pmods.protocol.buildcache import (
@@ -32,7 +32,7 @@ from p2pmods.store.datadir import fs
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
 
-    from p2pmods.buildcache.build_info import Package
+    from p2pmods.buildcache.go_build_query import Package
     from p2pmods.reports.build_cache import BuildCacheReport, PackageCounts
 
 FILE_NAME: Final = "compiled.sqlite"

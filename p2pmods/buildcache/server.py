@@ -36,10 +36,10 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.buildcache.build_info import SourceModule
+    from p2pmods.buildcache.go_build_query import SourceModule
     from p2pmods.buildcache.index import BuildCacheIndex, IndexRow
     from p2pmods.buildcache.limits import BuildCacheLimits
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
 
 MAX_GRANTS: Final = 50_000  # Remembered pairs of a teammate and a module whose hash they know.

@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.buildcache.attesting import Attester
-from p2pmods.buildcache.client import BuildCacheClient
+from p2pmods.buildcache.attestation_rules import Attester
 from p2pmods.buildcache.command_history import CommandHistory
 from p2pmods.buildcache.conflicts import ConflictHandler
 from p2pmods.buildcache.download import BuildDownload, choose_downloads, request_attestations
 from p2pmods.buildcache.index import BuildCacheIndex
 from p2pmods.buildcache.report import traffic_report
+from p2pmods.buildcache.reproducibility_check import SourceChecker, Verdict
 from p2pmods.buildcache.server import BuildCacheServer
-from p2pmods.buildcache.source_checks import SourceChecker, Verdict
+from p2pmods.buildcache.teammate_client import BuildCacheClient
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.errors import StoreError, UserError
 from p2pmods.mesh.membership.fallback_peers import neighbors
@@ -41,12 +41,12 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.alarms.raising import Alarms
-    from p2pmods.buildcache.build_info import Build, Package
     from p2pmods.buildcache.download import AttestedPackage
+    from p2pmods.buildcache.go_build_query import Build, Package
     from p2pmods.buildcache.gocache import GoCache
     from p2pmods.buildcache.limits import BuildCacheLimits
     from p2pmods.concurrency.supervision import Tasks
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.protocol.buildcache import Attestation, CompiledPackage
     from p2pmods.reports.build_cache import BuildCacheTraffic

@@ -1,7 +1,7 @@
 """The `p2pmods` command line.
 
-Start with `app.py`, which declares the commands with their flags and help; `subcommands.py` does the same for command
-groups such as `swarm`. `main.py` is the entry point. The subpackages are:
+Start with `app.py`, which declares the commands with their flags and help; `command_groups.py` does the same for
+command groups such as `swarm`. `main.py` is the entry point. The subpackages are:
 
 - `commands/`: the implementation of each command, imported only when it runs.
 - `client/`: finding, starting and calling the node.

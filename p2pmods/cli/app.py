@@ -1,4 +1,4 @@
-"""The flags and help of every command. Command groups such as `swarm` are in `subcommands.py`.
+"""The flags and help of every command. Command groups such as `swarm` are in `command_groups.py`.
 
 A command's implementation is imported only when it runs, so that `--help` stays fast. A docstring here is the
 command's help: a summary that starts with a verb, a description, and an `Examples:` section.
@@ -11,8 +11,8 @@ from typing import Final
 
 import click
 
-from p2pmods.cli import subcommands
-from p2pmods.cli.client.load_settings import version_check_pending
+from p2pmods.cli import command_groups
+from p2pmods.cli.client.settings_and_store import version_check_pending
 from p2pmods.cli.help_format import AppGroup, complete_commands, show_help
 from p2pmods.cli.options import Flags, complete_files, data_option, json_option, with_default, with_settings
 from p2pmods.errors import UsageError
@@ -341,7 +341,7 @@ def pause(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods pause
     """
-    from p2pmods.cli.commands.peers import pause
+    from p2pmods.cli.commands.peers_offered_pause import pause
 
     pause(data, paused=True, as_json=as_json)
 
@@ -357,7 +357,7 @@ def resume(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods resume
     """
-    from p2pmods.cli.commands.peers import pause
+    from p2pmods.cli.commands.peers_offered_pause import pause
 
     pause(data, paused=False, as_json=as_json)
 
@@ -412,7 +412,7 @@ def peers(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods peers
     """
-    from p2pmods.cli.commands.peers import peers
+    from p2pmods.cli.commands.peers_offered_pause import peers
 
     peers(data, as_json=as_json)
 
@@ -429,7 +429,7 @@ def offered(data: Path | None, as_json: bool) -> None:
     Examples:
       p2pmods offered
     """
-    from p2pmods.cli.commands.peers import offered
+    from p2pmods.cli.commands.peers_offered_pause import offered
 
     offered(data, as_json=as_json)
 
@@ -699,7 +699,7 @@ def help_(ctx: click.Context, command: tuple[str, ...]) -> None:
     show_help(ctx, command)
 
 
-app.add_command(subcommands.swarm)
-app.add_command(subcommands.build_cache)
-app.add_command(subcommands.alarms)
-app.add_command(subcommands.service)
+app.add_command(command_groups.swarm)
+app.add_command(command_groups.build_cache)
+app.add_command(command_groups.alarms)
+app.add_command(command_groups.service)

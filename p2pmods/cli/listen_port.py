@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.load_settings import data_directory_from_flags, inherited_flags
+from p2pmods.cli.client.settings_and_store import data_directory_from_flags, inherited_flags
 from p2pmods.cli.go.goproxy import read_goproxy, write_goproxy
 from p2pmods.cli.service.activation import held_address
 from p2pmods.cli.terminal.output import echo_err, warn
@@ -25,8 +25,8 @@ from p2pmods.config.setup_record import read_setup_record, write_setup_record
 from p2pmods.config.sources import collect
 from p2pmods.config.values import DEFAULT_HOST, DEFAULT_PORT
 from p2pmods.errors import UserError
+from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.store.datadir.prepare import is_locked
 from p2pmods.suggested_commands import suggest
 from p2pmods.system.files import write_atomic
 

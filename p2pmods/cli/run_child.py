@@ -39,7 +39,7 @@ def find_program(name: str, environ: Mapping[str, str]) -> str:
     """
     found = look_path(name, environ, like_shell=True)
     if found is None and name == "go":
-        from p2pmods.gocmd.env import find_go
+        from p2pmods.gocmd.run_go import find_go
 
         go = find_go(environ)
         found = None if go is None else str(go)

@@ -6,7 +6,7 @@ import os
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.client.load_settings import inherited_flags
+from p2pmods.cli.client.settings_and_store import inherited_flags
 from p2pmods.cli.go.team_pattern_check import reject_public_patterns
 from p2pmods.cli.terminal.output import HINT, split_hint
 from p2pmods.config.joined_swarms import Memberships, PrivateSwarm, is_successor, new_secret, parse_invite

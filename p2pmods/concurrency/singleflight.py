@@ -11,7 +11,7 @@ import trio
 
 from p2pmods.concurrency.request_context import current_context
 from p2pmods.concurrency.supervision import error_boundary
-from p2pmods.concurrency.waiters import Waiters
+from p2pmods.concurrency.waiting_clients import Waiters
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable, Mapping

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from p2pmods.concurrency.waiters import timeout_unless_client_waits
+from p2pmods.concurrency.waiting_clients import timeout_unless_client_waits
 from p2pmods.system.programs import invocation
 
 if TYPE_CHECKING:

@@ -4,8 +4,8 @@ Open `settings.py` first: it declares every setting. `sources.py` collects value
 and config.toml, in that order of precedence. `values.py` parses them, and `load.py` fills in the rest from `go env`
 and defaults to build the `Config`.
 
-`privacy.py` decides which module paths are private. It builds on `private_lists.py` and `private_patterns.py`, and
-for paths shared within a team on `team_paths.py` and `team_patterns.py`.
+`privacy.py` decides which module paths are private. It builds on `private_lists.py` and `pattern_normalization.py`,
+and for paths shared within a team on `team_paths.py` and `team_patterns.py`.
 
 `data_directory.py` creates the data directory, and `secret_files.py` writes files that only their owner can read.
 Most other modules each read or write one file in that directory.

@@ -1,6 +1,6 @@
 """Create the data directory safely, and name the file in it through which commands find the running node.
 
-Commands use this without opening the store. `store/datadir/prepare.py` adds the subdirectories and the lock.
+Commands use this without opening the store. `store/datadir/lifecycle.py` adds the subdirectories and the lock.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from p2pmods.config.private_patterns import VIA_NODE, go_pattern_problem, parse_go_patterns
+from p2pmods.config.pattern_normalization import VIA_NODE, go_pattern_problem, parse_go_patterns
 from p2pmods.gomod.patterns import Patterns, can_match
 
 if TYPE_CHECKING:

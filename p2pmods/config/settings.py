@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.config import values
 from p2pmods.config.joined_swarms import parse_swarm_setting
-from p2pmods.config.machine_names import MAX_NAME_LENGTH
-from p2pmods.config.private_patterns import parse_user_patterns
+from p2pmods.config.machine_labels import MAX_NAME_LENGTH
+from p2pmods.config.pattern_normalization import parse_user_patterns
 from p2pmods.errors import MalformedData, P2pmodsError
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.gosumdb import parse_gosumdb
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.goproxy import ProxyStep
     from p2pmods.gomod.gosumdb import SumdbSetting
     from p2pmods.gomod.patterns import Patterns
-    from p2pmods.reports.local import SettingReport
+    from p2pmods.reports.cli_json_output import SettingReport
 
 DERIVED: Final = object()  # marks a default that comes from Go's settings or from other settings
 PREFIX: Final = "P2PMODS_"

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from p2pmods.config.machine_names import is_machine_name
+from p2pmods.config.machine_labels import is_machine_name
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.suggested_commands import suggest
 

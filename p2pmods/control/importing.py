@@ -24,7 +24,7 @@ from p2pmods.store.files.manifests import read_manifest
 from p2pmods.store.free_space import using_reserved_space
 from p2pmods.sumdb_client.upstream_source import RemoteLog
 from p2pmods.trust.evidence import Signed, Source, SourceKind
-from p2pmods.trust.verified_files import ExpectedHash
+from p2pmods.trust.file_verification import ExpectedHash
 from p2pmods.upstream.file_url import fetch_from_directory
 from p2pmods.upstream.limits import RESOURCE_KINDS, ResourceKind
 from p2pmods.upstream.sink import BytesSink
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.ingester import Ingester
-    from p2pmods.ingest.manifests import ManifestVerifier
+    from p2pmods.ingest.private_module_verifier import ManifestVerifier
     from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.store.store import Store

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.concurrency.waiters import timeout_unless_client_waits
+from p2pmods.concurrency.waiting_clients import timeout_unless_client_waits
 from p2pmods.errors import (
     HashMismatch,
     NotFound,
@@ -30,21 +30,21 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.gomod.zipcheck import module_of_zip
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
-from p2pmods.ingest.manifests import open_content, read_go_mod
+from p2pmods.ingest.private_module_verifier import open_content, read_go_mod
 from p2pmods.trust.evidence import Source, SourceKind
+from p2pmods.trust.file_verification import CheckedFile, NeedsProof, admit, check_info, check_mod, check_zip
 from p2pmods.trust.manifest import Manifest
-from p2pmods.trust.verified_files import CheckedFile, NeedsProof, admit, check_info, check_mod, check_zip
 
 if TYPE_CHECKING:
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.peers.private_modules import PrivateModuleFetcher
-    from p2pmods.ingest.manifests import ManifestVerifier
+    from p2pmods.ingest.private_module_verifier import ManifestVerifier
     from p2pmods.ingest.prover import Prover
     from p2pmods.store.commit import Content
     from p2pmods.store.files.temp import TempFile
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
-    from p2pmods.trust.verified_files import VerifiedFile
+    from p2pmods.trust.file_verification import VerifiedFile
 
 RECORD_TIMEOUT: Final = 60.0  # seconds to wait for the checksum database's record
 

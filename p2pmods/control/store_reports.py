@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.alarms.kinds import alarm_kind, alarm_subject
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.report import traffic_report
-from p2pmods.store.eviction import is_above_high_water
+from p2pmods.store.eviction_and_withdrawal import is_above_high_water
 from p2pmods.store.types import FileTraffic
 from p2pmods.trust.evidence import source_to_json
 

@@ -36,7 +36,7 @@ from p2pmods.concurrency.race import Attempt, NoResult, race
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import ModuleSingleflight
 from p2pmods.concurrency.supervision import error_boundary
-from p2pmods.concurrency.waiters import has_waiting_client
+from p2pmods.concurrency.waiting_clients import has_waiting_client
 from p2pmods.errors import (
     P2pmodsError,
     Poisoned,
@@ -52,7 +52,7 @@ from p2pmods.fetch.peers.by_hash import download_by_hash
 from p2pmods.fetch.sources import Search, Sources, synthesized_info
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
-from p2pmods.store.index.side_tables import UPSTREAM_STATES
+from p2pmods.store.index.marks_refusals_alarms import UPSTREAM_STATES
 from p2pmods.suggested_commands import suggest
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import PolicyRefusal

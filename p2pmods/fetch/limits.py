@@ -1,6 +1,7 @@
 """The timeouts and limits for finding files and for the policy check. Times are in seconds.
 
-`p2pmods.fetch.sources` explains homes, leases and providers, and `p2pmods.fetch.policy_check` verdicts and probes.
+`p2pmods.fetch.sources` explains homes, leases and providers, and `p2pmods.fetch.upstream_block_check` verdicts and
+probes.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.concurrency.waiters import Waiters
+from p2pmods.concurrency.waiting_clients import Waiters
 from p2pmods.errors import MalformedData, StoreError
 from p2pmods.gomod.h1 import GoSum
 from p2pmods.gomod.modfile import parse_go_mod
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.policy_check import PolicyCheck
+    from p2pmods.fetch.upstream_block_check import PolicyCheck
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.burst_detector import BurstDetector
     from p2pmods.ingest.fetch_result import FetchResult

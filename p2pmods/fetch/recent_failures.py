@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.concurrency.backoff import FailureLog
-from p2pmods.fetch.prefix_probes import enclosing_infos, find_probes, may_be_probe
+from p2pmods.fetch.probe_failure_filter import enclosing_infos, find_probes, may_be_probe
 from p2pmods.ingest.fetch_result import FailureVerdict
 from p2pmods.util.bounded_dict import BoundedDict
 

@@ -24,7 +24,7 @@ import trio
 from p2pmods.concurrency.request_context import is_command_offline
 from p2pmods.concurrency.singleflight import SharedWork
 from p2pmods.concurrency.supervision import error_boundary
-from p2pmods.concurrency.waiters import current_waiters, has_waiting_client
+from p2pmods.concurrency.waiting_clients import current_waiters, has_waiting_client
 from p2pmods.errors import NotFound, P2pmodsError, Refused, SourceError, StoreError, Unavailable
 from p2pmods.fetch.peers.by_hash import LocalByHash
 from p2pmods.fetch.peers.claim_chain import ClaimChain
@@ -45,9 +45,9 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.fetch.peers.client import PeerFetcher
-    from p2pmods.fetch.peers.metadata_cache import PeerMetadataCache
+    from p2pmods.fetch.peers.metadata_for_peers import PeerMetadataCache
     from p2pmods.fetch.peers.private_modules import PrivateModuleFetcher
-    from p2pmods.fetch.policy_check import PolicyCheck
+    from p2pmods.fetch.upstream_block_check import PolicyCheck
     from p2pmods.ingest.ingester import Ingester
     from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.write_behind import WriteBehind

@@ -13,7 +13,7 @@ import trio
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind
-from p2pmods.store.index.side_tables import UPSTREAM_STATES, MarkState
+from p2pmods.store.index.marks_refusals_alarms import UPSTREAM_STATES, MarkState
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import MalwareRefusal
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.recent_projects import Projects
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.write_behind import WriteBehind
-    from p2pmods.store.index.side_tables import Mark
+    from p2pmods.store.index.marks_refusals_alarms import Mark
     from p2pmods.store.store import Store
     from p2pmods.upstream.errors import PolicyRefusal
 

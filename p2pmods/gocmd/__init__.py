@@ -1,6 +1,6 @@
 """The user's `go` command: where it is installed, its settings, and the project that it works on.
 
-Open `env.py` first: it finds and runs the command. `settings.py` reads Go's settings without running it.
+Open `run_go.py` first: it finds and runs the command. `settings.py` reads Go's settings without running it.
 `arguments.py` parses a `go` command line, `project.py` reads the go.mod, go.work and go.sum files that the command
-uses, and `toolchain.py` predicts which toolchain it will download.
+uses, and `toolchain_selection.py` predicts which toolchain it will download.
 """

@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gocmd.env import find_go, guess_goroot
+from p2pmods.gocmd.run_go import find_go, guess_goroot
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Literal
 
 from p2pmods.errors import MalformedData, printable
-from p2pmods.gomod.urls import Url, parse_url
+from p2pmods.gomod.server_url import Url, parse_url
 from p2pmods.gomod.whitespace import trim_space
 from p2pmods.util.redact import redact_invalid_url, redact_urls
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from p2pmods.errors import MalformedData
-from p2pmods.gomod.urls import parse_url
+from p2pmods.gomod.server_url import parse_url
 from p2pmods.gomod.whitespace import fields, has_space
 
 PUBLIC_NAME: Final = "sum.golang.org"

@@ -17,9 +17,9 @@ from p2pmods.gomod.inflate import EXACT, Inflater
 from p2pmods.gomod.modfile import MAX_GO_MOD
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.gomod.paths import check_file_path
-from p2pmods.gomod.zipcontent import EntryReader, read_entries
+from p2pmods.gomod.zip_entry_hashing import EntryReader, read_entries
+from p2pmods.gomod.zip_reader_limits import ZIP_LIMITS, ZipLimits
 from p2pmods.gomod.zipdirectory import MAX_ZIP, parse_entries, read_directory
-from p2pmods.gomod.ziplimits import ZIP_LIMITS, ZipLimits
 
 if TYPE_CHECKING:
     from collections.abc import Callable

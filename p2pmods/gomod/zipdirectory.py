@@ -14,7 +14,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from p2pmods.errors import ZipRefused, ZipTooLarge
-from p2pmods.gomod.ziplimits import ZIP_LIMITS, ZipLimits
+from p2pmods.gomod.zip_reader_limits import ZIP_LIMITS, ZipLimits
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -4,10 +4,10 @@ Start with `ingester.py`, which describes the pipeline. The other modules are it
 
 - `spool.py` buffers a download in memory or in a temporary file.
 - `prover.py` looks up the file's hash in the checksum database, during the download or later.
-- `manifests.py` does the same for private modules, from the manifests that teammates have signed.
+- `private_module_verifier.py` does the same for private modules, from the manifests that teammates have signed.
 - `write_behind.py` commits the file to the store after it has been served.
 - `fetch_result.py` defines what a fetch returns or raises.
 
-`burst_detector.py` tells the prover and the write-behind queue when to yield to a running build. `stream_prover.py`
-and `peer_sumdb.py` look up records on behalf of peers.
+`burst_detector.py` tells the prover and the write-behind queue when to yield to a running build.
+`streaming_gate_lookups.py` and `peer_sumdb.py` look up records on behalf of peers.
 """

@@ -7,7 +7,7 @@ source, a file therefore goes through the same steps:
 2. Look up. Get the expected hash from the checksum database (`prover.py`).
 3. Admit. Compare the hashes with `trust.verified_files.admit`. The result is a `VerifiedFile`, the only type that the
    store accepts; its `proven` is false if the database's hash was not available. A file that has no expected hash
-   must also agree with the version's stored manifest, if there is one (`manifests.py`).
+   must also agree with the version's stored manifest, if there is one (`private_module_verifier.py`).
 4. Commit. Queue the file for the store (`write_behind.py`) and return it to the caller at once.
 
 `ingest_pinned` and `ingest_signed` skip step 2, because their caller supplies the expected hash from a go.sum (a
@@ -15,7 +15,8 @@ source, a file therefore goes through the same steps:
 
 Invariants:
 
-- The `go` command gets no byte of a zip before all of it has been hashed. (Peers may: see `stream_prover.py`.)
+- The `go` command gets no byte of a zip before all of it has been hashed. (Peers may: see
+  `streaming_gate_lookups.py`.)
 - A `.mod` or zip from a peer is never admitted without an expected hash, and a toolchain never without a proof. Any
   other file may be admitted unverified, because the `go` command checks it too. The prover verifies it later.
 - A mismatch with the checksum database raises an alarm unless the bytes came from a peer. Otherwise any peer could
@@ -59,7 +60,7 @@ from p2pmods.store.datadir import fs
 from p2pmods.store.files.temp import TempFile
 from p2pmods.suggested_commands import suggest
 from p2pmods.trust.evidence import Pin, Source, SourceKind, SumdbProof
-from p2pmods.trust.verified_files import (
+from p2pmods.trust.file_verification import (
     CheckedFile,
     ExpectedHash,
     NeedsProof,
@@ -71,7 +72,7 @@ from p2pmods.trust.verified_files import (
 )
 
 if TYPE_CHECKING:
-    from p2pmods.ingest.manifests import ManifestVerifier
+    from p2pmods.ingest.private_module_verifier import ManifestVerifier
     from p2pmods.ingest.write_behind import WriteBehind
     from p2pmods.mesh.membership.bans import PeerBans
     from p2pmods.protocol.transfer.messages import MetadataBody

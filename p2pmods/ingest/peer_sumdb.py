@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from p2pmods.sumdb.tiles import Tile
     from p2pmods.sumdb_client.interface import DatabaseAlarm, Proof, SumdbClient
     from p2pmods.sumdb_client.peer_source import PeerSumdbSource
-    from p2pmods.trust.verified_files import ExpectedHash
+    from p2pmods.trust.file_verification import ExpectedHash
     from p2pmods.upstream.goproxy_list import Upstream
 
 

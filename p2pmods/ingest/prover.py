@@ -25,7 +25,7 @@ from p2pmods.concurrency.backoff import Backoff, FailureLog, Retry
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import SharedWork, Singleflight
-from p2pmods.concurrency.waiters import timeout_unless_client_waits
+from p2pmods.concurrency.waiting_clients import timeout_unless_client_waits
 from p2pmods.errors import (
     NotFound,
     PeerError,
@@ -41,7 +41,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.store.datadir import fs
 from p2pmods.trust.evidence import SumdbProof
-from p2pmods.trust.verified_files import ExpectedHash
+from p2pmods.trust.file_verification import ExpectedHash
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from p2pmods.ingest.limits import ProofLimits
     from p2pmods.store.store import Store, StoredFile
     from p2pmods.sumdb_client.interface import Proof, SumdbClient
-    from p2pmods.trust.verified_files import VerifiedFile
+    from p2pmods.trust.file_verification import VerifiedFile
 
 # Seconds to wait for the proof of a toolchain or a peer's file. Neither can be served without one.
 REQUIRED_PROOF_TIMEOUT: Final = 60.0

@@ -37,7 +37,7 @@ from p2pmods.store.datadir.fs import SharedDescriptor
 from p2pmods.store.files.temp import TempFile
 from p2pmods.system.files import open_file
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.trust.verified_files import with_pin
+from p2pmods.trust.file_verification import with_pin
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from p2pmods.store.commit import Content
     from p2pmods.store.store import Store
     from p2pmods.trust.evidence import Pin
-    from p2pmods.trust.verified_files import VerifiedFile
+    from p2pmods.trust.file_verification import VerifiedFile
 
 
 log = structlog.get_logger()

@@ -1,7 +1,7 @@
 """Keeps the store within `disk_limit`, by checking its size periodically and evicting unused zips.
 
 When the disk is low on space, it also evicts zips that Go's module cache has too, whether or not they are in use. The
-eviction order is defined in `p2pmods/store/eviction.py`.
+eviction order is defined in `p2pmods/store/eviction_and_withdrawal.py`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import trio
 from p2pmods.concurrency.backoff import Backoff, Retry
 from p2pmods.concurrency.supervision import stop_if_cancelled
 from p2pmods.errors import StoreError
-from p2pmods.store.eviction import (
+from p2pmods.store.eviction_and_withdrawal import (
     bytes_to_evict,
     defer_last_copies,
     eviction_order,

@@ -38,13 +38,13 @@ from p2pmods.mesh.transfer.by_hash import HashClient
 from p2pmods.mesh.transfer.incoming_files import IncomingFiles
 from p2pmods.mesh.transfer.piece_client import PieceClient
 from p2pmods.mesh.transfer.piece_server import PieceServer
-from p2pmods.mesh.transfer.piece_sources import PieceLists
 from p2pmods.mesh.transfer.receiver import ZipReceiver
 from p2pmods.mesh.transfer.relay import ZipRelay
 from p2pmods.mesh.transfer.sender import FileSender
-from p2pmods.protocol.directory.adverts import Advertiser
+from p2pmods.mesh.transfer.uploadable_zips import PieceLists
+from p2pmods.protocol.directory.advertiser import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
-from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart
+from p2pmods.protocol.directory.home_selection import ClaimContext, ColdStart
 from p2pmods.protocol.directory.leaf_index import LeafIndex
 from p2pmods.protocol.directory.providers import ProviderRecords
 from p2pmods.protocol.directory.rendezvous import Rendezvous
@@ -60,9 +60,9 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.gomod.module import FileKey
+    from p2pmods.mesh.discovery.bind_peer_port import Sockets
     from p2pmods.mesh.discovery.discovery import Dial
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
-    from p2pmods.mesh.discovery.ports import Sockets
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.membership.machine_names import MachineNames
     from p2pmods.mesh.sharing_policy import SharingPolicy

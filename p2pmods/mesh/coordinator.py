@@ -17,9 +17,9 @@ from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.admission import LinkTable
-    from p2pmods.protocol.directory.adverts import Advertiser
+    from p2pmods.protocol.directory.advertiser import Advertiser
     from p2pmods.protocol.directory.home import LeaseHome
-    from p2pmods.protocol.directory.home_query import ClaimContext
+    from p2pmods.protocol.directory.home_selection import ClaimContext
     from p2pmods.protocol.directory.leaf_index import LeafIndex
     from p2pmods.protocol.directory.providers import ProviderRecords
     from p2pmods.protocol.identity.records import Endpoint

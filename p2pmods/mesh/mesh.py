@@ -24,9 +24,9 @@ from p2pmods.mesh.builders import (
     build_membership,
     build_transfer,
 )
+from p2pmods.mesh.discovery.bind_peer_port import open_sockets
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.network_watch import MachineWatch
-from p2pmods.mesh.discovery.ports import open_sockets
 from p2pmods.mesh.sumdb_peers import SumdbPeers
 from p2pmods.mesh.upload_policy import UploadPolicy, upload_rate
 from p2pmods.protocol.identity.key import node_id as id_of_key

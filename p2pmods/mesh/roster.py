@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from p2pmods.config.machine_names import is_machine_name
+from p2pmods.config.machine_labels import is_machine_name
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm

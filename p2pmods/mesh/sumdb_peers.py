@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.directory.metadata_and_lookups import LookupClient
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.protocol.directory.bans import BanList
 

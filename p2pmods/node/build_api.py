@@ -11,7 +11,7 @@ from p2pmods.api.app import App
 from p2pmods.api.build_watcher import BuildWatcher
 from p2pmods.api.bulk_fetch import BulkFetch
 from p2pmods.api.control import ControlApi
-from p2pmods.api.endpoints.files import FileEndpoints
+from p2pmods.api.endpoints.get_check_import import FileEndpoints
 from p2pmods.api.endpoints.node import NodeEndpoints
 from p2pmods.api.endpoints.sessions import SessionEndpoints
 from p2pmods.api.endpoints.sharing import SharingEndpoints
@@ -21,7 +21,7 @@ from p2pmods.api.publishing import PublishApi
 from p2pmods.api.sumdb import SumdbApi
 from p2pmods.concurrency.supervision import log_internal_error
 from p2pmods.config.self_address import SelfAddresses
-from p2pmods.httpd.guard import allowed_hosts
+from p2pmods.httpd.browser_guard import allowed_hosts
 from p2pmods.httpd.server import Server
 from p2pmods.node import open_files
 

@@ -10,8 +10,8 @@ import structlog
 from p2pmods.api.go_sessions import GoSessions
 from p2pmods.control.get_and_check import FileCommands
 from p2pmods.control.importing import Importer
-from p2pmods.control.node_state import NodeCommands
 from p2pmods.control.publishing import Publisher
+from p2pmods.control.running_node_commands import NodeCommands
 from p2pmods.node.status import StatusReporter
 
 if TYPE_CHECKING:

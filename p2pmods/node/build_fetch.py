@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 from p2pmods.fetch.cache_contents import LocalFiles
 from p2pmods.fetch.fetcher import Fetcher
 from p2pmods.fetch.peers.client import PeerFetcher
-from p2pmods.fetch.peers.metadata_cache import PeerMetadataCache
+from p2pmods.fetch.peers.metadata_for_peers import PeerMetadataCache
 from p2pmods.fetch.peers.private_modules import PrivateModuleFetcher
-from p2pmods.fetch.policy_check import PolicyCheck
 from p2pmods.fetch.prefetch import Prefetcher
 from p2pmods.fetch.recent_failures import RecentFailures
 from p2pmods.fetch.recent_projects import Projects
 from p2pmods.fetch.sources import Peers, Sources
+from p2pmods.fetch.upstream_block_check import PolicyCheck
 from p2pmods.fetch.version_cooldown import Cooldown
 from p2pmods.fetch.version_lists import VersionLists
 from p2pmods.fetch.withdrawals import Withdrawals

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from p2pmods.ingest.burst_detector import BurstDetector
 from p2pmods.ingest.ingester import Ingester
-from p2pmods.ingest.manifests import ManifestVerifier
+from p2pmods.ingest.private_module_verifier import ManifestVerifier
 from p2pmods.ingest.prover import Prover
-from p2pmods.ingest.stream_prover import StreamProver
+from p2pmods.ingest.streaming_gate_lookups import StreamProver
 from p2pmods.ingest.write_behind import WriteBehind
 from p2pmods.maintenance.disk_limit import DiskLimiter, is_offline, limit_in_bytes
 from p2pmods.maintenance.tasks import Maintenance

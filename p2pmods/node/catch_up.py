@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.config.values import Address
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.roster import Roster
     from p2pmods.protocol.identity.records import Endpoint

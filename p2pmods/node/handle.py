@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from p2pmods.config import Config
-    from p2pmods.control.node_state import NodeCommands
+    from p2pmods.control.running_node_commands import NodeCommands
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.httpd.server import Server
     from p2pmods.ingest.prover import Prover

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.mesh.limits import MeshLimits
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.reports.rotation import OfflineMember, RosterReport, RotationReport
 

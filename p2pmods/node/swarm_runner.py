@@ -15,7 +15,7 @@ from p2pmods.concurrency.backoff import Backoff, Restarts, Retry
 from p2pmods.concurrency.supervision import OnceTaskStatus, error_boundary
 from p2pmods.config.joined_swarms import Memberships, read_memberships
 from p2pmods.errors import MESH_OFF, NO_SWARM, SUMDB_OFF, StoreError, UserError
-from p2pmods.mesh.discovery.ports import CannotListenForPeers
+from p2pmods.mesh.discovery.bind_peer_port import CannotListenForPeers
 from p2pmods.mesh.mesh import Mesh, MeshContext, MeshStart
 from p2pmods.mesh.upload_policy import UploadRateLimiter
 from p2pmods.protocol.directory.messages import (
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from p2pmods.config import Config, SwarmSetting
     from p2pmods.gomod.module import FileKey
     from p2pmods.ingest.peer_sumdb import PeerSumdbClient
-    from p2pmods.mesh.discovery.ports import Sockets
+    from p2pmods.mesh.discovery.bind_peer_port import Sockets
     from p2pmods.mesh.limits import MeshLimits
     from p2pmods.mesh.membership.machine_names import MachineNames
     from p2pmods.mesh.sharing_policy import SharingPolicy

@@ -27,9 +27,9 @@ from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, Address, SwarmSetting
 from p2pmods.control.mesh_commands import MeshCommands
 from p2pmods.errors import UserError
 from p2pmods.mesh.all_meshes import AllSumdbPeers, directories
+from p2pmods.mesh.discovery.bind_peer_port import PORT_FILE, open_sockets, save_port
 from p2pmods.mesh.discovery.interfaces import read_local_addresses
 from p2pmods.mesh.discovery.known_peers import KnownPeers
-from p2pmods.mesh.discovery.ports import PORT_FILE, open_sockets, save_port
 from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.report import swarm_report
 from p2pmods.mesh.sharing_policy import SharingPolicy

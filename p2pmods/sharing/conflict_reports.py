@@ -19,7 +19,7 @@ from p2pmods.util.token_bucket import PeerRateLimiter
 
 if TYPE_CHECKING:
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.ingest.manifests import ManifestVerifier
+    from p2pmods.ingest.private_module_verifier import ManifestVerifier
     from p2pmods.store.store import Store
     from p2pmods.trust.manifest import Manifest
 

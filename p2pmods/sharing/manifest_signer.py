@@ -1,6 +1,6 @@
 """Signs manifests for the private module versions that this node downloaded from their origin.
 
-`p2pmods/ingest/manifests.py` explains what manifests are for.
+`p2pmods/ingest/private_module_verifier.py` explains what manifests are for.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from p2pmods.errors import MalformedData, StoreError
 from p2pmods.gomod.info import MAX_INFO, format_info, parse_info, synthesize_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.fetch_result import FetchFailed
-from p2pmods.ingest.manifests import mod_h1_from_zip
+from p2pmods.ingest.private_module_verifier import mod_h1_from_zip
 from p2pmods.protocol.transfer.messages import ManifestReply
 from p2pmods.sharing.conflict_reports import ConflictReports
 from p2pmods.store.datadir import fs
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.ingest.manifests import ManifestVerifier
+    from p2pmods.ingest.private_module_verifier import ManifestVerifier
     from p2pmods.store.module_cache import ModuleCache
     from p2pmods.store.store import Store
 

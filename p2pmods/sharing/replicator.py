@@ -17,8 +17,8 @@ import structlog
 import trio
 
 from p2pmods.concurrency.backoff import Backoff, FailureLog, Retry
+from p2pmods.concurrency.deadlines import seconds_until
 from p2pmods.concurrency.supervision import error_boundary
-from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import InvalidPath, InvalidVersion, PeerError, SourceError, StoreError, SumdbError, describe_error
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.ingester import ingest_peer_metadata, ingest_peer_zip
@@ -26,8 +26,8 @@ from p2pmods.ingest.spool import Spool
 from p2pmods.mesh.all_meshes import directories
 from p2pmods.mesh.directory.keys import parse_directory_name
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
-from p2pmods.protocol.directory.copy_queue import CopyQueue
 from p2pmods.protocol.directory.messages import Replicate, ReplicateAck
+from p2pmods.protocol.directory.replication_queue import CopyQueue
 from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 
 if TYPE_CHECKING:
@@ -36,13 +36,13 @@ if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.ingester import Ingester
     from p2pmods.ingest.peer_sumdb import PeerSumdbClient
-    from p2pmods.ingest.stream_prover import StreamProver
+    from p2pmods.ingest.streaming_gate_lookups import StreamProver
     from p2pmods.maintenance.disk_limit import DiskLimiter
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
-    from p2pmods.protocol.directory.copy_queue import Copy
     from p2pmods.protocol.directory.limits import SeedLimits
     from p2pmods.protocol.directory.messages import Holder
+    from p2pmods.protocol.directory.replication_queue import Copy
     from p2pmods.store.datadir.seed_progress import SeedFile
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import SumdbClient

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.limits import PolicyLimits
-    from p2pmods.fetch.policy_check import PolicyCheck
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.fetch.upstream_block_check import PolicyCheck
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.mesh import Mesh
 
 

@@ -35,7 +35,7 @@ from p2pmods.trust.evidence import Evidence, SourceKind, SumdbProof
 
 if TYPE_CHECKING:
     from p2pmods.store.core import StoreCore
-    from p2pmods.trust.verified_files import VerifiedFile
+    from p2pmods.trust.file_verification import VerifiedFile
 
 MAX_EVIDENCE: Final = 16  # evidence items stored per file
 

@@ -1,6 +1,6 @@
 """State and operations that the parts of the store share: index tables, audit log, locks and quarantine.
 
-A mark is a record that a version must not be served; see `index/side_tables.py`.
+A mark is a record that a version must not be served; see `index/marks_refusals_alarms.py`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.datadir import fs, prepare
+from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.files import quarantine
 from p2pmods.store.files.file_proxy import FileProxy
 from p2pmods.store.index import recovery
@@ -21,7 +21,7 @@ from p2pmods.store.index.audit import AuditLog
 from p2pmods.store.index.counters import TrafficCounters
 from p2pmods.store.index.database import Database
 from p2pmods.store.index.files_table import FileRows
-from p2pmods.store.index.side_tables import Mark, Marks, SideTables
+from p2pmods.store.index.marks_refusals_alarms import Mark, Marks, SideTables
 from p2pmods.store.index.version_lists import UpstreamLists
 from p2pmods.trust.manifest import ANY_SIGNER
 
@@ -153,7 +153,7 @@ class StoreCore:
     def check_disk(self) -> None:
         """Update `disk_error` by writing a small test file and reopening a read-only index. Blocks briefly."""
         try:
-            prepare.prepare(self.layout)
+            lifecycle.prepare(self.layout)
             fs.write_atomic(self.layout.tmp / "room", bytes(DISK_PROBE_SIZE), is_synced=False)
             fs.remove(self.layout.tmp / "room")
             self.database.open_to_write()

@@ -26,7 +26,7 @@ from p2pmods.store.files.quarantine import hash_file
 from p2pmods.store.index.recovery import placeholder_row, walk
 from p2pmods.store.types import StoredFile
 from p2pmods.trust.evidence import Source, SourceKind
-from p2pmods.trust.verified_files import (
+from p2pmods.trust.file_verification import (
     CheckedFile,
     NeedsProof,
     VerifiedFile,

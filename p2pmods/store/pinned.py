@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.store.datadir.layout import Layout
-    from p2pmods.store.index.side_tables import SideTables
-    from p2pmods.trust.verified_files import CheckedFile, VerifiedFile
+    from p2pmods.store.index.marks_refusals_alarms import SideTables
+    from p2pmods.trust.file_verification import CheckedFile, VerifiedFile
 
 _MAX_CACHED_CHECKS: Final = 20_000  # files whose check results are cached
 _LOCK_STRIPES: Final = 16  # number of locks that file paths are hashed onto

@@ -25,16 +25,16 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.commit import Committer, Content
 from p2pmods.store.core import QUARANTINED, StoreCore
 from p2pmods.store.corruption_checks import FileVerifier, Scrubber, ScrubReport
-from p2pmods.store.datadir import fs, prepare
+from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.datadir.layout import Layout
-from p2pmods.store.eviction import Evictor, Withdrawer
+from p2pmods.store.eviction_and_withdrawal import Evictor, Withdrawer
 from p2pmods.store.files import quarantine
 from p2pmods.store.files.manifests import ManifestFiles
 from p2pmods.store.files.sumdb import FROZEN_FILE
 from p2pmods.store.files.temp import TempFile
 from p2pmods.store.free_space import low_space_message, using_reserved_space
 from p2pmods.store.index.audit_rotation import rotate_audit
-from p2pmods.store.index.side_tables import Mark, MarkState
+from p2pmods.store.index.marks_refusals_alarms import Mark, MarkState
 from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
 from p2pmods.store.pinned import PinnedFiles
@@ -52,19 +52,19 @@ from p2pmods.store.types import (
     evidence_strength,
 )
 from p2pmods.trust.evidence import SourceKind
-from p2pmods.trust.verified_files import admit
+from p2pmods.trust.file_verification import admit
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from p2pmods.store.datadir.prepare import Lock
+    from p2pmods.store.datadir.lifecycle import Lock
     from p2pmods.store.index.database import Row
     from p2pmods.store.limits import StoreLimits
     from p2pmods.trust.evidence import Evidence, Source
+    from p2pmods.trust.file_verification import ExpectedHash, VerifiedFile
     from p2pmods.trust.manifest import Signers
-    from p2pmods.trust.verified_files import ExpectedHash, VerifiedFile
 
 __all__ = ["Store", "StoreStatistics", "StoredFile"]
 
@@ -146,10 +146,10 @@ class Store:
     def open(cls, data: Path, *, clock: Callable[[], float] = time.time, limits: StoreLimits) -> Store:
         """Create or open the store in the directory `data`. Raises StoreError, with a hint for the user."""
         layout = Layout(data)
-        prepare.prepare(layout)
-        lock = prepare.lock(layout)
+        lifecycle.prepare(layout)
+        lock = lifecycle.lock(layout)
         try:
-            prepare.clear_tmp(layout)
+            lifecycle.clear_tmp(layout)
             return cls(StoreCore(layout, clock, limits), lock)
         except BaseException:
             lock.release()

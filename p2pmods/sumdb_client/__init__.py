@@ -7,8 +7,8 @@ Start with `interface.py` for what the client offers, then read `log.py` for the
 `client.py` connects these parts:
 
 - `log.py` holds the verified tree heads and tiles, and `records.py` the verified records.
-- `tree_heads.py` decides when to advance to a newer tree head, and `peer_heads.py` checks other parties' heads for a
-  forked log.
+- `tree_heads.py` decides when to advance to a newer tree head, and `fork_detection.py` checks other parties' heads
+  for a forked log.
 - `sources.py` chooses between the upstream (`upstream_source.py`) and peers (`peer_source.py`).
 - `local_go_state.py` reads what the `go` command has cached, and `peer_replies.py` answers peers.
 """

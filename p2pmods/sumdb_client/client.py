@@ -21,10 +21,10 @@ from p2pmods.sumdb.note import parse_verifier
 from p2pmods.sumdb.records import Proof, format_lookup
 from p2pmods.sumdb.tiles import parse_tile_path
 from p2pmods.sumdb.tlog import HASH_SIZE, leaf_hash, open_head
+from p2pmods.sumdb_client.fork_detection import HeadChecker
 from p2pmods.sumdb_client.interface import DatabaseAlarm, SumdbStatistics
 from p2pmods.sumdb_client.local_go_state import LocalGoState
 from p2pmods.sumdb_client.log import VerifiedLog
-from p2pmods.sumdb_client.peer_heads import HeadChecker
 from p2pmods.sumdb_client.peer_replies import PeerReplies
 from p2pmods.sumdb_client.peer_source import NoPeers, PeerSumdbSource, incomplete_levels
 from p2pmods.sumdb_client.records import ProvenRecord, RecordCache
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from p2pmods.store.files.sumdb import SumdbDirectory
     from p2pmods.sumdb.record_dating import LogGrowth
     from p2pmods.sumdb.tiles import Tile
+    from p2pmods.sumdb_client.fork_detection import PeerHeadResult
     from p2pmods.sumdb_client.limits import SumdbLimits
-    from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,7 +16,7 @@ from p2pmods.protocol.wire.sumdb_messages import NotHeld
 from p2pmods.store.files.sumdb import DatabaseAlarm
 from p2pmods.sumdb.record_dating import LogGrowth
 from p2pmods.sumdb.records import Proof
-from p2pmods.sumdb_client.peer_heads import PeerHeadResult
+from p2pmods.sumdb_client.fork_detection import PeerHeadResult
 
 if TYPE_CHECKING:
     from p2pmods.gomod.module import ModuleVersion

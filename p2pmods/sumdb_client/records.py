@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle
     from p2pmods.store.files.sumdb import SumdbDirectory, SumdbFiles
     from p2pmods.sumdb.note import Verifier
+    from p2pmods.sumdb_client.fork_detection import HeadChecker
     from p2pmods.sumdb_client.log import VerifiedLog
-    from p2pmods.sumdb_client.peer_heads import HeadChecker
     from p2pmods.sumdb_client.sources import LogSources
     from p2pmods.sumdb_client.tree_heads import TreeHeads
     from p2pmods.sumdb_client.upstream_source import LogSource

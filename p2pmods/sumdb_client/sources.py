@@ -10,7 +10,7 @@ import trio
 
 from p2pmods.concurrency.race import Attempt, NoResult, race
 from p2pmods.concurrency.request_context import fail_fast
-from p2pmods.concurrency.waiters import has_waiting_client, timeout_unless_client_waits
+from p2pmods.concurrency.waiting_clients import has_waiting_client, timeout_unless_client_waits
 from p2pmods.errors import (
     MalformedData,
     NotFound,

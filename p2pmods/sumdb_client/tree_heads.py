@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.sumdb.tiles import Tile
     from p2pmods.sumdb.tlog import TreeHead
+    from p2pmods.sumdb_client.fork_detection import HeadChecker
     from p2pmods.sumdb_client.local_go_state import LocalGoState
     from p2pmods.sumdb_client.log import VerifiedLog
-    from p2pmods.sumdb_client.peer_heads import HeadChecker
     from p2pmods.sumdb_client.sources import LogSources
     from p2pmods.sumdb_client.upstream_source import LogSource
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from p2pmods.concurrency.waiters import timeout_unless_client_waits
+from p2pmods.concurrency.waiting_clients import timeout_unless_client_waits
 from p2pmods.errors import MalformedData, NotFound, Unavailable
 from p2pmods.sumdb.note import MAX_NOTE
 from p2pmods.sumdb.records import MAX_LOOKUP, lookup_path

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.gomod.goproxy import ProxyStep
     from p2pmods.upstream.proxy.client import ProxyClient
     from p2pmods.upstream.proxy.client_env import ClientEnvironment
-    from p2pmods.upstream.proxy.response import ResponseHead
+    from p2pmods.upstream.proxy.response_classification import ResponseHead
 
 _POLICY_STATUSES: Final = (403, 451)
 _DENIAL_STATUSES: Final = (401, 403, 407, 451)

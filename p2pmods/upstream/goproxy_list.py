@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gomod.goproxy import ProxyStep
     from p2pmods.gomod.patterns import PathMatcher
-    from p2pmods.upstream.net.reachability import HostReachability
+    from p2pmods.upstream.net.circuit_breaker import HostReachability
     from p2pmods.upstream.proxy.client import ProxyClient
     from p2pmods.upstream.proxy.hosts import HostStatistics
     from p2pmods.upstream.vcs.client import VersionControl

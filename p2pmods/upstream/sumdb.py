@@ -16,7 +16,7 @@ from p2pmods.upstream.errors import StepFailures, Unresponsive, UpstreamFailed, 
 from p2pmods.upstream.limits import ResourceKind
 
 if TYPE_CHECKING:
-    from p2pmods.upstream.net.reachability import HostReachability
+    from p2pmods.upstream.net.circuit_breaker import HostReachability
 
 ROUTE_TTL: Final = 600.0  # seconds until the route is chosen again; `go` chooses it once per process
 

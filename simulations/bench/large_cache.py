@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.cli.client.control_api import read_node_file
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
-from p2pmods.store.datadir import prepare as preparing
+from p2pmods.store.datadir import lifecycle as preparing
 from p2pmods.store.datadir.layout import Layout
 from p2pmods.store.index.database import Database
 from p2pmods.store.index.files_table import FileRows

@@ -25,7 +25,7 @@ from p2pmods.httpd.listening import listen
 from p2pmods.logs import configure_logs
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.pool import Links
-from p2pmods.mesh.links.sockets import tls_contexts
+from p2pmods.mesh.links.tls_sockets import tls_contexts
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm
@@ -34,7 +34,7 @@ from p2pmods.protocol.wire.codec import message
 if TYPE_CHECKING:
     import ssl
 
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
 
 SWARM: Final = Swarm("bench", bytes(32))
 SERVER: Final = Ed25519PrivateKey.from_private_bytes(b"s" * 32)

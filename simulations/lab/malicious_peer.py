@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.mesh.discovery.ports import open_sockets
+from p2pmods.mesh.discovery.bind_peer_port import open_sockets
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.mesh.links.pool import Links
 from p2pmods.mesh.membership.swim_driver import SwimDriver
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.config.values import Address
-    from p2pmods.mesh.links.request import Handler, PeerRequest
+    from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.protocol.identity.swarm import Swarm
 

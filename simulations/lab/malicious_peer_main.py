@@ -32,7 +32,7 @@ from p2pmods.protocol.transfer.messages import (
 from simulations.lab.malicious_peer import TOKEN, never_responding, refusing, replying, running_eve, sending
 
 if TYPE_CHECKING:
-    from p2pmods.mesh.links.request import Handler, PeerRequest
+    from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from simulations.lab.malicious_peer import Eve
 
 _POISON: Final = b"PK\3\4" + bytes(300_000)

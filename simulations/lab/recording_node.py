@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
 from p2pmods.cli.main import main
-from p2pmods.gocmd import env
-from p2pmods.mesh.links import pool, sockets
-from p2pmods.mesh.links.sockets import tls_contexts
+from p2pmods.gocmd import run_go
+from p2pmods.mesh.links import pool, tls_sockets
+from p2pmods.mesh.links.tls_sockets import tls_contexts
 from p2pmods.protocol.membership import shared_state
 from p2pmods.protocol.wire.datagram_encryption import seal, unseal
 from simulations.lab import sumdb
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.mesh.links.sockets import TlsContexts
+    from p2pmods.mesh.links.tls_sockets import TlsContexts
     from p2pmods.protocol.identity.swarm import Swarm
 
 TAP_VARIABLE = "LAB_TAP"
@@ -36,7 +36,7 @@ NO_GO_VARIABLE = "LAB_NO_GO"
 
 def tap(directory: Path) -> None:
     """Record this process's peer traffic in `directory` from now on."""
-    encrypt, receive = sockets.SecureSocket.encrypt, sockets.SecureSocket.receive
+    encrypt, receive = tls_sockets.SecureSocket.encrypt, tls_sockets.SecureSocket.receive
     files: dict[bytes | ssl.SSLContext, IO[bytes]] = {}  # Keyed by a swarm's datagram key or TLS context.
 
     def record(sealer: bytes | ssl.SSLContext, text: bytes) -> None:
@@ -48,11 +48,11 @@ def tap(directory: Path) -> None:
         files.update(dict.fromkeys((swarm.datagram_key, created.server, created.client), file))
         return created
 
-    def tapped_encrypt(self: sockets.SecureSocket, text: bytes) -> None:
+    def tapped_encrypt(self: tls_sockets.SecureSocket, text: bytes) -> None:
         record(self.tls.context, text)
         encrypt(self, text)
 
-    async def tapped_receive(self: sockets.SecureSocket) -> bytes:
+    async def tapped_receive(self: tls_sockets.SecureSocket) -> bytes:
         text = await receive(self)
         record(self.tls.context, text)
         return text
@@ -67,8 +67,8 @@ def tap(directory: Path) -> None:
         return plain
 
     _patch(pool, "tls_contexts", tapped_contexts)
-    _patch(sockets.SecureSocket, "encrypt", tapped_encrypt)
-    _patch(sockets.SecureSocket, "receive", tapped_receive)
+    _patch(tls_sockets.SecureSocket, "encrypt", tapped_encrypt)
+    _patch(tls_sockets.SecureSocket, "receive", tapped_receive)
     _patch(shared_state, "seal", tapped_seal)
     _patch(shared_state, "unseal", tapped_unseal)
 
@@ -84,7 +84,7 @@ if __name__ == "__main__":
     place.mkdir(exist_ok=True)
     tap(place)
     if os.environ.get(NO_GO_VARIABLE):
-        _patch(env, "_packaged_go", lambda: None)
+        _patch(run_go, "_packaged_go", lambda: None)
     if os.environ.get(PUBLIC_VARIABLE):
         make_public(sumdb.verifier_key())
     main()

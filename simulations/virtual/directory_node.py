@@ -17,7 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from p2pmods.protocol.directory.actions import Ask, Refuse, Reply, Tell
-from p2pmods.protocol.directory.adverts import Advertiser
+from p2pmods.protocol.directory.advertiser import Advertiser
 from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
 from p2pmods.protocol.directory.claimant import (
     CancelTransfers,
@@ -28,7 +28,7 @@ from p2pmods.protocol.directory.claimant import (
     StreamFromFetcher,
 )
 from p2pmods.protocol.directory.home import LeaseHome
-from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart, WantedZip
+from p2pmods.protocol.directory.home_selection import ClaimContext, ColdStart, WantedZip
 from p2pmods.protocol.directory.lease import PROGRESS_TTL
 from p2pmods.protocol.directory.messages import (
     PIECE_THRESHOLD,

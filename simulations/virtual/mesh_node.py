@@ -11,7 +11,7 @@ from p2pmods.config.values import Address
 from p2pmods.mesh.coordinator import Coordinator
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates
 from p2pmods.protocol.directory.actions import Ask
-from p2pmods.protocol.directory.home_query import LINK_SETUP_TIMEOUT
+from p2pmods.protocol.directory.home_selection import LINK_SETUP_TIMEOUT
 from p2pmods.protocol.directory.leaf_index import LeafIndex
 from p2pmods.protocol.directory.messages import (
     Claim,

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Protocol
 from p2pmods.errors import MalformedData, PeerError
 from p2pmods.mesh.transfer.incoming_files import START_TIMEOUT
 from p2pmods.protocol.identity.key import public_bytes, public_key_from_id
-from p2pmods.protocol.transfer.distribution import PieceDistribution
 from p2pmods.protocol.transfer.download import PieceDownloadSession
 from p2pmods.protocol.transfer.messages import (
     BUSY,
@@ -31,6 +30,7 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.transfer.piece_announcements import ANNOUNCE_DELAY, PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
+from p2pmods.protocol.transfer.super_seeding import PieceDistribution
 from p2pmods.protocol.transfer.upload_slots import UploadSlots
 from simulations.virtual.directory_node import Misbehavior
 from simulations.virtual.streams import ENDED, IncomingStream, OutgoingStream, Streams

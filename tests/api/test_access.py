@@ -19,7 +19,7 @@ from tests.world import WIDGET, World
 if TYPE_CHECKING:
     from p2pmods.store.commit import Content
     from p2pmods.store.types import StoredFile
-    from p2pmods.trust.verified_files import VerifiedFile
+    from p2pmods.trust.file_verification import VerifiedFile
 
 OTHER = ModuleVersion("example.org/other", "v1.0.0")
 MOD = f"/{FileKey(WIDGET, FileKind.MOD).url_path}"

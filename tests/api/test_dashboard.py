@@ -13,7 +13,7 @@ import trio
 
 from p2pmods.api.dashboard import STATIC_FILES, DashboardKeys
 from p2pmods.api.limits import ApiLimits
-from p2pmods.control.node_state import NodeCommands
+from p2pmods.control.running_node_commands import NodeCommands
 from p2pmods.control.store_reports import MAX_LISTED
 from p2pmods.fetch import recent_projects
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion

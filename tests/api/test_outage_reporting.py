@@ -11,7 +11,7 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.errors import UpstreamFailed
 from p2pmods.upstream.limits import UpstreamLimits
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from tests.world import WIDGET
 

@@ -20,7 +20,7 @@ from tests.world import WIDGET, World, quick_zip, zip_h1
 if TYPE_CHECKING:
     import httpx
 
-    from p2pmods.trust.verified_files import VerifiedFile
+    from p2pmods.trust.file_verification import VerifiedFile
     from tests.world import Client
 
 LIB = ModuleVersion("git.corp.example/lib", "v1.2.3")

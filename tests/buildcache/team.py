@@ -19,7 +19,7 @@ import trio
 from p2pmods.buildcache.gocache import GoCache
 from p2pmods.buildcache.index import FILE_NAME, BuildCacheIndex
 from p2pmods.config.build_cache_switch import enable
-from p2pmods.gocmd.env import find_real_go
+from p2pmods.gocmd.run_go import find_real_go
 from p2pmods.gomod.h1 import hash_go_mod
 from p2pmods.gomod.module import ModuleVersion
 from tests.polling import wait_until

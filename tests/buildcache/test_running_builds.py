@@ -17,8 +17,8 @@ import pytest
 import trio
 
 from p2pmods.api.build_processes import caches_in_use
-from p2pmods.api.go_work_dirs import PollingWatcher, open_watcher
-from p2pmods.buildcache.build_info import compiles, describe_build
+from p2pmods.api.build_start_detector import PollingWatcher, open_watcher
+from p2pmods.buildcache.go_build_query import compiles, describe_build
 from p2pmods.buildcache.gocache import SUBDIRECTORIES, GoCache
 from p2pmods.buildcache.limits import BuildCacheLimits
 from p2pmods.errors import UserError

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.buildcache.build_info import Build, Package
 from p2pmods.buildcache.command_history import MAX_PERIODS, CommandHistory, Period
 from p2pmods.buildcache.eligibility import find_tools, is_stock_toolchain, unshareable_reason, untrusted_reason
+from p2pmods.buildcache.go_build_query import Build, Package
 from p2pmods.buildcache.gocache import Entry, GoCache
 from p2pmods.buildcache.limits import BuildCacheLimits
-from p2pmods.buildcache.source_checks import SourceChecker, Verdict
+from p2pmods.buildcache.reproducibility_check import SourceChecker, Verdict
 from p2pmods.config.build_cache_switch import enable
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.protocol.buildcache import CompiledPackage

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.gocmd.env import find_go
+from p2pmods.gocmd.run_go import find_go
 from tests.scripts import script
 
 ROOT = Path(__file__).parents[2]

@@ -30,7 +30,7 @@ from p2pmods.cli.run_child import NoSuchProgram, NotExecutable, execute, find_pr
 from p2pmods.errors import UsageError, UserError
 from p2pmods.gocmd.arguments import GoCommand
 from p2pmods.gocmd.project import find_go_files, read_sums
-from p2pmods.gocmd.toolchain import LocalGo, needed_toolchain, toolchain_module
+from p2pmods.gocmd.toolchain_selection import LocalGo, needed_toolchain, toolchain_module
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKind
 from p2pmods.store.datadir.fs import remove_tree

@@ -8,8 +8,8 @@ import trio
 from p2pmods.concurrency.lag_timeout import LAG_THRESHOLD, MAX_EXTENSION_FACTOR, lag_tolerant_timeout
 from p2pmods.concurrency.race import Attempt, race
 from p2pmods.concurrency.request_context import fail_fast
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
-from p2pmods.upstream.net.reachability import HostReachability
 
 
 async def lagging_work(clock, rounds):

@@ -11,7 +11,7 @@ import trio
 from p2pmods.concurrency.request_context import RequestContext, current_context, fail_fast
 from p2pmods.concurrency.singleflight import ModuleSingleflight, Singleflight
 from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.concurrency.waiters import client_waits, has_waiting_client
+from p2pmods.concurrency.waiting_clients import client_waits, has_waiting_client
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.upstream.proxy.client_env import ClientEnvironment
 

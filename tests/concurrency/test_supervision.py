@@ -22,7 +22,7 @@ from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.mesh.membership.roles_driver import RoleDriver
 from p2pmods.mesh.membership.swim_driver import SwimDriver
 from p2pmods.mesh.upload_policy import UploadPolicy
-from p2pmods.protocol.directory.adverts import Advertiser
+from p2pmods.protocol.directory.advertiser import Advertiser
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.membership.machine import Membership
 from p2pmods.protocol.membership.messages import TableDigests

@@ -20,7 +20,7 @@ from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.sumdb_client.sources import LogSources
 from p2pmods.trust.evidence import Source, SourceKind
-from p2pmods.trust.verified_files import VerifiedFile, admit, check_mod
+from p2pmods.trust.file_verification import VerifiedFile, admit, check_mod
 from p2pmods.upstream.errors import UpstreamUnavailable
 from p2pmods.upstream.proxy.url import parse_request_url, resolve_redirect
 from tests.polling import wait_until

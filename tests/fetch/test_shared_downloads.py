@@ -9,7 +9,7 @@ import trio.testing
 from p2pmods.fetch.fetcher import Fetcher
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.testing import upstream_faults as faults
-from tests.fetch.test_policy_check import WIDGET_PREFIX, open_session
+from tests.fetch.test_upstream_block_check import WIDGET_PREFIX, open_session
 from tests.polling import wait_until
 from tests.world import WIDGET
 

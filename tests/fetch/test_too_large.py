@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.gomod.modfile import MAX_GO_MOD
+from p2pmods.gomod.zip_reader_limits import ZIP_LIMITS
 from p2pmods.gomod.zipcheck import MAX_UNPACKED
-from p2pmods.gomod.ziplimits import ZIP_LIMITS
 from p2pmods.testing.modzips import ArchiveDefects, CraftedEntry, craft_zip
 from p2pmods.upstream.limits import ResourceKind
 from tests.world import WIDGET

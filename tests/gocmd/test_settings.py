@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from p2pmods.gocmd import env as go_env_module
+from p2pmods.gocmd import run_go as go_env_module
 from p2pmods.gocmd import settings as gosettings
-from p2pmods.gocmd.env import find_go, read_go_env
+from p2pmods.gocmd.run_go import find_go, read_go_env
 from p2pmods.gocmd.settings import CHANGE_GRACE_DURATION, GoSettings, env_file, parse_env_file
 from tests.scripts import script
 

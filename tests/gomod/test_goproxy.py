@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData
 from p2pmods.gomod.goproxy import ProxyStep, format_goproxy, parse_goproxy
-from p2pmods.gomod.urls import MAX_URL, parse_url
+from p2pmods.gomod.server_url import MAX_URL, parse_url
 from tests.gomod.vectors import rows
 
 entries = st.sampled_from(

@@ -16,11 +16,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pmods.errors import ZipRefused, ZipTooLarge
-from p2pmods.gomod import inflate, zipcontent, zipdirectory
+from p2pmods.gomod import inflate, zip_entry_hashing, zipdirectory
 from p2pmods.gomod.inflate import EXACT, FAST, Inflater
 from p2pmods.gomod.module import ModuleVersion
+from p2pmods.gomod.zip_reader_limits import ZipLimits
 from p2pmods.gomod.zipcheck import ZipSummary, check_module_zip
-from p2pmods.gomod.ziplimits import ZipLimits
 from p2pmods.testing.modzips import CraftedEntry, craft_zip, deflate, make_module_zip
 from tests.gomod.zipcorpus import MODULE, corpus
 from tests.gomod.zipcorpus.contents import contents
@@ -327,7 +327,7 @@ def test_fast_inflater_falls_back_when_a_library_is_missing(
         monkeypatch.setitem(sys.modules, library, None)
     try:
         reloaded = importlib.reload(inflate)
-        monkeypatch.setattr(zipcontent, "crc32", reloaded.crc32)
+        monkeypatch.setattr(zip_entry_hashing, "crc32", reloaded.crc32)
         assert check(ZIP, inflater=reloaded.FAST) == check(ZIP)
         assert bool(reloaded.FAST.whole(deflate(b"a"), zlib.crc32(b"a"), 1)) is ("deflate" not in missing)
         assert (reloaded.FAST.error is zlib.error) is ("isal" in missing)

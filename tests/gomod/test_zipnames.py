@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from p2pmods.errors import InvalidPath, ZipRefused
 from p2pmods.gomod.paths import check_file_path
+from p2pmods.gomod.zip_reader_limits import ZipLimits
 from p2pmods.gomod.zipcheck import NameChecker, fold
-from p2pmods.gomod.ziplimits import ZipLimits
 
 # Code points that fold together only in a newer Unicode version than that of folds.json. We treat them as colliding,
 # as newer versions of Go do.

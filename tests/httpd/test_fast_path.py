@@ -7,8 +7,8 @@ import trio.testing
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from p2pmods.httpd.browser_guard import allowed_hosts, is_host_allowed
 from p2pmods.httpd.fast_path import FastHandler, FastPath
-from p2pmods.httpd.guard import allowed_hosts, is_host_allowed
 from p2pmods.httpd.message import Request, Response, prerender, text
 from p2pmods.httpd.parser import RequestParser, ServerLimits
 from tests.httpd.world import HOST, serving

@@ -17,7 +17,7 @@ from p2pmods.ingest.write_behind import WriteBehind
 from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.trust.evidence import Source, SourceKind
-from p2pmods.trust.verified_files import VerifiedFile, admit, check_mod, check_zip
+from p2pmods.trust.file_verification import VerifiedFile, admit, check_mod, check_zip
 from tests.world import WIDGET, World, limits_of
 
 if TYPE_CHECKING:

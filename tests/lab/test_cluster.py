@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.gocmd.env import find_go
+from p2pmods.gocmd.run_go import find_go
 from simulations.lab.fault_runner import FaultRunner
 from simulations.lab.faults import FAULTS, UNDISTURBED
 from simulations.lab.flash_crowd import FlashCrowd

@@ -10,7 +10,7 @@ import trio
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 from p2pmods.trust.evidence import SumdbProof
-from p2pmods.trust.verified_files import ExpectedHash
+from p2pmods.trust.file_verification import ExpectedHash
 from p2pmods.upstream.sink import BytesSink
 
 

@@ -8,7 +8,7 @@ import os
 import pytest
 
 from p2pmods.errors import StoreError
-from p2pmods.mesh.discovery.ports import CannotListenForPeers
+from p2pmods.mesh.discovery.bind_peer_port import CannotListenForPeers
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.mesh.mesh import Mesh
 from p2pmods.node import swarm_runner

@@ -26,7 +26,7 @@ from tests.world import SWARM, WIDGET, open_cluster, wait_met, wait_offered, zip
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.mesh.links.request import Handler, PeerRequest
+    from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from tests.mesh.hostile_peer import Eve
     from tests.world import Client, World
 

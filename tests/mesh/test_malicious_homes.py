@@ -70,7 +70,7 @@ from tests.polling import wait_until
 from tests.world import SWARM, Client, zip_h1
 
 if TYPE_CHECKING:
-    from p2pmods.mesh.links.request import Handler, PeerRequest
+    from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from tests.mesh.hostile_setup import Scene
 
 EVIL_MOD = b"module example.org/evil\n"

@@ -23,7 +23,7 @@ from p2pmods.mesh.directory.keys import key_of_file
 from p2pmods.protocol.transfer.messages import ZIP, GetByHash
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.trust.evidence import SumdbProof
-from p2pmods.trust.verified_files import ExpectedHash
+from p2pmods.trust.file_verification import ExpectedHash
 from tests.mesh.test_two_nodes import download
 from tests.mesh.transfer.test_by_hash import command, fill_module_cache, go_sum
 from tests.polling import wait_until

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from p2pmods.errors import PeerError, Refused, Unavailable
-from p2pmods.fetch.peers import metadata_cache
+from p2pmods.fetch.peers import metadata_for_peers
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.limits import PeerFetchLimits
 from p2pmods.maintenance.limits import MaintenanceLimits
@@ -26,7 +26,7 @@ from p2pmods.protocol.transfer.messages import (
     unpack_metadata,
 )
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, RecordBundle
-from p2pmods.sumdb_client.peer_heads import PeerHeadResult
+from p2pmods.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
@@ -151,7 +151,7 @@ async def test_stored_files_are_not_fetched_again_for_peers(
     assert scene.world.asked(f"{module.version}.mod") == 1
 
 
-@pytest.mark.limits(for_peers=PeerFetchLimits(max_cache_bytes=4 * metadata_cache.ENTRY_OVERHEAD))
+@pytest.mark.limits(for_peers=PeerFetchLimits(max_cache_bytes=4 * metadata_for_peers.ENTRY_OVERHEAD))
 async def test_metadata_cache_for_peers_is_bounded(scene: Scene, homed_version: Callable[..., ModuleVersion]) -> None:
     modules = [homed_version() for _ in range(8)]
     for module in modules:

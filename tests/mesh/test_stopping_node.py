@@ -17,7 +17,7 @@ from tests.polling import wait_until
 from tests.world import WIDGET
 
 if TYPE_CHECKING:
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from tests.mesh.hostile_setup import Scene
     from tests.world import Client, Cluster, World
 

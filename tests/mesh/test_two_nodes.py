@@ -30,7 +30,7 @@ from tests.world import SWARM, WIDGET, Client, Cluster, World, noise, wait_met, 
 if TYPE_CHECKING:
     from p2pmods.config.values import Address
     from p2pmods.mesh.discovery.interfaces import LocalAddresses
-    from p2pmods.trust.verified_files import ExpectedHash
+    from p2pmods.trust.file_verification import ExpectedHash
 
 KINDS = ("info", "mod", "zip")
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.protocol.wire.outgoing import ReceiveBudget
 

@@ -19,7 +19,7 @@ LISTS = {"private": "git.corp.example", "no_proxy": "git.corp.example", "no_sumd
 @pytest.fixture
 def environ(tmp_path, monkeypatch):
     """The environment of a system service, which has no `go` command to query."""
-    monkeypatch.setattr("p2pmods.gocmd.env._packaged_go", lambda: None)
+    monkeypatch.setattr("p2pmods.gocmd.run_go._packaged_go", lambda: None)
     return {"GOENV": str(tmp_path / "env"), "PATH": str(tmp_path / "empty")}
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.trust.evidence import Source, SourceKind, SumdbProof
-from p2pmods.trust.verified_files import ExpectedHash, VerifiedFile, admit, check_info, check_mod, check_zip
+from p2pmods.trust.file_verification import ExpectedHash, VerifiedFile, admit, check_info, check_mod, check_zip
 
 if TYPE_CHECKING:
     from p2pmods.store.store import Store

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.eviction import (
+from p2pmods.store.eviction_and_withdrawal import (
     HIGH_WATER,
     LOW_WATER,
     bytes_to_evict,

@@ -19,8 +19,8 @@ from p2pmods.trust.evidence import (
     SourceKind,
     SumdbProof,
 )
+from p2pmods.trust.file_verification import ExpectedHash, admit, check_mod
 from p2pmods.trust.manifest import Signers
-from p2pmods.trust.verified_files import ExpectedHash, admit, check_mod
 from tests.store.samples import key
 
 if TYPE_CHECKING:

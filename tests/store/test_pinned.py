@@ -9,7 +9,7 @@ import pytest
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.limits import StoreLimits
 from p2pmods.trust.evidence import Pin, Source, SourceKind
-from p2pmods.trust.verified_files import ExpectedHash, VerifiedFile, admit, check_mod
+from p2pmods.trust.file_verification import ExpectedHash, VerifiedFile, admit, check_mod
 
 if TYPE_CHECKING:
     from p2pmods.store.store import Store

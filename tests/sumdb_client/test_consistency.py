@@ -18,8 +18,8 @@ from p2pmods.sumdb.note import parse_verifier
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb.tiles import parse_tile_path
 from p2pmods.sumdb.tlog import open_head
+from p2pmods.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sumdb_client.limits import SumdbLimits
-from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 from p2pmods.testing.sumdb import ForkableLog
 from tests.sumdb.reference import GoClient
 from tests.sumdb_client.cluster import Cluster

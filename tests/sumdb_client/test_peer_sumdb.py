@@ -16,9 +16,9 @@ from p2pmods.ingest.peer_sumdb import MemorySumdbCache, PeerSumdbClient
 from p2pmods.protocol.wire.sumdb_messages import AskRecord, AskTile, NotHeld, RecordBundle, TileBytes
 from p2pmods.store.files.sumdb import SumdbFiles
 from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbStorage
-from p2pmods.sumdb_client.peer_heads import PeerHeadResult
+from p2pmods.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sumdb_client.peer_source import NoPeers
-from tests.sumdb_client.test_peer_heads import tiles_on_disk
+from tests.sumdb_client.test_fork_detection import tiles_on_disk
 from tests.sumdb_client.world import LIMITS, TOML, LogSource
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.testing.upstream import FakeUpstream
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from tests.upstream.world import QUICK, WIDGET, ZIP
 

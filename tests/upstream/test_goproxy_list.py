@@ -16,7 +16,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import UpstreamFailed
 from p2pmods.upstream.file_url import file_path
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
 from tests.disks import patch_target

@@ -11,13 +11,13 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from p2pmods.concurrency.waiters import Waiters, client_waits, timeout_unless_client_waits
+from p2pmods.concurrency.waiting_clients import Waiters, client_waits, timeout_unless_client_waits
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable, UpstreamUnavailable
 from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
-from p2pmods.upstream.net.reachability import HostReachability
-from p2pmods.upstream.net.sockets import ConnectionLost
+from p2pmods.upstream.net.circuit_breaker import HostReachability
+from p2pmods.upstream.net.streams import ConnectionLost
 from p2pmods.upstream.proxy.client import SLOW_REQUEST_LOG_DELAY, ProxyClient
 from p2pmods.upstream.proxy.http1 import UpstreamConnection
 from p2pmods.upstream.sink import BytesSink

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from p2pmods.buildcache.service import BuildCache
     from p2pmods.config import Config
     from p2pmods.control.commands import Command, SwarmControl
-    from p2pmods.control.node_state import NodeCommands
+    from p2pmods.control.running_node_commands import NodeCommands
     from p2pmods.fetch.recent_projects import Projects
     from p2pmods.httpd.message import Request
+    from p2pmods.reports.cli_json_output import SettingReport
     from p2pmods.reports.dashboard import LiveReport, ProjectsReport
-    from p2pmods.reports.local import SettingReport
 
 
 class NodeEndpoints:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from p2pmods.config.privacy import Privacy
     from p2pmods.control.commands import SwarmControl
     from p2pmods.control.get_and_check import FileCommands
-    from p2pmods.control.node_state import NodeCommands
+    from p2pmods.control.running_node_commands import NodeCommands
     from p2pmods.fetch.recent_projects import Projects
     from p2pmods.httpd.message import Request
     from p2pmods.reports.sessions import OpenedSession, ProgressReport, ProviderCounts, ServedReport, SessionReport

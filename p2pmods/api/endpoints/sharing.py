@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from p2pmods.api.share import Share
     from p2pmods.buildcache.service import BuildCache
     from p2pmods.control.commands import SwarmControl
-    from p2pmods.control.node_state import NodeCommands
+    from p2pmods.control.running_node_commands import NodeCommands
     from p2pmods.httpd.message import Request, Response
     from p2pmods.reports.mesh import PauseReport, PeersReport
     from p2pmods.reports.status import ShareReport

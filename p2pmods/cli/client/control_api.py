@@ -17,7 +17,7 @@ from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.cli.terminal.output import HINT, with_retry_hint
 from p2pmods.config.data_directory import MAX_NODE_FILE_SIZE, NODE_FILE
 from p2pmods.errors import UserError, describe_error, printable
-from p2pmods.gomod.urls import parse_url
+from p2pmods.gomod.server_url import parse_url
 from p2pmods.store.datadir.fs import fallback_directory, is_private_directory, stream_regular
 
 if TYPE_CHECKING:
@@ -141,7 +141,7 @@ def find_node(data: Path, limits: CommandLimits = LIMITS) -> RunningNode | None:
         try:
             return node if _accepts_token(node, limits.probe_timeout) else None
         except (TimeoutError, _Overloaded):
-            from p2pmods.store.datadir.prepare import is_locked
+            from p2pmods.store.datadir.lifecycle import is_locked
 
             if not is_locked(data):
                 return None  # The unresponsive program on that port is not this directory's node.

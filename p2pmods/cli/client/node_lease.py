@@ -25,7 +25,7 @@ from typing import IO, TYPE_CHECKING, Final
 import p2pmods
 from p2pmods.cli.client.control_api import RunningNode, find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS, CommandLimits
-from p2pmods.cli.client.load_settings import data_directory_from_flags
+from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.service.activation import activate
 from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import warn

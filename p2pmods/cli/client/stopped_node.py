@@ -14,7 +14,7 @@ from urllib.parse import unquote
 import trio
 
 from p2pmods.cli.client.control_api import NodeRefused
-from p2pmods.cli.client.load_settings import load_settings, opened_store
+from p2pmods.cli.client.settings_and_store import load_settings, opened_store
 from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.concurrency.supervision import Tasks, open_tasks
 from p2pmods.config.joined_swarms import read_joined_swarms

@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.alarms.kinds import alarm_advice, alarm_subject, alarm_summary
-from p2pmods.cli.client.load_settings import NoStore, data_directory
 from p2pmods.cli.client.node_or_disk import connect_to_node
+from p2pmods.cli.client.settings_and_store import NoStore, data_directory
 from p2pmods.cli.report.mesh import echo_with_names, source_text
 from p2pmods.cli.terminal.output import (
     FailureLine,

@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client.load_settings import data_directory
-from p2pmods.cli.go.goflags import add_trimpath, plan_trimpath, remove_trimpath
+from p2pmods.cli.client.settings_and_store import data_directory
+from p2pmods.cli.go.trimpath import add_trimpath, plan_trimpath, remove_trimpath
 from p2pmods.cli.terminal.output import confirm, echo, echo_json, plural, size, table
 from p2pmods.config.build_cache_switch import disable, enable, goflags_edit, is_on, wrote_trimpath
 from p2pmods.errors import UserError, describe_error, printable

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.load_settings import data_directory, load_settings
 from p2pmods.cli.client.sessions import FILES_PER_REQUEST, open_session
-from p2pmods.cli.go.local_proxy import local_proxy
+from p2pmods.cli.client.settings_and_store import data_directory, load_settings
+from p2pmods.cli.go.offline_proxy_server import local_proxy
 from p2pmods.cli.go.package_loader import GoLoader, LoadResult
 from p2pmods.cli.go.required_files import RequiredFiles, find_required_files, listed_files, no_project_error
 from p2pmods.cli.report.failures import display_name
@@ -23,11 +23,11 @@ from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted_files, join_with_and
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, plural, table
 from p2pmods.config.load import load_private
-from p2pmods.config.machine_names import read_names, unambiguous_names
+from p2pmods.config.machine_labels import read_names, unambiguous_names
 from p2pmods.errors import UserError, printable
-from p2pmods.gocmd.env import find_go
 from p2pmods.gocmd.project import find_go_files
-from p2pmods.gocmd.toolchain import TOOLCHAIN_PATH, toolchain_name
+from p2pmods.gocmd.run_go import find_go
+from p2pmods.gocmd.toolchain_selection import TOOLCHAIN_PATH, toolchain_name
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.suggested_commands import quoted, suggest
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.gocmd.project import GoFiles
-    from p2pmods.reports.local import CheckReport
+    from p2pmods.reports.cli_json_output import CheckReport
 
 EXIT_READY: Final = 0
 EXIT_NOT_READY: Final = 1
@@ -195,7 +195,7 @@ def _file_name(item: Any) -> str:
 
 def _cached_on_disk(data: Path, keys: Iterable[FileKey]) -> set[str]:
     """Return the names of those `keys` that are in the store of `data` or in Go's module cache."""
-    from p2pmods.cli.client.load_settings import opened_store
+    from p2pmods.cli.client.settings_and_store import opened_store
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.store.module_cache import ModuleCache
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.client.load_settings import data_directory_from_flags, load_service_settings, load_settings
+from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings, load_settings
 from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import echo, echo_json, table, warn
 from p2pmods.config.joined_swarms import FILE_NAME, read_memberships

@@ -21,7 +21,7 @@ from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import echo
 from p2pmods.config import load_config
 from p2pmods.errors import UserError
-from p2pmods.gocmd.env import find_go
+from p2pmods.gocmd.run_go import find_go
 from p2pmods.node import run_node
 from p2pmods.suggested_commands import quoted
 from p2pmods.system.programs import look_path

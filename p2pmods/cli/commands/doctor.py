@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.load_settings import data_directory, inherited_flags
 from p2pmods.cli.client.port_holder import find_listener
+from p2pmods.cli.client.settings_and_store import data_directory, inherited_flags
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.commands.status import next_step, status_report_for, with_verdict
 from p2pmods.cli.doctor.disk_checks import check_disk
@@ -23,14 +23,14 @@ from p2pmods.cli.service.activation import start_hint
 from p2pmods.cli.service.settings import settings_for
 from p2pmods.cli.terminal.output import HINT, FailureLine, echo, echo_json, hint_lines, plural
 from p2pmods.config.load import GO_KEYS, load_config
+from p2pmods.config.pattern_normalization import VIA_NODE, go_pattern_problem, normalize_patterns
 from p2pmods.config.private_lists import GO_NAMES
-from p2pmods.config.private_patterns import VIA_NODE, go_pattern_problem, normalize_patterns
 from p2pmods.config.saved_port import LISTEN_PORT_FILE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_patterns import overbroad_pattern_error
 from p2pmods.control.verdict import is_untouched, teams
 from p2pmods.errors import P2pmodsError, UserError, printable
-from p2pmods.gocmd.env import go_env_reader
+from p2pmods.gocmd.run_go import go_env_reader
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.suggested_commands import suggest
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.config import Config
     from p2pmods.config.setup_record import SetupRecord
-    from p2pmods.reports.local import DoctorCheck, DoctorReport
+    from p2pmods.reports.cli_json_output import DoctorCheck, DoctorReport
     from p2pmods.reports.status import GoReport, StatusReport
 
 NO_GO: Final = "not checked (the `go` command was not found)"

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 import httpx
 
-from p2pmods.cli.client.load_settings import data_directory_from_flags, load_settings
 from p2pmods.cli.client.sessions import parse_error_text
+from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_settings
 from p2pmods.cli.commands.get import CONNECT_TIMEOUT, EXIT_FAILURE, fetch_targets, print_failures
 from p2pmods.cli.modules.proxy_tree import ProxyTree
 from p2pmods.cli.terminal.module_counts import count_parts, count_text, join_with_and

@@ -22,8 +22,8 @@ from p2pmods.cli.terminal.output import echo, echo_err, echo_json, plural, size,
 from p2pmods.cli.terminal.progress import progress, waiting
 from p2pmods.config.load import load_offline, load_private
 from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, UserError, printable
-from p2pmods.gocmd.env import find_go
 from p2pmods.gocmd.project import find_go_files, load_go_sum
+from p2pmods.gocmd.run_go import find_go
 from p2pmods.gomod.info import parse_info
 from p2pmods.gomod.modfile import parse_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion

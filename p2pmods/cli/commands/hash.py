@@ -15,7 +15,7 @@ from p2pmods.system.files import pread
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.reports.local import HashReport
+    from p2pmods.reports.cli_json_output import HashReport
 
 
 def hash_zip(file: Path, module: str | None, *, as_json: bool) -> None:

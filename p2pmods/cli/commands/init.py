@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.load_settings import load_settings
 from p2pmods.cli.client.node_or_disk import connect_to_node
+from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.client.version_check import other_running_version
 from p2pmods.cli.commands import build_cache
 from p2pmods.cli.commands.setup import apply_goproxy, node_url, plan_goproxy, print_messages
@@ -38,7 +38,7 @@ from p2pmods.control.verdict import PUBLIC, go_report
 from p2pmods.errors import UsageError, UserError, printable
 from p2pmods.gocmd.settings import env_file
 from p2pmods.node.swarm_runner import has_custom_sumdb
-from p2pmods.store.datadir.prepare import delete, is_locked
+from p2pmods.store.datadir.lifecycle import delete, is_locked
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:

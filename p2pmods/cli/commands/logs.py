@@ -10,11 +10,11 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import read_node_file
-from p2pmods.cli.client.load_settings import data_directory
+from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.service.log_file import LOG_FILE, read_log
 from p2pmods.cli.service.managers import NAME, Systemd, manager_of
 from p2pmods.cli.service.settings import settings_for
-from p2pmods.cli.service.systemd_unit import find_systemd_unit
+from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit
 from p2pmods.cli.terminal.output import echo, echo_err
 from p2pmods.errors import UserError, printable
 from p2pmods.suggested_commands import suggest

@@ -8,7 +8,7 @@ import sys
 import webbrowser
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.commands.peers import require_running_node
+from p2pmods.cli.commands.peers_offered_pause import require_running_node
 from p2pmods.cli.terminal.output import echo, echo_err
 
 if TYPE_CHECKING:

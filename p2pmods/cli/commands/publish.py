@@ -7,9 +7,9 @@ import os
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
 
-from p2pmods.cli.client.load_settings import data_directory_from_flags
 from p2pmods.cli.client.node_lease import leased_node
 from p2pmods.cli.client.sessions import open_session
+from p2pmods.cli.client.settings_and_store import data_directory_from_flags
 from p2pmods.cli.modules.make_zip import module_zip
 from p2pmods.cli.modules.source_tree import open_tree
 from p2pmods.cli.terminal.output import echo, echo_json, warn

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.load_settings import (
+from p2pmods.cli.client.settings_and_store import (
     data_directory,
     data_directory_from_flags,
     load_service_settings,
@@ -45,7 +45,7 @@ from p2pmods.cli.service.settings import (
     settings_to_save,
     write_settings,
 )
-from p2pmods.cli.service.systemd_unit import find_systemd_unit, restart_unit
+from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit, restart_unit
 from p2pmods.cli.terminal.output import date, duration, echo, echo_json, table, warn
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import DEFAULT_HOST
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 
     from p2pmods.cli.client.control_api import RunningNode
     from p2pmods.cli.service.managers import ServiceManager
-    from p2pmods.reports.local import ServiceReport
+    from p2pmods.reports.cli_json_output import ServiceReport
 
 RESTART_DELAY: Final = 10.0  # Seconds before a failed node is restarted, as with systemd and launchd.
 _WAS_IN_USE: Final = "Another p2pmods command, such as `run` or `get`, was using it and may now fail."

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.load_settings import load_settings
 from p2pmods.cli.client.port_holder import find_listener
+from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.client.version_check import restart_hint
 from p2pmods.cli.doctor.finding import go_set_command
 from p2pmods.cli.go.goprivate import (
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from p2pmods.cli.go.goproxy import GoProxySetting
     from p2pmods.config import Config
     from p2pmods.config.setup_record import SetupRecord
-    from p2pmods.reports.local import SetupReport
+    from p2pmods.reports.cli_json_output import SetupReport
 
 
 MAX_LINE: Final = 4096  # Characters in a printed line. A team's patterns can take 2,000.

@@ -10,8 +10,8 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from p2pmods.cli.client.load_settings import NoStore, data_directory, load_settings
 from p2pmods.cli.client.node_or_disk import connect_to_node
+from p2pmods.cli.client.settings_and_store import NoStore, data_directory, load_settings
 from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, swarm_text, swarms_of

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from p2pmods.cli.client.control_api import NodeRefused, RunningNode
-from p2pmods.cli.client.load_settings import data_directory
 from p2pmods.cli.client.node_or_disk import NodeTooOld, connect_to_node
+from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.go.goprivate import add_to_go, is_strict, remove_from_go, route_private, team_patterns
 from p2pmods.cli.report.mesh import NOT_RUNNING, PUBLIC, start_hint
 from p2pmods.cli.team_plan import team_to_create, team_to_join
@@ -28,7 +28,7 @@ from p2pmods.config.joined_swarms import (
     format_invite,
     read_joined_swarms,
 )
-from p2pmods.config.machine_names import node_label, read_names
+from p2pmods.config.machine_labels import node_label, read_names
 from p2pmods.config.team_patterns import (
     MAX_PATTERNS_LENGTH,
     NO_PATTERNS,

@@ -12,19 +12,19 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.load_settings import data_directory
+from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.commands import build_cache
 from p2pmods.cli.commands import setup as setup_command
 from p2pmods.cli.service import lifecycle
 from p2pmods.cli.service.settings import saved_settings
-from p2pmods.cli.service.systemd_unit import find_systemd_unit
+from p2pmods.cli.service.systemd_unit_lookup import find_systemd_unit
 from p2pmods.cli.terminal.output import FailureLine, confirm, echo, echo_err, plural, size, table
 from p2pmods.config.build_cache_switch import is_on
 from p2pmods.config.setup_record import FILE_NAME as SETUP_RECORD_FILE
 from p2pmods.config.sources import default_data, user_config_file
 from p2pmods.errors import P2pmodsError, UsageError, UserError, describe_error, printable
 from p2pmods.store.datadir.inventory import read_inventory
-from p2pmods.store.datadir.prepare import delete, is_locked, reason_not_to_delete
+from p2pmods.store.datadir.lifecycle import delete, is_locked, reason_not_to_delete
 from p2pmods.suggested_commands import command_line, suggest
 from p2pmods.system.onefile import standalone_binary
 

@@ -16,9 +16,9 @@ import structlog
 import trio
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.load_settings import load_settings
 from p2pmods.cli.client.node_lease import EXIT_BUSY, READY_PREFIX
 from p2pmods.cli.client.port_holder import describe_listener
+from p2pmods.cli.client.settings_and_store import load_settings
 from p2pmods.cli.listen_port import ensure_free_port, has_default_address
 from p2pmods.cli.report.live_status import show_live_status
 from p2pmods.cli.report.mesh import swarm_text

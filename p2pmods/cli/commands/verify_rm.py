@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.limits import LIMITS
-from p2pmods.cli.client.load_settings import data_directory
 from p2pmods.cli.client.node_or_disk import connect_to_node
+from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_err, echo_json, plural, split_hint, table
 from p2pmods.errors import UsageError, printable

@@ -11,8 +11,8 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import NodeRefused
-from p2pmods.cli.client.load_settings import data_directory
 from p2pmods.cli.client.node_or_disk import connect_to_node
+from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.modules.targets import parse_module_version
 from p2pmods.cli.report.mesh import echo_with_names, source_text
 from p2pmods.cli.terminal.output import (

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.terminal.output import HINT
 from p2pmods.errors import UserError
-from p2pmods.gocmd.env import go_env_reader
+from p2pmods.gocmd.run_go import go_env_reader
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.suggested_commands import quoted
 

@@ -1,7 +1,7 @@
 """How commands run the `go` command and change its settings.
 
-Start with `goproxy.py`, which edits GOPROXY for `p2pmods setup`; `goprivate.py` and `goflags.py` do the same for
+Start with `goproxy.py`, which edits GOPROXY for `p2pmods setup`; `goprivate.py` and `trimpath.py` do the same for
 GOPRIVATE and GOFLAGS. `package_loader.py` has `go` load a project's packages for `check` and `get`. `check` runs it
-against `local_proxy.py`, or falls back to the list in `required_files.py`. `team_pattern_check.py` guards against
-team patterns that match public modules.
+against `offline_proxy_server.py`, or falls back to the list in `required_files.py`. `team_pattern_check.py` guards
+against team patterns that match public modules.
 """

@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import find_node
 from p2pmods.cli.team_plan import current_teams
+from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.private_lists import GO_NAMES
-from p2pmods.config.private_patterns import VIA_NODE
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.team_patterns import subtract_patterns
 from p2pmods.errors import UserError, describe_error
-from p2pmods.gocmd.env import find_real_go, run_go
+from p2pmods.gocmd.run_go import find_real_go, run_go
 from p2pmods.gocmd.settings import GoSettings, env_file
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.suggested_commands import command_line, suggest

@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.config.pattern_normalization import VIA_NODE
 from p2pmods.config.private_lists import GO_NAMES
-from p2pmods.config.private_patterns import VIA_NODE
 from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.setup_record import FILE_NAME, SetupRecord
 from p2pmods.errors import MalformedData, UserError
-from p2pmods.gocmd.env import find_go, read_go_env, run_go
+from p2pmods.gocmd.run_go import find_go, read_go_env, run_go
 from p2pmods.gomod.goproxy import format_goproxy, parse_goproxy, redact_goproxy
 from p2pmods.suggested_commands import command_line
 from p2pmods.system.files import open_for_reading

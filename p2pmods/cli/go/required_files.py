@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from p2pmods.errors import InvalidPath, InvalidVersion, UserError
 from p2pmods.gocmd.project import GoFiles, load_go_mod
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.gocmd.toolchain import LocalGo, local_go, needed_toolchain, no_go, toolchain_module
+from p2pmods.gocmd.toolchain_selection import LocalGo, local_go, needed_toolchain, no_go, toolchain_module
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.system.programs import look_path
 
@@ -95,7 +95,7 @@ def required_toolchain(
 
 def installed_go(environ: Mapping[str, str]) -> LocalGo:
     """Return the version and platform of the `go` command that `environ` finds, or `no_go()` if there is none."""
-    from p2pmods.gocmd.env import find_go, read_go_env
+    from p2pmods.gocmd.run_go import find_go, read_go_env
 
     go = find_go(environ)
     return no_go() if go is None else local_go(read_go_env(go, ["GOVERSION", "GOHOSTOS", "GOHOSTARCH"], os.environ))

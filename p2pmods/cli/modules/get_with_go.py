@@ -12,7 +12,7 @@ from p2pmods.cli.tempdirs import scratch_directory
 from p2pmods.cli.terminal.output import warn
 from p2pmods.cli.terminal.progress import live_text
 from p2pmods.errors import printable
-from p2pmods.gocmd.env import find_real_go
+from p2pmods.gocmd.run_go import find_real_go
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.terminal.output import FailureLine, date, echo, labeled, plural, split_hint
-from p2pmods.config.machine_names import read_names, short_id, with_names
+from p2pmods.config.machine_labels import read_names, short_id, with_names
 from p2pmods.control.verdict import PUBLIC as PUBLIC
 from p2pmods.control.verdict import team_problem, teams
 from p2pmods.errors import printable

@@ -53,7 +53,7 @@ def summary_lines(
 
 def _missing(report: SessionReport) -> list[FailedDownload]:
     """Return the report's failures. An older node also lists some of the path prefixes that `go` probed."""
-    from p2pmods.fetch.prefix_probes import find_probes
+    from p2pmods.fetch.probe_failure_filter import find_probes
 
     missing = report["missing"]
     probes = (

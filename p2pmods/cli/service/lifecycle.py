@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 from p2pmods.cli.client.control_api import find_node, read_node_file
 from p2pmods.cli.client.limits import LIMITS
-from p2pmods.cli.client.load_settings import data_directory_from_flags, load_service_settings
+from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings
 from p2pmods.cli.client.version_check import other_running_version
 from p2pmods.cli.listen_port import ensure_free_port
 from p2pmods.cli.rollback import uninterrupted
@@ -35,8 +35,8 @@ from p2pmods.cli.service.settings import (
 )
 from p2pmods.cli.terminal.output import echo_err, warn
 from p2pmods.errors import UserError
+from p2pmods.store.datadir.lifecycle import is_locked
 from p2pmods.store.datadir.node_leases import is_leased
-from p2pmods.store.datadir.prepare import is_locked
 from p2pmods.system.onefile import install_directory
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """The sources of files that are other nodes.
 
 Open `client.py` first: it downloads public modules through the swarm's directory. `by_hash.py` finds a file by its
-go.sum hash, `private_modules.py` downloads private modules from teammates, and `metadata_cache.py` holds the metadata
-that this node fetches on behalf of peers.
+go.sum hash, `private_modules.py` downloads private modules from teammates, and `metadata_for_peers.py` holds the
+metadata that this node fetches on behalf of peers.
 """

@@ -5,7 +5,7 @@ along, or the node gets it from any source that can reach the database. The one 
 matches the hash in the client's go.sum.
 
 `p2pmods.fetch.sources` explains homes, claims, leases and neighbors. A *gate* decides how much of a zip peers may
-read before it is verified; see `p2pmods.ingest.stream_prover`.
+read before it is verified; see `p2pmods.ingest.streaming_gate_lookups`.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ import structlog
 import trio
 
 from p2pmods.concurrency.supervision import error_boundary
-from p2pmods.concurrency.waiters import has_waiting_client
-from p2pmods.config.machine_names import short_id
+from p2pmods.concurrency.waiting_clients import has_waiting_client
+from p2pmods.config.machine_labels import short_id
 from p2pmods.errors import (
     InvalidPath,
     InvalidVersion,
@@ -36,7 +36,7 @@ from p2pmods.fetch.peers.by_hash import receive_by_hash
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.ingester import Ingester, ingest_peer_metadata, ingest_peer_zip
 from p2pmods.ingest.spool import MAX_IN_MEMORY, Spool
-from p2pmods.ingest.stream_prover import ProviderRecordRequest, StreamProver
+from p2pmods.ingest.streaming_gate_lookups import ProviderRecordRequest, StreamProver
 from p2pmods.mesh.all_meshes import directories, teams_first
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer

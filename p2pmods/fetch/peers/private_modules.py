@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.ingest.fetch_result import FetchResult
     from p2pmods.ingest.ingester import Ingester
-    from p2pmods.ingest.manifests import ManifestVerifier
+    from p2pmods.ingest.private_module_verifier import ManifestVerifier
     from p2pmods.ingest.spool import Spool
     from p2pmods.mesh.mesh import Mesh
 

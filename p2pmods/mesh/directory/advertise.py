@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.protocol.directory.adverts import Advertiser
+    from p2pmods.protocol.directory.advertiser import Advertiser
     from p2pmods.protocol.directory.limits import SeedLimits
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.store.store import Store

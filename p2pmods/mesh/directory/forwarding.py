@@ -20,8 +20,8 @@ from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.protocol.directory.rendezvous import Rendezvous
     from p2pmods.protocol.transfer.limits import DownloadLimits

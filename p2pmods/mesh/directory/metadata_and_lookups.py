@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from p2pmods.concurrency.deadlines import seconds_until
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.concurrency.race import DEFAULT_HEAD_START
 from p2pmods.concurrency.supervision import open_tasks
-from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.directory.keys import directory_name, key_of_file
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.links.pool import Links
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.protocol.directory.actions import Ask
-    from p2pmods.protocol.directory.home_query import ClaimContext
+    from p2pmods.protocol.directory.home_selection import ClaimContext
     from p2pmods.protocol.identity.swarm import Swarm
     from p2pmods.protocol.transfer.limits import DownloadLimits
 

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.membership.bans import PeerBans
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.transfer.sender import FilesForPeers

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
+from p2pmods.concurrency.deadlines import seconds_until
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.concurrency.supervision import error_boundary, open_tasks
-from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import MalformedData, P2pmodsError, PeerError
 from p2pmods.protocol.directory.actions import Ask, Refuse, Reply, Tell
-from p2pmods.protocol.directory.home_query import LINK_SETUP_TIMEOUT
+from p2pmods.protocol.directory.home_selection import LINK_SETUP_TIMEOUT
 from p2pmods.protocol.directory.messages import (
     MAX_LOOKUP_HOLDERS,
     MAX_LOOKUP_RECORDS,
@@ -47,10 +47,10 @@ if TYPE_CHECKING:
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.mesh.directory.forwarding import DirectorForwarding
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.sharing_policy import SharingPolicy
-    from p2pmods.protocol.directory.adverts import Advertiser
+    from p2pmods.protocol.directory.advertiser import Advertiser
     from p2pmods.protocol.directory.home import LeaseHome
     from p2pmods.protocol.directory.leaf_index import LeafIndex
     from p2pmods.protocol.directory.limits import DirectoryLimits

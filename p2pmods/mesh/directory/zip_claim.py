@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 import trio
 
-from p2pmods.concurrency.timers import seconds_until
+from p2pmods.concurrency.deadlines import seconds_until
 from p2pmods.errors import PeerError
 from p2pmods.protocol.directory.actions import Ask, Tell
 from p2pmods.protocol.directory.claimant import (
@@ -30,7 +30,7 @@ from p2pmods.protocol.directory.claimant import (
     OwnedLease,
     StreamFromFetcher,
 )
-from p2pmods.protocol.directory.home_query import ClaimContext, WantedZip
+from p2pmods.protocol.directory.home_selection import ClaimContext, WantedZip
 from p2pmods.protocol.directory.messages import FAILED as GIVEN_UP
 from p2pmods.protocol.directory.messages import NO_UPSTREAM, Capabilities, Holding, Stop
 from p2pmods.upstream.errors import Unreachable

@@ -14,7 +14,7 @@ import ifaddr
 import psutil
 
 from p2pmods.config.values import Address
-from p2pmods.mesh.discovery.adapters import Adapter, macos_functional_type, windows_adapters
+from p2pmods.mesh.discovery.os_adapter_details import Adapter, macos_functional_type, windows_adapters
 from p2pmods.protocol.identity.records import MAINS, MAX_ENDPOINTS, WIRED, Endpoint
 from p2pmods.system.files import open_for_reading
 

@@ -11,7 +11,7 @@ import ifaddr
 import structlog
 import trio
 
-from p2pmods.mesh.discovery.adapters import windows_adapters
+from p2pmods.mesh.discovery.os_adapter_details import windows_adapters
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -11,14 +11,14 @@ from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.errors import PeerError
 from p2pmods.mesh.links.dispatch import Dispatcher
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
-from p2pmods.mesh.links.sockets import SecureSocket, describe_connection_error, peer_node_id
+from p2pmods.mesh.links.tls_sockets import SecureSocket, describe_connection_error, peer_node_id
 from p2pmods.protocol.wire.events import Broken, Event
 from p2pmods.protocol.wire.mux import Mux
 
 if TYPE_CHECKING:
     from p2pmods.mesh.links.adaptive_timeout import AdaptiveTimeout
+    from p2pmods.mesh.links.incoming_request import Handler
     from p2pmods.mesh.links.limits import LinkLimits
-    from p2pmods.mesh.links.request import Handler
     from p2pmods.protocol.wire.outgoing import ReceiveBudget
 
 _WRITE_SIZE: Final = 64 << 10  # bytes passed to TLS at once; after that, no control frame can overtake them

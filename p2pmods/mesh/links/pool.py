@@ -18,7 +18,8 @@ from p2pmods.mesh.links.admission import Admission, LinkTable
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.dialer import Dialer
 from p2pmods.mesh.links.response import PeerResponse, RetryOnNewLink
-from p2pmods.mesh.links.sockets import (
+from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
+from p2pmods.mesh.links.tls_sockets import (
     FORMER_SECRET_ALPN,
     READ_SIZE,
     SecureSocket,
@@ -26,7 +27,6 @@ from p2pmods.mesh.links.sockets import (
     describe_connection_error,
     tls_contexts,
 )
-from p2pmods.mesh.links.statistics import LinksStatistics, PeerStatistics
 from p2pmods.protocol.identity.key import node_id as id_of_key
 from p2pmods.protocol.identity.swarm import PUBLIC
 from p2pmods.protocol.wire.codec import encode
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     from p2pmods.config.values import Address
+    from p2pmods.mesh.links.incoming_request import Handler
     from p2pmods.mesh.links.limits import LinkLimits
-    from p2pmods.mesh.links.request import Handler
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.protocol.identity.swarm import Swarm
 

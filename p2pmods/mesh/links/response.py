@@ -14,7 +14,7 @@ from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE, Code, RequestFailed
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from p2pmods.mesh.links.request import RequestLink
+    from p2pmods.mesh.links.incoming_request import RequestLink
 
 
 class RetryOnNewLink(Exception):

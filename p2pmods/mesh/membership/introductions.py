@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from p2pmods.mesh.limits import MemberLimits
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.membership.bans import PeerBans
     from p2pmods.protocol.identity.records import NodeRecord
 

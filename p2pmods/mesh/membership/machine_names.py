@@ -13,7 +13,7 @@ import structlog
 import trio
 
 from p2pmods import __version__
-from p2pmods.config.machine_names import FILE_NAME, name_from_hostname, read_names, unambiguous_names
+from p2pmods.config.machine_labels import FILE_NAME, name_from_hostname, read_names, unambiguous_names
 from p2pmods.config.secret_files import write_private_json
 from p2pmods.mesh.messages import Identify
 from p2pmods.util.bounded_dict import BoundedDict
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
 
 MAX_NODES: Final = 1024  # nodes whose names are remembered
 POLL_INTERVAL: Final = 2.0  # seconds between checks of this machine's host name

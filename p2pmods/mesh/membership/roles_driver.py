@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from p2pmods.concurrency.deadlines import seconds_until
 from p2pmods.concurrency.supervision import error_boundary, open_tasks
-from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import MalformedData, PeerError, PeerRefused
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.roles.machine import ASK_TIMEOUT
@@ -17,8 +17,8 @@ from p2pmods.protocol.wire.events import FIRST_MESSAGE_CODE, Code
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.protocol.directory.actions import Ask
     from p2pmods.protocol.roles.machine import Roles
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 import trio
 
+from p2pmods.concurrency.deadlines import seconds_until
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.concurrency.supervision import error_boundary, open_tasks
-from p2pmods.concurrency.timers import seconds_until
 from p2pmods.errors import PeerError
 from p2pmods.protocol.membership.actions import (
     Action,
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.protocol.identity.records import Endpoint
     from p2pmods.protocol.membership.machine import Membership
 

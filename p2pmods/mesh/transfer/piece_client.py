@@ -11,7 +11,7 @@ import trio
 from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import MalformedData, PeerError, PeerRefused, StoreError
 from p2pmods.mesh.transfer.byte_counts import ByteCounts
-from p2pmods.mesh.transfer.piece_sources import PieceSource, PieceSources
+from p2pmods.mesh.transfer.uploadable_zips import PieceSource, PieceSources
 from p2pmods.protocol.transfer.download import PieceDownloadSession
 from p2pmods.protocol.transfer.messages import (
     BUSY,

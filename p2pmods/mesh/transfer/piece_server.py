@@ -12,7 +12,7 @@ from p2pmods.concurrency.supervision import open_tasks
 from p2pmods.errors import MalformedData, P2pmodsError, PeerError, StoreError
 from p2pmods.mesh.transfer.incoming_files import FetchStopped
 from p2pmods.mesh.transfer.piece_client import follow
-from p2pmods.mesh.transfer.piece_sources import PieceLists, PieceSource, PieceSourceStopped
+from p2pmods.mesh.transfer.uploadable_zips import PieceLists, PieceSource, PieceSourceStopped
 from p2pmods.protocol.identity.records import open_record
 from p2pmods.protocol.transfer.messages import (
     BUSY,
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from p2pmods.gomod.module import FileKey
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.membership.node_records import NodeRecords
     from p2pmods.mesh.transfer.sender import FileSender
     from p2pmods.protocol.transfer.limits import DownloadLimits, UploadLimits

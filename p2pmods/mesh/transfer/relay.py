@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from p2pmods.gomod.module import FileKey
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
     from p2pmods.mesh.membership.introductions import Introductions
     from p2pmods.mesh.sharing_policy import SharingPolicy

@@ -42,8 +42,8 @@ from p2pmods.store.datadir import fs
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence
 
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
     from p2pmods.mesh.sharing_policy import SharingPolicy
     from p2pmods.mesh.upload_policy import UploadRateLimiter
     from p2pmods.protocol.transfer.limits import UploadLimits

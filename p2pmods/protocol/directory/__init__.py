@@ -8,11 +8,11 @@ Start with `home.py`, which explains leases and claims. `claimant.py` is the oth
 
 - `rendezvous.py`: assigns each key to its homes.
 - `lease.py`, `key_state.py`, `renewals.py`, `claim_pacing.py`: a home's state for the leases that it tracks.
-- `home_query.py`, `slow_peer.py`, `bans.py`: which home a claimant asks, and when it gives up on a peer.
-- `adverts.py`, `advert_log.py`: how a node advertises its files to their homes.
+- `home_selection.py`, `slow_peer.py`, `bans.py`: which home a claimant asks, and when it gives up on a peer.
+- `advertiser.py`, `advert_log.py`: how a node advertises its files to their homes.
 - `providers.py`, `leaf_index.py`: how homes and directors store those advertisements.
 - `lookup.py`: finds the providers of many zips at once, without claiming them.
-- `copy_queue.py`: the files that a seed has been asked to replicate.
+- `replication_queue.py`: the files that a seed has been asked to replicate.
 - `actions.py`, `limits.py`: the outputs of the state machines, and their limits.
 
 Nothing here does I/O; the drivers are in `p2pmods/mesh/directory`. `docs/protocol/directory.md` is the specification.

@@ -1,4 +1,4 @@
-"""The sequenced log in which a node sends changes to its cached files to one home. See `adverts.py`."""
+"""The sequenced log in which a node sends changes to its cached files to one home. See `advertiser.py`."""
 
 from __future__ import annotations
 

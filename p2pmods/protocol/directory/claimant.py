@@ -25,7 +25,7 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.protocol.directory.actions import Ask, Tell
-from p2pmods.protocol.directory.home_query import ClaimContext, HomeQuery, WantedZip
+from p2pmods.protocol.directory.home_selection import ClaimContext, HomeQuery, WantedZip
 from p2pmods.protocol.directory.lease import RENEW_INTERVAL, has_valid_signature
 from p2pmods.protocol.directory.messages import (
     DONE,

@@ -13,7 +13,7 @@ from p2pmods.protocol.directory.providers import AdvertReceiver, ProviderTable
 from p2pmods.protocol.directory.rendezvous import score
 
 if TYPE_CHECKING:
-    from p2pmods.protocol.directory.adverts import Advertiser
+    from p2pmods.protocol.directory.advertiser import Advertiser
     from p2pmods.protocol.directory.limits import DirectoryLimits
     from p2pmods.protocol.directory.messages import AdvertAck, LeafAdvert
     from p2pmods.protocol.directory.providers import AddressBook

@@ -1,7 +1,7 @@
 """A home's index of providers: which files they have and how to reach them.
 
 A home is one of the three directors that index a key (`rendezvous.py`). The providers' adverts keep the index up to
-date (`adverts.py`).
+date (`advertiser.py`).
 """
 
 from __future__ import annotations

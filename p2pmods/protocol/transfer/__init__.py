@@ -6,7 +6,7 @@ transfer, and `limits.py` their limits. The other files implement pieces:
 - `piece_list.py`, `bitfield.py`: the signed hashes of a zip's pieces, and sets of pieces.
 - `piece_picker.py`: which piece a downloader requests from which peer.
 - `piece_announcements.py`: what a node announces to its followers.
-- `distribution.py`: how a fetcher avoids uploading a piece twice.
+- `super_seeding.py`: how a fetcher avoids uploading a piece twice.
 - `upload_slots.py`: whose request for pieces is served next.
 
 Nothing here does I/O; the drivers are in `p2pmods/mesh/transfer`. `docs/protocol/transfer.md` is the specification.

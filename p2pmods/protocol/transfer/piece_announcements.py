@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.protocol.transfer.distribution import PieceDistribution
     from p2pmods.protocol.transfer.messages import Announcement, Follow, GetPieces
     from p2pmods.protocol.transfer.piece_list import PieceList
+    from p2pmods.protocol.transfer.super_seeding import PieceDistribution
 
 ANNOUNCE_DELAY: Final = 0.02  # seconds for which a driver collects announcements before it sends them
 

@@ -18,7 +18,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir.layout import VERSIONS_DIR, Layout, parse_names
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.files_table import put_row
-from p2pmods.store.index.side_tables import Mark, MarkState, put_alarm, put_mark, put_refusal
+from p2pmods.store.index.marks_refusals_alarms import Mark, MarkState, put_alarm, put_mark, put_refusal
 from p2pmods.store.types import Alarm, RefusedFile, StoredFile
 from p2pmods.trust.evidence import Source, SourceKind, evidence_from_json, source_from_json
 

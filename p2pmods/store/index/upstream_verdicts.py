@@ -1,4 +1,4 @@
-"""Record when the upstream last allowed each zip. Refusals are stored as marks; see `side_tables.py`."""
+"""Record when the upstream last allowed each zip. Refusals are stored as marks; see `marks_refusals_alarms.py`."""
 
 from __future__ import annotations
 

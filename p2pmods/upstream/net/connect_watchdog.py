@@ -9,12 +9,12 @@ import trio
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.concurrency.race import Attempt, race
 from p2pmods.concurrency.request_context import fail_fast_timeout
-from p2pmods.upstream.net.sockets import ConnectFailed
+from p2pmods.upstream.net.streams import ConnectFailed
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from p2pmods.upstream.net.reachability import HostReachability
+    from p2pmods.upstream.net.circuit_breaker import HostReachability
 
 # A reply that takes fewer seconds than this came from a local cache, and says nothing about the network.
 LOCAL_REPLY_THRESHOLD: Final = 0.01

@@ -6,10 +6,10 @@ import ipaddress
 import struct
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.upstream.net.sockets import ConnectFailed
+from p2pmods.upstream.net.streams import ConnectFailed
 
 if TYPE_CHECKING:
-    from p2pmods.upstream.net.sockets import Stream
+    from p2pmods.upstream.net.streams import Stream
 
 _VERSION: Final = 5
 _NO_LOGIN, _PASSWORD = 0, 2

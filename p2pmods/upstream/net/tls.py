@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import truststore
 
-from p2pmods.gocmd.env import go_release
+from p2pmods.gocmd.run_go import go_release
 from p2pmods.protocol.wire.tls import reject_truncation
 from p2pmods.system.files import open_for_reading
 

@@ -3,8 +3,10 @@
 Start with `client.py`, which follows a request through retries and redirects. The other modules support it:
 
 - `url.py`, `pool.py` and `http1.py` parse URLs, pool connections and speak HTTP/1.1.
-- `response.py`, `transfer.py` and `retries.py` classify responses, receive and resume bodies, and schedule retries.
-- `hosts.py` limits the concurrency for each host. `host_check.py` checks whether it responds while another program
+- `response_classification.py`, `transfer.py` and `retries.py` classify responses, receive and resume bodies, and
+  schedule retries.
+- `hosts.py` limits the concurrency for each host. `host_liveness.py` checks whether it responds while another program
   waits for it, and `outage_probe.py` detects the end of an outage.
-- `goauth.py` and `client_env.py` provide credentials, and `anonymity.py` keeps them out of requests for peers.
+- `goauth.py` and `client_env.py` provide credentials, and `anonymous_request_rules.py` keeps them out of requests for
+  peers.
 """

@@ -9,8 +9,8 @@ A request passes through these layers of `ProxyClient`, from the outside in:
 4. `_exchange_with_auth` repeats the request once with new credentials after a 4xx response.
 5. `_exchange` sends the request, follows redirects, and passes the body to a `Transfer`.
 
-Most timeouts are suspended while a client is waiting (see `concurrency/waiters.py`). That does not apply to anonymous
-requests, which the node makes on behalf of peers.
+Most timeouts are suspended while a client is waiting (see `concurrency/waiting_clients.py`). That does not apply to
+anonymous requests, which the node makes on behalf of peers.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ import structlog
 import trio
 
 from p2pmods.concurrency.request_context import is_fail_fast
-from p2pmods.concurrency.waiters import has_waiting_client, timeout_unless_client_waits
+from p2pmods.concurrency.waiting_clients import has_waiting_client, timeout_unless_client_waits
 from p2pmods.errors import printable
 from p2pmods.gomod.gosumdb import PUBLIC_NAME
-from p2pmods.gomod.urls import parse_url
+from p2pmods.gomod.server_url import parse_url
 from p2pmods.upstream.errors import (
     CaptivePortal,
     Unreachable,
@@ -42,13 +42,13 @@ from p2pmods.upstream.errors import (
 )
 from p2pmods.upstream.limits import MinRateCheck, ResourceKind, UpstreamLimits
 from p2pmods.upstream.net.connect_watchdog import ConnectTimeout
-from p2pmods.upstream.net.sockets import ConnectFailed, ConnectionLost, root_cause_message
-from p2pmods.upstream.proxy.anonymity import AnonymityRules, carries_credentials, credentials_refusal
+from p2pmods.upstream.net.streams import ConnectFailed, ConnectionLost, root_cause_message
+from p2pmods.upstream.proxy.anonymous_request_rules import AnonymityRules, carries_credentials, credentials_refusal
 from p2pmods.upstream.proxy.goauth import GoAuth, Headers
-from p2pmods.upstream.proxy.host_check import HostChecker, unresponsive_error
+from p2pmods.upstream.proxy.host_liveness import HostChecker, unresponsive_error
 from p2pmods.upstream.proxy.hosts import HostStatistics, UpstreamHost
 from p2pmods.upstream.proxy.pool import ConnectionPool, proxy_authorization
-from p2pmods.upstream.proxy.response import (
+from p2pmods.upstream.proxy.response_classification import (
     MAX_ERROR_BODY,
     REDIRECTS,
     THROTTLING_STATUSES,
@@ -65,8 +65,8 @@ from p2pmods.upstream.sink import NULL_LISTENER, BytesSink, Sink, TransferListen
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 
+    from p2pmods.upstream.net.circuit_breaker import HostReachability
     from p2pmods.upstream.net.connect_watchdog import ConnectWatchdog
-    from p2pmods.upstream.net.reachability import HostReachability
     from p2pmods.upstream.proxy.client_env import ClientEnvironment
     from p2pmods.upstream.proxy.http1 import UpstreamConnection
 

@@ -18,7 +18,7 @@ import trio
 
 from p2pmods.concurrency.request_context import current_context
 from p2pmods.gocmd.settings import GoSettings
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.goauth import GoAuth
 
 if TYPE_CHECKING:

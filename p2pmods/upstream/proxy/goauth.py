@@ -29,7 +29,7 @@ from p2pmods.system.programs import look_path
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from p2pmods.upstream.proxy.response import ResponseHead
+    from p2pmods.upstream.proxy.response_classification import ResponseHead
 
 
 MAX_NETRC_SIZE: Final = 1 << 20

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.concurrency.backoff import FailureLog
-from p2pmods.concurrency.waiters import waiting_client_check
+from p2pmods.concurrency.waiting_clients import waiting_client_check
 from p2pmods.errors import NotFound
-from p2pmods.upstream.net.sockets import TCP_DEAD_TIMEOUT
+from p2pmods.upstream.net.streams import TCP_DEAD_TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

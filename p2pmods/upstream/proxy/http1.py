@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import httptools
 
-from p2pmods.upstream.net.sockets import ConnectionLost
-from p2pmods.upstream.proxy.response import THROTTLING_STATUSES, ResponseHead
+from p2pmods.upstream.net.streams import ConnectionLost
+from p2pmods.upstream.proxy.response_classification import THROTTLING_STATUSES, ResponseHead
 
 if TYPE_CHECKING:
-    from p2pmods.upstream.net.sockets import Stream
+    from p2pmods.upstream.net.streams import Stream
 
 # The maximum bytes of the status line and headers, including interim (1xx) responses. It also limits trailers.
 MAX_HEAD_SIZE: Final = 1 << 20

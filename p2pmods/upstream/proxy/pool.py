@@ -12,12 +12,13 @@ import trio
 from p2pmods.concurrency.race import Attempt, race
 from p2pmods.concurrency.request_context import is_fail_fast
 from p2pmods.errors import printable
-from p2pmods.gomod.urls import Url, parse_url
+from p2pmods.gomod.server_url import Url, parse_url
 from p2pmods.upstream.errors import Unreachable, UpstreamRefused
 from p2pmods.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
 from p2pmods.upstream.net.dial import NameResolver, dial
-from p2pmods.upstream.net.local_network import is_internal_address, is_internal_name
-from p2pmods.upstream.net.sockets import (
+from p2pmods.upstream.net.internal_addresses import is_internal_address, is_internal_name
+from p2pmods.upstream.net.socks import connect_through
+from p2pmods.upstream.net.streams import (
     ConnectFailed,
     ConnectionLost,
     Stream,
@@ -25,12 +26,11 @@ from p2pmods.upstream.net.sockets import (
     TlsStream,
     root_cause_message,
 )
-from p2pmods.upstream.net.socks import connect_through
 from p2pmods.upstream.net.tls import client_context
 from p2pmods.upstream.net.web_proxy import WebProxies, read_web_proxies
 from p2pmods.upstream.proxy.goauth import basic_auth
 from p2pmods.upstream.proxy.http1 import UpstreamConnection
-from p2pmods.upstream.proxy.response import THROTTLING_STATUSES, ResponseHead
+from p2pmods.upstream.proxy.response_classification import THROTTLING_STATUSES, ResponseHead
 from p2pmods.upstream.proxy.url import RequestUrl, split_host
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
     from p2pmods.upstream.limits import UpstreamLimits
     from p2pmods.upstream.proxy.hosts import AdaptiveConcurrency
-    from p2pmods.upstream.proxy.response import Retryable
+    from p2pmods.upstream.proxy.response_classification import Retryable
 
 
 class RetrySchedule:

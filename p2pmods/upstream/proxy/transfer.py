@@ -10,7 +10,7 @@ from p2pmods.errors import MalformedData
 from p2pmods.gomod.info import parse_info
 from p2pmods.upstream.errors import UpstreamFailed, UpstreamRefused, UpstreamUnavailable
 from p2pmods.upstream.limits import ResourceKind
-from p2pmods.upstream.proxy.response import ResponseHead, Retryable, check_body_start
+from p2pmods.upstream.proxy.response_classification import ResponseHead, Retryable, check_body_start
 from p2pmods.upstream.sink import NULL_LISTENER, BytesSink
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote, urljoin, urlsplit
 
-from p2pmods.gomod.urls import parse_url
+from p2pmods.gomod.server_url import parse_url
 from p2pmods.upstream.errors import UpstreamRefused, UpstreamUnavailable
 from p2pmods.upstream.proxy.goauth import Headers, authorization, basic_auth, find_credentials
 

@@ -17,7 +17,7 @@ import trio
 
 from p2pmods.concurrency.subprocesses import Completed, LimitExceeded, run_bounded
 from p2pmods.errors import MalformedData, UserError
-from p2pmods.gocmd.env import go_in_goroot
+from p2pmods.gocmd.run_go import go_in_goroot
 from p2pmods.gomod.info import Info, format_info
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import check_path
@@ -40,8 +40,8 @@ from p2pmods.upstream.vcs.errors import SOURCE, InternalHostGuard, NeedsNewerGo,
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 
-    from p2pmods.upstream.net.reachability import HostReachability
-    from p2pmods.upstream.proxy.host_check import HostChecker
+    from p2pmods.upstream.net.circuit_breaker import HostReachability
+    from p2pmods.upstream.proxy.host_liveness import HostChecker
     from p2pmods.upstream.sink import Sink
 
 _MAX_OUTPUT: Final = 8 << 20  # bytes; more than the version list of the largest repository

@@ -12,7 +12,7 @@ import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.gocmd.env import find_go, read_go_env
+from p2pmods.gocmd.run_go import find_go, read_go_env
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.system.programs import invocation
 

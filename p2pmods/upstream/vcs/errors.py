@@ -19,7 +19,7 @@ from p2pmods.upstream.errors import (
     UpstreamRefused,
     UpstreamUnavailable,
 )
-from p2pmods.upstream.net.local_network import is_fake_address, is_internal_address, is_internal_name
+from p2pmods.upstream.net.internal_addresses import is_fake_address, is_internal_address, is_internal_name
 from p2pmods.upstream.net.web_proxy import read_web_proxies
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from p2pmods.cli.commands.build_cache import turn_on
-from p2pmods.cli.go import goflags
+from p2pmods.cli.go import trimpath
 from p2pmods.config.build_cache_switch import is_on
 from tests.buildcache.team import GO, HIGH, SHARED, Team, wait_for_go
 from tests.cli.runner import p2pmods, p2pmods_in_process
@@ -114,7 +114,7 @@ def test_turning_on_as_one_step_of_several_is_reverted_exactly(tmp_path, env, mo
         return [file.read_text() if file.exists() else None for file in (tmp_path / "env", switch)]
 
     def interrupt(edit, environ):
-        goflags.add_trimpath(edit, environ)
+        trimpath.add_trimpath(edit, environ)
         raise KeyboardInterrupt
 
     switch = tmp_path / "data" / "build-cache.json"

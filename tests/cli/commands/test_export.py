@@ -21,7 +21,7 @@ from p2pmods.testing.modzips import make_module_zip
 from p2pmods.trust.manifest import Manifest, sign_manifest
 from tests.cli.module_files import contents
 from tests.cli.world import COLOR, GREET, NEWER, World
-from tests.fetch.test_policy_check import MALWARE
+from tests.fetch.test_upstream_block_check import MALWARE
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -175,7 +175,7 @@ async def test_bad_input_changes_nothing(
 
 
 async def test_missing_go_changes_nothing(machine: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pmods.gocmd.env._packaged_go", lambda: None)
+    monkeypatch.setattr("p2pmods.gocmd.run_go._packaged_go", lambda: None)
     ann = machine()
     done = await ann.run("init", "office", "--yes", PATH=str(ann.world.home / "bin"))
     assert (done.status, is_one_error(done.err), "install Go" in done.err) == (1, True, True)

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from p2pmods.cli.client.node_lease import _environment, node_command
-from p2pmods.cli.commands.peers import format_offered, format_peers
+from p2pmods.cli.commands.peers_offered_pause import format_offered, format_peers
 from p2pmods.cli.report.live_status import status_line
 from p2pmods.testing import upstream_faults as faults
 from tests.cli.reports import row, squeezed

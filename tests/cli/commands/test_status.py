@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from p2pmods.cli.client.control_api import http_request
-from p2pmods.cli.commands.peers import format_offered, format_peers
+from p2pmods.cli.commands.peers_offered_pause import format_offered, format_peers
 from p2pmods.cli.commands.status import format_status
 from p2pmods.cli.report.status_summary import summary_lines
 from p2pmods.config.setup_record import SetupRecord, write_setup_record

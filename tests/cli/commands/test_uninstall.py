@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from p2pmods.cli.commands.uninstall import program_removal_command
-from p2pmods.cli.service.systemd_unit import SystemdUnit
+from p2pmods.cli.service.systemd_unit_lookup import SystemdUnit
 from tests.cli.commands.test_service import SYSTEMCTL
 from tests.cli.runner import p2pmods_in_process
 from tests.cli.world import GREET, World, read_until

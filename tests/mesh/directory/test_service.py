@@ -16,7 +16,7 @@ from p2pmods.mesh.directory.service import REFUSED, DirectoryClient, DirectorySe
 from p2pmods.mesh.links.adaptive_timeout import AdaptiveTimeout
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.protocol.directory.actions import Ask, Tell
-from p2pmods.protocol.directory.adverts import Advertiser
+from p2pmods.protocol.directory.advertiser import Advertiser
 from p2pmods.protocol.directory.bans import SHORT_BAN_DURATION, BanList
 from p2pmods.protocol.directory.home import LeaseHome
 from p2pmods.protocol.directory.leaf_index import LeafIndex

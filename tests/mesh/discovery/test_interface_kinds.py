@@ -9,8 +9,8 @@ import ifaddr
 import pytest
 
 from p2pmods.mesh.discovery import interfaces
-from p2pmods.mesh.discovery.adapters import Adapter, windows_adapters
 from p2pmods.mesh.discovery.interfaces import InterfaceKind, kind_by_name, kind_by_sysfs, kind_on_windows
+from p2pmods.mesh.discovery.os_adapter_details import Adapter, windows_adapters
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from p2pmods.errors import PeerError
-from p2pmods.mesh.links.sockets import tls_contexts
+from p2pmods.mesh.links.tls_sockets import tls_contexts
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.wire.codec import encode

@@ -13,7 +13,7 @@ from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.mesh.links.admission import address_block
 from p2pmods.mesh.links.connection import Link
 from p2pmods.mesh.links.limits import LinkLimits
-from p2pmods.mesh.links.sockets import keep_queue_short, tls_contexts
+from p2pmods.mesh.links.tls_sockets import keep_queue_short, tls_contexts
 from p2pmods.protocol.wire.codec import encode
 from p2pmods.protocol.wire.events import Code
 from p2pmods.protocol.wire.frames import CREDIT, PREFACE, FrameKind, encode_frame
@@ -22,7 +22,7 @@ from tests.mesh.world import KEYS, SWARM, Echo, GetBytes, Unhandled, ask, soon, 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.protocol.identity.records import Endpoint
 
 pytestmark = pytest.mark.usefixtures("internal_errors")

@@ -15,8 +15,8 @@ from tests.mesh.world import KEYS, Echo, GetBytes, Unhandled, ask, endpoint_of, 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from p2pmods.mesh.links.pool import Links
-    from p2pmods.mesh.links.request import PeerRequest
 
 
 async def wait_links(links: Links, count: int) -> None:

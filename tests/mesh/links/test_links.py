@@ -9,7 +9,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from p2pmods.concurrency.request_context import is_command_offline, offline_command
-from p2pmods.concurrency.waiters import client_waits, has_waiting_client
+from p2pmods.concurrency.waiting_clients import client_waits, has_waiting_client
 from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.mesh.links.limits import LinkLimits
 from p2pmods.protocol.identity.records import Endpoint
@@ -19,7 +19,7 @@ from tests.mesh.world import Echo, GetBytes, Unhandled, ask, endpoint_of, listen
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
 
 
 async def test_request_by_node_id(tmp_path: Path) -> None:

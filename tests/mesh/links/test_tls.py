@@ -9,7 +9,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from p2pmods.errors import PeerError
-from p2pmods.mesh.links.sockets import TlsContexts, peer_node_id, tls_contexts
+from p2pmods.mesh.links.tls_sockets import TlsContexts, peer_node_id, tls_contexts
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.wire.tls import TlsMachine

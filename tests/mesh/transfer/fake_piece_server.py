@@ -24,7 +24,7 @@ from p2pmods.protocol.transfer.piece_list import PieceList
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-    from p2pmods.mesh.links.request import Handler, PeerRequest
+    from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from p2pmods.protocol.transfer.messages import ZipName
     from tests.mesh.hostile_peer import Eve
 

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
     import httpx
 
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from tests.mesh.hostile_setup import Scene
 
 

@@ -15,7 +15,6 @@ from p2pmods.mesh.limits import MeshLimits
 from p2pmods.mesh.transfer.incoming_files import IncomingFile
 from p2pmods.protocol.directory.messages import ActiveDownload, Claim, Providers, Wait
 from p2pmods.protocol.transfer.bitfield import first_bits, iter_pieces, pack, unpack
-from p2pmods.protocol.transfer.distribution import MAX_ASSIGNED
 from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import (
     BUSY,
@@ -36,6 +35,7 @@ from p2pmods.protocol.transfer.messages import (
     pack_announcement,
     piece_count,
 )
+from p2pmods.protocol.transfer.super_seeding import MAX_ASSIGNED
 from p2pmods.protocol.wire.codec import evolve
 from tests.mesh.fakes import InMemory, open_gate
 from tests.mesh.hostile_peer import (
@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.mesh.links.request import Handler, PeerRequest
+    from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from p2pmods.mesh.links.response import PeerResponse
     from tests.mesh.hostile_peer import Eve
     from tests.mesh.hostile_setup import Scene

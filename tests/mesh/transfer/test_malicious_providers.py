@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.gomod.module import ModuleVersion
-    from p2pmods.mesh.links.request import Handler, PeerRequest
+    from p2pmods.mesh.links.incoming_request import Handler, PeerRequest
     from tests.mesh.hostile_setup import Scene
 
 

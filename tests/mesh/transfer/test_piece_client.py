@@ -17,7 +17,7 @@ from p2pmods.errors import PeerError, PeerRefused
 from p2pmods.ingest.spool import Spool
 from p2pmods.mesh.transfer.piece_buffer import PieceBuffer
 from p2pmods.mesh.transfer.piece_client import PieceClient
-from p2pmods.mesh.transfer.piece_sources import PieceSources
+from p2pmods.mesh.transfer.uploadable_zips import PieceSources
 from p2pmods.protocol.identity.key import node_id, public_bytes
 from p2pmods.protocol.identity.records import NodeRecord, sign_record
 from p2pmods.protocol.transfer.bitfield import first_bits, pack

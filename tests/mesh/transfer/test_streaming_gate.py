@@ -12,7 +12,7 @@ from p2pmods.mesh.discovery.interfaces import Interface, InterfaceKind, select_a
 from p2pmods.mesh.sharing_policy import SharingPolicy
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate, is_internet_address, is_open_to_swarm
 from p2pmods.trust.evidence import Pin, SumdbProof
-from p2pmods.trust.verified_files import ExpectedHash
+from p2pmods.trust.file_verification import ExpectedHash
 
 DATABASE, PATH, H1 = "sum.example.org", "example.org/a", "h1:a"
 PUBLIC, INTERNAL = "public", "inside"

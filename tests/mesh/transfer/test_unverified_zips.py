@@ -38,7 +38,7 @@ from tests.world import noise, zip_h1
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
-    from p2pmods.mesh.links.request import PeerRequest
+    from p2pmods.mesh.links.incoming_request import PeerRequest
     from tests.mesh.hostile_setup import Scene
     from tests.world import Cluster, World
 

@@ -20,7 +20,7 @@ from p2pmods.protocol.directory.claimant import (
     GoUpstream,
     StreamFromFetcher,
 )
-from p2pmods.protocol.directory.home_query import ClaimContext, ColdStart, WantedZip
+from p2pmods.protocol.directory.home_selection import ClaimContext, ColdStart, WantedZip
 from p2pmods.protocol.directory.lease import sign_lease
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import (

@@ -9,7 +9,7 @@ import pytest
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.actions import Ask, Refuse
-from p2pmods.protocol.directory.adverts import Advertiser
+from p2pmods.protocol.directory.advertiser import Advertiser
 from p2pmods.protocol.directory.claim_pacing import CLAIMANTS_PER_PROVIDER
 from p2pmods.protocol.directory.claimant import GoUpstream
 from p2pmods.protocol.directory.leaf_index import LeafIndex

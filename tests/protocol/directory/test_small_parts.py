@@ -11,7 +11,7 @@ import pytest
 
 from p2pmods.errors import MalformedData
 from p2pmods.protocol.directory.bans import NETWORK_CHANGE_GRACE, SHORT_BAN_DURATION, BanList
-from p2pmods.protocol.directory.home_query import ColdStart
+from p2pmods.protocol.directory.home_selection import ColdStart
 from p2pmods.protocol.directory.key_state import KeyTimers
 from p2pmods.protocol.directory.lease import has_valid_signature, sign_lease
 from p2pmods.protocol.directory.limits import DirectoryLimits

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from p2pmods.protocol.identity.key import public_bytes
-from p2pmods.protocol.transfer.distribution import PieceDistribution
 from p2pmods.protocol.transfer.limits import UploadLimits
 from p2pmods.protocol.transfer.messages import (
     MAX_OTHER_FOLLOWERS,
@@ -17,6 +16,7 @@ from p2pmods.protocol.transfer.messages import (
 )
 from p2pmods.protocol.transfer.piece_announcements import PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
+from p2pmods.protocol.transfer.super_seeding import PieceDistribution
 from p2pmods.protocol.transfer.upload_slots import UploadSlots
 from simulations.virtual.directory_cluster import member
 

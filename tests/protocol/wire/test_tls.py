@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.mesh.links import sockets as mesh_tls
+from p2pmods.mesh.links import tls_sockets as mesh_tls
 from p2pmods.protocol.identity.swarm import PUBLIC
 from p2pmods.protocol.wire.tls import TlsMachine
 from p2pmods.upstream.net import tls as upstream_tls

@@ -10,14 +10,14 @@ import pytest
 import trio
 
 from p2pmods.concurrency.request_context import fail_fast
-from p2pmods.concurrency.waiters import client_waits
+from p2pmods.concurrency.waiting_clients import client_waits
 from p2pmods.errors import Unavailable
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unresponsive
 from p2pmods.upstream.limits import ResourceKind
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.net.dial import NameResolver
-from p2pmods.upstream.net.reachability import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
 from tests.unresponsive_host import on_linux, unresponsive_listener, url_of

@@ -17,7 +17,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
 from p2pmods.upstream.limits import ResourceKind
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.net.web_proxy import WebProxies, read_web_proxies
 from p2pmods.upstream.proxy.client import ProxyClient
 from tests.upstream.world import QUICK, ZIP

@@ -14,7 +14,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.errors import Unreachable
 from p2pmods.upstream.limits import ResourceKind
 from p2pmods.upstream.proxy.client import ProxyClient
-from p2pmods.upstream.proxy.response import check_body_start
+from p2pmods.upstream.proxy.response_classification import check_body_start
 from p2pmods.upstream.sink import BytesSink, TransferListener
 from tests.upstream.world import INFO, MOD, QUICK, ZIP, ZIP_KEY, upstream
 

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import trio
 
-from p2pmods.concurrency.waiters import client_waits
+from p2pmods.concurrency.waiting_clients import client_waits
 from p2pmods.errors import NotFound, Refused
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.upstream.errors import Unreachable
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy import client_env as module
 from p2pmods.upstream.proxy.client_env import ClientEnvironment, client_env_for, parse_environ
 from p2pmods.upstream.vcs.client import VcsLimits, VersionControl

@@ -10,11 +10,11 @@ import pytest
 import trio
 import trio.testing
 
-from p2pmods.concurrency.waiters import client_waits
+from p2pmods.concurrency.waiting_clients import client_waits
 from p2pmods.errors import Unavailable
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.hosts import INCREASE_DELAY, AdaptiveConcurrency
 

@@ -15,7 +15,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
 from p2pmods.upstream.limits import ResourceKind
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.goauth import authorization, basic_auth, find_credentials, netrc_path, parse_netrc
 from p2pmods.upstream.proxy.url import parse_request_url, resolve_redirect

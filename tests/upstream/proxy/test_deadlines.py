@@ -13,7 +13,7 @@ import trio
 from p2pmods.errors import Unavailable
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from tests.upstream.world import QUICK, ZIP_KEY
 

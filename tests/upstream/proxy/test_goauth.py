@@ -13,14 +13,14 @@ import trio
 import trustme
 from structlog.testing import capture_logs
 
-from p2pmods.concurrency.waiters import client_waits
+from p2pmods.concurrency.waiting_clients import client_waits
 from p2pmods.errors import NotFound, Refused
-from p2pmods.gocmd.env import find_go
+from p2pmods.gocmd.run_go import find_go
 from p2pmods.gomod.patterns import Patterns
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.limits import ResourceKind
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.client_env import ClientEnvironment
 from p2pmods.upstream.proxy.goauth import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 import trio.testing
 
-from p2pmods.concurrency.waiters import Waiters, client_waits
+from p2pmods.concurrency.waiting_clients import Waiters, client_waits
 from p2pmods.upstream.proxy.hosts import RequestSlots
 
 

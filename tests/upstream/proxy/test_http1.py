@@ -12,7 +12,7 @@ import trustme
 
 from p2pmods.errors import Unavailable
 from p2pmods.upstream.limits import ResourceKind
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.http1 import MAX_HEAD_SIZE
 from tests.upstream.raw_server import RawServer

@@ -11,7 +11,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
 from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
-from p2pmods.upstream.net.reachability import PROBE_DURATION, HostReachability
+from p2pmods.upstream.net.circuit_breaker import PROBE_DURATION, HostReachability
 from p2pmods.upstream.proxy.outage_probe import OutageProbe
 
 if TYPE_CHECKING:

@@ -13,10 +13,10 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.errors import Unreachable
 from p2pmods.upstream.limits import ResourceKind, UpstreamLimits
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.net.connect_watchdog import ConnectWatchdog
 from p2pmods.upstream.net.dial import NameResolver, dial, interleaved
-from p2pmods.upstream.net.reachability import HostReachability
-from p2pmods.upstream.net.sockets import TCP_DEAD_TIMEOUT, TcpStream
+from p2pmods.upstream.net.streams import TCP_DEAD_TIMEOUT, TcpStream
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.pool import ConnectionPool
 from p2pmods.upstream.proxy.url import parse_request_url

@@ -11,7 +11,7 @@ import trustme
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.limits import ResourceKind
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.goauth import authorization, basic_auth
 from p2pmods.upstream.sink import BytesSink, TransferListener

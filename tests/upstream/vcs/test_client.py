@@ -19,7 +19,7 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from p2pmods.concurrency.waiters import client_waits
+from p2pmods.concurrency.waiting_clients import client_waits
 from p2pmods.errors import InvalidPath, NotFound, Refused, Unavailable
 from p2pmods.gomod.h1 import hash1, hash_go_mod
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
@@ -32,7 +32,7 @@ from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import NotOnAnyProxy, StepFailures, Unreachable, UpstreamNotFound
 from p2pmods.upstream.limits import ResourceKind
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.sink import BytesSink
 from p2pmods.upstream.vcs.client import VcsLimits, VersionControl

@@ -37,8 +37,8 @@ from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.store.files.temp import TempFile
 from p2pmods.system.files import open_for_reading
 from p2pmods.trust.evidence import Signed
+from p2pmods.trust.file_verification import ExpectedHash
 from p2pmods.trust.manifest import open_manifest
-from p2pmods.trust.verified_files import ExpectedHash
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -52,8 +52,8 @@ if TYPE_CHECKING:
     from p2pmods.protocol.transfer.messages import ManifestReply
     from p2pmods.store.commit import Content
     from p2pmods.store.files.manifests import ManifestFiles
+    from p2pmods.trust.file_verification import CheckedFile
     from p2pmods.trust.manifest import Manifest, SignedManifest, Signers
-    from p2pmods.trust.verified_files import CheckedFile
 
 TEAMMATES_SOURCE: Final = "teammates"
 _USE_GO_SUM: Final = "ask the module's author which hash is correct, then add it to go.sum"

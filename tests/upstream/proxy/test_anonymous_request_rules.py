@@ -16,7 +16,7 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.sumdb import ForkableLog
 from p2pmods.testing.upstream import FakeUpstream
 from p2pmods.upstream.limits import ResourceKind
-from p2pmods.upstream.net.reachability import HostReachability
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.proxy.client import ProxyClient
 from p2pmods.upstream.proxy.goauth import parse_netrc
 from p2pmods.upstream.proxy.pool import ConnectionPool

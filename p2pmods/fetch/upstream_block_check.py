@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from p2pmods.concurrency.request_context import fail_fast
-from p2pmods.concurrency.waiters import has_waiting_client
+from p2pmods.concurrency.waiting_clients import has_waiting_client
 from p2pmods.errors import Withdrawn
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.trust.evidence import SourceKind

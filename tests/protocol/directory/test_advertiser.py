@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData
-from p2pmods.protocol.directory.adverts import Advertiser
+from p2pmods.protocol.directory.advertiser import Advertiser
 from p2pmods.protocol.directory.limits import DirectoryLimits
 from p2pmods.protocol.directory.messages import MAX_DELTAS, Advert
 from p2pmods.protocol.directory.providers import ProviderRecords

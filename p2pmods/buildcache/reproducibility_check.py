@@ -19,7 +19,7 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from p2pmods.buildcache.build_info import Build, Package
+    from p2pmods.buildcache.go_build_query import Build, Package
     from p2pmods.buildcache.gocache import GoCache
 
 # A line directive or an assembly include that leaves the package's directory. The resulting path can lie anywhere,

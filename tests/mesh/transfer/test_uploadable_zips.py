@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.mesh.transfer.piece_sources import PieceSource, PieceSourceStopped
+from p2pmods.mesh.transfer.uploadable_zips import PieceSource, PieceSourceStopped
 from p2pmods.protocol.identity.key import public_bytes
 from p2pmods.protocol.transfer.messages import (
     PIECE_SIZE,

@@ -22,7 +22,7 @@ from p2pmods.trust.evidence import (
     evidence_to_json,
     is_proven,
 )
-from p2pmods.trust.verified_files import (
+from p2pmods.trust.file_verification import (
     CheckedFile,
     ExpectedHash,
     NeedsProof,

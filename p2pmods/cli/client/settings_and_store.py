@@ -61,7 +61,7 @@ def load_service_settings(settings: ServiceSettings, flags: Mapping[str, object]
 
 def _load(flags: Mapping[str, object], environ: Mapping[str, str]) -> Config:
     from p2pmods.config.load import GO_KEYS, load_config
-    from p2pmods.gocmd.env import go_env_reader
+    from p2pmods.gocmd.run_go import go_env_reader
 
     return load_config(flags, environ, go_env_reader(GO_KEYS, environ))
 

@@ -22,7 +22,7 @@ from p2pmods.protocol.buildcache import (
 )
 
 if TYPE_CHECKING:
-    from p2pmods.buildcache.build_info import Build
+    from p2pmods.buildcache.go_build_query import Build
     from p2pmods.buildcache.limits import BuildCacheLimits
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.mesh.transfer.byte_counts import ByteCounts

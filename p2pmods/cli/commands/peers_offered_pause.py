@@ -8,7 +8,7 @@ from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.cli.client.control_api import find_node
-from p2pmods.cli.client.load_settings import data_directory
+from p2pmods.cli.client.settings_and_store import data_directory
 from p2pmods.cli.report.mesh import (
     NOT_RUNNING,
     ONLINE_STATES,

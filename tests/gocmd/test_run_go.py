@@ -9,7 +9,7 @@ import pytest
 
 from p2pmods.config.load import GO_KEYS, load_config
 from p2pmods.errors import UserError
-from p2pmods.gocmd.env import find_go, find_real_go, go_env_reader, read_go_env
+from p2pmods.gocmd.run_go import find_go, find_real_go, go_env_reader, read_go_env
 from p2pmods.system.programs import EXE
 from tests.scripts import script
 

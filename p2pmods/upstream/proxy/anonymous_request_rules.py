@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.gomod.urls import parse_url
+from p2pmods.gomod.server_url import parse_url
 from p2pmods.upstream.errors import UpstreamFailed, UpstreamRefused
 from p2pmods.upstream.proxy.goauth import GoAuth, has_credentials_below
 from p2pmods.upstream.proxy.url import RequestUrl, parse_request_url

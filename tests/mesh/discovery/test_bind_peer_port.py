@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from p2pmods.config.values import Address
-from p2pmods.mesh.discovery.ports import PORT_FILE, CannotListenForPeers, open_sockets
+from p2pmods.mesh.discovery.bind_peer_port import PORT_FILE, CannotListenForPeers, open_sockets
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

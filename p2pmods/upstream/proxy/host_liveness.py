@@ -11,10 +11,10 @@ from p2pmods.concurrency.race import Attempt, race
 from p2pmods.concurrency.request_context import is_fail_fast
 from p2pmods.errors import printable
 from p2pmods.upstream.errors import Unresponsive, UpstreamFailed
+from p2pmods.upstream.net.circuit_breaker import HostReachability
 from p2pmods.upstream.net.connect_watchdog import ConnectTimeout, ConnectWatchdog
-from p2pmods.upstream.net.local_network import is_internal_address, is_internal_name
-from p2pmods.upstream.net.reachability import HostReachability
-from p2pmods.upstream.net.sockets import ConnectFailed, root_cause_message
+from p2pmods.upstream.net.internal_addresses import is_internal_address, is_internal_name
+from p2pmods.upstream.net.streams import ConnectFailed, root_cause_message
 from p2pmods.upstream.proxy.url import parse_request_url
 
 if TYPE_CHECKING:

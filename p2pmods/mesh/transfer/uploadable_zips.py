@@ -18,10 +18,10 @@ from p2pmods.mesh.transfer.incoming_files import FetchStopped, IncomingFile, Inc
 from p2pmods.mesh.transfer.sender import FilesForPeers, OpenFile, find_incoming, open_verified
 from p2pmods.mesh.transfer.streaming_gate import StreamingGate
 from p2pmods.protocol.identity.key import public_bytes
-from p2pmods.protocol.transfer.distribution import PieceDistribution
 from p2pmods.protocol.transfer.messages import PIECE_SIZE, Announcement, GetPieces, ZipName
 from p2pmods.protocol.transfer.piece_announcements import PieceOffer
 from p2pmods.protocol.transfer.piece_list import PieceList
+from p2pmods.protocol.transfer.super_seeding import PieceDistribution
 from p2pmods.store.datadir import fs
 
 if TYPE_CHECKING:

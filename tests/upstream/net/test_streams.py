@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pmods.upstream.net.sockets import root_cause_message
+from p2pmods.upstream.net.streams import root_cause_message
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,8 @@ import trio.testing
 from p2pmods.errors import PeerError
 from p2pmods.protocol.wire.sumdb_messages import AskHead, HeadBundle
 from p2pmods.sumdb.note import make_signer
+from p2pmods.sumdb_client.fork_detection import PeerHeadResult
 from p2pmods.sumdb_client.limits import SumdbLimits
-from p2pmods.sumdb_client.peer_heads import PeerHeadResult
 from p2pmods.testing.sumdb import ForkableLog
 from tests.sumdb_client.test_growth import base
 from tests.sumdb_client.world import LIMITS, TOML, LogSource, open_node

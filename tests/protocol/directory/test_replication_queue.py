@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.protocol.directory.copy_queue import Copy, CopyQueue
 from p2pmods.protocol.directory.limits import SeedLimits
+from p2pmods.protocol.directory.replication_queue import Copy, CopyQueue
 
 ANN, BOB = "ann", "bob"
 LIMITS = SeedLimits()

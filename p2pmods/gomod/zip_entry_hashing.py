@@ -16,7 +16,7 @@ from p2pmods.gomod.zipdirectory import DEFLATE_LEVEL_FLAGS, FLAG_DESCRIPTOR, STO
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from p2pmods.gomod.ziplimits import ZipLimits
+    from p2pmods.gomod.zip_reader_limits import ZipLimits
 
 
 # From a central directory header: flags, method, CRC, compressed size, size, offset.

@@ -11,7 +11,7 @@ import trio.testing
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.upstream.errors import UpstreamUnavailable
-from p2pmods.upstream.net.reachability import (
+from p2pmods.upstream.net.circuit_breaker import (
     CAPTIVE_PORTAL_TTL,
     PROBE_DURATION,
     RETRY_HOLDOFF,

@@ -13,14 +13,14 @@ from hypothesis import strategies as st
 
 from p2pmods.protocol.directory.slow_peer import SlowPeerLimits
 from p2pmods.protocol.transfer.bitfield import first_bits, iter_pieces
-from p2pmods.protocol.transfer.distribution import (
+from p2pmods.protocol.transfer.messages import MAX_PIECES
+from p2pmods.protocol.transfer.super_seeding import (
     BUSY_DELAY,
     LATE_TIMEOUT,
     MAX_ASSIGNED,
     SPREAD_TIMEOUT,
     PieceDistribution,
 )
-from p2pmods.protocol.transfer.messages import MAX_PIECES
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.errors import MalformedData
-from p2pmods.httpd.guard import allowed_hosts, decode_path, is_host_allowed, is_read, is_same_origin
+from p2pmods.httpd.browser_guard import allowed_hosts, decode_path, is_host_allowed, is_read, is_same_origin
 
 ALLOWED = allowed_hosts(3070, ["host.docker.internal", "Proxy.example:8080"])
 

@@ -14,7 +14,7 @@ import trio
 
 from p2pmods.cli.commands.alarms import format_alarm
 from p2pmods.fetch.limits import PolicyLimits
-from p2pmods.fetch.policy_check import PolicyCheck
+from p2pmods.fetch.upstream_block_check import PolicyCheck
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.messages import WithdrawalReport
 from p2pmods.store.limits import StoreLimits

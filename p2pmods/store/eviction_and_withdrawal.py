@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING, Final
 from p2pmods.errors import StoreError
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.store.datadir import fs
+from p2pmods.store.index.marks_refusals_alarms import Mark, MarkState
 from p2pmods.store.index.recovery import LIFT_EVENTS, placeholder_row
-from p2pmods.store.index.side_tables import Mark, MarkState
 from p2pmods.store.types import RemoveReport, StoredFile, StoredZip
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterable
 
     from p2pmods.store.core import StoreCore
-    from p2pmods.trust.verified_files import VerifiedFile
+    from p2pmods.trust.file_verification import VerifiedFile
 
 
 HIGH_WATER: Final = 0.8  # fraction of the disk limit above which eviction starts

@@ -18,7 +18,7 @@ import trio
 
 from p2pmods.config.publish_token import ensure_publish_token
 from p2pmods.errors import StoreError, Tombstoned
-from p2pmods.store.datadir import fs, prepare
+from p2pmods.store.datadir import fs, lifecycle
 from p2pmods.store.datadir.node_leases import NodeLease
 from p2pmods.store.index.database import application_id
 from p2pmods.store.limits import StoreLimits
@@ -181,7 +181,7 @@ def test_the_data_directory_may_be_a_symbolic_link(data: Path, tmp_path: Path) -
     with pytest.raises(StoreError, match="which does not exist"):
         Store.open(data, limits=StoreLimits())
     disk.mkdir()
-    assert not prepare.is_locked(data)
+    assert not lifecycle.is_locked(data)
     store = Store.open(data, limits=StoreLimits())
     try:
         assert put(store, key("mod")).path.resolve().is_relative_to(disk)

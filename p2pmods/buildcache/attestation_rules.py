@@ -13,7 +13,7 @@ leak into the archive. So a node attests to a package only if:
 1. The package and all its dependencies have a known origin. The origin is known if the node saw an ordinary command
    compile the package (`command_history.py`), or if the node recompiled it and got the same bytes. A dependency may
    also have been downloaded from a teammate.
-2. The source of the package and of those dependencies is unmodified (`source_checks.py`).
+2. The source of the package and of those dependencies is unmodified (`reproducibility_check.py`).
 3. The archive is portable, meaning that it contains nothing specific to this machine.
 
 Dependencies matter because the compiler inlines their code. A node never attests to a package that it downloaded.
@@ -26,15 +26,15 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
-from p2pmods.buildcache.source_checks import SourceChecker, Verdict
+from p2pmods.buildcache.reproducibility_check import SourceChecker, Verdict
 from p2pmods.errors import UserError
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from p2pmods.buildcache.build_info import Build, Package, PackageListing
     from p2pmods.buildcache.command_history import CommandHistory
+    from p2pmods.buildcache.go_build_query import Build, Package, PackageListing
     from p2pmods.buildcache.index import BuildCacheIndex
     from p2pmods.buildcache.limits import BuildCacheLimits
 

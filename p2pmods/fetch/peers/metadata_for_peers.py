@@ -35,7 +35,7 @@ from p2pmods.ingest.prover import expected_hash_for
 from p2pmods.protocol.transfer.messages import MAX_METADATA
 from p2pmods.store.datadir import fs
 from p2pmods.trust.evidence import Source, SourceKind
-from p2pmods.trust.verified_files import check_info, check_mod
+from p2pmods.trust.file_verification import check_info, check_mod
 from p2pmods.upstream.errors import UpstreamUnavailable
 from p2pmods.upstream.sink import BytesSink
 from p2pmods.util.bounded_dict import BoundedDict

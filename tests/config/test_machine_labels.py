@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pmods.config.load import load_config
-from p2pmods.config.machine_names import FILE_NAME, is_machine_name, name_from_hostname, read_names, with_names
+from p2pmods.config.machine_labels import FILE_NAME, is_machine_name, name_from_hostname, read_names, with_names
 from p2pmods.errors import UsageError
 
 if TYPE_CHECKING:
