@@ -17,6 +17,7 @@ import structlog
 
 from p2pmods.config.machine_labels import is_machine_name
 from p2pmods.config.secret_files import write_private_json
+from p2pmods.errors import describe_error
 from p2pmods.protocol.identity.records import Endpoint
 from p2pmods.protocol.identity.swarm import Swarm
 from p2pmods.protocol.membership.messages import (
@@ -156,7 +157,7 @@ def read_roster(data: Path, swarm: Swarm) -> Roster:
     except FileNotFoundError:
         pass
     except (OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError) as error:
-        log.warning("failed to read the team's roster; ignoring it", file=str(path), reason=type(error).__name__)
+        log.warning("failed to read the team's roster; ignoring it", file=str(path), reason=describe_error(error))
     return Roster(swarm)
 
 
