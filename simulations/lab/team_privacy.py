@@ -128,6 +128,9 @@ def _work_together(shells: Sequence[Shell], services: ExternalServices) -> list[
     first, second, third, guest, outsider = shells
     public = {**services.modules}
     _must(_project(outsider, "public", public).p2pmods("run", "--", "go", "build", "./..."))
+    # Members ask their team first, so only a download before they join puts the control in their public frames.
+    for shell in (first, second, third, guest):
+        _must(shell.go("mod", "download", str(CONTROL)))
     go_env_w(first.machine, PATTERN)
     invite = _must(first.p2pmods("swarm", "create", TEAM)).splitlines()[-1].split()[-1]
     for shell in (second, third, guest):
