@@ -20,9 +20,10 @@ if TYPE_CHECKING:
 def teams_first(meshes: Iterable[Mesh]) -> list[Mesh]:
     """Sort meshes into the order in which to try them: the teams, then the public swarm.
 
+    During a rotation, a team's older mesh comes first: by the time it fails, its members have reached the newer one.
     All nodes must agree on this order; see `p2pmods.fetch.peers.claim_chain`.
     """
-    return sorted(meshes, key=lambda mesh: (mesh.policy.is_public, mesh.swarm.name, mesh.swarm.secret))
+    return sorted(meshes, key=lambda mesh: (mesh.policy.is_public, mesh.swarm.name, mesh.created_at))
 
 
 def directories(meshes: Iterable[Mesh], path: str | None = None) -> list[Mesh]:

@@ -71,6 +71,7 @@ class Mesh:
         entropy, now = random.SystemRandom(), trio.current_time()
         self.swarm, self.node_id, self.policy, self.context = swarm, id_of_key(key), policy, context
         self._settings, self._store = settings, store
+        self.created_at = now  # on trio's clock
         self.key_cloned = trio.Event()  # set when another running node turns out to have the same key
         self.sockets = start.sockets or open_sockets(settings.peer_listen, settings.data, start.ports)
         self._build(MeshInputs(swarm, key, store, policy, settings, start, context, entropy, now))
