@@ -7,7 +7,6 @@ import trio
 from p2pmods.protocol.transfer.messages import PIECE_SIZE
 from p2pmods.testing import upstream_faults as faults
 from tests.mesh.test_two_nodes import (
-    check_taken_over,
     download,
     fetch_all,
     files_asked,
@@ -98,7 +97,10 @@ async def test_pieces_survive_a_change_of_fetcher(world: World, cluster: Cluster
         enough = size // 2 - 3 * PIECE_SIZE
         await wait_until(lambda: min(received(node) for node in nodes[1:]) >= enough)
         nursery.start_soon(cluster.stop, first)
-    check_taken_over(world, sources)
+    assert sorted(sources) == ["peer", "peer", "upstream"]
+    # The second home may grant the new lease. If a waiter asks the first home before that home has heard of it, the
+    # first home grants one too, and stops one of the two fetchers when it learns of the other.
+    assert world.asked("v1.0.0.zip") in (2, 3)
     for node in nodes[1:]:
         assert (await node.file(WIDGET, "zip")).content == world.zips[WIDGET]
     waiters = [node for node, source in zip(nodes[1:], sources, strict=True) if source == "peer"]
