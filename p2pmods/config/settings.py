@@ -7,9 +7,10 @@ derived from that field. Run `python -m tests.settings_section` to regenerate th
 from __future__ import annotations
 
 from dataclasses import dataclass, field, fields
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from p2pmods.config import values
+from p2pmods.config.bucket_url import parse_bucket_url
 from p2pmods.config.joined_swarms import parse_swarm_setting
 from p2pmods.config.machine_labels import MAX_NAME_LENGTH
 from p2pmods.config.pattern_normalization import parse_user_patterns
@@ -73,7 +74,7 @@ class Setting:
 
     @property
     def is_path(self) -> bool:
-        return self.parse in (values.parse_path, values.parse_path_or_off)
+        return self.parse in (values.parse_path, values.parse_path_or_off, values.parse_path_or_stdout)
 
     @property
     def variable(self) -> str:
@@ -244,6 +245,78 @@ class Config:
         unset="none",
         meaning="The node accepts these names or addresses in the `Host` header of a request, in addition to "
         "`127.0.0.1`, `[::1]` and `localhost`.",
+    )
+    tls_cert: Path | None = setting(
+        values.parse_path_or_off,
+        "the path of a PEM file",
+        default=None,
+        unset="none",
+        meaning="If set, the node also serves HTTPS on `tls_listen`, with the certificate chain in this PEM file. It "
+        "reloads the certificate and the key when they change.",
+    )
+    tls_key: Path | None = setting(
+        values.parse_path_or_off,
+        "the path of a PEM file",
+        default=None,
+        unset="the key is in `tls_cert`",
+        meaning="This PEM file has the unencrypted private key of `tls_cert`.",
+    )
+    tls_listen: Address = setting(
+        values.parse_any_address,
+        "HOST:PORT, or :PORT for all interfaces",
+        default=":3443",
+        unset="`:3443` (all interfaces)",
+        meaning="If `tls_cert` is set, the node serves the module proxy over HTTPS on this address. Clients need a "
+        "token unless `allow_anonymous` is set.",
+    )
+    tokens_file: Path | None = setting(  # None means DATA/tokens.json.
+        values.parse_path,
+        "a file path",
+        default=None,
+        unset="`DATA/tokens.json`",
+        meaning="This file has the hashes of the tokens from `p2pmods token create`. Several nodes can share it, and "
+        "each reloads it when it changes.",
+    )
+    allow_anonymous: bool = setting(
+        values.parse_bool,
+        _BOOL,
+        default=False,
+        unset="`false`",
+        meaning="If true, clients without a token may download public modules that the checksum database has "
+        "verified.",
+    )
+    access_log: Path | Literal["-"] | None = setting(
+        values.parse_path_or_stdout,
+        "a file path, - for standard output, or off",
+        default="off",
+        unset="`off`",
+        meaning="The node appends one line of JSON for each HTTP request to this file, or to standard output if the "
+        "value is `-`.",
+    )
+    bucket: str | None = setting(
+        parse_bucket_url,
+        "s3://NAME/PREFIX, gs://NAME/PREFIX, az://NAME/PREFIX, file:///DIRECTORY or off",
+        default="off",
+        option=Flag("--bucket", "URL", "Read modules from this bucket; a seed also writes to it.", "off"),
+        unset="`off`",
+        meaning="The node looks for modules in this object storage bucket after its peers and before the upstream. "
+        "The value is `s3://NAME/PREFIX`, `gs://NAME/PREFIX`, `az://NAME/PREFIX` or `file:///DIRECTORY`, and the "
+        "prefix is optional. It requires the `bucket` extra.",
+    )
+    bucket_write: bool | None = setting(  # None means the same as `seed`.
+        values.parse_bool_or_auto,
+        f"auto, {_BOOL}",
+        default="auto",
+        unset="`auto`: true for a seed, otherwise false",
+        meaning="If true, the node uploads the modules that it has verified to `bucket`, in the background.",
+    )
+    bucket_private: bool = setting(
+        values.parse_bool,
+        _BOOL,
+        default=False,
+        unset="`false`",
+        meaning="If true, the node also keeps private modules in `bucket`, with their signed manifests. Anyone who "
+        "can read the bucket can then read their source code.",
     )
     mesh: bool = setting(
         values.parse_bool,

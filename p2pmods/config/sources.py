@@ -247,6 +247,11 @@ def parse_raw_value(setting: Setting, given: RawValue) -> object:
 
 def _resolve_relative_path(setting: Setting, given: RawValue) -> object:
     """Resolve a relative path in a config.toml against that file's directory."""
-    if not setting.is_path or not isinstance(given.raw, str) or given.raw in ("", "off") or given.raw.startswith("~"):
+    if (
+        not setting.is_path
+        or not isinstance(given.raw, str)
+        or given.raw in ("", "off", "-")
+        or given.raw.startswith("~")
+    ):
         return given.raw
     return str(Path(given.origin).parent / given.raw)

@@ -10,7 +10,7 @@ import ipaddress
 import re
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 from p2pmods.config.machine_labels import is_machine_name
 from p2pmods.gomod.patterns import Patterns
@@ -376,3 +376,8 @@ def parse_path_or_off(raw: object) -> Path | None:
     if raw is False or raw == "off":
         return None
     return parse_path(raw)
+
+
+def parse_path_or_stdout(raw: object) -> Path | Literal["-"] | None:
+    """Parse a path or `off`, or return `-`, which means standard output."""
+    return "-" if raw == "-" else parse_path_or_off(raw)

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.gocmd.run_go import find_go, guess_goroot
+from p2pmods.system.file_watch import change_stamp
 from p2pmods.system.files import open_for_reading
 
 if TYPE_CHECKING:
@@ -87,7 +88,7 @@ class GoSettings:
         return {"GOMODCACHE": str(Path(first, "pkg", "mod")) if first else "", **values}
 
     def _stat_files(self) -> list[tuple[int, ...] | None]:
-        return [_fingerprint(file) for file in self._files]
+        return [change_stamp(file) for file in self._files]
 
     def _load_values(self) -> dict[str, str]:
         """Merge the values from GOROOT/go.env, the user's env file and the environment, in increasing precedence."""
@@ -174,12 +175,3 @@ def _goroot_env_file(environ: Mapping[str, str], user_file: Path | None) -> Path
     go = find_go(environ)
     candidates = [goroot] if goroot else [guess_goroot(go)] if go is not None else _STANDARD_GOROOTS
     return next((Path(root, "go.env") for root in candidates if Path(root, "go.env").is_file()), None)
-
-
-def _fingerprint(file: Path) -> tuple[int, ...] | None:
-    """Return the file's inode, size and times, which reveal a change without reading it."""
-    try:
-        status = os.stat(file)  # noqa: PTH116  # A hot path: this runs before any module path is sent out.
-    except OSError:
-        return None
-    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
