@@ -15,8 +15,8 @@ from p2pmods.httpd.message import Headers, Request
 from p2pmods.httpd.parser import is_valid_target
 from p2pmods.httpd.socket_table import SocketEndpoints
 
-# Takes a raw request target and returns a complete keep-alive response (see `prerender`), or None.
-FastHandler = Callable[[bytes, SocketEndpoints | None], bytes | None]
+# Takes a raw request target and its headers, and returns a complete keep-alive response (see `prerender`) or None.
+FastHandler = Callable[[bytes, Headers, SocketEndpoints | None], bytes | None]
 
 # Headers that can change the response or the framing of the request. The last two are sent by browsers, and the
 # handler must check them.
@@ -88,7 +88,7 @@ class FastPath:
             if end < 0 or not data.startswith(header_block, after):
                 break
             target = data[start + 4 : end]
-            response = fast(target, self._endpoints) if fast else None
+            response = fast(target, self._headers, self._endpoints) if fast else None
             if response is None:
                 request = self._request(target)
                 return FastResult(responses, request, data[after + len(header_block) if request else start :])

@@ -48,7 +48,8 @@ class ServerContext:
 
     def prerendered_response(self, request: Request) -> bytes | None:
         """Return the pre-rendered response to a plain, admitted GET request, or None if there is none."""
-        response = self.fast_handler(request.target.encode("ascii"), request.endpoints) if self.fast_handler else None
+        fast = self.fast_handler
+        response = fast(request.target.encode("ascii"), request.headers, request.endpoints) if fast else None
         self.prerendered += response is not None
         return response
 

@@ -177,7 +177,7 @@ def _build_server(core: CoreParts, upstream: UpstreamParts, ingest: IngestParts,
     return Server(
         app.handle,
         limits=open_files.server_limits(ingest.max_open_files),
-        fast=app.cached_response,
+        fast=lambda target, _headers, endpoints: app.cached_response(target, endpoints),
         admit=app.admit,
         body_limit=app.body_limit,
         on_error=_log_error,

@@ -16,7 +16,7 @@ from tests.httpd.world import HOST, serving
 KNOWN = {b"/a": prerender(text(200, "A")), b"/b": prerender(text(200, "B"))}
 
 
-def fast_handler(target, _endpoints):
+def fast_handler(target, _headers, _endpoints):
     return KNOWN.get(target)
 
 

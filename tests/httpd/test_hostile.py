@@ -177,7 +177,7 @@ PIECES = st.sampled_from(
 def test_arbitrary_bytes_never_crash_the_server(streams: list[bytes]) -> None:
     async def attack() -> None:
         known = {b"/known": prerender(text(200, "known"))}
-        async with serving(hello, SMALL, body_limit=small_bodies, fast=lambda target, _: known.get(target)) as world:
+        async with serving(hello, SMALL, body_limit=small_bodies, fast=lambda target, *_: known.get(target)) as world:
             for data in streams:
                 async with world.client() as client:
                     await client.send(data)

@@ -144,7 +144,7 @@ async def test_prerendered_responses_bypass_the_handler() -> None:
         return text(404, "no " + request.path)
 
     known = {b"/a": prerender(text(200, "A")), b"/b": prerender(text(200, "B"))}
-    async with serving(refuse, fast=lambda target, _: known.get(target)) as world, world.client() as client:
+    async with serving(refuse, fast=lambda target, *_: known.get(target)) as world, world.client() as client:
         for _ in range(3):
             assert (await client.get("/a")).body == b"A\n"
             assert (await client.get("/b")).body == b"B\n"
