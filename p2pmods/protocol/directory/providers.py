@@ -6,7 +6,6 @@ date (`advertiser.py`).
 
 from __future__ import annotations
 
-import contextlib
 import math
 from collections import OrderedDict
 from dataclasses import dataclass
@@ -272,13 +271,6 @@ class ProviderRecords:
     def records(self, holders: Iterable[Holder], limit: int = MAX_HOLDERS) -> tuple[bytes, ...]:
         """Return the known signed records of these providers."""
         return self.book.get_many((holder.node for holder in holders), limit)
-
-    def add_missing_record(self, node: str, records: Iterable[bytes]) -> None:
-        """Store the record of `node` if `records` contains it and none is known yet."""
-        if self.book.get(node) is None:
-            for raw in records:
-                with contextlib.suppress(MalformedData):
-                    self.book.add(node, raw)
 
     def clear(self) -> None:
         """Forget all files and log positions, but keep the node records."""
