@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import signal
 import threading
 from contextlib import contextmanager
@@ -69,9 +71,12 @@ class Rollback:
 def _read(path: Path) -> bytes | None:
     try:
         with open_for_reading(path) as file:
-            return file.read(MAX_FILE_SIZE)
+            content = file.read(MAX_FILE_SIZE + 1)
     except FileNotFoundError:
         return None
+    if len(content) > MAX_FILE_SIZE:  # Restoring only a part would destroy the rest.
+        raise OSError(errno.EFBIG, os.strerror(errno.EFBIG), str(path))
+    return content
 
 
 @contextmanager

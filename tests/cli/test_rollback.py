@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from p2pmods.cli.rollback import Rollback
+from p2pmods.cli.rollback import MAX_FILE_SIZE, Rollback
 from p2pmods.errors import UserError
 
 if TYPE_CHECKING:
@@ -39,3 +39,9 @@ def test_neither_a_failure_nor_a_second_ctrl_c_stops_the_rollback() -> None:
     rollback.add("undo the last step", lambda: done.append("last"))
     assert rollback.run() == ["failed to stop the node: it is stuck"]
     assert (done, signal.getsignal(signal.SIGINT)) == (["last", "first"], handler)
+
+
+def test_a_file_that_is_too_large_to_restore_is_refused_before_it_is_changed(tmp_path: Path) -> None:
+    (file := tmp_path / "env").write_bytes(bytes(MAX_FILE_SIZE + 1))
+    with pytest.raises(OSError, match="too large"):
+        Rollback().keep_file(file)
