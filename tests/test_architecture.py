@@ -42,6 +42,7 @@ LAYERS = (
     ("mesh.discovery",),
     ("mesh",),  # the limits, messages and policies that the folders above share
     ("mesh.links",),
+    ("bucket",),
     ("testing",),  # used only by the demo, the tests and the simulations
     ("upstream",),
     ("store",),

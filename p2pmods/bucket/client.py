@@ -1,0 +1,223 @@
+"""The client of a bucket. It runs `obstore`'s blocking calls in worker threads, each call with a deadline."""
+
+from __future__ import annotations
+
+import os
+import re
+import threading
+from dataclasses import dataclass
+from datetime import timedelta
+from http import HTTPStatus
+from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
+
+import trio
+
+from p2pmods.bucket.limits import BucketLimits
+from p2pmods.errors import NotFound, Refused, SourceError, Unavailable, UserError, printable
+from p2pmods.upstream.sink import NULL_LISTENER, BytesSink
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterator
+
+    from obstore.store import ClientConfig, ObjectStore, RetryConfig
+
+    from p2pmods.upstream.sink import Sink, TransferListener
+
+BUCKET: Final = "bucket"  # the bucket's name as a source, in errors and reports
+DEFAULT_LIMITS: Final = BucketLimits()
+
+_CHUNK_SIZE: Final = 256 << 10
+_PART_SIZE: Final = 5 << 20  # the smallest part of a multipart upload that S3 accepts
+_PAGE_SIZE: Final = 1000
+_ENDPOINT_VARIABLES: Final = {
+    "s3": ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"),
+    "gs": ("GOOGLE_BASE_URL",),
+    "az": ("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"),
+}
+_STATUS: Final = re.compile(r"status code: (\d{3})")
+_ERROR_CODE: Final = re.compile(r"<Code>(\w{1,60})</Code>", re.ASCII)
+_OS_ERROR: Final = re.compile(r'Os \{\s+code: -?\d+,\s+kind: \w+,\s+message: "([^"]+)"')
+_MISSING_BUCKET_CODES: Final = ("NoSuchBucket", "ContainerNotFound")
+_NETWORK_CAUSES: Final = {
+    "TimedOut": "timed out",
+    "dns error": "cannot resolve the host name",
+    "InvalidCertificate": "the server's certificate is invalid or not trusted",
+    "IncompleteBody": "the response was cut short",
+    "IncompleteMessage": "the server closed the connection",
+}
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectInfo:
+    """An object in a listing. `key` is relative to the bucket's URL, and `size` is in bytes."""
+
+    key: str
+    size: int
+
+
+class TooLarge(Unavailable):
+    """An object is larger than any valid file of its kind."""
+
+
+class Bucket:
+    """Reads and writes the objects under `url`. The cloud's usual environment variables supply the credentials.
+
+    Creating it sends no request. It raises UserError if `obstore` is not installed or the endpoint is not a URL.
+
+    Methods raise NotFound for a missing object, Refused if the credentials are wrong or lack a permission, and
+    Unavailable for any other failure. The errors contain no secrets.
+    """
+
+    def __init__(self, url: str, limits: BucketLimits = DEFAULT_LIMITS) -> None:
+        try:
+            from obstore.store import from_url
+        except ImportError as error:
+            raise UserError(
+                f"cannot use the bucket {printable(url)}: the obstore package is not installed\n"
+                "hint: install it with `pip install 'p2pmods[bucket]'`"
+            ) from error
+        self.url = url
+        self.limits = limits
+        # Called with the key of an object that failed verification, so that a writer can replace it.
+        self.on_damaged: Callable[[str], None] = lambda _: None
+        self._from_url: Callable[..., ObjectStore] = from_url
+        self._is_plain_http = _endpoint(url).startswith("http://")
+        self._stores: dict[bool, ObjectStore] = {}
+        self._stores_lock = threading.Lock()
+        self._read_limiter = trio.CapacityLimiter(limits.max_reads)
+        self._write_limiter = trio.CapacityLimiter(limits.max_writes)
+
+    async def get(self, key: str, limit: int) -> bytes:
+        """Return an object. Raises TooLarge if it has more than `limit` bytes."""
+        sink = BytesSink()
+        await self.download(key, sink, limit)
+        return sink.getvalue()
+
+    async def download(self, key: str, sink: Sink, limit: int, listener: TransferListener = NULL_LISTENER) -> None:
+        """Write an object to `sink` as it arrives. Raises TooLarge if it has more than `limit` bytes."""
+
+        def start(store: ObjectStore) -> tuple[int, Iterator[bytes], bytes]:
+            response = store.get(key)
+            size, chunks = response.meta["size"], response.stream(_CHUNK_SIZE)
+            return size, chunks, next(chunks, b"") if size <= limit else b""
+
+        size, chunks, chunk = await self._read(start)
+        if size > limit:
+            raise TooLarge(BUCKET, f"{printable(key)} has {size} bytes, which exceeds the limit of {limit}")
+        listener.on_response(size)
+        received = len(chunk)
+        while chunk and received < size:
+            sink.write(chunk)
+            chunk = await self._read(lambda _: next(chunks, b""))
+            received += len(chunk)
+        if received != size:
+            raise Unavailable(BUCKET, f"received {received} of the {size} bytes of {printable(key)}")
+        sink.write(chunk)
+
+    async def head(self, key: str) -> int | None:
+        """Return an object's size in bytes, or None if it does not exist."""
+        try:
+            return await self._read(lambda store: store.head(key)["size"])
+        except NotFound:
+            return None
+
+    async def pages(self, prefix: str = "") -> AsyncIterator[list[ObjectInfo]]:
+        """Yield the objects under `prefix`, which is a whole number of path elements, in pages and in any order."""
+        stream = await self._read(lambda store: store.list(prefix or None, chunk_size=_PAGE_SIZE))
+        while page := await self._read(lambda _: next(stream, ())):
+            yield [ObjectInfo(found["path"], found["size"]) for found in page]
+
+    async def put(self, key: str, content: bytes | IO[bytes], size: int = 0) -> None:
+        """Create or replace an object atomically. `content` may be a file of `size` bytes, which is sent in parts."""
+        timeout = self.limits.write_timeout * (1 + size // _PART_SIZE)
+        await self._call(
+            lambda store: store.put(key, content, chunk_size=_PART_SIZE, max_concurrency=2), timeout, is_write=True
+        )
+
+    async def delete(self, key: str) -> None:
+        """Delete an object. Some stores raise NotFound if it does not exist."""
+        await self._call(lambda store: store.delete(key), self.limits.write_timeout, is_write=True)
+
+    async def _read(self, call: Callable[[ObjectStore], T]) -> T:
+        return await self._call(call, self.limits.read_timeout, is_write=False)
+
+    async def _call(self, call: Callable[[ObjectStore], T], timeout: float, *, is_write: bool) -> T:
+        def run() -> T:
+            try:
+                return call(self._store(is_write=is_write))
+            except BaseException as error:  # A panic in Rust is not an Exception.
+                raise _translate(error) from None
+
+        limiter = self._write_limiter if is_write else self._read_limiter
+        with trio.move_on_after(timeout):
+            return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=limiter)
+        raise Unavailable(BUCKET, f"no response within {timeout:.0f} seconds")
+
+    def _store(self, *, is_write: bool) -> ObjectStore:
+        """Return the store for reading or for writing. It is created on first use, which loads the root certificates.
+
+        The two differ because the stall timeout would also count the time that an upload takes to send.
+        """
+        with self._stores_lock:
+            if is_write not in self._stores:
+                self._stores[is_write] = self._from_url(self.url, **self._options(is_write=is_write))
+            return self._stores[is_write]
+
+    def _options(self, *, is_write: bool) -> dict[str, Any]:
+        if self.url.startswith("file:"):
+            return {"mkdir": is_write}
+        limits = self.limits
+        client: ClientConfig = {"connect_timeout": timedelta(seconds=limits.connect_timeout)}
+        if is_write:
+            client["timeout"] = timedelta(seconds=limits.write_timeout)
+        else:
+            client["timeout"] = timedelta(days=1)  # Each chunk has its own deadline.
+            client["read_timeout"] = timedelta(seconds=limits.stall_timeout)
+        if self._is_plain_http:
+            client["allow_http"] = True
+        retry: RetryConfig = {"max_retries": limits.retries, "retry_timeout": timedelta(seconds=limits.stall_timeout)}
+        return {"client_options": client, "retry_config": retry}
+
+
+def _endpoint(url: str) -> str:
+    """Return the endpoint that the environment sets for the cloud of `url`, or "". Raises UserError."""
+    for name in _ENDPOINT_VARIABLES.get(url.partition(":")[0], ()):
+        if (endpoint := os.environ.get(name)) is not None:
+            if not re.fullmatch(r"https?://[!-~]+", endpoint):
+                raise UserError(
+                    f"cannot use the bucket {printable(url)}: {name} is not an http:// or https:// URL\n"
+                    f"hint: set it to a URL such as https://s3.example.com:9000, or unset it"
+                )
+            return endpoint
+    return ""
+
+
+def _translate(error: BaseException) -> SourceError:
+    """Turn an error of `obstore` into one short line.
+
+    The original has many lines, and quotes the URL and the response body, either of which may contain credentials.
+    So of a response, only the status and the error code are kept.
+    """
+    text = str(error)
+    summary = text.partition("\n")[0]
+    status, code = _STATUS.search(summary), _ERROR_CODE.search(text)
+    if code and code[1] in _MISSING_BUCKET_CODES:
+        return Unavailable(BUCKET, "the bucket does not exist", advice="create it, or correct the `bucket` setting")
+    if isinstance(error, FileNotFoundError):
+        return NotFound(BUCKET, "not found")
+    if status:
+        reason = f"HTTP {status[1]}{f' ({code[1]})' if code else ''}"
+        if int(status[1]) in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+            return Refused(BUCKET, f"access denied: {reason}", advice="check the credentials and their permissions")
+        return Unavailable(BUCKET, reason)
+    if not isinstance(error, Exception):
+        return Unavailable(BUCKET, "invalid endpoint or credentials", advice="check them for stray whitespace")
+    os_error = _OS_ERROR.search(text)
+    cause = os_error[1] if os_error else next((said for mark, said in _NETWORK_CAUSES.items() if mark in text), "")
+    cause = cause or re.sub(r"\S+://\S+", "URL", summary)
+    reason = printable(cause[:1].lower() + cause[1:])
+    if "TokenRequest" in text or "/latest/api/token" in summary:
+        return Unavailable(BUCKET, f"cannot get credentials: {reason}", advice="set the cloud's credential variables")
+    return Unavailable(BUCKET, reason)

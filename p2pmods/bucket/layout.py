@@ -1,0 +1,34 @@
+"""The keys of a bucket's objects.
+
+They are the paths of the module proxy protocol, as in `DATA/modules`, so a web server in front of the bucket is a
+static GOPROXY. A module's file is at `FileKey.url_path`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from p2pmods.gomod.module import escape_path
+
+if TYPE_CHECKING:
+    from p2pmods.gomod.module import FileKey
+
+
+def file_key(key: FileKey) -> str:
+    """Return the key of a `.info`, `.mod` or `.zip` file."""
+    return key.url_path
+
+
+def versions_prefix(path: str) -> str:
+    """Return the prefix of the files of all versions of the module `path`."""
+    return f"{escape_path(path)}/@v/"
+
+
+def list_key(path: str) -> str:
+    """Return the key of a module's version list. Only a static proxy's clients read it; nodes list the files."""
+    return f"{versions_prefix(path)}list"
+
+
+def sumdb_key(database: str, endpoint: str) -> str:
+    """Return the key of a checksum database's `endpoint`, such as `latest`, `lookup/M@V` or `tile/8/0/001`."""
+    return f"sumdb/{database}/{endpoint}"

@@ -1,0 +1,22 @@
+"""Limits for requests to the bucket. Times are in seconds."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from p2pmods.concurrency.backoff import Backoff
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BucketLimits:
+    """Limits for requests to the bucket. Times are in seconds."""
+
+    max_reads: int = 64  # Worker threads that read.
+    max_writes: int = 8  # Worker threads that write. They are separate, so that uploads never delay a build.
+    retries: int = 2  # Of a request that ended in a 5xx status or a broken connection.
+    connect_timeout: float = 3.0
+    stall_timeout: float = 10.0  # For a download that receives no bytes at all.
+    read_timeout: float = 30.0  # For a response, a chunk of a download or a page of a listing, including retries.
+    write_timeout: float = 120.0  # For a small upload, or one part of a large one.
+    head_start: float = 1.0  # A read that makes no progress for this long marks the bucket as slow.
+    trial_interval: Backoff = Backoff(1.0, 30.0)  # Between attempts to use a slow or failing bucket again.  # noqa: RUF009
