@@ -15,6 +15,7 @@ import trio
 
 from p2pmods.concurrency.supervision import error_boundary, supervised
 from p2pmods.node.build_api import ApiParts, build_api
+from p2pmods.node.build_bucket import build_bucket
 from p2pmods.node.build_control import ControlParts, build_control
 from p2pmods.node.build_core import CoreParts, NodeContext, build_core
 from p2pmods.node.build_fetch import FetchParts, build_fetch
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from contextlib import ExitStack
 
+    from p2pmods.bucket.client import Bucket
+
 log = structlog.get_logger()
 
 SHUTDOWN_TIMEOUT: Final = 10.0  # seconds to leave the swarms and to write the remaining files to the store
@@ -42,6 +45,7 @@ class NodeParts:
     context: NodeContext
     core: CoreParts
     upstream: UpstreamParts
+    bucket: Bucket | None
     sumdb: SumdbParts
     ingest: IngestParts
     fetch: FetchParts
@@ -58,13 +62,14 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     cleanup.callback(core.swarms.close)
     upstream = build_upstream(context, core)
     cleanup.callback(upstream.proxy.close)
+    bucket = build_bucket(context)
     sumdb = build_sumdb(context, core, upstream)
     ingest = build_ingest(context, core, upstream, sumdb)
     fetch = build_fetch(context, core, upstream, sumdb, ingest)
     sharing = build_sharing(context, core, upstream, sumdb, ingest, fetch)
     control = build_control(context, core, upstream, sumdb, ingest, fetch, sharing)
     api = build_api(context, core, upstream, sumdb, ingest, fetch, sharing, control)
-    return NodeParts(context, core, upstream, sumdb, ingest, fetch, control, api)
+    return NodeParts(context, core, upstream, bucket, sumdb, ingest, fetch, control, api)
 
 
 async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_status: trio.TaskStatus[Node]) -> None:

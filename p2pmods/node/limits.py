@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from p2pmods.api.limits import ApiLimits
+from p2pmods.bucket.limits import BucketLimits
 from p2pmods.buildcache.limits import BuildCacheLimits
 from p2pmods.fetch.limits import PolicyLimits, SearchLimits
 from p2pmods.ingest.limits import CommitLimits, PeerFetchLimits, ProofLimits
@@ -28,6 +29,7 @@ class NodeLimits:
     sumdb: SumdbLimits = field(default_factory=SumdbLimits)
     for_peers: PeerFetchLimits = field(default_factory=PeerFetchLimits)
     upstream: UpstreamLimits = field(default_factory=UpstreamLimits)
+    bucket: BucketLimits = field(default_factory=BucketLimits)
     vcs: VcsLimits = field(default_factory=VcsLimits)
     build_cache: BuildCacheLimits = field(default_factory=BuildCacheLimits)
     commits: CommitLimits = field(default_factory=CommitLimits)
