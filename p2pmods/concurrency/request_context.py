@@ -49,6 +49,7 @@ class RequestContext:
     is_offline: bool = False  # the command was run with `--offline`
     fail_fast_timeout: float = math.inf  # seconds; see `fail_fast`
     uses_reserve: bool = False  # files are stored even if the disk is low on space; see `store/free_space.py`
+    may_use_vcs: bool = True  # false for a client that must not make the node run version control
     # The client's environment. The reference is weak because a request's tasks may outlive the client's session.
     client_env: weakref.ref[ClientEnv] | None = None
     waiters: WaitingClients | None = None  # the clients that are blocked on this task's work
@@ -64,9 +65,10 @@ class RequestContext:
         An offline command must not cause a download, and a fail-fast caller gives up sooner than others, so each
         shares work only with its own kind. `path` is the module that the work downloads with the client's
         credentials, if any. A private module is not shared between clients, so that one client never gets another's
-        "access denied".
+        "access denied". The same goes for a client that may not use version control.
         """
-        return self.is_offline, self.fail_fast_timeout, None if path is None else self.client_env_for(path)
+        rights = None if path is None else (self.client_env_for(path), self.may_use_vcs)
+        return self.is_offline, self.fail_fast_timeout, rights
 
 
 _DEFAULT: Final = RequestContext()
@@ -104,6 +106,11 @@ def offline_command(is_offline: bool) -> AbstractContextManager[None]:
 def is_command_offline() -> bool:
     """Return whether the calling task serves a command that was run with `--offline`."""
     return _current.get().is_offline
+
+
+def version_control(*, is_allowed: bool) -> AbstractContextManager[None]:
+    """Set whether this block, and the tasks started in it, may download from version control."""
+    return using_context(replace(_current.get(), may_use_vcs=is_allowed))
 
 
 def fail_fast(timeout: float = 0.0) -> AbstractContextManager[None]:
