@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from p2pmods.concurrency.request_context import is_fail_fast
+from p2pmods.concurrency.request_context import current_context, is_fail_fast
 from p2pmods.errors import NotFound, Refused, SourceError
 from p2pmods.gomod.module import FileKey, escape_path, escape_version, unescape_path
 from p2pmods.trust.evidence import Source, SourceKind
@@ -283,7 +283,7 @@ class Upstream:
             except UpstreamFailed as error:
                 if isinstance(error, Unresponsive) and is_fail_fast():
                     raise  # only a request that has waited for this entry may move on to the next
-                failures.add(error, direct=step.kind == "direct")
+                failures.add(error, direct=step.kind == "direct" and current_context().may_use_vcs)
                 if isinstance(error, MalwareRefusal) or not (step.fall_through_any or isinstance(error, NotFound)):
                     break
             else:
@@ -291,6 +291,8 @@ class Upstream:
         raise failures.error()
 
     async def _from_vcs(self, fetch: Callable[[VersionControl], Awaitable[T]]) -> tuple[T, Source]:
+        if not current_context().may_use_vcs:
+            raise UpstreamNotFound(_VCS, "not used for this client")
         if self._vcs is None:
             raise UpstreamUnavailable(_VCS, "the `go` command is required but was not found")
         result = await fetch(self._vcs)
