@@ -206,6 +206,18 @@ class Withdrawn(Poisoned):
         return f"{self.summary}: {self.reason}"
 
 
+class Denied(Poisoned):
+    """The node's `deny` or `allow` rules refuse `module`. `reason` quotes the rule."""
+
+    def __init__(self, module: str, reason: str) -> None:
+        super().__init__(module, reason)
+        self.summary = f"{module} is denied"
+        self.advice = "use a version that the rules allow, or ask the proxy's operator to change them"
+
+    def __str__(self) -> str:
+        return f"{self.summary}: {self.reason}"
+
+
 class Tombstoned(P2pmodsError):
     """The user removed `module` at the Unix time `at` and has not explicitly requested it since."""
 

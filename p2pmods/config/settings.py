@@ -14,6 +14,7 @@ from p2pmods.config.bucket_url import parse_bucket_url
 from p2pmods.config.joined_swarms import parse_swarm_setting
 from p2pmods.config.machine_labels import MAX_NAME_LENGTH
 from p2pmods.config.pattern_normalization import parse_user_patterns
+from p2pmods.config.rules import format_rules, parse_rules
 from p2pmods.errors import MalformedData, P2pmodsError
 from p2pmods.gomod.goproxy import parse_goproxy
 from p2pmods.gomod.gosumdb import parse_gosumdb
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
+    from p2pmods.config.rules import Rule
     from p2pmods.config.values import Address, DiskLimit, SwarmSetting, UploadLimit
     from p2pmods.gomod.goproxy import ProxyStep
     from p2pmods.gomod.gosumdb import SumdbSetting
@@ -110,6 +112,9 @@ def _parse_or_value_error(parse: Callable[[str], object], text: str) -> object:
 
 _BOOL: Final = "true or false (or on/off, 1/0, yes/no)"
 _LIST_OF_PATTERNS: Final = "a comma-separated list of module path patterns, as in GOPRIVATE"
+_LIST_OF_RULES: Final = (
+    'one [[{}]] table per rule, with module = "example.com/m" and optionally versions = ">=v1.2.0 <v1.2.5" and reason'
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -420,6 +425,25 @@ class Config:
         meaning="The node [hides versions that are newer than this](../guides/cooldown.md) from version lists and "
         "`@latest`. The value is a number of days or weeks, such as `7d` or `2w`, up to 365 days.",
     )
+    deny: tuple[Rule, ...] = setting(
+        parse_rules,
+        _LIST_OF_RULES.format("deny"),
+        default=(),
+        unset="none",
+        meaning="The node refuses the zips of the versions that these rules match, and hides them from version lists "
+        "and `@latest`. Each rule is a `[[deny]]` table with `module` (patterns as in GOPRIVATE, but ignoring case) "
+        "and optionally `versions` (a range such as `>=v1.2.0 <v1.2.5 || v1.3.1`) and `reason`. The node reloads the "
+        "rules when `config.toml` changes. The environment variable takes patterns, or a TOML list of inline tables.",
+    )
+    allow: tuple[Rule, ...] = setting(
+        parse_rules,
+        _LIST_OF_RULES.format("allow"),
+        default=(),
+        unset="none (everything is allowed)",
+        meaning="If there are any `[[allow]]` rules, the node denies every version that none of them matches, "
+        "including Go toolchains. They have the same keys as `deny` rules, but their patterns are case-sensitive. A "
+        "`deny` rule takes precedence.",
+    )
     swarm: SwarmSetting = setting(
         parse_swarm_setting,
         "public, an invite, or NAME:SECRET with a secret of 64 hex digits",
@@ -469,7 +493,7 @@ class Config:
     def to_json(self) -> dict[str, SettingReport]:
         """Return each setting's value, without secrets, and its origin, for `p2pmods config --json`."""
         hidden = {"api_token": "(secret)"} if self.api_token else {}
-        shown = {**self.texts, **hidden}
+        shown = {**self.texts, **hidden, "deny": format_rules(self.deny), "allow": format_rules(self.allow)}
         return {item.key: {"value": shown[item.key], "origin": self.origins[item.key]} for item in SETTINGS}
 
 

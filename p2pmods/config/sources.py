@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import platformdirs
 
+from p2pmods.config.rules import parse_rules
 from p2pmods.config.secret_files import permissions_warning
 from p2pmods.config.settings import BY_KEY, LOG_VARIABLE, PREFIX, SETTINGS, Setting
 from p2pmods.errors import UsageError, UserError, printable
@@ -237,7 +238,8 @@ def parse_raw_value(setting: Setting, given: RawValue) -> object:
         text = ",".join(map(str, given.raw)) if isinstance(given.raw, list) else str(given.raw)
         if setting.key in _URL_SETTINGS:
             text = redact_invalid_url(text)
-        shown = "" if setting.secret else f" {printable(text)!r}"
+        # An error in a list of rules names the rule itself.
+        shown = "" if setting.secret or setting.parse is parse_rules else f" {printable(text)!r}"
         reason, _, advice = str(error).partition("\nhint: ")
         raise UsageError(
             f"invalid value{shown} for {setting.key} ({given.origin}): {printable(reason)}\n"

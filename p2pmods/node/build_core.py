@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from p2pmods.alarms.raising import Alarms, UnprovenDeliveries
 from p2pmods.api.sessions import SessionRegistry
 from p2pmods.config.privacy import Privacy
+from p2pmods.config.rule_reloading import LiveRules
 from p2pmods.config.setup_record import strict_token
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.mesh.membership.machine_names import MachineNames
@@ -55,6 +56,7 @@ class CoreParts:
     signers: Signers
     go_settings: GoSettings
     privacy: Privacy
+    rules: LiveRules
     sessions: SessionRegistry
     unproven_deliveries: UnprovenDeliveries
     alarms: Alarms
@@ -73,6 +75,8 @@ def build_core(context: NodeContext) -> CoreParts:
     )
     go_settings = GoSettings(context.environ)
     privacy = Privacy(config, go_settings, sessions.private)
+    rules = LiveRules(config)
+    context.store.set_rules(rules.current)
     unproven_deliveries = UnprovenDeliveries(time.time)
     return CoreParts(
         key=key,
@@ -80,8 +84,9 @@ def build_core(context: NodeContext) -> CoreParts:
         signers=Signers(frozenset(config.signers), config.need, local_id=key.node_id),
         go_settings=go_settings,
         privacy=privacy,
+        rules=rules,
         sessions=sessions,
         unproven_deliveries=unproven_deliveries,
         alarms=Alarms(context.store, unproven_deliveries),
-        swarms=Swarms(config, privacy, context.background, context.limits.mesh),
+        swarms=Swarms(config, privacy, rules.current, context.background, context.limits.mesh),
     )

@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
+    from p2pmods.config.rules import Rules
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.swarm_runner import MeshParts
@@ -82,7 +83,10 @@ class Swarms:
     removed.
     """
 
-    def __init__(self, config: Config, privacy: Privacy, nursery: Tasks, limits: MeshLimits) -> None:
+    def __init__(
+        self, config: Config, privacy: Privacy, rules: Callable[[], Rules], nursery: Tasks, limits: MeshLimits
+    ) -> None:
+        self._rules = rules
         self.on_change: Callable[[], None] = lambda: None
         self._config = config
         self._parts: MeshParts | None = None  # set by `build`
@@ -446,16 +450,16 @@ class Swarms:
         self.on_change()
 
     async def watch_private_patterns(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Update the advertisements whenever the private patterns change. Runs until canceled.
+        """Update the advertisements whenever the private patterns or the rules change. Runs until canceled.
 
-        Files whose paths became private are no longer advertised, and those whose paths became public are advertised
-        again.
+        Files that became private or denied are no longer advertised, and those that became public or allowed are
+        advertised again.
         """
         task_status.started()
-        before = self._privacy.state
+        before = self._privacy.state, self._rules()
         while True:
             await trio.sleep(self._limits.swarms.private_poll_interval)
-            if (now := self._privacy.state) != before:
+            if (now := (self._privacy.state, self._rules())) != before:
                 for mesh in self.meshes():
                     mesh.store_advertiser.refresh()
                 before = now

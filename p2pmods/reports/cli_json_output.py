@@ -2,6 +2,8 @@
 
 from typing import NotRequired, TypedDict
 
+from p2pmods.reports.modules import DeniedVersion
+
 
 class ToolchainReport(TypedDict):
     """The Go toolchain that a project needs."""
@@ -18,6 +20,7 @@ class CheckReport(TypedDict):
     here: list[str]  # the files that are cached on this machine
     peer: list[str]  # the files that only a peer has
     nowhere: list[str]  # the files that nobody has
+    denied: list[DeniedVersion]  # the versions that it needs and that the node refuses to serve
     holders: dict[str, list[str]] | None  # the peers that have each file in `peer`; None if no node is running
     toolchain: ToolchainReport | None
     builds: bool  # whether the project can build offline

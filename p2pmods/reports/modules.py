@@ -58,10 +58,26 @@ class RefusalReport(TypedDict):
 class MarkReport(TypedDict):
     """Why a version is blocked."""
 
-    state: str  # "removed", "poisoned", "malware" or "blocked"
+    state: str  # "removed", "poisoned", "malware", "blocked" or "denied"
     name: str | None  # the kind of file that caused it, if any
     reason: str
-    at: float
+    at: float  # 0 for "denied"
+
+
+class RulesReport(TypedDict):
+    """The number of rules that are in effect."""
+
+    deny: int
+    allow: int
+    problem: str | None  # why the latest change to config.toml was not applied
+
+
+class DeniedVersion(TypedDict):
+    """A version whose zip is refused by the node's rules or by its upstream."""
+
+    module: str
+    version: str
+    reason: str
 
 
 class UploadReport(TypedDict):
@@ -177,4 +193,5 @@ class LocationsReport(TypedDict):
     here: list[Any]
     peer: list[Any]  # each item has the IDs of the peers appended
     nowhere: list[Any]
+    denied: NotRequired[list[DeniedVersion]]  # the versions of the requested zips that the node refuses
     toolchain: str | None

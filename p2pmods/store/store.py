@@ -59,6 +59,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
+    from p2pmods.config.rules import Rules
     from p2pmods.store.datadir.lifecycle import Lock
     from p2pmods.store.index.database import Row
     from p2pmods.store.limits import StoreLimits
@@ -116,6 +117,7 @@ class Store:
 
     def __init__(self, core: StoreCore, lock: Lock) -> None:
         self._core = core
+        self._generation_rules = self.rules  # the rules that `generation` has accounted for
         self._evidence = quarantine.EvidenceDirectory(core.layout, core.limits)
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
         self._requested: dict[FileKey, float] = {}  # request times that are not in the index yet
@@ -175,7 +177,19 @@ class Store:
     @property
     def generation(self) -> int:
         """A number that increases whenever a served file may be invalid, so that response caches must be cleared."""
+        if (rules := self.rules) is not self._generation_rules:
+            self._generation_rules = rules
+            self._core.generation += 1
         return self._core.generation
+
+    @property
+    def rules(self) -> Rules:
+        """The `deny` and `allow` rules that are in effect. The versions that they deny count as marked."""
+        return self._core.marks.rules()
+
+    def set_rules(self, current: Callable[[], Rules]) -> None:
+        """Enforce the rules that `current` returns. It is called before each use, from any thread."""
+        self._core.marks.rules = current
 
     def check_disk(self) -> str | None:
         """Test whether the disk accepts writes. Return None if it does, or else the reason. Blocks briefly."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from p2pmods.cli.client.settings_and_store import data_directory_from_flags, load_service_settings, load_settings
 from p2pmods.cli.service.settings import settings_for
-from p2pmods.cli.terminal.output import echo, echo_json, table, warn
+from p2pmods.cli.terminal.output import echo, echo_json, plural, table, warn
 from p2pmods.config.joined_swarms import FILE_NAME, read_memberships
 from p2pmods.config.settings import SETTINGS
 from p2pmods.errors import UserError, printable
@@ -34,10 +34,12 @@ def show(flags: Mapping[str, object], *, as_json: bool) -> None:
         return
     values = {key: [(entry["value"], entry["origin"])] for key, entry in settings.items()}
     values["swarm"] = swarms or [("none", FILE_NAME)]
-    rows = [
-        (key, ", ".join(f"{printable(value, 1000) or '-'} ({origin})" for value, origin in entries))
-        for key, entries in values.items()
-    ]
+    rules = {"deny": config.deny, "allow": config.allow}
+    values |= {key: [(plural(len(items), "rule"), config.origins[key])] for key, items in rules.items() if items}
+    rows = []
+    for key, entries in values.items():
+        rows.append((key, ", ".join(f"{printable(value, 1000) or '-'} ({origin})" for value, origin in entries)))
+        rows += [("", f"{rule.number}. {rule}{rule.reason and ': '}{rule.reason}") for rule in rules.get(key, ())]
     for line in table(rows):
         echo(printable(line, 2000))
 

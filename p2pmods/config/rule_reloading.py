@@ -1,0 +1,85 @@
+"""Keeps a running node's `deny` and `allow` rules in step with config.toml."""
+
+from __future__ import annotations
+
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, cast
+
+import structlog
+
+from p2pmods.config.rules import Rules
+from p2pmods.config.settings import BY_KEY
+from p2pmods.config.sources import RawValue, parse_raw_value, read_config_file, user_config_file
+from p2pmods.errors import UserError
+from p2pmods.system.file_watch import FileWatch
+
+if TYPE_CHECKING:
+    from p2pmods.config.rules import Rule
+    from p2pmods.config.settings import Config
+    from p2pmods.reports.modules import RulesReport
+
+_KEYS: Final = ("deny", "allow")
+
+log = structlog.get_logger()
+
+
+class LiveRules:
+    """The rules that are in effect. Thread-safe.
+
+    A list that an environment variable sets stays as it is. If the file becomes invalid, the previous rules stay in
+    effect until it is corrected.
+    """
+
+    def __init__(self, config: Config) -> None:
+        self._rules = Rules(config.deny, config.allow)
+        self._problem: str | None = None
+        self._fixed: dict[str, tuple[Rule, ...]] = {
+            key: getattr(config, key)
+            for key in _KEYS
+            if config.origins[key] != "default" and not config.origins[key].endswith("config.toml")
+        }
+        self._files = [config.data / "config.toml"]  # in order of precedence, as in `sources.collect`
+        with suppress(UserError):  # There is no home directory.
+            self._files.append(user_config_file())
+        self._lock = threading.Lock()
+        self._watch = FileWatch(*self._files)
+        self._reload()  # The file may have changed since `config` was loaded.
+
+    def current(self) -> Rules:
+        """Return the rules, after reloading them if the file has changed. The same rules are the same object."""
+        if self._watch.has_changed():
+            with self._lock:
+                self._reload()
+        return self._rules
+
+    def report(self) -> RulesReport:
+        """Return `rules` of `status --json`."""
+        rules = self.current()
+        return {"deny": len(rules.deny), "allow": len(rules.allow), "problem": self._problem}
+
+    def _reload(self) -> None:
+        try:
+            deny, allow = self._read()
+        except UserError as error:
+            problem = f"failed to reload the rules, so the previous ones stay in effect: {error}"
+            if problem != self._problem:
+                log.warning("failed to reload the rules; keeping the previous ones", error=str(error).split("\n")[0])
+            self._problem = problem
+            return
+        if (deny, allow) != (self._rules.deny, self._rules.allow):
+            self._rules = Rules(deny, allow)
+        elif self._problem is None:
+            return
+        self._problem = None
+        log.info("reloaded the rules", deny=len(deny), allow=len(allow))
+
+    def _read(self) -> list[tuple[Rule, ...]]:
+        """Return the `deny` and `allow` lists. Raises UserError."""
+        given = next((values for file in self._files if (values := read_config_file(file)) is not None), {})
+        return [
+            self._fixed[key]
+            if key in self._fixed
+            else cast("tuple[Rule, ...]", parse_raw_value(BY_KEY[key], given.get(key, RawValue((), "default"))))
+            for key in _KEYS
+        ]
