@@ -21,6 +21,7 @@ import trio
 from p2pmods.concurrency.supervision import supervised
 from p2pmods.config.joined_swarms import MAX_ADDRESSES, MAX_SWARMS, Memberships, PrivateSwarm, read_memberships
 from p2pmods.config.private_lists import PrivateLists
+from p2pmods.config.rules import Rules
 from p2pmods.config.saved_port import read_port
 from p2pmods.config.team_paths import SharedPaths
 from p2pmods.config.values import PEER_PORT, PUBLIC_SWARM, Address, SwarmSetting
@@ -52,7 +53,6 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.config import Config
     from p2pmods.config.privacy import Privacy
-    from p2pmods.config.rules import Rules
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.node.swarm_runner import MeshParts
@@ -496,7 +496,7 @@ class StoppedSwarms(Swarms):
     """The swarms of a node that is not running. `problem` and the addresses describe its next start."""
 
     def __init__(self, config: Config, privacy: Privacy, nursery: Tasks) -> None:
-        super().__init__(config, privacy, nursery, MeshLimits())
+        super().__init__(config, privacy, Rules, nursery, MeshLimits())
 
     def _endpoints(self, swarm: SwarmSetting) -> Sequence[Endpoint]:
         """Choose the port that the node will use for `swarm`, and return its endpoints. Raises UserError."""

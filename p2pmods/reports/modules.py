@@ -162,6 +162,7 @@ class RemovalReport(TypedDict):
 
     removed: list[str]
     missing: list[str]  # not cached, and so not blocked
+    bucket: NotRequired[str]  # the URL of the node's bucket, which keeps its copies
 
 
 class PublishReport(TypedDict):

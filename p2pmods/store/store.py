@@ -34,6 +34,7 @@ from p2pmods.store.files.sumdb import FROZEN_FILE
 from p2pmods.store.files.temp import TempFile
 from p2pmods.store.free_space import low_space_message, using_reserved_space
 from p2pmods.store.index.audit_rotation import rotate_audit
+from p2pmods.store.index.bucket_queue import BucketQueue
 from p2pmods.store.index.marks_refusals_alarms import Mark, MarkState
 from p2pmods.store.index.upstream_verdicts import Verdicts
 from p2pmods.store.module_cache import ModuleCache, ModuleCacheScanner
@@ -61,6 +62,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config.rules import Rules
     from p2pmods.store.datadir.lifecycle import Lock
+    from p2pmods.store.index.audit import AuditLog
     from p2pmods.store.index.database import Row
     from p2pmods.store.limits import StoreLimits
     from p2pmods.trust.evidence import Evidence, Source
@@ -120,6 +122,7 @@ class Store:
         self._generation_rules = self.rules  # the rules that `generation` has accounted for
         self._evidence = quarantine.EvidenceDirectory(core.layout, core.limits)
         self.verdicts = Verdicts(core.database, core.clock, core.limits)
+        self.bucket_queue = BucketQueue(core.database)
         self._requested: dict[FileKey, float] = {}  # request times that are not in the index yet
         self._flushed_at = core.clock()
         # Cached counts. Each tuple starts with the value of `Database.writes` at the time of counting.
@@ -432,6 +435,11 @@ class Store:
     def all_refusals(self) -> list[RefusedFile]:
         """Return the refusals of all modules, oldest first. Blocks."""
         return self._core.side_tables.all_refusals()
+
+    @property
+    def audit(self) -> AuditLog:
+        """The audit log, for events that do not change the store."""
+        return self._core.audit
 
     def log_upload(self, key: FileKey, node: str) -> None:
         """Record in the audit log, once, that a private file was uploaded in whole or in part to `node`."""
