@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from p2pmods.errors import P2pmodsError, StoreError
+from p2pmods.errors import Denied, P2pmodsError, Poisoned, StoreError, Tombstoned, Withdrawn
 from p2pmods.fetch.cache_contents import final_file_nowait
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.fetch_result import FetchResult
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.ingest.prover import Prover
-    from p2pmods.reports.modules import LocationsReport, ProveReport
+    from p2pmods.reports.modules import DeniedVersion, LocationsReport, ProveReport
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile
     from p2pmods.sumdb_client.interface import SumdbClient
@@ -119,11 +119,26 @@ class FileCommands:
         """
         here, missing = await trio.to_thread.run_sync(split_by_cached, self._local_files, items)
         wanted = [key for _, key in missing if key is not None]
+        denied = await trio.to_thread.run_sync(denied_zips, self._store, wanted)
+        wanted = [key for key in wanted if key not in denied]  # It does not matter which peers have these.
         found = await self._mesh_commands.locate(wanted)
         hashes = {key: h1 for key in wanted if key not in found and (h1 := listed_h1(key)) is not None}
         found |= await self._mesh_commands.locate_by_hash(hashes)
         peer, nowhere = await trio.to_thread.run_sync(_split_by_holders, missing, found)
-        return {"here": here, "peer": peer, "nowhere": nowhere, "toolchain": toolchain}
+        return {"here": here, "peer": peer, "nowhere": nowhere, "denied": [*denied.values()], "toolchain": toolchain}
+
+
+def denied_zips(store: Store, keys: Iterable[FileKey]) -> dict[FileKey, DeniedVersion]:
+    """Return the zips among `keys` that the rules or the upstream refuse, which `p2pmods get` cannot change."""
+    denied: dict[FileKey, DeniedVersion] = {}
+    for key in (key for key in keys if key.kind is FileKind.ZIP):
+        try:
+            store.check_allowed(key)
+        except (Denied, Withdrawn) as error:
+            denied[key] = {"module": key.module.path, "version": key.module.version, "reason": error.reason}
+        except (Poisoned, Tombstoned):
+            pass
+    return denied
 
 
 def _fetch_result(stored: StoredFile) -> FetchResult:

@@ -32,7 +32,7 @@ from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
     from p2pmods.fetch.fetcher import Fetcher
     from p2pmods.fetch.limits import SearchLimits
@@ -96,17 +96,20 @@ class Cooldown:
         return self._days > 0 and not is_toolchain(path) and not self._is_private(path)
 
     async def old_enough(self, path: str, versions: Sequence[str]) -> list[str]:
-        """Return those of `versions`, which are in semver order, that `go` may choose. The result may be empty.
+        """Return those of `versions`, which are in semver order, that `go` may choose. The result may be empty."""
+        return await self.without(path, versions, await self._too_young(path, versions))
+
+    async def without(self, path: str, versions: Sequence[str], hidden: Collection[str]) -> list[str]:
+        """Return `versions`, which are in semver order, without the `hidden` ones.
 
         If the latest version is hidden, `go` does not read the retractions in its go.mod, so the versions that it
-        retracts are left out here.
+        retracts are left out too.
         """
-        young = await self._too_young(path, versions)
-        remaining = [version for version in versions if version not in young]
-        if remaining and young:
+        remaining = [version for version in versions if version not in hidden]
+        if remaining and hidden:
             try:
                 highest = latest(await prefer_compatible(path, list(versions), self.read_mod))
-                if highest in young:
+                if highest is not None and highest in hidden:
                     return await without_retracted(path, highest, remaining, self.read_mod)
             except (FetchFailed, StoreError, MalformedData):
                 pass  # `go` also treats an unreadable go.mod as having no retractions

@@ -8,7 +8,10 @@ Offline, the node builds a list from the versions that it or its neighbors (the 
 deliver. If the highest version that it has ever seen is not among them, the request fails with an error that names
 both that version and the newest available one. With a shortened list, `go get x@latest` would silently downgrade.
 
-Lists and `@latest` include only the versions that are old enough for the `cooldown` setting.
+Lists and `@latest` include only the versions that the `deny` and `allow` rules permit and that are old enough for the
+`cooldown` setting. If the rules leave no version, the request is refused, so that `go` shows the reason and does not
+try the next proxy. That happens only for a path that has versions, because `go` also requests the lists of paths that
+turn out to be packages, and a refusal of those would end its search.
 """
 
 from __future__ import annotations
@@ -25,15 +28,16 @@ import trio
 
 from p2pmods.concurrency.request_context import fail_fast
 from p2pmods.concurrency.singleflight import ModuleSingleflight
-from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData, SourceError, StoreError, Unavailable
+from p2pmods.errors import Denied, InvalidPath, InvalidVersion, MalformedData, SourceError, StoreError, Unavailable
 from p2pmods.fetch.cache_contents import complete_versions
 from p2pmods.fetch.version_cooldown import AllTooYoung, Cooldown
+from p2pmods.fetch.withdrawals import denied_failure
 from p2pmods.gomod.info import parse_info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import module_path_prefixes
 from p2pmods.gomod.version_list import format_list, parse_list, sort_versions
 from p2pmods.gomod.version_list import latest as latest_of
-from p2pmods.gomod.version_query import resolve_latest
+from p2pmods.gomod.version_query import is_list_query, resolve_latest, resolve_query
 from p2pmods.gomod.zipdirectory import read_directory
 from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.store.datadir import fs
@@ -42,7 +46,7 @@ from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import Unresponsive
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection
+    from collections.abc import Awaitable, Callable, Collection, Iterable
 
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.fetcher import Fetcher
@@ -87,6 +91,8 @@ class _Deliverable:
     is_newest_cached: bool
     # The `@v/list` response for `versions`.
     list: bytes
+    # The versions that the rules deny, which all other fields leave out, each with the reason.
+    denied: dict[str, str]
 
 
 class VersionLists:
@@ -204,8 +210,11 @@ class VersionLists:
                     raise
             # There is no cached answer, and the connection may be even slower, so retry without a timeout.
             return await self._request_upstream(path, query_key, request, math.inf)
-        shown, withheld = await self._apply_cooldown(path, query_key, checked), ""
-        if shown is not checked:
+        allowed = await self._apply_rules(path, query_key, checked)
+        if allowed is not checked:
+            _, newest = await _parse(path, query_key, allowed)
+        shown, withheld = await self._apply_cooldown(path, query_key, allowed), ""
+        if shown is not allowed:
             highest = newest
             _, newest = await _parse(path, query_key, shown)
             if highest != newest:
@@ -239,7 +248,8 @@ class VersionLists:
         saved = self._load(path, query_key)
         is_transient = isinstance(tried[-1], Unavailable) and self._upstream.statistics().state == "online"
         if saved is not None and is_transient:
-            return VersionResponse(await self._apply_cooldown(path, query_key, saved.body), SourceKind.STORE)
+            allowed = await self._apply_rules(path, query_key, saved.body)
+            return VersionResponse(await self._apply_cooldown(path, query_key, allowed), SourceKind.STORE)
         try:
             peer_versions = await self._peer_versions(path, tried[-1])
             return await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
@@ -258,6 +268,52 @@ class VersionLists:
         if (shared := await self._peers.private_modules.versions(path)) is not None:
             return shared
         return await self._peers.fetcher.versions(path) if isinstance(failure, Unavailable) else []
+
+    async def _apply_rules(self, path: str, query_key: str, body: bytes) -> bytes:
+        """Return the response without the versions that the rules deny. Raises FetchFailed if none is left."""
+        if not self._store.rules.covers(path):
+            return body
+        if query_key != _LIST:
+            denied = self._denied(path, [parse_info(body).version])
+            return await self._resolve_again(path, query_key, denied) if denied else body
+        lines = {line.partition(" ")[0]: line for line in body.decode().splitlines()}
+        denied = await trio.to_thread.run_sync(self._denied, path, lines)
+        if not denied:
+            return body
+        visible = await self._cooldown.without(path, list(lines), denied)
+        if not visible:
+            raise self._all_denied(path, query_key, denied)
+        return "".join(f"{lines[version]}\n" for version in visible).encode()
+
+    async def _resolve_again(self, path: str, query_key: str, denied: dict[str, str]) -> bytes:
+        """Answer a query from the allowed versions, because the upstream chose a `denied` one. Raises FetchFailed."""
+        if query_key != _LATEST and not is_list_query(query_key):  # A branch or a commit has no alternative.
+            raise self._all_denied(path, query_key, denied)
+        try:
+            listed, read_mod = (await self._list(path)).body, self._cooldown.read_mod
+            if query_key == _LATEST:
+                version = await resolve_latest(path, listed, read_mod)
+            else:
+                version = await resolve_query(path, listed, read_mod, query_key)
+        except (MalformedData, FetchFailed):
+            raise self._all_denied(path, query_key, denied) from None
+        result = await self._fetcher.get(FileKey(ModuleVersion(path, version), FileKind.INFO))
+        assert result.body is not None
+        return result.body
+
+    def _denied(self, path: str, versions: Iterable[str]) -> dict[str, str]:
+        """Return those of `versions` that the rules deny, each with the reason."""
+        rules = self._store.rules
+        if not rules.covers(path):
+            return {}
+        return {version: reason for version in versions if (reason := rules.denial(ModuleVersion(path, version)))}
+
+    def _all_denied(self, path: str, query_key: str, denied: dict[str, str]) -> FetchFailed:
+        """Return the error for a request to which only the `denied` versions would be an answer."""
+        newest = latest_of(denied)
+        assert newest is not None
+        subject = f"every available version of {path}" if query_key == _LIST else f"{path}@{newest}"
+        return denied_failure(_name(path, query_key), Denied(subject, denied[newest]))
 
     async def _apply_cooldown(self, path: str, query_key: str, body: bytes) -> bytes:
         """Return the response without the versions that the cooldown hides. Raises AllTooYoung if none is left."""
@@ -320,6 +376,8 @@ class VersionLists:
                 raise await self._all_hidden(path, query_key, found.newest)
             hidden = set(known).difference(visible)
             found = await trio.to_thread.run_sync(self._find_deliverable, path, peer_versions, hidden)
+        if found.denied and not found.known:
+            raise self._all_denied(path, query_key, found.denied)
         if found.newest is None:
             raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
         if found.highest is not None and latest_of([found.newest, found.highest]) != found.newest:
@@ -337,12 +395,15 @@ class VersionLists:
         """Collect the versions that can be delivered. Blocks for a time that grows with the number of versions."""
         kinds = self._local_files.kinds_by_version(path)
         cached = complete_versions(path, kinds)
-        versions = {*cached, *peer_versions}.difference(hidden)
-        newest = latest_of(versions)
         # A version counts as known even if only its go.mod is cached, because a build may already require it.
         highest_seen = self._store.highest_version(path)
-        known = {*kinds, *peer_versions, *([highest_seen] if highest_seen else [])}.difference(hidden)
-        return _Deliverable(known, versions, newest, latest_of(known), newest in cached, format_list(versions))
+        seen = {*kinds, *peer_versions, *([highest_seen] if highest_seen else [])}
+        stored = self._store.versions(path) if self._store.rules.covers(path) else []  # `kinds` omits denied ones
+        denied = self._denied(path, seen.union(held.version for held in stored))
+        versions = {*cached, *peer_versions}.difference(hidden, denied)
+        newest, known = latest_of(versions), seen.difference(hidden, denied)
+        listed = format_list(versions)
+        return _Deliverable(known, versions, newest, latest_of(known), newest in cached, listed, denied)
 
     def _cached_query(
         self, path: str, query_key: str, held: Collection[str], tried: list[SourceError]
@@ -352,6 +413,8 @@ class VersionLists:
         if saved is None:
             raise FetchFailed(_name(path, query_key), failure_verdict(tried), tried)
         version = parse_info(saved.body).version
+        if denied := self._denied(path, [version]):
+            raise self._all_denied(path, query_key, denied)
         if version not in held:
             hint = f"{_strip_prefix(query_key)} last resolved to {version}, which is not cached"
             raise FetchFailed(_name(path, query_key), _missing_newest_verdict(tried), tried, hint)

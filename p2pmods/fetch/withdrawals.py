@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
-from p2pmods.errors import StoreError
+from p2pmods.errors import Refused, StoreError
 from p2pmods.gomod.module import FileKey, FileKind
+from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.store.index.marks_refusals_alarms import UPSTREAM_STATES, MarkState
 from p2pmods.trust.evidence import SourceKind
 from p2pmods.upstream.errors import MalwareRefusal
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from p2pmods.alarms.raising import Alarms
+    from p2pmods.errors import Denied
     from p2pmods.fetch.recent_projects import Projects
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.write_behind import WriteBehind
@@ -29,6 +31,11 @@ if TYPE_CHECKING:
     from p2pmods.upstream.errors import PolicyRefusal
 
 log = structlog.get_logger()
+
+
+def denied_failure(name: str, error: Denied) -> FetchFailed:
+    """Return the failure of the request `name`, which the node's own rules refuse."""
+    return FetchFailed(name, FailureVerdict.REFUSED, [Refused("reason", error.reason)], error.summary, error.advice)
 
 
 class Withdrawals:

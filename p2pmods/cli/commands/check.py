@@ -2,13 +2,13 @@
 
 The `go` command itself decides: it loads the packages with an empty module cache, through a proxy that serves only
 files on this machine. If there is no `go` command or no package to load, the project is ready when every file in its
-go.sum is cached.
+go.sum is cached. In either case, it is not ready if it needs a version that the node refuses to serve.
 """
 
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.cli.client.control_api import find_node
@@ -24,6 +24,7 @@ from p2pmods.cli.terminal.module_counts import count_files, count_parts, counted
 from p2pmods.cli.terminal.output import FailureLine, echo, echo_json, plural, table
 from p2pmods.config.load import load_private
 from p2pmods.config.machine_labels import read_names, unambiguous_names
+from p2pmods.config.rules import Rules
 from p2pmods.errors import UserError, printable
 from p2pmods.gocmd.project import find_go_files
 from p2pmods.gocmd.run_go import find_go
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
     from p2pmods.gocmd.project import GoFiles
     from p2pmods.reports.cli_json_output import CheckReport
+    from p2pmods.reports.modules import DeniedVersion
 
 EXIT_READY: Final = 0
 EXIT_NOT_READY: Final = 1
@@ -65,6 +67,7 @@ class BuildVerdict:
     - `needs_network` is set if being online would help such a build, because `go` requested a version list or a
       checksum record that is not cached.
     - `fallback_reason` explains why go.sum decided instead of `go`, if it did.
+    - `denied` are the versions that the build needs and that the node refuses to serve.
     """
 
     builds: bool
@@ -74,6 +77,7 @@ class BuildVerdict:
     go_errors: tuple[str, ...] = ()
     needs_network: bool = False
     fallback_reason: str = ""
+    denied: tuple[DeniedVersion, ...] = ()
 
 
 def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
@@ -93,6 +97,7 @@ def check(directory: Path, data: Path | None, *, as_json: bool) -> int:
             "here": verdict.states["here"],
             "peer": verdict.states["peer"],
             "nowhere": verdict.states["nowhere"],
+            "denied": list(verdict.denied),
             "holders": verdict.holders,
             "toolchain": None if name is None else {"name": name, "file": str(file)},
             "builds": verdict.builds,
@@ -124,15 +129,44 @@ def _check_with_go(files: GoFiles, directory: Path, data: Path) -> BuildVerdict 
             loader.link_unpacked(cache, (module for module, has_zip in project.sums.modules if has_zip))
         loaded = loader.load_project(directory)
     if loaded.is_complete:
-        return _ready_verdict(loaded, proxy.served) if loaded.packages else None
+        if not loaded.packages:
+            return None
+        ready = _ready_verdict(loaded, proxy.served)
+        return _with_denied(ready, _find_denied(data, ready.required, files))
     missing = [key for key in proxy.missing if key.kind is not FileKind.INFO]
     if not missing:
         states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
         return BuildVerdict(False, RequiredFiles((), None, None), states, None, loaded.go_errors, proxy.missed_lookup)
     # `go` stops at the first missing go.mod or zip, so use go.sum to find the other required files.
     required = _required_files(dict.fromkeys([*proxy.served, *missing, *listed_files(project.sums)]))
-    states, holders = _locate_files(data, required, files)
-    return BuildVerdict(False, required, states, holders)
+    states, holders, denied = _locate_files(data, required, files)
+    # A go.sum also lists zips that a build does not need, so it does not matter if those are denied.
+    needed = {*map(str, project.selected), *(str(key.module) for key in missing if key.kind is FileKind.ZIP)}
+    denied = [item for item in denied if f"{item['module']}@{item['version']}" in needed]
+    return _with_denied(BuildVerdict(False, required, states, holders), denied)
+
+
+def _with_denied(verdict: BuildVerdict, denied: list[DeniedVersion]) -> BuildVerdict:
+    """Return `verdict`, changed to a failure if there are `denied` versions. Their zips count as `nowhere`."""
+    if not denied:
+        return verdict
+    names = dict.fromkeys(_file_name([item["module"], item["version"], FileKind.ZIP]) for item in denied)
+    states = {state: [name for name in listed if name not in names] for state, listed in verdict.states.items()}
+    states["nowhere"] += names
+    return replace(verdict, builds=False, states=states, denied=tuple(denied))
+
+
+def _find_denied(data: Path, required: RequiredFiles, files: GoFiles) -> list[DeniedVersion]:
+    """Return the versions whose zips the node refuses or, if it is not running, that its rules deny."""
+    if find_node(data) is not None:
+        return _locate_files(data, required, files)[2]
+    config = load_settings({"data": str(data)}, show_notices=False)
+    rules = Rules(config.deny, config.allow)
+    return [
+        {"module": key.module.path, "version": key.module.version, "reason": reason}
+        for key in required.all
+        if key.kind is FileKind.ZIP and (reason := rules.denial(key.module)) is not None
+    ]
 
 
 def _ready_verdict(loaded: LoadResult, served: Iterable[FileKey]) -> BuildVerdict:
@@ -153,27 +187,30 @@ def _required_files(keys: Iterable[FileKey]) -> RequiredFiles:
 def _check_with_go_sum(files: GoFiles, data: Path) -> BuildVerdict:
     """Decide without the `go` command, by requiring every file in go.sum to be cached."""
     required = find_required_files(files, os.environ)
-    states, holders = _locate_files(data, required, files)
+    states, holders, denied = _locate_files(data, required, files)
     why = "the project has no Go packages" if find_go(os.environ) else "the `go` command was not found"
-    return BuildVerdict(not states["peer"] and not states["nowhere"], required, states, holders, fallback_reason=why)
+    builds = not states["peer"] and not states["nowhere"]
+    return _with_denied(BuildVerdict(builds, required, states, holders, fallback_reason=why), denied)
 
 
 def _locate_files(
     data: Path, required: RequiredFiles, files: GoFiles
-) -> tuple[dict[str, list[str]], dict[str, list[str]] | None]:
+) -> tuple[dict[str, list[str]], dict[str, list[str]] | None, list[DeniedVersion]]:
     """Return the required files by state (`here`, `peer`, `nowhere`) in go.sum order, and the peers that have each.
 
-    The second result is None if no node is running.
+    The second result is None if no node is running. The third is that of `_find_denied`.
     """
     node = find_node(data)
     if node is None:
         here = _cached_on_disk(data, required.all)
         names = [str(key) for key in required.all]
         nowhere = [name for name in names if name not in here]
-        return {"here": [name for name in names if name in here], "peer": [], "nowhere": nowhere}, None
+        on_disk = {"here": [name for name in names if name in here], "peer": [], "nowhere": nowhere}
+        return on_disk, None, _find_denied(data, required, files)
     keys = [[key.module.path, key.module.version, key.kind.value] for key in required.all]
     states: dict[str, list[str]] = {"here": [], "peer": [], "nowhere": []}
     holders: dict[str, list[str]] = {}
+    denied: list[DeniedVersion] = []
     session = open_session(node, files.read().sums, "go.sum", load_private({"data": str(data)}, os.environ))
     try:
         for start in range(0, len(keys) or 1, FILES_PER_REQUEST):
@@ -183,9 +220,10 @@ def _locate_files(
             states["peer"] += map(_file_name, response["peer"])
             states["nowhere"] += map(_file_name, response["nowhere"])
             holders |= {_file_name(item): item[3] for item in response["peer"]}
+            denied += response.get("denied", [])  # An older node has no rules.
     finally:
         session.end()
-    return states, holders
+    return states, holders, denied
 
 
 def _file_name(item: Any) -> str:
@@ -212,6 +250,8 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
 
     `peer_names` maps node IDs to display names.
     """
+    if verdict.denied:
+        return _denied_lines(verdict)
     if verdict.go_errors:
         return _go_error_lines(verdict, directory)
     checked = "Checked every module in go.sum instead of only those that the build needs"
@@ -240,6 +280,20 @@ def format_verdict(verdict: BuildVerdict, directory: Path, peer_names: Mapping[s
             f"hint: start it with `{suggest('up')}`",
         ]
     return [*lines, *notes, _prefetch_hint(directory)]
+
+
+def _denied_lines(verdict: BuildVerdict) -> list[str]:
+    """Format the verdict for a project that needs denied versions, which no download can fix."""
+    denied, needs = verdict.denied, "may need" if verdict.fallback_reason else "needs"
+    lines: list[str] = [
+        FailureLine(f"Not ready to build: the project {needs} {plural(len(denied), 'denied version')}.")
+    ]
+    rows = [(f"{item['module']}@{item['version']}", item["reason"]) for item in denied[:MAX_SHOWN]]
+    lines += table([(printable(name, 500), printable(reason, 600)) for name, reason in rows], indent="  ")
+    if len(denied) > len(rows):
+        lines.append(f"  … and {len(denied) - len(rows):,} more (use --json to list all)")
+    command = suggest(f"run -- go get {printable(denied[0]['module'], 500)}@latest")
+    return [*lines, f"hint: switch to an allowed version, for example with `{command}`"]
 
 
 def _missing_text(required: RequiredFiles, missing: list[str]) -> str:
