@@ -182,6 +182,10 @@ class Candidates:
                 address, source, node_id, self._is_on_local_subnet(address.host), order, now, now
             )
 
+    def remove(self, address: Address) -> None:
+        """Forget a configured address, because its host name no longer resolves to it."""
+        self._entries.pop(DialAttempt(address, None), None)
+
     def _evict_to_fit(self, host: str, source: AddressSource, node_id: str | None) -> bool:
         """Return whether the quotas allow another address, dropping a failing one of the same source if necessary."""
         if source is AddressSource.CONFIGURED:

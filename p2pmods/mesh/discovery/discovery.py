@@ -1,8 +1,14 @@
-"""Finds other nodes by collecting addresses from all sources and dialing them."""
+"""Finds other nodes by collecting addresses from all sources and dialing them.
+
+A configured host name may stand for many nodes that come and go, as the name of a Kubernetes headless Service does.
+Stopping at the first node that responds would leave separate groups, or reach only this node itself. So a name is
+resolved regularly, and each of its addresses is a candidate of its own.
+"""
 
 from __future__ import annotations
 
 import ipaddress
+import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -15,7 +21,7 @@ from p2pmods.errors import P2pmodsError, PeerError
 from p2pmods.mesh.discovery.candidates import AddressSource, Candidates, DialAttempt
 from p2pmods.mesh.discovery.known_peers import MAX_MEMBERS, KnownPeer, KnownPeers, save_or_log
 from p2pmods.protocol.identity.records import Endpoint
-from p2pmods.upstream.net.dial import NameResolver
+from p2pmods.upstream.net.dial import interleaved
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -28,7 +34,10 @@ if TYPE_CHECKING:
 
 DIAL_TIMEOUT: Final = 5.0  # seconds for a connection and its handshake
 RESOLVE_TIMEOUT: Final = 10.0  # seconds
-MAX_RESOLVED: Final = 4  # IP addresses of one host name that are tried in turn
+MIN_RESOLVE_INTERVAL: Final = 1.0  # seconds between the first two queries for a host name; doubles after each query
+MAX_RESOLVE_INTERVAL: Final = 30.0  # seconds
+# IP addresses of one host name that are dialed. Every node picks the same ones, and meets the other nodes there.
+MAX_RESOLVED: Final = 16
 WARNING_DELAY: Final = 2.0  # seconds after the start; machines that are switched on together need a moment
 MIN_SAVE_INTERVAL: Final = 1.0  # seconds between the first two saves of known peers; doubles after each save
 # seconds
@@ -96,7 +105,6 @@ class Discovery:
         self._needs_no_dial = needs_no_dial
         self._sources = sources
         self._candidates = Candidates(node_id, needs_no_dial=needs_no_dial, entropy=entropy)
-        self._resolver = NameResolver()
         self._wake = trio.Event()
         self._network_changed = trio.Event()
         self._local_addresses: LocalAddresses | None = None
@@ -107,7 +115,8 @@ class Discovery:
         self._unsaved = trio.Event()
         self._failures = 0
         self._unreachable: dict[Address, str] = {}  # configured addresses whose last dial failed, with the reason
-        self._resolved: dict[Address, tuple[str, ...]] = {}  # the IP addresses of each configured address
+        # The IP addresses of each configured address.
+        self._resolved = {peer: (peer,) if _is_numeric(peer.host) else () for peer in sources.peers}
         self._warned: set[Address] = set()
         self._started_at = trio.current_time()
 
@@ -119,14 +128,15 @@ class Discovery:
         )
 
     def _is_connected(self, address: Address) -> bool:
-        """Return whether the node at a configured address is connected, whichever side dialed."""
-        addresses = {(host, address.port) for host in self._resolved.get(address, ())}
+        """Return whether a node at a configured address is connected, whichever side dialed."""
+        resolved = self._resolved[address]
+        addresses = {(item.host, item.port) for item in resolved}
         nodes = (
             node
             for node, endpoints in self._met.items()
             if any((endpoint.host, endpoint.port) in addresses for endpoint in endpoints)
         )
-        return self._candidates.leads_to_member(address) or any(map(self._needs_no_dial, nodes))
+        return any(map(self._candidates.leads_to_member, resolved)) or any(map(self._needs_no_dial, nodes))
 
     def on_network_changed(self, local_addresses: LocalAddresses) -> None:
         """Adopt this node's new addresses, and retry every candidate. Call this after a resume from sleep too."""
@@ -137,6 +147,7 @@ class Discovery:
         self._wake.set()
         self._local_addresses = local_addresses
         self._network_changed.set()
+        self._network_changed = trio.Event()
 
     def withdrawn(self, node_id: str) -> None:
         """Record that a node has withdrawn its mDNS announcement."""
@@ -148,12 +159,15 @@ class Discovery:
 
     def _add_permanent(self, now: float) -> None:
         """Add the configured and remembered addresses again, because failures may have dropped them."""
-        for address in self._sources.peers:
+        for address in self._configured_addresses():
             self._candidates.add(address, AddressSource.CONFIGURED, None, now=now)
         for member in self._remembered.values():
             for endpoint in member.endpoints:
                 address = Address(endpoint.host, endpoint.port)
                 self._candidates.add(address, AddressSource.REMEMBERED, member.node_id, now=now)
+
+    def _configured_addresses(self) -> list[Address]:
+        return [address for resolved in self._resolved.values() for address in resolved]
 
     def met(self, node_id: str, endpoints: Iterable[Endpoint] = ()) -> None:
         """Record that `node_id` is alive, as a link or the membership shows. `endpoints` come from its record."""
@@ -176,6 +190,9 @@ class Discovery:
                     nursery.start_soon(self._receive_hints, self._sources.hints)
                 if self._sources.dns_lookup is not None:
                     nursery.start_soon(self._query_dns, self._sources.dns_lookup)
+                for peer in self._resolved:
+                    if not _is_numeric(peer.host):
+                        nursery.start_soon(self._resolve_regularly, peer)
                 await self._dial_all(nursery)
         finally:
             self._save()
@@ -191,12 +208,38 @@ class Discovery:
     async def _query_dns(self, lookup: Callable[[LocalAddresses], Awaitable[tuple[Address, ...]]]) -> None:
         """Query DNS once after each network change."""
         while True:
-            await self._network_changed.wait()
-            self._network_changed = trio.Event()
+            network_changed = self._network_changed
             assert self._local_addresses is not None
             for address in await lookup(self._local_addresses):
                 self._candidates.add(address, AddressSource.DNS, None, now=trio.current_time())
             self._wake.set()
+            await network_changed.wait()
+
+    async def _resolve_regularly(self, peer: Address) -> None:
+        """Keep the candidates for a configured host name up to date. They outlast a failure of the DNS server."""
+        pause = MIN_RESOLVE_INTERVAL
+        while True:
+            network_changed = self._network_changed
+            with error_boundary("peer discovery", address=str(peer)):
+                try:
+                    self._set_resolved(peer, await _resolve(peer))
+                except OSError as error:
+                    self._failures += 1
+                    if not self._resolved[peer]:
+                        self._note_unreachable(peer, str(error))
+            with trio.move_on_after(pause):
+                await network_changed.wait()
+            pause = MIN_RESOLVE_INTERVAL if network_changed.is_set() else min(pause * 2, MAX_RESOLVE_INTERVAL)
+
+    def _set_resolved(self, peer: Address, addresses: tuple[Address, ...]) -> None:
+        previous, self._resolved[peer] = self._resolved[peer], addresses
+        if addresses != previous:
+            self._unreachable.pop(peer, None)
+        for address in set(previous).difference(self._configured_addresses()):
+            self._candidates.remove(address)
+        for address in addresses:
+            self._candidates.add(address, AddressSource.CONFIGURED, None, now=trio.current_time())
+        self._wake.set()
 
     async def _dial_all(self, nursery: trio.Nursery) -> None:
         while True:
@@ -217,21 +260,26 @@ class Discovery:
                 if attempt.expect is not None and _is_refusal(error):
                     self._candidates.note_reachable(attempt.expect)
                 self._candidates.failed(attempt, now=trio.current_time())
-                self._note_unreachable(attempt.address, _describe_dial_error(error))
+                reason = _describe_dial_error(error)
+                log.debug("dial failed", address=str(attempt.address), reason=reason)
+                for peer in self._peers_at(attempt.address):
+                    self._note_unreachable(peer, reason)
             else:
                 self._candidates.succeeded(attempt, node_id, now=trio.current_time())
-                self._unreachable.pop(attempt.address, None)
-                self._warned.discard(attempt.address)
+                for peer in self._peers_at(attempt.address):
+                    self._unreachable.pop(peer, None)
+                    self._warned.discard(peer)
                 self.met(node_id, _as_endpoints(address))
         if boundary.internal_error is not None:
             self._candidates.failed(attempt, now=trio.current_time())
         self._wake.set()
 
+    def _peers_at(self, address: Address) -> list[Address]:
+        """Return the configured addresses that stand for an IP address."""
+        return [peer for peer, resolved in self._resolved.items() if address in resolved]
+
     def _note_unreachable(self, address: Address, reason: str) -> None:
-        """Log a failed dial, and warn once if the address was configured."""
-        log.debug("dial failed", address=str(address), reason=reason)
-        if address not in self._sources.peers:
-            return
+        """Record that a configured address failed, and warn once."""
         self._unreachable[address] = reason
         is_due = address not in self._warned and trio.current_time() >= self._started_at + WARNING_DELAY
         if is_due and not self._is_connected(address):
@@ -244,25 +292,14 @@ class Discovery:
 
     async def _resolve_and_dial(self, attempt: DialAttempt) -> tuple[str, Address]:
         """Dial a candidate, and return the node's ID and resolved address. Raise the dial's error or TooSlowError."""
-        hosts = await self._resolve(attempt.address.host)
-        if attempt.address in self._sources.peers:
-            self._resolved[attempt.address] = hosts
         failure: Exception = OSError("no such host")
-        for host in hosts[:MAX_RESOLVED]:
-            address = Address(host, attempt.address.port)
+        for address in await _resolve(attempt.address):
             try:
                 with trio.fail_after(DIAL_TIMEOUT):
                     return await self._dial(address, attempt.expect), address
             except (OSError, P2pmodsError, trio.TooSlowError) as error:
                 failure = error
         raise failure
-
-    async def _resolve(self, host: str) -> tuple[str, ...]:
-        try:
-            return (str(ipaddress.ip_address(host)),)
-        except ValueError:
-            with trio.fail_after(RESOLVE_TIMEOUT):
-                return await self._resolver.resolve(host)
 
     async def _save_regularly(self) -> None:
         """Save new peers. The first is saved immediately, so that a node that is killed early can find it again."""
@@ -282,6 +319,25 @@ class Discovery:
         save_or_log(self._sources.remembered, [*met, *others])
         self._is_saved = True
         self._unsaved = trio.Event()
+
+
+def _is_numeric(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+async def _resolve(address: Address) -> tuple[Address, ...]:
+    """Return up to MAX_RESOLVED IP addresses, which do not depend on the order of the answer. Raises OSError."""
+    if _is_numeric(address.host):
+        return (Address(str(ipaddress.ip_address(address.host)), address.port),)
+    with trio.move_on_after(RESOLVE_TIMEOUT):
+        found = await trio.socket.getaddrinfo(address.host, None, type=socket.SOCK_STREAM)
+        hosts = interleaved(sorted(str(entry[4][0]) for entry in found))
+        return tuple(Address(host, address.port) for host in hosts[:MAX_RESOLVED])
+    raise OSError(f"DNS lookup timed out after {RESOLVE_TIMEOUT:.0f} s")
 
 
 def _is_refusal(error: Exception) -> bool:

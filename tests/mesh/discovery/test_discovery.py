@@ -98,11 +98,35 @@ async def test_host_name_is_tried_at_all_its_addresses(autojump_clock: trio.test
     assert network.members == {BOB}
 
 
-async def test_addresses_of_one_host_name_are_limited(autojump_clock: trio.testing.MockClock) -> None:
-    trio.socket.set_custom_hostname_resolver(Resolver(*(f"10.0.1.{n}" for n in range(16))))
-    network = Network({})
-    await run_for(0.5, network.discovery(BY_NAME))
-    assert len(network.dialed) == 4
+async def test_all_nodes_dial_the_same_few_addresses_of_a_host_name(autojump_clock: trio.testing.MockClock) -> None:
+    hosts, dialed = [f"10.0.1.{n}" for n in range(200)], []
+    for answer in (hosts, hosts[::-1]):
+        trio.socket.set_custom_hostname_resolver(Resolver(*answer))
+        network = Network({})
+        await run_for(60, network.discovery(BY_NAME))
+        dialed.append({address for _, address in network.dialed})
+    assert dialed[0] == dialed[1]
+    assert len(dialed[0]) == 16
+
+
+async def test_host_name_connects_every_node_that_it_comes_to_list(autojump_clock: trio.testing.MockClock) -> None:
+    resolver = Resolver()
+    trio.socket.set_custom_hostname_resolver(resolver)
+    network = Network({at("10.0.0.1:4000"): ANN, BOB_ADDRESS: BOB, at("10.0.0.3:4000"): EVE})
+    discovery = network.discovery(BY_NAME)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(discovery.run, LOCAL)
+        await trio.sleep(60)
+        assert len(discovery.statistics().unreachable) == 1
+        for hosts, members in [("1", set()), ("129", {BOB}), ("123", {BOB, EVE})]:  # Nothing listens at 9.
+            resolver.addresses = tuple(f"10.0.0.{host}" for host in hosts)
+            await trio.sleep(45)
+            assert network.members == members
+            assert discovery.statistics().unreachable == ()
+        network.dialed.clear()
+        await trio.sleep(300)
+        assert network.dialed == []
+        nursery.cancel_scope.cancel()
 
 
 async def test_resolver_timeout_is_a_failure(autojump_clock: trio.testing.MockClock) -> None:
