@@ -244,21 +244,29 @@ def export(flags: Flags, directory: Path, targets: tuple[str, ...]) -> int:
 
 
 @app.command(name="import")
-@click.argument("directory", metavar="DIR", type=Path, shell_complete=complete_files)
+@click.argument("source", metavar="SOURCE", shell_complete=complete_files)
+@click.option(
+    "--trust-private",
+    is_flag=True,
+    help="Accept private modules without verification, and serve them as if they were published on this node.",
+)
 @with_settings
-def import_(flags: Flags, directory: Path) -> int:
-    """Import modules from a directory or USB drive.
+def import_(flags: Flags, source: str, trust_private: bool) -> int:
+    """Import modules from a directory, a USB drive or a bucket.
 
-    DIR is the result of `p2pmods export`, or a copy of $GOMODCACHE/cache/download. Files that contradict the
-    checksum database are rejected. A file that cannot be verified is served only to builds whose go.sum lists its
-    hash.
+    SOURCE is a directory or a bucket URL that `p2pmods export`, a seed or Athens wrote, or a copy of
+    $GOMODCACHE/cache/download. Files that contradict the checksum database are rejected. A file that cannot be
+    verified is served only to builds whose go.sum lists its hash.
+
+    List your private modules in GOPRIVATE first, because all other paths are looked up in the checksum database.
 
     Examples:
       p2pmods import /media/usb
+      p2pmods import s3://athens --trust-private
     """
-    from p2pmods.cli.commands.import_ import import_directory
+    from p2pmods.cli.commands.import_ import import_modules
 
-    return import_directory(flags, directory)
+    return import_modules(flags, source, trusts_private=trust_private)
 
 
 @app.command()

@@ -3,6 +3,9 @@
 The directory is laid out like a module proxy, and its copy of the checksum database verifies most files. A private
 version is accepted if its manifest was signed by nodes in the `signers` setting. Any other file is stored as
 *pinned*: it is served only to commands whose go.sum lists its hash. Pinning does not protect a file from eviction.
+
+Private modules from another proxy's storage have no manifests, and may exist nowhere else. If the user vouches for
+the source, they are published on this node, which then signs them and never evicts them.
 """
 
 from __future__ import annotations
@@ -15,8 +18,18 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.errors import MalformedData, Poisoned, SourceError, StoreError, SumdbError, Tombstoned
-from p2pmods.gomod.info import format_info, parse_info, version_and_time
+from p2pmods.control.publishing import NotPublishable, VersionConflict
+from p2pmods.errors import (
+    MalformedData,
+    NotFound,
+    Poisoned,
+    SourceError,
+    StoreError,
+    SumdbError,
+    Tombstoned,
+    ZipRefused,
+)
+from p2pmods.gomod.info import format_info, parse_info, synthesize_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.ingest.spool import Spool
@@ -30,16 +43,19 @@ from p2pmods.upstream.limits import RESOURCE_KINDS, ResourceKind
 from p2pmods.upstream.sink import BytesSink
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
+    from p2pmods.control.publishing import Publisher
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.ingest.ingester import Ingester
     from p2pmods.ingest.private_module_verifier import ManifestVerifier
     from p2pmods.ingest.prover import Prover
     from p2pmods.ingest.write_behind import WriteBehind
+    from p2pmods.reports.modules import ImportPlanReport
     from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import SumdbClient
+    from p2pmods.upstream.sink import Sink
 
 MAX_CONCURRENT_MODULES: Final = 4  # more would only make the drive seek
 _IMPORT_ORDER: Final = (FileKind.MOD, FileKind.ZIP, FileKind.INFO)
@@ -53,7 +69,23 @@ class ImportOutcome(StrEnum):
     HELD = "held"
     # it is served only to commands whose go.sum lists its hash
     PINNED = "pinned"
+    # it is private, and the user vouched for it
+    PUBLISHED = "published"
     REFUSED = "refused"
+
+
+@dataclass(frozen=True, slots=True)
+class ImportJob:
+    """The directory to read. `source` names the place that its files came from, which may be the directory itself."""
+
+    directory: Path
+    source: str
+    trusts_private: bool
+
+    async def read(self, key: FileKey, sink: Sink) -> None:
+        """Write a file to `sink`. Raises SourceError."""
+        url = self.directory.as_uri()
+        await fetch_from_directory(url, key.url_path, RESOURCE_KINDS[key.kind], sink, follow_links=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,16 +99,22 @@ class ImportResult:
 
 
 class DirectorySumdb:
-    """A `SumdbSource` that reads the copy of the checksum database in a directory."""
+    """A `SumdbSource` that reads the copy of the checksum database in a directory.
+
+    `missing` collects the paths of the files that were not there.
+    """
 
     def __init__(self, url: str) -> None:
         self._url = url
+        self.missing: set[str] = set()
 
     async def fetch_sumdb(self, name: str, endpoint: str, *, url: str | None = None) -> bytes:
-        sink = BytesSink()
-        await fetch_from_directory(
-            self._url, f"sumdb/{name}/{endpoint}", ResourceKind.SUMDB, sink, follow_links=False
-        )
+        sink, path = BytesSink(), f"sumdb/{name}/{endpoint}"
+        try:
+            await fetch_from_directory(self._url, path, ResourceKind.SUMDB, sink, follow_links=False)
+        except NotFound:
+            self.missing.add(path)
+            raise
         return sink.getvalue()
 
 
@@ -91,7 +129,12 @@ class Importer:
         sumdb: SumdbClient,
         manifests: ManifestVerifier,
         write_behind: WriteBehind,
+        *,
+        publisher: Publisher,
+        is_private: Callable[[str], bool],
     ) -> None:
+        self._publisher = publisher
+        self._is_private = is_private
         self._store = store
         self._ingester = ingester
         self._prover = prover
@@ -99,19 +142,34 @@ class Importer:
         self._manifests = manifests
         self._write_behind = write_behind
 
-    async def import_files(self, directory: Path, keys: Sequence[FileKey]) -> list[ImportResult]:
+    async def plan(self, job: ImportJob, keys: Sequence[FileKey]) -> ImportPlanReport:
+        """Verify the checksum records that the directory has so far, and return what else it must contain."""
+        database = DirectorySumdb(job.directory.as_uri())
+        log = RemoteLog(self._sumdb.name, database)
+        missing = [key for key in keys if not self._refusal(key) and not self._is_held(key)]
+        for module in {key.module for key in missing if self._prover.needs_proof(key)}:
+            with suppress(SourceError, SumdbError):
+                await self._sumdb.prove_from(module, log)
+        private = {key.module for key in missing if self._is_private(key.module.path)}
+        return {
+            "files": [str(key) for key in keys if key in missing or key.module in private],
+            "private": [str(key) for key in keys if key.module in private],
+            "names": sorted(database.missing),
+        }
+
+    async def import_files(self, job: ImportJob, keys: Sequence[FileKey]) -> list[ImportResult]:
         """Import the files and return once they are on disk. A file that fails does not affect the others."""
         by_module: dict[ModuleVersion, list[FileKey]] = {}
         for key in sorted(keys, key=lambda key: _IMPORT_ORDER.index(key.kind)):
             by_module.setdefault(key.module, []).append(key)
-        log = RemoteLog(self._sumdb.name, DirectorySumdb(directory.as_uri()))
+        log = RemoteLog(self._sumdb.name, DirectorySumdb(job.directory.as_uri()))
         limiter = trio.CapacityLimiter(MAX_CONCURRENT_MODULES)
         results: list[ImportResult] = []
 
         async def import_one(module: ModuleVersion, keys: list[FileKey]) -> None:
             async with limiter:
                 with using_reserved_space():
-                    results.extend(await self._import_module(directory, log, module, keys))
+                    results.extend(await self._import_module(job, log, module, keys))
 
         async with trio.open_nursery() as nursery:
             for module, module_keys in by_module.items():
@@ -120,22 +178,59 @@ class Importer:
         return await trio.to_thread.run_sync(lambda: list(map(self._confirm_stored, results)))
 
     async def _import_module(
-        self, directory: Path, log: RemoteLog, module: ModuleVersion, keys: list[FileKey]
+        self, job: ImportJob, log: RemoteLog, module: ModuleVersion, keys: list[FileKey]
     ) -> list[ImportResult]:
-        try:
-            self._store.check_allowed(module)
-        except (Poisoned, Tombstoned) as error:
-            return [ImportResult(key, ImportOutcome.REFUSED, reason=str(error)) for key in keys]
+        refused = [result for key in keys if (result := self._refusal(key))]
+        keys = [key for key in keys if all(key != result.key for result in refused)]
         missing = [key for key in keys if not self._is_held(key)]
+        if await self._may_publish(job, module, keys):
+            return refused + await self._publish(job, module, keys)
         if any(map(self._prover.needs_proof, missing)):
             # Ignore errors: if the directory lacks the record, `_ingest` looks it up upstream.
             with suppress(SourceError, SumdbError):
                 await self._sumdb.prove_from(module, log)
         held = [ImportResult(key, ImportOutcome.HELD) for key in keys if key not in missing]
-        return held + [
-            await self._import_file(directory, key)
+        imported = [
+            await self._import_file(job, key)
             for key in missing
             if key.kind is not FileKind.INFO or self._has_mod(module)
+        ]
+        return refused + held + imported
+
+    def _refusal(self, key: FileKey) -> ImportResult | None:
+        """Return the result for a blocked file. A denied version's metadata is not blocked, only its zip."""
+        try:
+            self._store.check_allowed(key)
+        except (Poisoned, Tombstoned) as error:
+            return ImportResult(key, ImportOutcome.REFUSED, reason=str(error))
+        return None
+
+    async def _may_publish(self, job: ImportJob, module: ModuleVersion, keys: list[FileKey]) -> bool:
+        """Report whether this is a complete private version that only the user's trust can admit."""
+        return (
+            job.trusts_private
+            and self._is_private(module.path)
+            and {FileKind.MOD, FileKind.ZIP} <= {key.kind for key in keys}
+            and await self._signed_hash(job.directory, FileKey(module, FileKind.ZIP)) is None
+        )
+
+    async def _publish(self, job: ImportJob, module: ModuleVersion, keys: list[FileKey]) -> list[ImportResult]:
+        mod, info_text, info = BytesSink(), BytesSink(), synthesize_info(module)
+        with suppress(SourceError, MalformedData):
+            await job.read(FileKey(module, FileKind.INFO), info_text)
+            info = version_and_time(parse_info(info_text.getvalue()))
+        try:
+            await job.read(FileKey(module, FileKind.MOD), mod)
+            content = self._store.temp()
+            try:
+                await job.read(FileKey(module, FileKind.ZIP), content)
+                published = await self._publisher.adopt(module, content, mod.getvalue(), info, job.source)
+            finally:
+                content.discard()
+        except (SourceError, StoreError, MalformedData, ZipRefused, NotPublishable, VersionConflict) as error:
+            return [ImportResult(key, ImportOutcome.REFUSED, reason=_reason(error)) for key in keys]
+        return [
+            ImportResult(key, ImportOutcome.PUBLISHED if published.is_new else ImportOutcome.HELD) for key in keys
         ]
 
     def _has_mod(self, module: ModuleVersion) -> bool:
@@ -155,19 +250,16 @@ class Importer:
             return False
         return held is not None and (held.proven or key.kind is FileKind.INFO)
 
-    async def _import_file(self, directory: Path, key: FileKey) -> ImportResult:
+    async def _import_file(self, job: ImportJob, key: FileKey) -> ImportResult:
         spool = Spool(self._store.temp)
-        source = Source(SourceKind.IMPORT, str(directory), time.time())
+        source = Source(SourceKind.IMPORT, job.source, time.time())
         try:
-            await fetch_from_directory(
-                directory.as_uri(), key.url_path, RESOURCE_KINDS[key.kind], spool, follow_links=False
-            )
+            await job.read(key, spool)
             size = spool.size
-            return ImportResult(key, await self._ingest(directory, key, spool, source), size)
+            return ImportResult(key, await self._ingest(job.directory, key, spool, source), size)
         except (SourceError, StoreError, MalformedData) as error:
             spool.discard()
-            reason = error.reason if isinstance(error, SourceError) else str(error)
-            return ImportResult(key, ImportOutcome.REFUSED, reason=reason)
+            return ImportResult(key, ImportOutcome.REFUSED, reason=_reason(error))
 
     async def _ingest(self, directory: Path, key: FileKey, spool: Spool, source: Source) -> ImportOutcome:
         content = spool.content()
@@ -207,3 +299,8 @@ class Importer:
         return ImportResult(
             result.key, ImportOutcome.REFUSED, reason=self._store.check_disk() or "failed to write it to disk"
         )
+
+
+def _reason(error: Exception) -> str:
+    """Return the cause of an error, without its source or a hint that is meant for another command."""
+    return error.reason if isinstance(error, SourceError) else str(error).partition("\nhint: ")[0]

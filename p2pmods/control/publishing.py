@@ -30,7 +30,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import is_toolchain
 from p2pmods.gomod.zipcheck import module_of_zip
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
-from p2pmods.ingest.private_module_verifier import open_content, read_go_mod
+from p2pmods.ingest.private_module_verifier import mod_h1_from_zip, open_content, read_go_mod
 from p2pmods.trust.evidence import Source, SourceKind
 from p2pmods.trust.file_verification import CheckedFile, NeedsProof, admit, check_info, check_mod, check_zip
 from p2pmods.trust.manifest import Manifest
@@ -116,9 +116,22 @@ class Publisher:
         """
         at = at or time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         checked_files = await trio.to_thread.run_sync(_check, content, at, mod_h1, limiter=self._single_thread)
-        module = checked_files.zip.key.module
         if self._prover.needs_proof(checked_files.zip.key):
-            await self._fetch_record(module, may_look_up=is_public)
+            await self._fetch_record(checked_files.zip.key.module, may_look_up=is_public)
+        return await self._store_version(checked_files, content, publisher)
+
+    async def adopt(self, module: ModuleVersion, content: TempFile, mod: bytes, info: Info, origin: str) -> Published:
+        """Publish a private version that another proxy has served, with that proxy's `.mod` and `.info`.
+
+        Unlike a new version, it may lack a go.mod file or be `+incompatible`. Raises like `publish`.
+        """
+        checked_files = await trio.to_thread.run_sync(
+            _check_adopted, module, content, mod, format_info(info), limiter=self._single_thread
+        )
+        return await self._store_version(checked_files, content, origin)
+
+    async def _store_version(self, checked_files: _VersionFiles, content: TempFile, publisher: str) -> Published:
+        module = checked_files.zip.key.module
         source = Source(SourceKind.PUBLISHED, publisher, time.time())
         files = [
             self._admit(checked, source) for checked in (checked_files.zip, checked_files.mod, checked_files.info)
@@ -251,3 +264,12 @@ def _check(content: TempFile, at: str, mod_h1: str | None) -> _VersionFiles:
         mod_text,
         info_text,
     )
+
+
+def _check_adopted(module: ModuleVersion, content: TempFile, mod_text: bytes, info_text: bytes) -> _VersionFiles:
+    """Check a version's existing files. Blocks, and raises like `_check`."""
+    checked = check_zip(FileKey(module, FileKind.ZIP), content.size, content.pread, untrusted=True)
+    mod = check_mod(FileKey(module, FileKind.MOD), mod_text)
+    if mod_h1_from_zip(module, open_content(content)) not in (None, mod.h1):
+        raise NotPublishable("the go.mod file in the zip differs from the one next to it")
+    return _VersionFiles(checked, mod, check_info(FileKey(module, FileKind.INFO), info_text), mod_text, info_text)

@@ -81,12 +81,20 @@ def build_control(
     )
     upstream.client.on_offline(lambda: log.info(commands.outage()))
     private_modules = None if fetch.peers is None else fetch.peers.private_modules
+    publisher = Publisher(store, ingest.module_cache, fetch.fetcher, ingest.prover, ingest.manifests, private_modules)
     return ControlParts(
         commands=commands,
         file_commands=file_commands,
-        importer=Importer(store, ingest.ingester, ingest.prover, sumdb.client, ingest.manifests, ingest.write_behind),
-        publisher=Publisher(
-            store, ingest.module_cache, fetch.fetcher, ingest.prover, ingest.manifests, private_modules
+        importer=Importer(
+            store,
+            ingest.ingester,
+            ingest.prover,
+            sumdb.client,
+            ingest.manifests,
+            ingest.write_behind,
+            publisher=publisher,
+            is_private=core.privacy.no_sumdb.matches,
         ),
+        publisher=publisher,
         go_sessions=go_sessions,
     )

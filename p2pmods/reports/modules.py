@@ -182,6 +182,14 @@ class ImportReport(TypedDict):
     files: list[tuple[str, str, int, str]]  # name, outcome, size, and the reason for a refusal
 
 
+class ImportPlanReport(TypedDict):
+    """The response to `POST import-plan`: what the directory must contain before `POST import`."""
+
+    files: list[str]  # the names of the files that the node lacks
+    private: list[str]  # those among them that only a signed manifest can verify
+    names: list[str]  # the paths of the checksum database's files that the node looked for in vain
+
+
 class ProveReport(TypedDict):
     """The response to `POST prove`."""
 

@@ -13,6 +13,8 @@ from p2pmods.api.sessions import Access
 from p2pmods.concurrency.request_context import offline_command
 from p2pmods.control.commands import MAX_MODULES, BadRequest, parse_body, parse_modules
 from p2pmods.control.get_and_check import parse_file_key
+from p2pmods.control.importing import ImportJob
+from p2pmods.errors import printable
 from p2pmods.httpd.message import Response
 from p2pmods.upstream.proxy.client_env import parse_environ
 
@@ -28,7 +30,7 @@ if TYPE_CHECKING:
     from p2pmods.control.importing import Importer
     from p2pmods.gomod.module import FileKey
     from p2pmods.httpd.message import Request
-    from p2pmods.reports.modules import ImportReport, LocationsReport, ProveReport
+    from p2pmods.reports.modules import ImportPlanReport, ImportReport, LocationsReport, ProveReport
     from p2pmods.reports.sessions import CompiledCounts
 
 MAX_IMPORT_FILES: Final = 1000  # in one request, because all of them are read before the response
@@ -66,6 +68,7 @@ class FileEndpoints:
             Endpoint("POST", "take", self._skip_cached),
             Endpoint("POST", "fetch", self._fetch),
             Endpoint("POST", "import", self._import),
+            Endpoint("POST", "import-plan", self._plan_import),
             Endpoint("POST", "compiled", self._download_packages),
         ]
 
@@ -113,15 +116,14 @@ class FileEndpoints:
 
     async def _import(self, request: Request, _rest: str) -> ImportReport:
         body = parse_body(request.body)
-        directory, files = body.get("directory"), body.get("files")
-        keys = (
-            list(map(parse_file_key, files)) if isinstance(files, list) and len(files) <= MAX_IMPORT_FILES else [None]
-        )
-        if not isinstance(directory, str) or not Path(directory).is_absolute() or None in keys:
-            raise BadRequest(f'invalid request: "directory" must be an absolute path, and "files" {_FILE_LIST}')
         with offline_command(body.get("offline") is True):
-            results = await self._importer.import_files(Path(directory), [key for key in keys if key is not None])
+            results = await self._importer.import_files(*_parse_import(body))
         return {"files": [(str(result.key), result.outcome.value, result.size, result.reason) for result in results]}
+
+    async def _plan_import(self, request: Request, _rest: str) -> ImportPlanReport:
+        body = parse_body(request.body)
+        with offline_command(body.get("offline") is True):
+            return await self._importer.plan(*_parse_import(body))
 
     async def _download_packages(self, request: Request, _rest: str) -> CompiledCounts:
         body = parse_body(request.body)
@@ -133,3 +135,13 @@ class FileEndpoints:
         except ValueError as error:
             raise BadRequest(str(error)) from error
         return await self._build_watcher.download_packages(go, directory, environ)
+
+
+def _parse_import(body: dict[str, Any]) -> tuple[ImportJob, list[FileKey]]:
+    directory, files = body.get("directory"), body.get("files")
+    keys = list(map(parse_file_key, files)) if isinstance(files, list) and len(files) <= MAX_IMPORT_FILES else [None]
+    if not isinstance(directory, str) or not Path(directory).is_absolute() or None in keys:
+        raise BadRequest(f'invalid request: "directory" must be an absolute path, and "files" {_FILE_LIST}')
+    source = printable(str(body.get("source", directory)), 500)
+    job = ImportJob(Path(directory), source, trusts_private=body.get("trust_private") is True)
+    return job, [key for key in keys if key is not None]

@@ -1,97 +1,142 @@
-"""`p2pmods import DIR`: import the modules in a directory. The node verifies each as it would one from a peer."""
+"""`p2pmods import SOURCE`: import the modules in a directory or a bucket.
+
+The node verifies each as it would one from a peer. The source is listed and imported in batches, so neither memory
+nor temporary disk space grows with its size.
+"""
 
 from __future__ import annotations
 
 import os
-from itertools import groupby
+from collections import Counter
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Final
 
-from p2pmods.cli.client.limits import LIMITS
+import trio
+
 from p2pmods.cli.client.node_lease import leased_node
+from p2pmods.cli.client.sessions import open_session
 from p2pmods.cli.commands.get import EXIT_FAILURE, print_failures
-from p2pmods.cli.modules.proxy_tree import ProxyTree
-from p2pmods.cli.terminal.module_counts import count_parts, count_text, counted_files, join_with_and
-from p2pmods.cli.terminal.output import echo, size
-from p2pmods.cli.terminal.progress import progress
-from p2pmods.config.load import load_offline
+from p2pmods.cli.modules.import_batch import import_batch
+from p2pmods.cli.modules.import_sources import open_source
+from p2pmods.cli.terminal.module_counts import counted_files, join_with_and
+from p2pmods.cli.terminal.output import echo, plural, size
+from p2pmods.cli.terminal.progress import live_text
+from p2pmods.config.load import load_offline, load_private
 from p2pmods.errors import UserError, printable
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-    from pathlib import Path
+    from collections.abc import AsyncGenerator, Mapping, Sequence
 
-    from p2pmods.gomod.module import FileKey
+    from p2pmods.cli.client.control_api import RunningNode
+    from p2pmods.cli.modules.import_batch import FileResult
+    from p2pmods.cli.modules.import_sources import ImportSource, SourceFile
 
 BATCH_SIZE: Final = 50  # Files per request and progress update. A batch grows to keep a version's files together.
+BATCH_BYTES: Final = 256 << 20  # A batch also ends once it is this large.
+MAX_FAILURES: Final = 1000  # Rejected files whose reasons are kept. The summary counts all of them.
+MAX_PATHS_SHOWN: Final = 5
 
 
-def import_directory(flags: Mapping[str, object], directory: Path) -> int:
-    """Import every module file in `directory`, continuing past rejected files. Return 1 if any was rejected."""
-    tree = ProxyTree(directory)
-    keys = tree.module_files()
-    if not keys:
-        raise UserError(
-            f"no modules found in {printable(str(directory), 500)}"
-            f"\nhint: specify a directory that `{suggest('export')}` wrote"
-        )
-    outcomes: dict[str, str] = {}
-    refused: dict[str, str] = {}
-    imported_bytes = 0
-    with leased_node(flags) as node, progress("importing", keys) as step:
-        for batch in _batches(keys):
-            body = {
-                "directory": str(tree.root),
-                "files": [[key.module.path, key.module.version, key.kind.value] for key in batch],
-                "offline": load_offline(flags, os.environ),
-            }
-            for name, outcome, length, reason in node.post("import", body, timeout=LIMITS.upload_timeout)["files"]:
-                outcomes[name] = outcome
-                imported_bytes += length if outcome == "taken" else 0
-                if reason:
-                    refused[name] = reason
-            if refused and not tree.is_readable():
-                path = printable(str(directory), 500)
-                raise UserError(
-                    f"cannot read {path}: it disappeared during the import"
-                    "\nhint: reconnect the disk and run the command again (modules already imported are kept)"
-                )
-            for key in batch:
-                step(key)
-    for line in _summary(outcomes, imported_bytes):
+def import_modules(flags: Mapping[str, object], location: str, *, trusts_private: bool) -> int:
+    """Import every module file at `location`, continuing past rejected files. Return 1 if any was rejected."""
+    source, totals = open_source(location), Totals()
+    private = load_private(flags, os.environ)
+    options = {"offline": load_offline(flags, os.environ), "trust_private": trusts_private}
+    with leased_node(flags) as node, live_text(lambda: f"importing: {totals.text(*_OUTCOMES) or 'searching'}"):
+        # The session keeps a node that is already running from sending these paths to the checksum database.
+        session = open_session(node, None, None, private)
+        try:
+            trio.run(_import_all, node, source, options, totals)
+        finally:
+            session.end()
+    for line in totals.summary():
         echo(line)
-    print_failures(refused, action="import")
-    return EXIT_FAILURE if refused else 0
+    print_failures(totals.failures, action="import")
+    return EXIT_FAILURE if totals.failures else 0
 
 
-def _batches(keys: Sequence[FileKey]) -> Iterator[list[FileKey]]:
-    batch: list[FileKey] = []
-    for _, files in groupby(keys, key=lambda key: key.module):
-        batch += files
-        if len(batch) >= BATCH_SIZE:
-            yield batch
-            batch = []
+async def _import_all(node: RunningNode, source: ImportSource, options: Mapping[str, object], totals: Totals) -> None:
+    is_empty = True
+    async with aclosing(_batches(source)) as batches:
+        async for batch in batches:
+            results, is_empty = await import_batch(node, source, batch, options), False
+            if any(reason for *_, reason in results):
+                await source.check_available()
+            totals.add(results)
+    if is_empty:
+        raise UserError(
+            f"no modules found in {printable(source.name, 500)}"
+            f"\nhint: specify what `{suggest('export')}` or a seed wrote, or the root of Athens' storage"
+        )
+
+
+async def _batches(source: ImportSource) -> AsyncGenerator[list[SourceFile]]:
+    batch: dict[object, SourceFile] = {}  # A source may have the same file in two layouts.
+    previous = None
+    async with aclosing(source.files()) as files:
+        async for file in files:
+            is_full = len(batch) >= BATCH_SIZE or sum(item.size for item in batch.values()) >= BATCH_BYTES
+            if is_full and file.key.module != previous:
+                yield list(batch.values())
+                batch = {}
+            batch[file.key], previous = file, file.key.module
     if batch:
-        yield batch
+        yield list(batch.values())
 
 
-def _summary(outcomes: Mapping[str, str], imported_bytes: int) -> list[str]:
-    """Return `Imported 40 modules (34 MB).`, and a line for each other outcome. `outcomes` is keyed by file name."""
+_OUTCOMES: Final = {
+    "taken": "Imported",
+    "published": "Imported as trusted private modules",
+    "held": "Already cached",
+    "pinned": "Imported without verification",
+    "refused": "Rejected",
+}
 
-    def files(outcome: str) -> list[str]:
-        counted = [name for name in counted_files(outcomes) if outcomes[name] == outcome]
-        # A rejected go.mod is reported even if its zip was accepted.
-        return [name for name in outcomes if outcomes[name] == outcome] if outcome == "refused" else counted
 
-    labels = {
-        "held": "Already cached",
-        "pinned": "Imported without verification",
-        "refused": "Rejected",
-    }
-    notes = {"pinned": " Unverified files are served only to builds whose go.sum has a matching hash."}
-    others = [
-        f"{label}: {join_with_and(parts)}.{notes.get(outcome, '')}"
-        for outcome, label in labels.items()
-        if (parts := count_parts(files(outcome)))
-    ]
-    return [f"Imported {count_text(files('taken'))} ({size(imported_bytes)}).", *others]
+class Totals:
+    """The results so far. `failures` has the reasons for the first rejected files, by name."""
+
+    def __init__(self) -> None:
+        self.failures: dict[str, str] = {}
+        self._counts = Counter[tuple[str, str]]()  # by outcome and noun
+        self._bytes = 0
+        self._pinned_paths: set[str] = set()
+
+    def add(self, results: Sequence[FileResult]) -> None:
+        """Count the results of a batch."""
+        outcomes = {name: outcome for name, outcome, _, _ in results}
+        for outcome in _OUTCOMES:
+            # A rejected go.mod is reported even if its zip was accepted.
+            names = outcomes if outcome == "refused" else counted_files(outcomes)
+            for name in counted_files(name for name in names if outcomes[name] == outcome):
+                self._counts[outcome, "module" if name.endswith(".zip") else "go.mod file"] += 1
+        for name, outcome, length, reason in results:
+            self._bytes += length if outcome == "taken" else 0
+            if reason and len(self.failures) < MAX_FAILURES:
+                self.failures[name] = reason
+            if outcome == "pinned" and len(self._pinned_paths) <= MAX_PATHS_SHOWN:
+                self._pinned_paths.add(name.partition("@")[0])
+
+    def text(self, *outcomes: str) -> str:
+        """Return `3 modules and 2 go.mod files` for the files with any of these outcomes, or "" if there are none."""
+        counts = {noun: sum(self._counts[item, noun] for item in outcomes) for noun in ("module", "go.mod file")}
+        return join_with_and([plural(count, noun) for noun, count in counts.items() if count])
+
+    def summary(self) -> list[str]:
+        """Return `Imported 40 modules (34 MB).`, and a line for each other outcome."""
+        paths = sorted(self._pinned_paths)
+        notes = {
+            "pinned": " Unverified files are served only to builds whose go.sum has a matching hash, and may be "
+            f"evicted.\n  {', '.join(paths[:MAX_PATHS_SHOWN])}{', …' if len(paths) > MAX_PATHS_SHOWN else ''}\n"
+            "hint: to serve your private modules to every client, list them in GOPRIVATE and import them again with "
+            "`--trust-private`"
+        }
+        return [
+            f"Imported {self.text('taken') or '0 modules'} ({size(self._bytes)}).",
+            *(
+                f"{label}: {text}.{notes.get(outcome, '')}"
+                for outcome, label in _OUTCOMES.items()
+                if outcome != "taken" and (text := self.text(outcome))
+            ),
+        ]

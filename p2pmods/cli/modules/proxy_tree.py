@@ -9,27 +9,22 @@ from __future__ import annotations
 
 import errno
 import os
-import re
 import shutil
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from p2pmods.errors import UserError, describe_error, printable
 from p2pmods.store.datadir import fs
-from p2pmods.store.datadir.layout import VERSIONS_DIR, parse_names
 from p2pmods.system.files import open_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
-    from p2pmods.gomod.module import FileKey
 
-MAX_ENTRIES: Final = 3_000_000  # Maximum number of directory entries examined in the search for modules.
 PARTIAL_SUFFIX: Final = ".part"  # Suffix of a file that is still being written.
 MAX_UNSYNCED_BYTES: Final = 16 << 20  # Bytes that may be written before they are synced to the disk.
 T = TypeVar("T")
-_ELEMENT: Final = re.compile(r"[a-z0-9_~!-][a-z0-9._~!-]*")  # One element of an escaped module path.
 
 
 class ProxyTree:
@@ -116,31 +111,6 @@ class ProxyTree:
         """
         self._with_user_error("", self._sync)
 
-    def module_files(self, max_entries: int = MAX_ENTRIES) -> list[FileKey]:
-        """Return the module files in the tree. Links, and names that cannot belong to a module, are skipped.
-
-        Raises UserError after examining more than `max_entries` names.
-        """
-        found: list[FileKey] = []
-        seen, pending = 0, [""]
-        while pending:
-            path = pending.pop()
-            names = []
-            with suppress(OSError), os.scandir(self.root / path) as entries:  # Skip a damaged directory.
-                for entry in entries:
-                    seen += 1
-                    if seen > max_entries:
-                        raise UserError(
-                            f"cannot search {self._printable_root}: too many files"
-                            "\nhint: specify the directory that contains the modules"
-                        )
-                    if path.endswith(f"/{VERSIONS_DIR}"):
-                        names += [entry.name] if entry.is_file(follow_symlinks=False) else []
-                    elif _may_lead_to_modules(path, entry.name) and entry.is_dir(follow_symlinks=False):
-                        pending.append(f"{path}/{entry.name}".lstrip("/"))
-            found += [key for key, _ in parse_names(path.removesuffix(f"/{VERSIONS_DIR}"), names)]
-        return sorted(found)
-
     def is_readable(self) -> bool:
         """Return whether the directory can be listed and has entries. An unplugged drive may leave an empty one."""
         with suppress(OSError), os.scandir(self.root) as entries:
@@ -210,10 +180,3 @@ class ProxyTree:
                 why = "the disk was disconnected" if is_missing else describe_error(error)
                 advice = "check the disk, then run the command again to resume the export"
             raise UserError(f"cannot write to {self._printable_root}: {why}\nhint: {advice}") from error
-
-
-def _may_lead_to_modules(path: str, name: str) -> bool:
-    """Return whether `name` in the directory `path` can be `@v` or part of a module path."""
-    return (path != "" and name == VERSIONS_DIR) or (
-        _ELEMENT.fullmatch(name) is not None and (path != "" or "." in name)
-    )

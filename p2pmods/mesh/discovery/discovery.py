@@ -116,7 +116,9 @@ class Discovery:
         self._failures = 0
         self._unreachable: dict[Address, str] = {}  # configured addresses whose last dial failed, with the reason
         # The IP addresses of each configured address.
-        self._resolved = {peer: (peer,) if _is_numeric(peer.host) else () for peer in sources.peers}
+        self._resolved: dict[Address, tuple[Address, ...]] = {
+            peer: (peer,) if _is_numeric(peer.host) else () for peer in sources.peers
+        }
         self._warned: set[Address] = set()
         self._started_at = trio.current_time()
 

@@ -7,13 +7,13 @@ import os
 import re
 import sqlite3
 from contextlib import closing
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING
 
 import pytest
 import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from p2pmods.cli.commands.import_ import BATCH_SIZE
+from p2pmods.cli.commands.import_ import BATCH_SIZE, Totals
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.protocol.identity.key import node_id
 from p2pmods.store.files.manifests import manifest_name
@@ -298,33 +298,13 @@ async def test_unplugged_drive_ends_the_import_and_keeps_imported_files(
         info.parent.mkdir(parents=True, exist_ok=True)
         info.write_text(json.dumps({"Version": module.version}))
     color = drive / FileKey(COLOR, FileKind.MOD).url_path
-    monkeypatch.setattr("p2pmods.cli.commands.import_.progress", _Unplug(drive).progress)
+    monkeypatch.setattr(Totals, "add", lambda *_: drive.rename(drive.with_name("pulled out")))  # after each batch
     assert color.is_file()
     gone = await other_machine.p2pmods("import", drive, "--offline")
     assert gone.status == 1
     assert gone.err.startswith(f"p2pmods: cannot read {drive}: it disappeared")
     held = json.loads((await other_machine.p2pmods("status", "--json")).out)["held"]
     assert held["modules"] == 1
-
-
-class _Unplug:
-    """A replacement for `progress` that unplugs the drive after the first batch."""
-
-    def __init__(self, drive: Path) -> None:
-        self.drive = drive
-
-    def progress(self, _label: str, _files: object) -> Self:
-        return self
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        pass
-
-    def __call__(self, _key: FileKey) -> None:
-        if self.drive.exists():
-            self.drive.rename(self.drive.with_name("pulled out"))
 
 
 def test_manifest_is_stored_next_to_the_files_of_its_version() -> None:

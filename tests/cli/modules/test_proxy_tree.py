@@ -113,21 +113,3 @@ def test_written_files_are_world_readable(tmp_path: Path) -> None:
         os.umask(before)
     assert (tmp_path / "a.com/@v/list").stat().st_mode & 0o777 == 0o644
     assert (tmp_path / "a.com/@v").stat().st_mode & 0o777 == 0o755
-
-
-def test_search_skips_names_that_cannot_be_modules(tmp_path: Path) -> None:
-    for name in (
-        "a.com/!big/@v/v1.0.0.mod",
-        "a.com/!big/@v/._v1.0.0.mod",  # macOS leaves these on FAT.
-        "a.com/!big/@v/v1.0.0.mod.part",
-        "a.com/!big/@v/holiday.zip",
-        "photos/@v/v1.0.0.zip",
-        "my.films/Holiday 2020/@v/v1.0.0.zip",
-        "sumdb/sum.example/lookup/a.com/@v/v1.0.0.mod",
-    ):
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_bytes(b"")
-    (tmp_path / "a.com" / "loop").symlink_to(tmp_path)
-    assert list(map(str, ProxyTree(tmp_path).module_files())) == ["a.com/Big@v1.0.0.mod"]
-    with pytest.raises(UserError, match="too many files"):
-        ProxyTree(tmp_path).module_files(max_entries=5)

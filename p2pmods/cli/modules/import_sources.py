@@ -1,0 +1,175 @@
+"""List and read the module files in a directory or a bucket, for `p2pmods import`.
+
+The source is untrusted. A name counts only if it parses as a valid module file, and the copy of a file gets a name
+that is built from its module and version, never the name that the source gave it. These layouts are recognized:
+
+- A module proxy's: `MODULE/@v/VERSION.{info,mod,zip}`, with capitals escaped.
+- Athens' in S3, Google Cloud Storage and Azure: the same, but with capitals unescaped.
+- Athens' on disk and with its MinIO driver: `MODULE/VERSION/{go.mod,source.zip,VERSION.info}`, also unescaped.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from p2pmods.cli.modules.proxy_tree import ProxyTree
+from p2pmods.cli.terminal.output import warn
+from p2pmods.config.bucket_url import parse_bucket_url
+from p2pmods.errors import InvalidPath, InvalidVersion, SourceError, UsageError, UserError, describe_error, printable
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, unescape_path, unescape_version
+from p2pmods.store.datadir.layout import VERSIONS_DIR
+from p2pmods.upstream.file_url import fetch_from_directory, file_path
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator
+
+    from p2pmods.upstream.limits import ResourceKind
+    from p2pmods.upstream.sink import Sink
+
+MAX_ENTRIES: Final = 3_000_000  # Maximum number of directory entries examined in the search for modules.
+_ELEMENT: Final = re.compile(r"[A-Za-z0-9_~!-][A-Za-z0-9._~!+-]*")  # One element of a module path, or a version.
+_ATHENS_NAMES: Final = {"go.mod": FileKind.MOD, "source.zip": FileKind.ZIP}
+
+
+@dataclass(frozen=True, slots=True)
+class SourceFile:
+    """A module file. `name` is its path in the source, with slashes, and `size` is in bytes."""
+
+    key: FileKey
+    name: str
+    size: int
+
+
+def parse_name(name: str) -> FileKey | None:
+    """Return the module file that `name` stands for in any of the layouts, or None."""
+    directory, _, file = name.rpartition("/")
+    path, _, version = directory.rpartition("/")
+    stem, _, extension = file.rpartition(".")
+    with suppress(InvalidPath, InvalidVersion, ValueError):
+        if version == VERSIONS_DIR:
+            version, kind = stem, FileKind(extension)
+        elif file in _ATHENS_NAMES or file == f"{version}.info":
+            kind = _ATHENS_NAMES.get(file, FileKind.INFO)
+        else:
+            return None
+        # No module path or version contains `!`, so the two spellings cannot be confused.
+        path = unescape_path(path) if "!" in path else path
+        return FileKey(ModuleVersion(path, unescape_version(version) if "!" in version else version), kind)
+    return None
+
+
+class DirectorySource:
+    """A directory, possibly on a removable disk. Links are not followed."""
+
+    def __init__(self, directory: Path, max_entries: int = MAX_ENTRIES) -> None:
+        self._tree = ProxyTree(directory)
+        self._max_entries = max_entries
+        self.root = self._tree.root
+        self.name = str(self.root)
+
+    async def files(self) -> AsyncGenerator[SourceFile]:
+        """Yield the module files, one directory at a time. Raises UserError if there are too many names."""
+        seen, pending = 0, [""]
+        while pending:
+            prefix, found, directories = pending.pop(), [], []
+            try:
+                with os.scandir(self.root / prefix) as entries:
+                    for entry in entries:
+                        if (seen := seen + 1) > self._max_entries:
+                            raise UserError(
+                                f"cannot search {printable(self.name, 500)}: too many files"
+                                "\nhint: specify the directory that contains the modules"
+                            )
+                        name = prefix + entry.name
+                        if entry.is_file(follow_symlinks=False) and (key := parse_name(name)):
+                            found.append(SourceFile(key, name, entry.stat(follow_symlinks=False).st_size))
+                        elif _may_lead_to_modules(prefix, entry.name) and entry.is_dir(follow_symlinks=False):
+                            directories.append(f"{name}/")
+            except OSError as error:
+                self._check_present()
+                warn(f"skipping {printable(str(self.root / prefix), 500)}: {describe_error(error)}")
+            pending += sorted(directories, reverse=True)
+            for file in sorted(found, key=lambda file: file.key):
+                yield file
+
+    async def download(self, name: str, kind: ResourceKind, sink: Sink) -> None:
+        """Write a file to `sink`. Raises SourceError."""
+        await fetch_from_directory(self.root.as_uri(), name, kind, sink, follow_links=False)
+
+    async def check_available(self) -> None:
+        """Raise UserError if the whole source has failed."""
+        self._check_present()
+
+    def _check_present(self) -> None:
+        if not self._tree.is_readable():
+            raise UserError(
+                f"cannot read {printable(self.name, 500)}: it disappeared during the import"
+                "\nhint: reconnect the disk and run the command again (modules already imported are kept)"
+            )
+
+
+class BucketSource:
+    """A bucket. This process reads it, so the credentials are those of the command, not of the running node."""
+
+    root = None
+
+    def __init__(self, url: str) -> None:
+        from p2pmods.bucket.client import Bucket
+
+        self._bucket = Bucket(url)
+        self.name = url
+
+    async def files(self) -> AsyncGenerator[SourceFile]:
+        """Yield the module files in the order of their names. Raises UserError if the listing fails."""
+        try:
+            async for page in self._bucket.pages():
+                for found in page:
+                    if key := parse_name(found.key):
+                        yield SourceFile(key, found.key, found.size)
+        except SourceError as error:
+            raise self._failure(error) from error
+
+    async def download(self, name: str, kind: ResourceKind, sink: Sink) -> None:
+        """Write an object to `sink`. Raises SourceError."""
+        await self._bucket.download(name, sink, kind.max_size)
+
+    async def check_available(self) -> None:
+        """Raise UserError if the whole source has failed."""
+        try:
+            await self._bucket.head("sumdb/probe")
+        except SourceError as error:
+            raise self._failure(error) from error
+
+    def _failure(self, error: SourceError) -> UserError:
+        return UserError(
+            f"cannot read {printable(self.name, 500)}: {error.reason}\nhint: check the URL, the endpoint and the "
+            "credentials, then run the command again (modules already imported are kept)"
+        )
+
+
+ImportSource = DirectorySource | BucketSource
+
+
+def open_source(location: str) -> ImportSource:
+    """Open a directory or a bucket URL. Raises UserError."""
+    if not re.match(r"[A-Za-z][A-Za-z0-9+]+://", location):
+        return DirectorySource(Path(location))
+    try:
+        url = str(parse_bucket_url(location))
+    except ValueError as error:  # The URL is not repeated, because it may contain a password.
+        raise UsageError(
+            f"invalid bucket URL: {error}\nhint: use s3://NAME/PREFIX, gs://NAME/PREFIX or az://NAME/PREFIX"
+        ) from error
+    return DirectorySource(Path(file_path(url, ""))) if url.lower().startswith("file:") else BucketSource(url)
+
+
+def _may_lead_to_modules(prefix: str, name: str) -> bool:
+    """Return whether `name` in the directory `prefix` can be `@v`, a version or part of a module path."""
+    if not prefix:
+        return "." in name and name.islower() and _ELEMENT.fullmatch(name) is not None
+    return not prefix.endswith(f"/{VERSIONS_DIR}/") and (name == VERSIONS_DIR or _ELEMENT.fullmatch(name) is not None)
