@@ -1,15 +1,17 @@
-"""The entry point of the HTTP API: checks the host, origin and path token of a request, and dispatches it."""
+"""The entry point of the HTTP API: checks the host, origin and token of a request, and dispatches it."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from p2pmods.api.authentication import sent_secret
 from p2pmods.api.dashboard import STATIC_FILES, static_response
-from p2pmods.api.module_proxy_responses import CACHE_ONE_MINUTE
+from p2pmods.api.module_proxy_responses import CACHE_ONE_MINUTE, unshared
 from p2pmods.api.publishing import is_upload
-from p2pmods.api.routes import BadRoute, FileRoute, NodeRoute, SumdbRoute, describe_route, parse_route
+from p2pmods.api.routes import CACHED_ONLY, BadRoute, FileRoute, NodeRoute, SumdbRoute, describe_route, parse_route
 from p2pmods.api.sessions import Access, SessionRegistry
 from p2pmods.concurrency.waiting_clients import client_waits
+from p2pmods.config.tokens import API_TOKEN_NAME
 from p2pmods.errors import MalformedData
 from p2pmods.httpd.browser_guard import decode_path, is_host_allowed, is_read, is_same_origin
 from p2pmods.httpd.message import Response, Upload, text
@@ -17,9 +19,11 @@ from p2pmods.httpd.message import Response, Upload, text
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from p2pmods.api.authentication import Authenticator
     from p2pmods.api.control import ControlApi
     from p2pmods.api.go_sessions import GoSessions
     from p2pmods.api.module_proxy import ModuleProxyApi
+    from p2pmods.api.public_modules import PublicModulesApi
     from p2pmods.api.publishing import PublishApi
     from p2pmods.api.routes import Route
     from p2pmods.api.sumdb import SumdbApi
@@ -31,7 +35,7 @@ MAX_CONTROL_BODY: Final = 32 << 20  # bytes; room for a 16 MiB go.sum encoded in
 # Bytes allowed without the control token. It is small because anyone can open hundreds of connections.
 MAX_UNAUTHENTICATED_BODY: Final = 16 << 10
 _ALLOW: Final = ("Allow", "GET, HEAD")
-_DEFAULT_ACCESS: Final = Access()
+_NOT_TOKENS: Final = ("", "-", "sumdb", CACHED_ONLY)
 
 
 class App:
@@ -45,13 +49,18 @@ class App:
         sumdb: SumdbApi,
         control: ControlApi,
         publishing: PublishApi,
+        public_modules: PublicModulesApi,
+        authenticator: Authenticator,
         hosts: frozenset[str],
         *,
+        is_tls: bool,
+        needs_credential: bool,
         record_request: Callable[[str], None],
     ) -> None:
         """`record_request` is called with each requested module path, before any source is contacted.
 
-        It is not called for a cached file that is served before its client has been identified.
+        It is not called for a cached file that is served before its client has been identified, or for a remote
+        client. With `is_tls`, this serves the HTTPS listener, which has no control API, dashboard or sessions.
         """
         self._sessions = sessions
         self._go_sessions = go_sessions
@@ -59,7 +68,11 @@ class App:
         self._sumdb = sumdb
         self._control = control
         self._publishing = publishing
+        self._public_modules = public_modules
+        self._authenticator = authenticator
         self._hosts = hosts
+        self._is_tls = is_tls
+        self._default_access = None if needs_credential else Access()
         self._record_request = record_request
 
     def admit(self, headers: Headers) -> Response | None:
@@ -80,30 +93,46 @@ class App:
         """
         if method == "PUT" and is_upload(path):
             return self._publishing.receive(headers)
-        if method != "POST" or not path.startswith("/-/api/"):
+        if self._is_tls or method != "POST" or not path.startswith("/-/api/"):
             return 0
         return MAX_CONTROL_BODY if self._control.is_authorized(headers) else MAX_UNAUTHENTICATED_BODY
 
-    def cached_response(self, target: bytes, endpoints: SocketEndpoints | None) -> bytes | None:
+    def cached_response(self, target: bytes, headers: Headers, endpoints: SocketEndpoints | None) -> bytes | None:
         """Return the cached response for a metadata file, or None if the request must go through `handle`."""
-        token_access, path = self._split_token(target.decode("latin-1"))
+        token_access, path = self._authenticate(target.decode("latin-1"), headers)
         access = None if token_access is None else self._go_sessions.identified_access(endpoints, token_access)
-        return None if access is None else self._module_proxy.cached_response(path, access.session)
+        if access is None:
+            return None
+        return self._module_proxy.cached_response(path, access, self._public_modules.is_public)
+
+    def describe(self, path: str, headers: Headers) -> tuple[str, str | None]:
+        """Return `path` without anything that may be a token, and the name of the request's token, for logs."""
+        candidate, rest = _split_token(path)
+        secrets = filter(None, (candidate, sent_secret(headers)))
+        access = next(filter(None, map(self._authenticator.find, secrets)), None)
+        return rest or "/", None if access is None else access.token_name
 
     async def handle(self, request: Request) -> Response:
         """Respond to a request that has passed `admit`."""
-        if request.path in STATIC_FILES and is_read(request.method):
+        if request.path in STATIC_FILES and is_read(request.method) and not self._is_tls:
             return static_response(request.path)
-        access, path = self._split_token(request.path)
+        access, path = self._authenticate(request.path, request.headers)
         if request.method == "PUT" and is_upload(path):
             with client_waits(is_offline=access is not None and access.is_offline):
                 return await self._publishing.respond(request)
         if path.startswith("/-/") or path == "/-":
-            return await self._control.respond(request, path)
+            return text(404, "not found") if self._is_tls else await self._control.respond(request, path)
         if not is_same_origin(request.headers):
             return text(403, "cross-origin requests are not allowed")
         if access is None:
-            return text(404, "not found: missing or invalid token\nhint: set GOPROXY to http://HOST:PORT/TOKEN")
+            return self._authenticator.refusal(request.headers, request.client, is_tls=self._is_tls)
+        response = await self._proxy(request, access, path)
+        # Only a public file is the same for every client of a server.
+        is_shareable = access.token_name is None and response.header("etag") is not None
+        return unshared(response) if access.is_remote and not is_shareable else response
+
+    async def _proxy(self, request: Request, access: Access, path: str) -> Response:
+        """Respond to a module proxy request."""
         if not is_read(request.method):
             return text(405, "method not allowed: the module proxy supports only GET and HEAD", [_ALLOW])
         try:
@@ -126,12 +155,16 @@ class App:
         self, route: Route, request: Request, access: Access, path: str, *, cached_only: bool
     ) -> Response:
         match route:
-            case SumdbRoute():
-                return await self._sumdb.respond(route, access, cached_only=cached_only)
             case NodeRoute():
                 return text(404, "not found")
+            case _ if access.is_public_only:
+                return await self._public_modules.respond(
+                    route, access, cached_only=cached_only, client=request.client, target=path
+                )
+            case SumdbRoute():
+                return await self._sumdb.respond(route, access, cached_only=cached_only)
             case _:
-                if not access.is_provisional:
+                if not (access.is_provisional or access.is_remote):
                     self._record_request(route.key.module.path if isinstance(route, FileRoute) else route.path)
                 searches = self._go_sessions.searches
                 with searches.handling(route, access.session, request.client, self._module_proxy.is_package_path):
@@ -144,15 +177,22 @@ class App:
                         import_paths=searches.targets(access.session),
                     )
 
-    def _split_token(self, path: str) -> tuple[Access | None, str]:
-        """Return the access that the path's token grants, and the path without the token.
+    def _authenticate(self, path: str, headers: Headers) -> tuple[Access | None, str]:
+        """Return the request's access, or None if it lacks a valid credential, and the path without its token."""
+        candidate, rest = _split_token(path)
+        if candidate:
+            access = self._authenticator.find(candidate) if self._is_tls else self._sessions.find(candidate)
+            # A named token does not belong in the path, which `go` prints in its error messages.
+            if access is not None and (not self._is_tls or access.token_name == API_TOKEN_NAME):
+                return access, rest
+        return self._authenticator.access(headers, self._default_access), path
 
-        The access is None if a token is required and the path has no valid one. A token cannot be confused with the
-        first element of a module path, because that contains a dot and a token does not.
-        """
-        first, slash, rest = path.removeprefix("/").partition("/")
-        if "." not in first and first not in ("-", "sumdb", "cached-only"):
-            access = self._sessions.find(first)
-            if access is not None:
-                return access, slash + rest
-        return (None if self._sessions.is_required else _DEFAULT_ACCESS), path
+
+def _split_token(path: str) -> tuple[str, str]:
+    """Return the first element of `path` if it may be a token or else "", and the rest of the path.
+
+    A token cannot be confused with the first element of a module path, because that contains a dot and a token does
+    not.
+    """
+    first, slash, rest = path.removeprefix("/").partition("/")
+    return ("", path) if "." in first or first in _NOT_TOKENS else (first, slash + rest)

@@ -132,6 +132,8 @@ class GoSessions:
 
         The result is `token_access`, with the client's session if the client is a local `go` command.
         """
+        if token_access.is_remote:  # It may still connect from loopback, through a reverse proxy.
+            return token_access
         client = None if endpoints is None else self._clients.get(endpoints)
         if client is not None and client.token_access is token_access:
             return client.access if client.identified.is_set() else None

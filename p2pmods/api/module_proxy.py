@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2pmods.api.module_proxy_responses import failure_response, file_response, listing_response
+from p2pmods.api.module_proxy_responses import failure_response, file_response, listing_response, unshared_bytes
 from p2pmods.api.response_cache import CachedResponse, ResponseCache
 from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute
 from p2pmods.concurrency.backoff import FailureLog
@@ -12,6 +12,7 @@ from p2pmods.errors import HashMismatch, Refused, StoreChanged, StoreError, Unav
 from p2pmods.fetch.cache_contents import final_file_nowait
 from p2pmods.fetch.probe_failure_filter import may_be_probe
 from p2pmods.fetch.version_lists import list_name, query_name
+from p2pmods.gomod.module import FileKind
 from p2pmods.httpd.message import prerender
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed, FetchResult
 from p2pmods.trust.evidence import Pin, SourceKind
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from p2pmods.alarms.raising import UnprovenDeliveries
     from p2pmods.api.sessions import Access, Session
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.fetch.prefetch import Prefetcher
+    from p2pmods.fetch.prefetch import Prefetcher, PrefetchPlan
     from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.fetch.version_lists import VersionLists
     from p2pmods.gomod.module import FileKey
@@ -48,6 +49,7 @@ class ModuleProxyApi:
         prefetcher: Prefetcher,
         *,
         needs_proof: Callable[[FileKey], bool],
+        is_private: Callable[[str], bool],
     ) -> None:
         self._store = store
         self._fetcher = fetcher
@@ -57,19 +59,24 @@ class ModuleProxyApi:
         self._failures = failures
         self._prefetcher = prefetcher
         self._needs_proof = needs_proof
+        self._is_private = is_private
         self._pin_log = FailureLog("failed to record go.sum pin")
         self._response_cache = ResponseCache(lambda: store.generation)
 
-    def cached_response(self, target: str, session: Session | None) -> bytes | None:
-        """Return the cached response for a metadata file, or None if `respond` has to handle the request."""
-        cached = self._response_cache.get(target)
-        if cached is None:
+    def cached_response(self, target: str, access: Access, is_public: Callable[[FetchResult], bool]) -> bytes | None:
+        """Return the cached response for a metadata file, or None if the request has to be handled in full.
+
+        A public-only client gets the file only if it `is_public`.
+        """
+        cached, session = self._response_cache.get(target), access.session
+        if cached is None or (access.is_public_only and not is_public(cached.result)):
             return None
         if session is not None and not session.accept(cached.result):
             return None
         self._store.count_served(SourceKind.STORE, cached.result.size)
         self._count_saving(cached.result, session)
-        return cached.data
+        self._audit(cached.result, access)
+        return unshared_bytes(cached.data) if access.is_remote and access.token_name else cached.data
 
     def is_final(self, route: object) -> bool:
         """Report whether the route names a cached file that needs no verification, and so is the same for all
@@ -86,14 +93,17 @@ class ModuleProxyApi:
         client: str,
         target: str,
         import_paths: Collection[str] = (),
+        plan: PrefetchPlan | None = None,
+        recorded_h1: str | None = None,
     ) -> Response:
         """Respond to a module proxy request. Errors from sources and from the store become error responses.
 
         `target` is the request path without its token. `import_paths` are the packages on the client's command line,
-        if they are known.
+        if they are known. `plan` replaces the prefetch plan of a client without a session. If `recorded_h1` is given,
+        a file with any other hash is refused.
         """
         try:
-            return await self._respond(route, access, cached_only, client, target)
+            return await self._respond(route, access, cached_only, client, target, plan, recorded_h1)
         except FetchFailed as failure:
             may_be_package = failure.verdict is FailureVerdict.UNAVAILABLE and (
                 access.strict or may_be_probe(failure.name)
@@ -110,7 +120,7 @@ class ModuleProxyApi:
             is_reported = False
             if access.session is not None:
                 is_reported = access.session.record_failure(failure)
-            elif isinstance(route, FileRoute) and not cached_only:
+            elif isinstance(route, FileRoute) and not cached_only and not access.is_remote:
                 failure = self._fetcher.with_run_advice(route.key, failure)
                 # After a `|` in GOPROXY, `go` prints only the next proxy's error. Record this one for `status`.
                 if failure.advice:
@@ -133,18 +143,26 @@ class ModuleProxyApi:
             return False
 
     async def _respond(
-        self, route: FileRoute | ListRoute | QueryRoute, access: Access, cached_only: bool, client: str, target: str
+        self,
+        route: FileRoute | ListRoute | QueryRoute,
+        access: Access,
+        cached_only: bool,
+        client: str,
+        target: str,
+        plan: PrefetchPlan | None,
+        recorded_h1: str | None,
     ) -> Response:
         match route:
             case FileRoute(key):
-                result, pinned = await self._get(key, access.session, cached_only=cached_only)
+                result, pinned = await self._get(key, access.session, plan, recorded_h1, cached_only=cached_only)
                 try:
                     response = self._file_response(result, target)
                 except StoreChanged:  # The file was removed before it could be opened, so this is a cache miss.
-                    result, pinned = await self._get(key, access.session, cached_only=cached_only)
+                    result, pinned = await self._get(key, access.session, plan, recorded_h1, cached_only=cached_only)
                     response = self._file_response(result, target)
                 self._failures.record_success(str(key))
                 self._record_served(result, access.session, client, pinned=pinned)
+                self._audit(result, access)
                 if not cached_only:
                     self._count_saving(result, access.session)
                 return response
@@ -157,12 +175,20 @@ class ModuleProxyApi:
                 self._record_listing(access.session, query_name(path, query))
                 return listing_response(listing, "application/json")
 
-    async def _get(self, key: FileKey, session: Session | None, *, cached_only: bool) -> tuple[FetchResult, bool]:
+    async def _get(
+        self,
+        key: FileKey,
+        session: Session | None,
+        plan: PrefetchPlan | None,
+        recorded_h1: str | None,
+        *,
+        cached_only: bool,
+    ) -> tuple[FetchResult, bool]:
         """Fetch the file, and report whether the session's go.sum lists its hash.
 
         Raises FetchFailed, also if go.sum lists a different hash.
         """
-        plan = self._prefetcher.sessionless_plan() if session is None else session.prefetch_plan
+        plan = (plan or self._prefetcher.sessionless_plan()) if session is None else session.prefetch_plan
         if plan is not None and plan.is_started and self._store.low_space_message() is not None:
             plan.stop()  # A prefetched file would be dropped, and then downloaded a second time.
         if cached_only or plan is None:
@@ -171,6 +197,9 @@ class ModuleProxyApi:
             )
         else:
             result = await self._prefetcher.get(plan, key)
+        if recorded_h1 not in (None, result.h1):
+            mismatch = Refused("cache", "the file does not match the checksum database")
+            raise FetchFailed(str(key), FailureVerdict.REFUSED, [mismatch])
         if session is None:
             return result, False
         try:
@@ -187,6 +216,17 @@ class ModuleProxyApi:
         if not result.proven:
             self._unproven_deliveries.record(result.key, session.origin or client if session else client)
         self._store.count_served(result.source, result.size)
+
+    def _audit(self, result: FetchResult, access: Access) -> None:
+        """Log which token caused a download or received a file that may be private."""
+        if access.token_name is None and not access.is_remote:
+            return
+        key = result.key
+        if result.source is not SourceKind.STORE:
+            self._store.audit.token_used("downloaded", key, access.token_name)
+        is_unverified = not result.proven and key.kind is not FileKind.INFO
+        if not access.is_public_only and (is_unverified or self._is_private(key.module.path)):
+            self._store.audit.token_used("served", key, access.token_name)
 
     def _count_saving(self, result: FetchResult, session: Session | None) -> None:
         in_advance = session is not None and session.is_in_advance

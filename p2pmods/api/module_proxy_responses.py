@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 SOURCE_HEADER: Final = "P2pmods-Source"
 _CACHE_ONE_WEEK: Final = ("Cache-Control", "public, max-age=604800, immutable")
 CACHE_ONE_MINUTE: Final = ("Cache-Control", "public, max-age=60")
+NO_STORE: Final = ("Cache-Control", "no-store")
 _CONTENT_TYPES: Final = {
     FileKind.INFO: "application/json",
     FileKind.MOD: "text/plain; charset=utf-8",
@@ -41,6 +42,19 @@ def listing_response(listing: VersionResponse, content_type: str) -> Response:
     return Response(200, headers, listing.body)
 
 
+def unshared(response: Response) -> Response:
+    """Return `response` marked so that no shared cache stores it, because other clients may not have it."""
+    caching = response.header("cache-control") or "no-store"
+    headers = [header for header in response.headers if header[0] != "Cache-Control"]
+    headers.append(("Cache-Control", caching.replace("public", "private")))
+    return Response(response.status, headers, response.body)
+
+
+def unshared_bytes(prerendered: bytes) -> bytes:
+    """Like `unshared`, for a serialized `file_response`."""
+    return prerendered.replace(b"Cache-Control: public", b"Cache-Control: private", 1)
+
+
 def failure_response(failure: FetchFailed, *, strict: bool, is_reported: bool = False) -> Response:
     """Return the error response for `failure`. The status tells the `go` command whether to try the next proxy.
 
@@ -55,6 +69,6 @@ def failure_response(failure: FetchFailed, *, strict: bool, is_reported: bool = 
         case FailureVerdict.NOT_FOUND:
             return text(404, reason, [CACHE_ONE_MINUTE])
         case FailureVerdict.REFUSED:
-            return text(403, reason, [("Cache-Control", "no-store")])
+            return text(403, reason, [NO_STORE])
         case FailureVerdict.UNAVAILABLE:
-            return text(503 if strict else 404, reason, [("Cache-Control", "no-store")])
+            return text(503 if strict else 404, reason, [NO_STORE])

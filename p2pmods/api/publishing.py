@@ -5,14 +5,13 @@ It is compatible with Gitea's Go registry: https://docs.gitea.com/usage/packages
 
 from __future__ import annotations
 
-import binascii
 import hmac
 import json
 import re
-from base64 import b64decode
 from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qs
 
+from p2pmods.api.authentication import basic_credentials
 from p2pmods.config.publish_token import read_publish_token
 from p2pmods.control.publishing import NotPublishable, VersionConflict
 from p2pmods.errors import MalformedData, StoreError, Unavailable, ZipRefused, ZipTooLarge, printable
@@ -64,7 +63,7 @@ class ZipUpload:
 class PublishApi:
     """The handler for uploads.
 
-    A client authenticates with the token in DATA/publish.json, or with `control_token` from node.json.
+    A client authenticates with the token in DATA/publish.json, or with `control_token` from node.json if it is given.
     """
 
     def __init__(
@@ -74,7 +73,7 @@ class PublishApi:
         teams_sharing: Callable[[str], list[str]],
         *,
         data: Path,
-        control_token: str,
+        control_token: str | None,
     ) -> None:
         """`teams_sharing` returns the names of the teams that share a private path."""
         self._publisher = publisher
@@ -101,11 +100,9 @@ class PublishApi:
             return Refusal(507, str(error))
 
     def _is_authorized(self, headers: Headers) -> bool:
-        token = _credentials(headers)[1].encode()
-        publish_token = read_publish_token(self._data)
-        return hmac.compare_digest(token, self._control_token.encode()) or (
-            publish_token is not None and hmac.compare_digest(token, publish_token.encode())
-        )
+        token = basic_credentials(headers)[1].encode()
+        valid = filter(None, (self._control_token, read_publish_token(self._data)))
+        return any(hmac.compare_digest(token, other.encode()) for other in valid)
 
     async def respond(self, request: Request) -> Response:
         """Publish the uploaded zip. Respond with 201 if the version is new, and 200 if it had the same content.
@@ -120,7 +117,7 @@ class PublishApi:
         try:
             published = await self._publisher.publish(
                 upload.temp,
-                printable(_credentials(request.headers)[0], MAX_PUBLISHER_NAME),
+                printable(basic_credentials(request.headers)[0], MAX_PUBLISHER_NAME),
                 at=time_in_utc(time) if time else None,
                 is_public=query.get("public") == ["yes"],
                 mod_h1=query["go_mod"][0] if "go_mod" in query else None,
@@ -145,13 +142,3 @@ class PublishApi:
         }
         status = 201 if published.is_new else 200
         return Response(status, [("Content-Type", "application/json")], json.dumps(report).encode() + b"\n")
-
-
-def _credentials(headers: Headers) -> tuple[str, str]:
-    """Return the name and password from HTTP Basic authentication, or two empty strings."""
-    scheme, _, encoded = headers.get("authorization", "").partition(" ")
-    try:
-        name, _, password = b64decode(encoded, validate=True).decode().partition(":")
-    except (binascii.Error, ValueError):
-        return "", ""
-    return (name, password) if scheme.lower() == "basic" else ("", "")

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from p2pmods.api.session_stats import SessionStats
+from p2pmods.config.tokens import API_TOKEN_NAME
 from p2pmods.errors import HashMismatch
 
 if TYPE_CHECKING:
@@ -96,12 +97,16 @@ class Access:
     """How a client's requests are served.
 
     `strict` means that no other proxy follows this one. `is_provisional` means that the client has not been
-    identified yet.
+    identified yet. `is_remote` means that the client is not treated as a command on this machine, and so never has a
+    session. `token_name` is the name of its named token, or "api_token".
     """
 
     session: Session | None = None
     strict: bool = False
     is_provisional: bool = False
+    is_remote: bool = False
+    is_public_only: bool = False
+    token_name: str | None = None
 
     @property
     def is_offline(self) -> bool:
@@ -123,8 +128,8 @@ class Access:
 class SessionRegistry:
     """All running sessions, and all valid path tokens.
 
-    A token belongs to a session, to `p2pmods setup --strict`, or to the `api_token` setting (`api`). If `api` is set,
-    every module request needs a token.
+    A token belongs to a session, to `p2pmods setup --strict`, or to the `api_token` setting (`api`).
+    `own_token` is for the `go` commands that the node itself runs.
     """
 
     def __init__(
@@ -137,8 +142,10 @@ class SessionRegistry:
         self._sessions: dict[str, Access] = {}
         self._running: set[Session] = set()
         self._strict = Access(strict=True)
-        self._fixed: dict[str, Access] = {} if api is None else {api: self._strict}
-        self.is_required = api is not None
+        self.own_token = "run-" + secrets.token_urlsafe(16)
+        self._fixed = {self.own_token: self._strict}
+        if api is not None:
+            self._fixed[api] = Access(strict=True, token_name=API_TOKEN_NAME)
 
     def open(self, pins: GoSum | None, origin: str, **fields: Any) -> Session:
         """Open a session with a new token, closing the oldest if there are too many. `fields` go to `Session`."""

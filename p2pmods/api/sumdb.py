@@ -47,12 +47,17 @@ class SumdbApi:
         failures: RecentFailures,
         *,
         is_public: Callable[[str], bool],
+        record_request: Callable[[str], None],
     ) -> None:
-        """Module paths that are not `is_public` are never sent to the database."""
+        """Module paths that are not `is_public` are never sent to the database.
+
+        `record_request` is called first with each path that a local client looks up.
+        """
         self._sumdb = sumdb
         self._names = names
         self._failures = failures
         self._is_public = is_public
+        self._record_request = record_request
 
     async def respond(self, route: SumdbRoute, access: Access, *, cached_only: bool) -> Response:
         """Respond to a checksum database request.
@@ -68,7 +73,7 @@ class SumdbApi:
         try:
             if cached_only:
                 _require_cached(sumdb, route.endpoint)
-            response = await self._endpoint(sumdb, route.endpoint)
+            response = await self._endpoint(sumdb, route.endpoint, access)
         except (SourceError, SumdbError) as error:
             source = error if isinstance(error, SourceError) else Unavailable(sumdb.name, str(error))
             failure = FetchFailed(_failure_name(sumdb, route.endpoint), failure_verdict([source]), [source])
@@ -85,7 +90,7 @@ class SumdbApi:
         self._failures.record_success(_failure_name(sumdb, route.endpoint))
         return response
 
-    async def _endpoint(self, sumdb: SumdbClient, endpoint: str) -> Response:
+    async def _endpoint(self, sumdb: SumdbClient, endpoint: str, access: Access) -> Response:
         kind, _, rest = endpoint.partition("/")
         if endpoint == _SUPPORTED:
             await sumdb.supported()
@@ -94,8 +99,11 @@ class SumdbApi:
             return _text_response(await sumdb.latest(), _NO_STORE)
         if kind == "lookup":
             module = parse_lookup_name(rest)
+            if not access.is_remote:
+                self._record_request(module.path)
             if not self._is_public(module.path):
-                raise Refused(sumdb.name, f"{module.path} is private (it matches no_sumdb), so it is not looked up")
+                reason = f"{module.path} is private (it matches no_sumdb), so it is not looked up"
+                raise Refused(sumdb.name, reason, advice="add the module to GONOSUMDB" if access.is_remote else "")
             return _text_response(await sumdb.lookup(module), _NO_STORE)
         if kind == "tile":
             tile = await sumdb.tile(rest)

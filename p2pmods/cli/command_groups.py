@@ -1,16 +1,13 @@
-"""The flags and help of the command groups: `swarm`, `build-cache`, `alarms` and `service`. See `app.py`."""
+"""The flags and help of the command groups: `swarm`, `token`, `build-cache`, `alarms` and `service`. See `app.py`."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import click
 
 from p2pmods.cli.help_format import AlarmGroup, CommandGroup
-from p2pmods.cli.options import Flags, data_option, json_option, with_default, with_settings
-
-if TYPE_CHECKING:
-    from pathlib import Path
+from p2pmods.cli.options import Flags, complete_files, data_option, json_option, with_default, with_settings
 
 
 @click.group(cls=CommandGroup, invoke_without_command=True)
@@ -148,6 +145,87 @@ def swarm_leave(name: str, data: Path | None) -> None:
     from p2pmods.cli.commands.swarm import leave
 
     leave(name, data)
+
+
+@click.group(cls=CommandGroup, invoke_without_command=True)
+@click.pass_context
+def token(ctx: click.Context) -> None:
+    """Create, list and revoke the tokens of a server's clients.
+
+    A token lets a machine that has only `go` use this node as its GOPROXY. The node stores a hash of each token,
+    and notices changes within a second. It does not have to be running.
+
+    Examples:
+      p2pmods token create ci
+      p2pmods token revoke ci
+    """
+    if ctx.invoked_subcommand is None:
+        click.echo(ctx.get_help())
+
+
+_tokens_file_option = click.option(
+    "--file",
+    metavar="FILE",
+    type=click.Path(dir_okay=False, path_type=Path),
+    shell_complete=complete_files,
+    help=with_default("Use this tokens file, such as one for a Kubernetes Secret.", "the tokens_file setting"),
+)
+
+
+@token.command(name="create")
+@click.argument("name", metavar="NAME")
+@click.option("--private", "is_private", is_flag=True, help="Allow private modules as well as public ones.")
+@_tokens_file_option
+@data_option
+@json_option
+def token_create(name: str, is_private: bool, file: Path | None, data: Path | None, as_json: bool) -> None:
+    """Create a token and print it once.
+
+    Only the token is printed on standard output, so a script can capture it. Clients send it as a Bearer token, or
+    as the password of Basic authentication with any user name.
+
+    Examples:
+      p2pmods token create ci
+      p2pmods token create alice --private
+    """
+    from p2pmods.cli.commands.token import create
+
+    create(name, data, file, is_private=is_private, as_json=as_json)
+
+
+@token.command(name="list")
+@_tokens_file_option
+@data_option
+@json_option
+def token_list(file: Path | None, data: Path | None, as_json: bool) -> None:
+    """List the names and scopes of the tokens.
+
+    The tokens themselves cannot be shown, because only their hashes are stored.
+
+    Examples:
+      p2pmods token list
+    """
+    from p2pmods.cli.commands.token import show
+
+    show(data, file, as_json=as_json)
+
+
+@token.command(name="revoke")
+@click.argument("name", metavar="NAME")
+@_tokens_file_option
+@data_option
+@json_option
+def token_revoke(name: str, file: Path | None, data: Path | None, as_json: bool) -> None:
+    """Revoke a token.
+
+    A running node rejects the token within a second, even on connections that are already open.
+
+    Examples:
+      p2pmods token revoke ci
+    """
+    from p2pmods.cli.commands.token import revoke
+
+    revoke(name, data, file, as_json=as_json)
 
 
 @click.group(name="build-cache", cls=CommandGroup, invoke_without_command=True)

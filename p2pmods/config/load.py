@@ -14,19 +14,21 @@ from p2pmods.config.self_address import SelfAddresses, without_self
 from p2pmods.config.settings import BY_KEY, DERIVED, SETTINGS, Config
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.sources import RawValue, collect, data_path, default_data, parse_raw_value
+from p2pmods.config.tokens import tokens_path
 from p2pmods.config.values import AUTO_LIMIT, AUTO_SEED_LIMIT, DEFAULT_HOST, Address, SwarmSetting, unit_warning
 from p2pmods.errors import UsageError, UserError
 from p2pmods.gocmd.settings import GoSettings
 from p2pmods.gomod.goproxy import ProxyStep
 from p2pmods.gomod.gosumdb import SumdbSetting, format_gosumdb
 from p2pmods.gomod.patterns import Patterns
+from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from p2pmods.config.setup_record import SetupRecord
 
-__all__ = ["default_data", "load_config", "load_offline", "load_private"]
+__all__ = ["default_data", "load_config", "load_offline", "load_private", "load_tokens_path", "may_serve_remote"]
 
 GO_KEYS: Final = ("GOPROXY", "GOSUMDB", "GOPRIVATE", "GONOPROXY", "GONOSUMDB", "GOMODCACHE", "GOPATH")
 DEFAULT_SUMDB: Final = "sum.golang.org"  # cmd/go's default for GOSUMDB; its key is built in
@@ -66,6 +68,23 @@ def load_offline(flags: Mapping[str, object], environ: Mapping[str, str]) -> boo
     return "offline" in given and parse_raw_value(BY_KEY["offline"], given["offline"]) is True
 
 
+def load_tokens_path(flags: Mapping[str, object], environ: Mapping[str, str]) -> Path:
+    """Return the tokens file. The other settings are not checked, since they may be invalid until it exists."""
+    given, _ = collect(flags, environ)
+    configured = parse_raw_value(BY_KEY["tokens_file"], given["tokens_file"]) if "tokens_file" in given else None
+    return tokens_path(data_path(given["data"]), configured if isinstance(configured, Path) else None)
+
+
+def may_serve_remote(config: Config) -> bool:
+    """Return whether `listen` may be an address other than loopback: that is allowed, and some client can use it."""
+    return config.allow_remote and bool(
+        config.api_token
+        or config.allow_anonymous
+        or config.tokens_file
+        or os.path.lexists(tokens_path(config.data, None))
+    )
+
+
 class _Loader:
     """The state of one `load_config` call. It fills `values`, `origins` and `texts` one key at a time."""
 
@@ -102,19 +121,20 @@ class _Loader:
         if self.values["seed"] and self.values["disk_limit"] == AUTO_LIMIT:
             self.values["disk_limit"] = AUTO_SEED_LIMIT
         self._check_units()
-        self._check_listen()
         self._check_signers()
         record = read_setup_record(self.values["data"])
         self._load_upstream(record)
         self._load_sumdb()
         self._load_patterns()
         self._load_directories()
-        return Config(
+        config = Config(
             **self.values,
             origins=MappingProxyType(self.origins),
             texts=MappingProxyType(self.texts),
             notices=tuple(self.notices),
         )
+        _check_listen(config)
+        return config
 
     def private_lists(self) -> PrivateLists:
         """Load only the settings `private`, `no_proxy` and `no_sumdb`."""
@@ -145,15 +165,6 @@ class _Loader:
             text = self.texts[key].strip()
             if warning := unit_warning(text, is_rate=key == "upload_limit"):
                 self.notices.append(f"{key} ({self.origins[key]}): {text!r} {warning}")
-
-    def _check_listen(self) -> None:
-        listen: Address = self.values["listen"]
-        if listen.is_loopback or (self.values["allow_remote"] and self.values["api_token"]):
-            return
-        raise UsageError(
-            f"invalid value {str(listen)!r} for listen ({self.origins['listen']}): not a loopback address\n"
-            "hint: set allow_remote = true and an api_token in config.toml to serve other machines"
-        )
 
     def _check_signers(self) -> None:
         signer_count, need = len(self.values["signers"]), self.values["need"]
@@ -239,6 +250,15 @@ class _Loader:
                 self._parse_and_set(key, RawValue(first, origin))
             else:
                 self._set(key, None, origin, "off" if key == "module_cache" else "")
+
+
+def _check_listen(config: Config) -> None:
+    if not config.listen.is_loopback and not may_serve_remote(config):
+        raise UsageError(
+            f"invalid value {str(config.listen)!r} for listen ({config.origins['listen']}): not a loopback address\n"
+            "hint: to serve other machines, set allow_remote = true in config.toml, and either run "
+            f"`{suggest('token create NAME')}` or set api_token or allow_anonymous"
+        )
 
 
 def _format_value(value: Any, raw: object) -> str:

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.api.app import App
+from p2pmods.api.authentication import Authenticator
 from p2pmods.api.build_watcher import BuildWatcher
 from p2pmods.api.bulk_fetch import BulkFetch
 from p2pmods.api.control import ControlApi
@@ -17,15 +18,19 @@ from p2pmods.api.endpoints.sessions import SessionEndpoints
 from p2pmods.api.endpoints.sharing import SharingEndpoints
 from p2pmods.api.metrics import Metrics
 from p2pmods.api.module_proxy import ModuleProxyApi
+from p2pmods.api.public_modules import PublicModulesApi
 from p2pmods.api.publishing import PublishApi
 from p2pmods.api.sumdb import SumdbApi
 from p2pmods.concurrency.supervision import log_internal_error
 from p2pmods.config.self_address import SelfAddresses
+from p2pmods.config.tokens import tokens_path
 from p2pmods.httpd.browser_guard import allowed_hosts
 from p2pmods.httpd.server import Server
 from p2pmods.node import open_files
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from p2pmods.api.endpoints.endpoint import Endpoint
     from p2pmods.httpd.message import Request
     from p2pmods.node.build_control import ControlParts
@@ -69,7 +74,8 @@ def build_api(
         metrics=lambda: metrics.text(),  # a cycle: the metrics include the server's statistics
         limits=context.limits.api,
     )
-    app = _build_app(context, core, sumdb, fetch, control, module_proxy, control_api)
+    build_app = _app_builder(context, core, sumdb, ingest, fetch, control, module_proxy, control_api)
+    app = build_app(False)
     server = _build_server(core, upstream, ingest, app)
     metrics = Metrics(
         context.store.statistics,
@@ -132,40 +138,71 @@ def _build_module_proxy(
         fetch.failures,
         fetch.prefetcher,
         needs_proof=ingest.prover.needs_proof,
+        is_private=core.privacy.is_private,
     )
 
 
-def _build_app(
+def _app_builder(
     context: NodeContext,
     core: CoreParts,
     sumdb: SumdbParts,
+    ingest: IngestParts,
     fetch: FetchParts,
     control: ControlParts,
     module_proxy: ModuleProxyApi,
     control_api: ControlApi,
-) -> App:
-    def is_public(path: str) -> bool:
-        """Record that a client requested `path`, and return whether it may be sent to the checksum database."""
-        core.privacy.record_request(path)
-        return not core.privacy.no_sumdb.matches(path)
-
-    config = context.config
-    return App(
-        core.sessions,
-        control.go_sessions,
+) -> Callable[[bool], App]:
+    """Return a function that builds the application of one listener, given whether that is the HTTPS listener."""
+    config, privacy = context.config, core.privacy
+    sumdb_api = SumdbApi(
+        sumdb.client,
+        frozenset({sumdb.client.name}),
+        fetch.failures,
+        is_public=lambda path: not privacy.no_sumdb.matches(path),
+        record_request=privacy.record_request,
+    )
+    public_modules = PublicModulesApi(
         module_proxy,
-        SumdbApi(sumdb.client, frozenset({sumdb.client.name}), fetch.failures, is_public=is_public),
-        control_api,
-        PublishApi(
+        sumdb_api,
+        fetch.version_lists,
+        fetch.local_files,
+        sumdb.client,
+        ingest.prover,
+        fetch.failures,
+        upstream=config.upstream,
+        is_private=privacy.is_private,
+    )
+    authenticator = Authenticator(
+        tokens_path(config.data, config.tokens_file),
+        context.store.audit,
+        api_token=config.api_token,
+        allow_anonymous=config.allow_anonymous,
+    )
+
+    def build(is_tls: bool) -> App:
+        publishing = PublishApi(
             control.publisher,
             context.store,
             core.swarms.teams_sharing,
             data=config.data,
-            control_token=context.control_token,
-        ),
-        allowed_hosts(context.port, (*config.allowed_hosts, context.host)),
-        record_request=core.privacy.record_request,
-    )
+            control_token=None if is_tls else context.control_token,
+        )
+        return App(
+            core.sessions,
+            control.go_sessions,
+            module_proxy,
+            sumdb_api,
+            control_api,
+            publishing,
+            public_modules,
+            authenticator,
+            allowed_hosts(context.port, (*config.allowed_hosts, context.host)),
+            is_tls=is_tls,
+            needs_credential=is_tls or config.api_token is not None or not config.listen.is_loopback,
+            record_request=privacy.record_request,
+        )
+
+    return build
 
 
 def _build_server(core: CoreParts, upstream: UpstreamParts, ingest: IngestParts, app: App) -> Server:
@@ -177,7 +214,7 @@ def _build_server(core: CoreParts, upstream: UpstreamParts, ingest: IngestParts,
     return Server(
         app.handle,
         limits=open_files.server_limits(ingest.max_open_files),
-        fast=lambda target, _headers, endpoints: app.cached_response(target, endpoints),
+        fast=app.cached_response,
         admit=app.admit,
         body_limit=app.body_limit,
         on_error=_log_error,

@@ -52,6 +52,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         goauth=partial(core.go_settings.get, "GOAUTH"),
         public_peers=core.swarms.may_serve_strangers,
     )
+    needs_token = config.api_token is not None or not config.listen.is_loopback
     # Built even if the node finds no `go` command, because the environment of a `p2pmods run` may have one.
     vcs = VersionControl(
         find_go(environ),
@@ -62,7 +63,7 @@ def build_upstream(context: NodeContext, core: CoreParts) -> UpstreamParts:
         vcs_credentials=config.vcs_credentials,
         environ=environ,
         host_checker=proxy.host_checker,
-        node_url=lambda: f"{context.url}/{config.api_token}" if config.api_token else context.url,
+        node_url=lambda: f"{context.url}/{core.sessions.own_token}" if needs_token else context.url,
     )
     client = Upstream(
         config.upstream, no_proxy=core.privacy.no_proxy, client=proxy, vcs=vcs, reachability=reachability

@@ -19,6 +19,7 @@ from p2pmods.cli.client.typed_client import TypedClient
 from p2pmods.concurrency.supervision import Tasks, open_tasks
 from p2pmods.config.joined_swarms import read_joined_swarms
 from p2pmods.config.privacy import Privacy
+from p2pmods.config.rules import Rules
 from p2pmods.control.commands import COMMANDS, CommandRequest, SwarmControl, UnknownModule
 from p2pmods.control.store_commands import StoreCommands
 from p2pmods.errors import P2pmodsError, UserError, leaf_exceptions
@@ -87,6 +88,8 @@ class _DirectoryState:
         store, config = self.opened.enter_context(opened_store(self.data)), None
         with suppress(UserError):
             config = load_settings({"data": str(self.data)}, show_notices=False)
+        rules = Rules() if config is None else Rules(config.deny, config.allow)
+        store.set_rules(lambda: rules)
         cache = ModuleCache(config.module_cache) if config and config.module_cache else None
         return StoreCommands(
             store,

@@ -27,6 +27,7 @@ from p2pmods.cli.signals import cancel_on_signal
 from p2pmods.cli.terminal.output import echo, hint_lines, labeled, module_count, plural, sections, size, split_hint
 from p2pmods.cli.terminal.streams import detach_stdin, discard_stderr
 from p2pmods.concurrency.supervision import supervised
+from p2pmods.config.load import may_serve_remote
 from p2pmods.config.settings import LOG_VARIABLE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import Address
@@ -98,10 +99,10 @@ def _settings_for_sockets(flags: Mapping[str, object], inherited: Sequence[socke
     addresses = [Address(*listener.getsockname()[:2]) for listener in inherited]
     config = load_settings({**flags, "listen": str(addresses[0])} if has_default_address(flags) else flags)
     for address in addresses:
-        if not address.is_loopback and not (config.allow_remote and config.api_token):
+        if not address.is_loopback and not may_serve_remote(config):
             raise UserError(
                 f"cannot serve {address}, on which the service manager listens: not a loopback address\n"
-                f"hint: run `{suggest('restart')}` to apply the listen setting, or set allow_remote and an api_token"
+                f"hint: run `{suggest('restart')}` to apply the listen setting, or set allow_remote with a token"
             )
     others = [str(address) for address in addresses if address.port != config.listen.port]
     return replace(config, allowed_hosts=(*config.allowed_hosts, *others))

@@ -6,6 +6,10 @@ The `event` field has one of these values, which must not change:
 - `evidence`: a stored file gained evidence.
 - `refused`, `quarantined` or `evicted`: a file was rejected or left the store.
 - `given`: a private file was uploaded to a teammate.
+- `downloaded`: a request with the named `token`, or with none, made the node download a file.
+- `served`: a file that is private or unverified was sent to a client with the named `token`.
+- `token_created` or `token_revoked`: a command changed the tokens file.
+- `token_loaded` or `token_removed`: the running node noticed a change in the tokens file, whoever made it.
 - `alarm` or `acknowledged`: an alarm was raised, or the user acknowledged it.
 - A value of `MarkState` or `recovery.LIFT_EVENTS`: a mark, which stops a version from being served, was set or
   lifted.
@@ -24,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.store.datadir import fs
 from p2pmods.trust.evidence import Source, evidence_to_json, source_to_json
+from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -34,6 +39,9 @@ if TYPE_CHECKING:
     from p2pmods.store.types import StoredFile
 
 OLD_LOG_NAME: Final = "audit.old.jsonl"
+TOKEN_CHANGES: Final = ("token_created", "token_revoked", "token_loaded", "token_removed")
+TOKEN_USE_INTERVAL: Final = 3600.0  # seconds before the same token, event and file are logged again
+MAX_TOKEN_USES: Final = 20_000  # how many of those are remembered
 MAX_LINE_LENGTH: Final = 64 << 10  # bytes; a typical line has about 400
 
 
@@ -45,6 +53,7 @@ class AuditLog:
         self._clock = clock
         self._lock = threading.Lock()
         self._torn = not _ends_with_newline(path)
+        self._token_uses: BoundedDict[tuple[str, FileKey, str | None], float] = BoundedDict(MAX_TOKEN_USES)
 
     def committed(self, stored: StoredFile) -> None:
         self._write(commit_line(self._clock(), stored))
@@ -59,6 +68,17 @@ class AuditLog:
     def uploaded(self, key: FileKey, node: str) -> None:
         """Log that a private file was uploaded, in whole or in part, to the teammate `node`."""
         self._write(upload_line(self._clock(), _key_fields(key), node))
+
+    def token_used(self, event: str, key: FileKey, token: str | None) -> None:
+        """Log a "downloaded" or "served" event, unless it was logged recently. `token` is the token's name."""
+        now, last = self._clock(), self._token_uses.get((event, key, token))
+        if last is None or not 0 <= now - last < TOKEN_USE_INTERVAL:
+            self._token_uses[event, key, token] = now
+            self._write(_line(now, event, **_key_fields(key), token=token))
+
+    def token_changed(self, event: str, token: str, scope: str) -> None:
+        """Log one of TOKEN_CHANGES. `token` is the token's name."""
+        self._write(_line(self._clock(), event, token=token, scope=scope))
 
     def receivers(self, module: ModuleVersion) -> dict[str, float]:
         """Return the nodes that received private files of `module`, each with the Unix time of the first upload.
@@ -155,9 +175,14 @@ def alarm_line(at: float, event: str, alarm_id: str, text: str = "", evidence: s
     return _line(at, event, id=alarm_id, text=_truncate(text), evidence=evidence)
 
 
-def _line(at: float, event: str, **fields: Any) -> bytes:
+def entry_line(entry: Mapping[str, Any]) -> bytes:
+    """Return the line for an entry in the form that `read_audit` yields."""
     # json.dumps escapes control characters, so each event is exactly one line.
-    return json.dumps({"at": at, "event": event, **fields}, separators=(",", ":")).encode() + b"\n"
+    return json.dumps(entry, separators=(",", ":")).encode() + b"\n"
+
+
+def _line(at: float, event: str, **fields: Any) -> bytes:
+    return entry_line({"at": at, "event": event, **fields})
 
 
 def read_audit(path: Path) -> Iterator[dict[str, Any]]:

@@ -1,17 +1,27 @@
 """Compact the audit log when it has grown much larger than the state that it describes.
 
-The new log contains the marks, alarms, retained refusals, uploads of private files, and the stored files with their
-evidence. The old log is kept next to it until the next rotation.
+The new log contains the marks, alarms, retained refusals, uploads of private files, the history of the tokens, and
+the stored files with their evidence. The old log is kept next to it until the next rotation.
 """
 
 from __future__ import annotations
 
 import os
+from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from p2pmods.concurrency.supervision import stop_if_cancelled
 from p2pmods.store.datadir import fs
-from p2pmods.store.index.audit import alarm_line, commit_line, mark_line, read_audit, refusal_line, upload_line
+from p2pmods.store.index.audit import (
+    TOKEN_CHANGES,
+    alarm_line,
+    commit_line,
+    entry_line,
+    mark_line,
+    read_audit,
+    refusal_line,
+    upload_line,
+)
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -59,6 +69,7 @@ def _current_state(core: StoreCore) -> Iterator[bytes]:
     for refusal in core.side_tables.all_refusals():
         yield refusal_line(refusal.source.at, refusal.key, refusal.source, refusal.reason)
     yield from _first_uploads(core)
+    yield from _token_history(core)
     after = None
     while page := core.rows.page(after, core.limits.page_size, in_module_cache=False):
         yield b"".join(commit_line(row.source.at, row) for row in page if row.sha256 and not row.synthesized)
@@ -76,3 +87,18 @@ def _first_uploads(core: StoreCore) -> Iterator[bytes]:
                 first[upload] = float(entry.get("at", 0))
     for (path, version, kind, node), at in first.items():
         yield upload_line(at, {"path": path, "version": version, "kind": kind}, node)
+
+
+def _token_history(core: StoreCore) -> Iterator[bytes]:
+    """Yield the changes to the tokens, and the first time that each token received each private file."""
+    kept: BoundedDict[tuple[str, ...], bytes] = BoundedDict(core.limits.max_provenance_records)
+    changes: deque[bytes] = deque(maxlen=core.limits.max_provenance_records)
+    for entry in read_audit(core.layout.audit):
+        stop_if_cancelled()
+        if entry.get("event") in TOKEN_CHANGES:
+            changes.append(entry_line(entry))
+        elif entry.get("event") == "served":
+            use = tuple(str(entry.get(name)) for name in ("token", "path", "version", "kind"))
+            if use not in kept:
+                kept[use] = entry_line(entry)
+    yield b"".join((*changes, *kept.values()))

@@ -1,0 +1,131 @@
+"""Read and change the tokens file, which lists the named tokens of a server's clients.
+
+The file has only the SHA-256 hash of each token. A token is 256 random bits, so it needs no slow hash and no salt.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import os
+import re
+import secrets
+import stat
+from dataclasses import asdict, dataclass
+from typing import TYPE_CHECKING, Final, Literal
+
+from p2pmods.config.secret_files import write_private_json
+from p2pmods.errors import UserError, printable
+from p2pmods.suggested_commands import suggest
+from p2pmods.system.files import open_for_reading
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+FILE_NAME: Final = "tokens.json"
+PREFIX: Final = "p2pmods_"  # lets people and secret scanners recognize a token
+API_TOKEN_NAME: Final = "api_token"  # noqa: S105 - stands for that setting in logs, so no token may have this name
+MAX_FILE_SIZE: Final = 4 << 20  # bytes
+MAX_TOKENS: Final = 10_000
+LOCK_TIMEOUT: Final = 30.0  # seconds
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
+_SHA256: Final = re.compile(r"[0-9a-f]{64}")
+
+
+@dataclass(frozen=True, slots=True)
+class Token:
+    """One entry of the file. `created` is a Unix time. Raises ValueError if a field is invalid."""
+
+    name: str
+    scope: Literal["public", "private"]
+    created: int
+    sha256: str
+
+    def __post_init__(self) -> None:
+        if not _NAME.fullmatch(self.name):
+            raise ValueError("a name has 1 to 64 letters, digits and `._@-`, and starts with a letter or digit")
+        if self.name == API_TOKEN_NAME or self.name.startswith(PREFIX):
+            raise ValueError(f"a name must not be {API_TOKEN_NAME} or start with {PREFIX}")
+        if self.scope not in ("public", "private"):
+            raise ValueError(f"the scope of {self.name} must be public or private")
+        if not _SHA256.fullmatch(self.sha256) or not isinstance(self.created, int):
+            raise ValueError(f"the hash or the creation time of {self.name} is invalid")
+
+
+def tokens_path(data: Path, configured: Path | None) -> Path:
+    """Return the tokens file, given the settings `data` and `tokens_file`."""
+    return configured or data / FILE_NAME
+
+
+def new_secret() -> str:
+    """Return a new token. It needs no quoting in a URL, a shell or a .netrc file."""
+    return PREFIX + secrets.token_hex(32)
+
+
+def hash_secret(secret: str) -> str:
+    return hashlib.sha256(secret.encode()).hexdigest()
+
+
+def read_tokens(file: Path) -> list[Token]:
+    """Return the tokens in `file`, or none if it does not exist. Raises UserError if it is unreadable or damaged."""
+    try:
+        if not stat.S_ISREG(file.stat().st_mode):  # Opening a pipe would block.
+            raise OSError("not a regular file")
+        with open_for_reading(file) as opened:
+            return _parse(opened.read(MAX_FILE_SIZE + 1))
+    except FileNotFoundError:
+        return []
+    except OSError as error:
+        raise UserError(
+            f"cannot read {file}: {error.strerror or error}\nhint: make it a file that the node's user can read"
+        ) from error
+    except ValueError as error:
+        raise UserError(
+            f"{file} is damaged: {printable(str(error))}\n"
+            f"hint: restore it, or delete it and create new tokens with `{suggest('token create NAME')}`"
+        ) from error
+
+
+def _parse(data: bytes) -> list[Token]:
+    if len(data) > MAX_FILE_SIZE:
+        raise ValueError(f"it is larger than {MAX_FILE_SIZE >> 20} MiB")
+    try:
+        entries = json.loads(data)["tokens"]
+        tokens = [Token(entry["name"], entry["scope"], entry["created"], entry["sha256"]) for entry in entries]
+    except (KeyError, TypeError, RecursionError) as error:
+        raise ValueError('expected "tokens", a list of objects with name, scope, created and sha256') from error
+    if not len(tokens) == len({token.name for token in tokens}) == len({token.sha256 for token in tokens}):
+        raise ValueError("it lists a token twice")
+    return tokens
+
+
+@contextlib.contextmanager
+def editing_tokens(file: Path) -> Iterator[list[Token]]:
+    """Yield the tokens under a lock, and save the list atomically unless the block raises. Raises UserError."""
+    import filelock
+
+    target = file.resolve()  # Replacing a symbolic link would leave the tokens in its target valid.
+    try:
+        with filelock.FileLock(f"{target}.lock", timeout=LOCK_TIMEOUT, mode=0o600):
+            tokens = read_tokens(target)
+            yield tokens
+            _save(target, tokens)
+    except OSError as error:  # This includes the lock's timeout.
+        raise UserError(
+            f"cannot change {file}: {error.strerror or error}\n"
+            "hint: if the file is a mounted Secret, change a copy with --file and update the Secret from it"
+        ) from error
+
+
+def _save(file: Path, tokens: list[Token]) -> None:
+    """Replace the file. It keeps its owner and mode, so that the node can still read it after `sudo`."""
+    before = file.stat() if file.exists() else None
+    write_private_json(file, {"tokens": [asdict(token) for token in tokens]})
+    if hasattr(os, "chown"):
+        owner = before or file.parent.stat()
+        with contextlib.suppress(PermissionError):
+            os.chown(file, owner.st_uid, owner.st_gid)
+    if before is not None:
+        file.chmod(stat.S_IMODE(before.st_mode))
