@@ -22,7 +22,7 @@ from p2pmods.suggested_commands import suggest
 SECTIONS: Final = {
     "Get started": ("init", "join", "status", "open", "doctor", "uninstall"),
     "Build": ("run", "get", "check", "export", "import"),
-    "Share": ("swarm", "build-cache", "publish", "share", "pause", "resume"),
+    "Share": ("swarm", "token", "build-cache", "publish", "share", "pause", "resume"),
     "Inspect": ("peers", "offered", "why", "alarms", "logs", "config", "version"),
     "Manage": ("up", "stop", "restart", "service", "setup", "rm", "verify", "hash", "demo", "help"),
 }
@@ -708,6 +708,7 @@ def help_(ctx: click.Context, command: tuple[str, ...]) -> None:
 
 
 app.add_command(command_groups.swarm)
+app.add_command(command_groups.token)
 app.add_command(command_groups.build_cache)
 app.add_command(command_groups.alarms)
 app.add_command(command_groups.service)
