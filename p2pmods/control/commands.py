@@ -188,6 +188,8 @@ async def _remove(node: CommandTarget, request: CommandRequest) -> RemovalReport
             report["removed"].append(str(module))
         else:
             report["missing"].append(str(module))
+    if node.commands.bucket_url is not None:
+        report["bucket"] = node.commands.bucket_url
     return report
 
 

@@ -54,6 +54,7 @@ class StoreCommands:
         self._build_status = build_status
         self.is_scanned = is_scanned
         self.cooldown_report = cooldown_report
+        self.bucket_url: str | None = None  # set by a running node that has a bucket
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
         self._private: int | None = None  # the number of private modules at the last `count_held`
 

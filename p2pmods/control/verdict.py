@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.reports.mesh import SwarmReport
-    from p2pmods.reports.status import AttentionItem, GoReport, StatusReport, VerdictReport
+    from p2pmods.reports.status import AttentionItem, BucketReport, GoReport, StatusReport, VerdictReport
 
 PUBLIC: Final = "public"
 DISK_HINT: Final = "free up disk space, or set P2PMODS_DATA to a directory on another disk"
@@ -98,6 +98,14 @@ def team_problem(team: SwarmReport) -> AttentionItem | None:
     )
 
 
+def bucket_problem(bucket: BucketReport) -> AttentionItem | None:
+    """Return why the node cannot use its bucket, or None if it can."""
+    hint = "check that the bucket is reachable and not full, and that the node's credentials are valid"
+    if (uploads := bucket["uploads"]) and uploads["problem"]:
+        return _item(f"cannot upload to the bucket: {uploads['problem']}", hint)
+    return _item(f"cannot read from the bucket: {bucket['problem']}", hint) if bucket["problem"] else None
+
+
 def _problems(report: StatusReport, go: GoReport, *, is_available: bool) -> Iterator[AttentionItem]:
     """Yield the problems in `report`, the most important first."""
     if count := len(report["alarms"]):
@@ -121,6 +129,8 @@ def _node_problems(report: StatusReport) -> Iterator[AttentionItem]:
         yield from map(_item, private["problems"])
     if report["upstream"]["state"] == "offline":
         yield _item("the upstream is unreachable, so only cached modules and those of peers are available", diagnose)
+    if (bucket := report.get("bucket")) and (failure := bucket_problem(bucket)):
+        yield failure
     if mesh["state"] != "off":
         yield from filter(None, map(team_problem, teams(report.get("swarms", []))))
     elif (problem := _item(mesh["problem"] or ""))["text"] not in ("", *DELIBERATELY_OFF):

@@ -2,6 +2,9 @@
 
 When the disk is low on space, it also evicts zips that Go's module cache has too, whether or not they are in use. The
 eviction order is defined in `p2pmods/store/eviction_and_withdrawal.py`.
+
+On a node that writes to a bucket, the disk is only a cache. Zips that are in the bucket are evicted first, even if
+they were used recently. Zips that are still queued for it are evicted only to get back under the limit itself.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from p2pmods.store.eviction_and_withdrawal import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Iterable
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
     from pathlib import Path
 
     from p2pmods.config.values import DiskLimit
@@ -72,6 +75,8 @@ class DiskLimiter:
     - `locate` returns those of the given zips that peers have.
     - `wait_idle` returns when no burst of fetches is in progress.
     - `clock` returns Unix time in seconds.
+
+    On a node that writes to a bucket, the owner sets `bucket_zips` to `BucketQueue.zips`.
     """
 
     def __init__(
@@ -97,6 +102,7 @@ class DiskLimiter:
         self._clock = clock
         self.is_stuck = False  # Whether the last check left the store above the high-water mark.
         self._peer_only_zips: dict[FileKey, StoredZip] = {}
+        self.bucket_zips: Callable[[], Mapping[tuple[str, str], bool]] | None = None
 
     def full_reason(self, extra_bytes: int = 0) -> str | None:
         """Return why the store has no room for `extra_bytes` that no local client requested, or None if it has."""
@@ -152,6 +158,7 @@ class DiskLimiter:
                     continue
                 retry.succeeded()
                 is_stuck = self.is_stuck or self._store.low_space_message() is not None
+                is_stuck &= self.bucket_zips is None  # Uploads soon make more zips evictable.
                 await self._wait(self._limits.stuck_check_interval if is_stuck else self._limits.check_interval)
         finally:
             # After a restart, these would count as the user's own zips.
@@ -170,6 +177,8 @@ class DiskLimiter:
         """Check the size once and evict any excess. Raises StoreError if the index cannot be used."""
         if self._module_cache is not None and self._store.low_space_message() is not None:
             await trio.to_thread.run_sync(self._evict_duplicates, self._module_cache)
+        if self.bucket_zips is not None:
+            await trio.to_thread.run_sync(self._free_disk_space)
         limit = self._limit()
         used_bytes = await self._used_bytes()
         if limit is not None and is_above_high_water(used_bytes, limit):
@@ -200,6 +209,17 @@ class DiskLimiter:
                 "low disk space; evicted zips that are also in Go's module cache", files=len(freed), bytes=sum(freed)
             )
 
+    def _free_disk_space(self) -> None:
+        """Evict zips that are in the bucket before the disk is so full that a seed would stop copying. Blocks."""
+        try:
+            disk = shutil.disk_usage(self._store.data)
+        except OSError:
+            return
+        if (missing := min(disk.total // 8, self._limits.free_bytes_with_bucket) - disk.free) > 0:
+            uploaded, _, _ = self._evictable()
+            if freed := self._evict(select_by_size(uploaded, missing), "low disk space, and the bucket has a copy"):
+                log.info("low disk space; evicted zips that are in the bucket", files=len(freed), bytes=sum(freed))
+
     async def _used_bytes(self) -> int:
         used_bytes = (await trio.to_thread.run_sync(self._store.statistics)).bytes
         if self._peer_only_zips:
@@ -210,7 +230,7 @@ class DiskLimiter:
     async def _evict_surplus(self, used_bytes: int, limit: int) -> None:
         files = size = 0
         reason = f"disk_limit: {used_bytes} of {limit} bytes were in use"
-        chosen = await self._choose(bytes_to_evict(used_bytes, limit))
+        chosen = await self._choose(used_bytes, limit)
         try:
             for start in range(0, len(chosen), self._limits.evict_batch_size):
                 await self._wait_idle()
@@ -228,17 +248,32 @@ class DiskLimiter:
                     limit=limit,
                 )
 
-    async def _choose(self, size: int) -> list[StoredZip]:
-        ordered = await trio.to_thread.run_sync(self._evictable)
+    async def _choose(self, used_bytes: int, limit: int) -> list[StoredZip]:
+        uploaded, ordered, queued = await trio.to_thread.run_sync(self._evictable)
+        size = bytes_to_evict(used_bytes, limit)
         if self._is_offline():
-            on_peers = await self._find_on_peers(ordered, size)
+            on_peers = await self._find_on_peers(ordered, size - sum(entry.size for entry in uploaded))
             ordered = await trio.to_thread.run_sync(defer_last_copies, ordered, on_peers)
-        return select_by_size(ordered, size)
+        chosen = select_by_size(uploaded + ordered, size)
+        return chosen + select_by_size(queued, used_bytes - sum(entry.size for entry in chosen) - limit)
 
-    def _evictable(self) -> list[StoredZip]:
-        """Return the zips that may be evicted, in eviction order. Blocks."""
-        candidates = (entry for entry in self._all_zips() if entry.key not in self._peer_only_zips)
-        return eviction_order(candidates, now=self._clock(), in_use_duration=self._store.limits.in_use_duration)
+    def _evictable(self) -> tuple[list[StoredZip], list[StoredZip], list[StoredZip]]:
+        """Return the zips that may be evicted, in eviction order. Blocks.
+
+        The first list has those that are in the bucket, and the last has those that are queued for it.
+        """
+        zips = [entry for entry in self._all_zips() if entry.key not in self._peer_only_zips]
+        is_uploaded = {} if self.bucket_zips is None else self.bucket_zips()
+        groups: dict[bool | None, list[StoredZip]] = {True: [], None: [], False: []}
+        for entry in zips:
+            state = is_uploaded.get((entry.key.module.path, entry.key.module.version))
+            groups[None if state is False and entry.in_module_cache else state].append(entry)
+        now, in_use = self._clock(), self._store.limits.in_use_duration
+        return (
+            eviction_order(groups[True], now=now, in_use_duration=min(in_use, self._limits.in_bucket_grace)),
+            eviction_order(groups[None], now=now, in_use_duration=in_use),
+            eviction_order(groups[False], now=now, in_use_duration=in_use),
+        )
 
     def _all_zips(self) -> list[StoredZip]:
         """Return all zips in the store that were not published here. Blocks."""

@@ -4,6 +4,21 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from p2pmods.concurrency.backoff import Backoff
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UploadLimits:
+    """Limits for the queue of uploads to the bucket."""
+
+    batch_delay: float = 0.25  # Between a change in the cache and its upload, so that a version's files go together.
+    recheck_interval: float = 300.0  # Between checks of the bucket's ID and tree head, and of the skipped versions.
+    backoff: Backoff = Backoff(1.0, 60.0)  # Short, because the queued files may have no other copy.  # noqa: RUF009
+    drain_timeout: float = 5.0  # For the uploads that are still queued when the node stops.
+    page_size: int = 128  # Versions read from the queue at a time.
+    max_failures_in_a_row: int = 8  # After this many, the bucket itself is assumed to be the problem.
+    max_pending_repairs: int = 1000  # Damaged objects that wait for the next pass.
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MaintenanceLimits:
@@ -29,3 +44,7 @@ class MaintenanceLimits:
     evict_batch_size: int = 16  # Zips evicted before yielding to a build.
     max_peer_only_bytes: int = 512 << 20  # Allowance in bytes for zips that only peers requested.
     peer_only_divisor: int = 20  # That allowance is also at most the disk limit divided by this.
+    in_bucket_grace: float = 60.0  # After its last use, before a zip that is in the bucket may be evicted.
+    # Disk space to keep free by evicting such zips, or an eighth of the disk. A seed stops copying at a bit less.
+    free_bytes_with_bucket: int = 12 * 10**9
+    uploads: UploadLimits = UploadLimits()

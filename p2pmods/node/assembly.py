@@ -20,7 +20,7 @@ from p2pmods.node.build_control import ControlParts, build_control
 from p2pmods.node.build_core import CoreParts, NodeContext, build_core
 from p2pmods.node.build_fetch import FetchParts, build_fetch
 from p2pmods.node.build_ingest import IngestParts, build_ingest
-from p2pmods.node.build_sharing import build_sharing
+from p2pmods.node.build_sharing import SharingParts, build_sharing
 from p2pmods.node.build_sumdb import SumdbParts, build_sumdb
 from p2pmods.node.build_upstream import UpstreamParts, build_upstream
 from p2pmods.node.handle import Node
@@ -49,6 +49,7 @@ class NodeParts:
     sumdb: SumdbParts
     ingest: IngestParts
     fetch: FetchParts
+    sharing: SharingParts
     control: ControlParts
     api: ApiParts
 
@@ -66,10 +67,11 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     sumdb = build_sumdb(context, core, upstream)
     ingest = build_ingest(context, core, upstream, sumdb)
     fetch = build_fetch(context, core, upstream, sumdb, ingest)
-    sharing = build_sharing(context, core, upstream, sumdb, ingest, fetch)
+    sharing = build_sharing(context, core, upstream, sumdb, ingest, fetch, bucket)
     control = build_control(context, core, upstream, sumdb, ingest, fetch, sharing)
+    control.commands.bucket_url = context.config.bucket
     api = build_api(context, core, upstream, sumdb, ingest, fetch, sharing, control)
-    return NodeParts(context, core, upstream, bucket, sumdb, ingest, fetch, control, api)
+    return NodeParts(context, core, upstream, bucket, sumdb, ingest, fetch, sharing, control, api)
 
 
 async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_status: trio.TaskStatus[Node]) -> None:
@@ -88,7 +90,8 @@ async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_statu
         swarms.on_change = lambda: None  # a mesh that stops from now on must not bring node.json back
         remove_node_file(parts.context.config.data)
         with trio.CancelScope(shield=True, deadline=trio.current_time() + SHUTDOWN_TIMEOUT):
-            for step in (swarms.graceful_leave, parts.ingest.write_behind.wait_empty):
+            uploads = [] if parts.sharing.bucket_writer is None else [parts.sharing.bucket_writer.finish]
+            for step in (swarms.graceful_leave, parts.ingest.write_behind.wait_empty, *uploads):
                 with error_boundary("stopping"):
                     await step()
 
@@ -102,6 +105,8 @@ async def _start_background_tasks(parts: NodeParts) -> None:
     await background.start(supervised, "private module withdrawal", swarms.watch_private_patterns)
     await background.start(supervised, "commands", parts.core.sessions.run)
     await background.start(supervised, "builds", parts.api.build_watcher.run)
+    if parts.sharing.bucket_writer is not None:
+        background.start_soon(supervised, "uploads to the bucket", parts.sharing.bucket_writer.run)
 
 
 def _node_handle(parts: NodeParts) -> Node:

@@ -18,11 +18,13 @@ from p2pmods.sharing.withdrawal_reports import WithdrawalReports
 from p2pmods.store.datadir.seed_progress import SeedFile
 
 if TYPE_CHECKING:
+    from p2pmods.bucket.client import Bucket
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
     from p2pmods.node.build_ingest import IngestParts
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.sharing.bucket_writer import BucketWriter
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,6 +33,7 @@ class SharingParts:
 
     build_cache: BuildCache
     share: Share | None  # the server of `p2pmods share`; None with GOSUMDB=off
+    bucket_writer: BucketWriter | None  # None unless the node writes to a bucket
 
 
 def build_sharing(
@@ -40,6 +43,7 @@ def build_sharing(
     sumdb: SumdbParts,
     ingest: IngestParts,
     fetch: FetchParts,
+    bucket: Bucket | None,
 ) -> SharingParts:
     """Build the services for peers and guests, and bind the peer port. Raises CannotListenForPeers."""
     store, background, limits, swarms = context.store, context.background, context.limits, core.swarms
@@ -50,8 +54,9 @@ def build_sharing(
         fetch.policy_check, swarms.meshes, fetch.withdrawals.has_file, background, limits.policy
     )
     fetch.withdrawals.report = reports.send  # a cycle: a received report can lead to a withdrawal, which is reported
+    writer = _build_bucket_writer(context, core, sumdb, ingest, signer, bucket)
     if peer_sumdb is None:
-        return SharingParts(build_cache=build_cache, share=None)
+        return SharingParts(build_cache=build_cache, share=None, bucket_writer=writer)
     if fetch.peers is not None:
         relay = RelayFetcher(
             store, peer_sumdb, core.alarms, ingest.disk_limiter, ingest.write_behind, background, limits.proofs
@@ -74,7 +79,33 @@ def build_sharing(
         upstream.client.on_online(swarms.unban_all)  # peers that failed during the outage had nothing to send
     files = public_files(store, peer_sumdb, core.privacy.is_private, fetch.local_files, fetch.fetcher, signer)
     share = Share(files, fetch.policy_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
-    return SharingParts(build_cache=build_cache, share=share)
+    return SharingParts(build_cache=build_cache, share=share, bucket_writer=writer)
+
+
+def _build_bucket_writer(
+    context: NodeContext,
+    core: CoreParts,
+    sumdb: SumdbParts,
+    ingest: IngestParts,
+    signer: ManifestSigner,
+    bucket: Bucket | None,
+) -> BucketWriter | None:
+    """Build the task that uploads to the bucket, or return None if the node does not write to one."""
+    config, store, queue = context.config, context.store, context.store.bucket_queue
+    if bucket is None or not (config.seed if config.bucket_write is None else config.bucket_write):
+        return None
+    from p2pmods.sharing.bucket_checksums import ChecksumUploader
+    from p2pmods.sharing.bucket_files import FileUploader
+    from p2pmods.sharing.bucket_writer import BucketWriter
+
+    queue.includes_unproven = config.bucket_private
+    ingest.disk_limiter.bucket_zips = queue.zips
+    checksums = config.sumdb and ChecksumUploader(bucket, sumdb.client, config.sumdb.verifier_key, queue)
+    files = FileUploader(
+        bucket, store, checksums, signer if config.bucket_private else None, core.signers, core.privacy.is_private
+    )
+    limits = context.limits.maintenance.uploads
+    return BucketWriter(bucket, store, files, checksums, wait_idle=ingest.prover.wait_idle, limits=limits)
 
 
 def _new_build_cache(context: NodeContext, core: CoreParts) -> BuildCache:

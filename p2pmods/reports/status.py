@@ -52,6 +52,25 @@ class SumdbReport(TypedDict):
     problem: str | None
 
 
+class BucketUploadsReport(TypedDict):
+    """The uploads to the bucket. The totals are since the node started."""
+
+    queued: int | None  # module versions; None until counted
+    files: int
+    bytes: int
+    errors: int
+    problem: str | None  # why uploads are failing
+
+
+class BucketReport(TypedDict):
+    """The node's bucket."""
+
+    url: str
+    private: bool  # whether it also has private modules
+    problem: str | None  # why reads are failing
+    uploads: BucketUploadsReport | None  # None if the node only reads
+
+
 class PrivacyReport(TypedDict):
     """The private patterns."""
 
@@ -173,3 +192,4 @@ class StatusReport(TypedDict):
     health: NotRequired[HealthReport]
     sumdb: NotRequired[SumdbReport]
     compiled: NotRequired[BuildCacheTraffic]
+    bucket: NotRequired[BucketReport]  # only if a bucket is configured

@@ -7,4 +7,6 @@ decides which files a peer gets. The other modules are independent of each other
 - `conflict_reports.py` and `withdrawal_reports.py` handle peers' reports of conflicting manifests and withdrawn
   versions.
 - `replicator.py` runs on a seed, and copies what other nodes have downloaded.
+
+`bucket_writer.py` uploads verified modules to the bucket, using `bucket_files.py` and `bucket_checksums.py`.
 """

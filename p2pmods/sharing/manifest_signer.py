@@ -59,12 +59,13 @@ class ManifestSigner:
         self.handle_conflict = ConflictReports(store, fetcher, manifests).on_report
 
     async def signed_manifest(self, module: ModuleVersion) -> ManifestReply | None:
-        """Return the manifest to send to a teammate, or None if there is none.
-
-        This node signs the manifest if it got the version from its origin. Otherwise it sends the stored one.
-        """
-        signed = await self._sign(module) or self._manifests.read(module)
+        """Return the manifest to send to a teammate, or None if there is none."""
+        signed = await self.manifest(module)
         return None if signed is None else ManifestReply(signed.note, await self._info(module))
+
+    async def manifest(self, module: ModuleVersion) -> SignedManifest | None:
+        """Sign and return a manifest if this node got the version from its origin, or else return the stored one."""
+        return await self._sign(module) or self._manifests.read(module)
 
     async def _sign(self, module: ModuleVersion) -> SignedManifest | None:
         manifest = await self._origin_manifest(module)

@@ -439,6 +439,7 @@ function commandRow({ at, command: name, count: times, directory, zips, go_mods,
   const origins = [
     ["in", from("peer"), who],
     ["soft", from("store", "module-cache"), "the cache"],
+    ["soft", from("bucket"), "the bucket"],
     ["out", from("upstream"), "upstream"],
     ["out", from("vcs"), "version control"],
   ].filter(([, number]) => number);
@@ -491,8 +492,14 @@ function drawProjects({ projects }) {
   });
 }
 
+function uploadsText(uploads) {
+  if (!uploads) return "this node only reads it";
+  if (uploads.queued) return `${count(uploads.queued, "version")} waiting to be uploaded`;
+  return uploads.problem ? "uploads are failing" : "no uploads waiting";
+}
+
 function drawSummary() {
-  const { held, sumdb, saved_today: today, build_cache: builds } = status;
+  const { held, sumdb, bucket, saved_today: today, build_cache: builds } = status;
   const { module_cache: cached, unproven } = held;
   const rows = [
     ["Cache", `${count(held.zips, "module")}, ${size(held.bytes)}${held.limit ? ` of ${size(held.limit)}` : ""}`],
@@ -505,6 +512,7 @@ function drawSummary() {
     const own = builds.own.packages && `${count(builds.own.packages, "package")} compiled here`;
     addLines("Build cache", `${count(builds.taken.packages, "package")} from teammates`, own);
   } else if (teams().length) rows.push(["Build cache", "not shared"]);
+  if (bucket) addLines("Bucket", bucket.url, uploadsText(bucket.uploads));
   const bytes = today.peers.bytes + today.cache.bytes;
   const isMixed = today.peers.bytes && size(today.peers.bytes) !== size(bytes);
   const byPeers = isMixed ? ` (${size(today.peers.bytes)} from peers)` : "";

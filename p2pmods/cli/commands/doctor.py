@@ -57,6 +57,7 @@ _LABELS: Final = {
     "upstream": "Upstream",
     "checksums": "Checksum database",
     "clock": "Clock",
+    "bucket": "Bucket",
     "team": "Team",
     "private": "Private modules",
     "peers": "Peers",

@@ -16,7 +16,14 @@ from p2pmods.cli.go.goprivate import private_route_warning
 from p2pmods.cli.report.failures import display_name
 from p2pmods.cli.report.mesh import mesh_advice, mesh_rows, source_name, swarm_text, swarms_of
 from p2pmods.cli.report.session_summary import missing_text, sources_text
-from p2pmods.cli.report.status_summary import go_text, node_text, problem_lines, saved_text, summary_lines
+from p2pmods.cli.report.status_summary import (
+    bucket_text,
+    go_text,
+    node_text,
+    problem_lines,
+    saved_text,
+    summary_lines,
+)
 from p2pmods.cli.service.activation import held_address, start_hint
 from p2pmods.cli.terminal.output import (
     FailureLine,
@@ -208,6 +215,7 @@ def _network_rows(report: StatusReport) -> list[tuple[str, str]]:
         *mesh_rows(report, report["peer"]),
         ("Upstream", upstream_text(report["upstream"])),
         ("Checksum database", _sumdb_text(report.get("sumdb"))),
+        *([("Bucket", bucket_text(report["bucket"]))] if "bucket" in report else []),
         *_private_rows(report.get("private")),
     ]
 
@@ -244,9 +252,11 @@ def _traffic_rows(report: StatusReport) -> list[tuple[str, str]]:
         for kind, counts in report["traffic"].items()
         if counts["files"]
     ]
+    uploads = report["bucket"]["uploads"] if "bucket" in report else None
     return [
         *labeled("Served to builds", served or ["nothing yet"]),
         ("Sent to peers", _traffic_text(report["given"])),
+        *([("Sent to the bucket", f"{_traffic_text(uploads)} since the node started")] if uploads else []),
     ]
 
 

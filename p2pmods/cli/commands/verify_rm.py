@@ -69,4 +69,7 @@ def remove(names: list[str], data: Path | None, *, as_json: bool) -> int:
             echo_err(f"p2pmods: cannot remove {printable(name)}: it is not in the cache")
         if report["missing"]:
             echo_err(f"hint: list a module's cached versions with `{suggest('why MODULE')}`")
+        if bucket := report.get("bucket"):
+            echo(f"The bucket {printable(bucket)} is unchanged, and other nodes can still download from it.")
+            echo("hint: to block a version everywhere, add a `[[deny]]` rule to each node's config.toml")
     return EXIT_FAILURE if report["missing"] else 0

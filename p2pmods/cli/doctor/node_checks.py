@@ -25,9 +25,10 @@ from p2pmods.cli.report.mesh import (
     unreachable_lines,
     uploads_text,
 )
+from p2pmods.cli.report.status_summary import bucket_text
 from p2pmods.cli.terminal.output import duration, plural, split_hint, upstream_text
 from p2pmods.config.joined_swarms import read_memberships
-from p2pmods.control.verdict import DELIBERATELY_OFF, team_problem, teams
+from p2pmods.control.verdict import DELIBERATELY_OFF, bucket_problem, team_problem, teams
 from p2pmods.errors import UserError, printable
 from p2pmods.suggested_commands import suggest
 from p2pmods.system import macos
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.reports.mesh import MeshReport, PeerSummary, SwarmReport
-    from p2pmods.reports.status import HealthReport, StatusReport, UpstreamReport
+    from p2pmods.reports.status import BucketReport, HealthReport, StatusReport, UpstreamReport
 
 MAX_CLOCK_ERROR: Final = 300.0  # Seconds. A larger error breaks certificate checks and file ages.
 FIREWALL_CHECK_DELAY: Final = 30.0  # Seconds of uptime after which a peer should have tried to connect to the node.
@@ -54,6 +55,8 @@ def node_findings(report: StatusReport, config: Config) -> Iterator[Finding]:
     yield check_upstream(report["upstream"], health)
     yield check_sumdb(report, config)
     yield check_clock(health["clock_error"])
+    if (bucket := report.get("bucket")) is not None:
+        yield check_bucket(bucket, report, config)
     mesh = report["mesh"]
     if mesh["state"] == "off":
         yield check_mesh_off(mesh["problem"] or "", config)
@@ -124,6 +127,20 @@ def sumdb_disabled(config: Config) -> Finding:
     if "GOSUMDB" in config.origins["sumdb"]:
         return fixable("checksums", text, go_reset_command("GOSUMDB", "off".__eq__))
     return failed("checksums", text, f"run `{suggest('config')}` to see where `sumdb` is set")
+
+
+def check_bucket(bucket: BucketReport, report: StatusReport, config: Config) -> Finding:
+    """Check that the bucket works, and that a replacement for this node could verify what is in it."""
+    if (problem := bucket_problem(bucket)) is not None:
+        return failed("bucket", problem["text"], problem["hint"])
+    if bucket["private"] and not config.signers:
+        advice = (
+            f"set `signers` to the IDs of the nodes that download them (this node is {report['node_id']})"
+        )
+        return failed("bucket", "`signers` is empty, so a new node would not trust its private modules", advice)
+    if report["sumdb"]["state"] == "off":
+        return skipped("bucket", "not used for public modules, because they cannot be verified")
+    return passed("bucket", bucket_text(bucket))
 
 
 def check_clock(error: float | None) -> Finding:

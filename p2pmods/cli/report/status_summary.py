@@ -22,7 +22,7 @@ from p2pmods.errors import printable
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from p2pmods.reports.status import AttentionItem, GoReport, StatusReport
+    from p2pmods.reports.status import AttentionItem, BucketReport, GoReport, StatusReport
 
 MAX_PROBLEMS: Final = 2  # `--verbose` lists all of them.
 MAX_PATTERNS_LENGTH: Final = 60
@@ -42,6 +42,7 @@ def summary_lines(report: StatusReport, next_step: str, *, bypasses_teams: bool)
         *_private_rows(report, bypasses_teams=bypasses_teams),
         ("LAN", _lan_text(report)),
         ("Cache", _cache_text(report)),
+        *([("Bucket", bucket_text(report["bucket"]))] if "bucket" in report else []),
         ("Saved today", saved_text(report)),
     ]
     problems = problem_lines(verdict["attention"][:MAX_PROBLEMS])
@@ -69,6 +70,19 @@ def go_text(go: GoReport) -> str:
     if not go["uses_node"]:
         return f"uses the node only through `{suggest('run')}`"
     return "uses the node as its only proxy" if go["strict"] else "tries the node first, then your previous proxy"
+
+
+def bucket_text(bucket: BucketReport) -> str:
+    """Describe the bucket and the state of the uploads to it."""
+    if (uploads := bucket["uploads"]) is None:
+        state = "this node only reads it"
+    elif uploads["queued"]:
+        state = f"{plural(uploads['queued'], 'version')} waiting to be uploaded"
+    elif uploads["problem"]:
+        state = "uploads are failing"
+    else:
+        state = "uploads not counted yet" if uploads["queued"] is None else "no uploads waiting"
+    return f"{printable(bucket['url'])} ({state}{'; includes private modules' * bucket['private']})"
 
 
 def saved_text(report: StatusReport) -> str:

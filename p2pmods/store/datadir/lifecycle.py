@@ -131,11 +131,13 @@ _KNOWN_NAMES: Final = re.compile(
     r"|index\..*|audit(\.old)?\.jsonl|config\.toml|\.?identity\.key(\.[0-9a-f]{16})?|lock\.pid|service\.log"
     r"|\.?(build-cache|go-private|names|node|private|projects|publish|seed|service|setup|swarms)\.json(\.[0-9a-f]{16})?"
     r"|node\.([0-9]+|leaving)|compiled\.sqlite(-journal)?|home|\.gitignore|peer\.port|\.?listen\.port(\.[0-9a-f]{16})?"
+    r"|\.?tokens\.json(\.[0-9a-f]{16}|\.lock)?"
 )
 # Names that only p2pmods would create. A directory that has one of these, and nothing outside _KNOWN_NAMES, is a data
 # directory.
 _DISTINCTIVE_NAMES: Final = re.compile(
-    r"leases|identity\.key|index\.sqlite|audit\.jsonl|(peer|listen)\.port|(build-cache|go-private|setup|swarms)\.json"
+    r"leases|identity\.key|index\.sqlite|audit\.jsonl|(peer|listen)\.port"
+    r"|(build-cache|go-private|setup|swarms|tokens)\.json"
 )
 
 

@@ -1,0 +1,131 @@
+"""Uploads checksum records and tiles to the bucket, so that a reader can verify its modules offline.
+
+A record is stored with a signed tree head, and with the tiles that prove it in that tree. But the log grows, so the
+bucket's records have many different heads, and a reader checks them all against the newest one that it has seen.
+It then also needs `chain(older, newer)`, the tiles that *link* the two trees; see `sumdb_client/log.py`.
+
+Before a writer uses a head, it therefore links it to the bucket's `latest` and to its own previous head. There is no
+lock, so two writers can miss each other's new heads. The one whose head did not end up in `latest` links the two
+when it next looks. Tiles never change, so it does not matter who writes one.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.bucket.client import TooLarge
+from p2pmods.bucket.layout import sumdb_key
+from p2pmods.errors import MalformedData, NotFound, SourceError, SumdbError
+from p2pmods.sumdb.note import MAX_NOTE, parse_verifier
+from p2pmods.sumdb.records import MAX_LOOKUP, format_lookup, lookup_path, parse_lookup
+from p2pmods.sumdb.tiles import chain, parse_tile_path, right_edge
+from p2pmods.sumdb.tlog import open_head
+from p2pmods.util.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from p2pmods.bucket.client import Bucket
+    from p2pmods.gomod.module import ModuleVersion
+    from p2pmods.store.index.bucket_queue import BucketQueue
+    from p2pmods.sumdb.tiles import Tile
+    from p2pmods.sumdb.tlog import TreeHead
+    from p2pmods.sumdb_client.interface import SumdbClient
+
+MAX_REMEMBERED_TILES: Final = 10_000  # tiles known to be in the bucket; any other costs a request to find out
+
+
+async def read_or_empty(bucket: Bucket, key: str, limit: int) -> bytes:
+    """Return an object, or b"" if it is missing or has more than `limit` bytes. Raises SourceError."""
+    try:
+        return await bucket.get(key, limit)
+    except (NotFound, TooLarge):
+        return b""
+
+
+class ChecksumUploader:
+    """Uploads the data of the checksum database whose verifier key is `key`.
+
+    Its methods raise SourceError, SumdbError or StoreError.
+    """
+
+    def __init__(self, bucket: Bucket, sumdb: SumdbClient, key: str, queue: BucketQueue) -> None:
+        self.name = sumdb.name
+        self._bucket = bucket
+        self._sumdb = sumdb
+        self._verifier = parse_verifier(key)
+        self._queue = queue
+        self._head: TreeHead | None = None  # the head that new records are stored with
+        self._uploaded: BoundedDict[Tile, None] = BoundedDict(MAX_REMEMBERED_TILES)
+        self._lock = trio.Lock()
+
+    def forget(self) -> None:
+        """Forget what was uploaded, because the bucket has been emptied or replaced."""
+        self._head = None
+        self._uploaded.clear()
+
+    async def upload(self, module: ModuleVersion) -> None:
+        """Upload the tiles that prove the record of `module`, and then the record, unless the bucket has them."""
+        record, _ = parse_lookup(await self._sumdb.lookup(module))
+        async with self._lock:
+            head = self._head if self._head is not None and record.id < self._head.size else await self._link()
+        await self._upload_tiles(chain(record.id, head.size))
+        key = sumdb_key(self.name, f"lookup/{lookup_path(module)}")
+        with suppress(MalformedData):
+            existing, note = parse_lookup(await read_or_empty(self._bucket, key, MAX_LOOKUP))
+            if existing == record and record.id < open_head(note, self._verifier).size:
+                return
+        await self._bucket.put(key, format_lookup(record, head.note))
+
+    async def link_heads(self) -> None:
+        """Link this node's head, if it has one, to the head that is now the bucket's `latest`."""
+        if self._sumdb.tree_state()[0]:
+            async with self._lock:
+                await self._link()
+
+    async def repair(self, key: str) -> None:
+        """Replace the object `key` if it is a tile that this node can get. `upload` replaces a damaged record."""
+        try:
+            data = await self._sumdb.tile(parse_tile_path(key.removeprefix(sumdb_key(self.name, "tile/"))).path)
+        except (MalformedData, SourceError, SumdbError):
+            return
+        await self._bucket.put(key, data)
+
+    async def _link(self) -> TreeHead:
+        """Upload the current head's tiles and links, and return that head."""
+        latest_key, latest = sumdb_key(self.name, "latest"), 0
+        with suppress(MalformedData):
+            latest = open_head(await read_or_empty(self._bucket, latest_key, MAX_NOTE), self._verifier).size
+        previous = await trio.to_thread.run_sync(self._queue.tree_size)
+        head = open_head(await self._sumdb.latest(), self._verifier)
+        await self._upload_tiles(right_edge(head.size))
+        newest = max(latest, head.size)
+        links = [tile for size in {previous, latest, head.size} if 0 < size < newest for tile in chain(size, newest)]
+        is_linked = await self._upload_tiles(links, is_optional=True)
+        if self._head is None and await self._bucket.head(supported := sumdb_key(self.name, "supported")) is None:
+            await self._bucket.put(supported, b"")
+        if is_linked:  # Otherwise the old sizes stay, so that the next call tries again.
+            if head.size > latest:
+                await self._bucket.put(latest_key, head.note)
+            if head.size != previous:
+                await trio.to_thread.run_sync(self._queue.save_tree_size, head.size)
+        self._head = head
+        return head
+
+    async def _upload_tiles(self, tiles: Iterable[Tile], *, is_optional: bool = False) -> bool:
+        """Upload the tiles that the bucket lacks. If they are optional, return False if this node cannot get one."""
+        for tile in tiles:
+            key = sumdb_key(self.name, f"tile/{tile.path}")
+            if tile not in self._uploaded and await self._bucket.head(key) != tile.size:
+                try:
+                    data = await self._sumdb.tile(tile.path)
+                except (SourceError, SumdbError):
+                    if is_optional:
+                        return False
+                    raise
+                await self._bucket.put(key, data)
+            self._uploaded[tile] = None
+        return True

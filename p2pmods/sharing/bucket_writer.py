@@ -1,0 +1,235 @@
+"""The background task that copies a node's verified modules to the bucket.
+
+It works through the queue in `store/index/bucket_queue.py` in *passes*: one whenever the cache has changed, and one
+every few minutes in any case. `bucket_files.py` and `bucket_checksums.py` upload the objects.
+
+The index remembers what has been uploaded, which is wrong once someone has emptied the bucket or pointed the same
+URL at another server. So the bucket has a random ID, and the whole cache is queued again whenever that changes.
+"""
+
+from __future__ import annotations
+
+import itertools
+import secrets
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from p2pmods.bucket.client import BUCKET
+from p2pmods.concurrency.backoff import Retry
+from p2pmods.concurrency.supervision import error_boundary, internal_error_message
+from p2pmods.errors import SourceError, StoreError, SumdbError
+from p2pmods.sharing.bucket_checksums import read_or_empty
+from p2pmods.store.datadir.layout import parse_names
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Iterator
+
+    from p2pmods.bucket.client import Bucket
+    from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+    from p2pmods.maintenance.limits import UploadLimits
+    from p2pmods.reports.status import BucketUploadsReport
+    from p2pmods.sharing.bucket_checksums import ChecksumUploader
+    from p2pmods.sharing.bucket_files import FileUploader
+    from p2pmods.store.index.bucket_queue import QueuedVersion
+    from p2pmods.store.store import Store
+
+ID_KEY: Final = "p2pmods-bucket-id"
+ID_SIZE: Final = 32  # hex digits
+_FAILURES: Final = (SourceError, SumdbError, StoreError)
+
+
+class BucketWriter:
+    """Uploads the queued versions, and retries with backoff.
+
+    `wait_idle` returns when no burst of fetches is in progress.
+    """
+
+    def __init__(
+        self,
+        bucket: Bucket,
+        store: Store,
+        files: FileUploader,
+        checksums: ChecksumUploader | None,
+        *,
+        wait_idle: Callable[[], Awaitable[None]],
+        limits: UploadLimits,
+    ) -> None:
+        self._bucket = bucket
+        self._store = store
+        self._queue = store.bucket_queue
+        self._files = files
+        self._checksums = checksums
+        self._wait_idle = wait_idle
+        self._limits = limits
+        self._retry = Retry("upload to the bucket", limits.backoff)
+        self._token = trio.lowlevel.current_trio_token()
+        self._changed = trio.Event()  # whether another pass is needed
+        self._is_count_stale = trio.Event()
+        self._is_resting = False  # whether the last pass has ended
+        self._reported: list[str] = []  # keys of damaged objects that no pass has looked at yet
+        self._position: ModuleVersion | None = None  # where the next pass starts, if the last one gave up
+        self._queued: int | None = None
+        self._errors = 0
+        self._failures_in_a_row = 0
+        self._problem: str | None = None
+        bucket.on_damaged = self._on_damaged
+
+    def report(self) -> BucketUploadsReport:
+        return {
+            "queued": self._queued,
+            "files": self._files.uploaded_files,
+            "bytes": self._files.uploaded_bytes,
+            "errors": self._errors,
+            "problem": self._problem,
+        }
+
+    async def run(self) -> None:
+        """Upload until canceled."""
+        self._store.watch(self._on_rows_changed)
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._count_queue)
+                await self._run_passes()
+        finally:
+            self._store.unwatch(self._on_rows_changed)
+
+    async def finish(self) -> None:
+        """Give the queue a little time to drain before the node stops, because its disk may not outlive it."""
+        with trio.move_on_after(self._limits.drain_timeout):
+            await trio.sleep(self._limits.batch_delay)  # The last commits may not have been announced yet.
+            while self._problem is None and (self._changed.is_set() or not self._is_resting):  # noqa: ASYNC110
+                await trio.sleep(self._limits.batch_delay)
+
+    def _on_rows_changed(self, _keys: Iterable[FileKey]) -> None:
+        """Start a pass. The store calls this from any thread."""
+        with suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(self._wake, idempotent=True)
+
+    def _wake(self) -> None:
+        self._changed.set()
+        self._is_count_stale.set()
+
+    def _on_damaged(self, key: str) -> None:
+        if key not in self._files.damaged:
+            self._files.damaged[key] = None
+            if len(self._reported) < self._limits.max_pending_repairs:
+                self._reported.append(key)
+            self._wake()
+
+    async def _count_queue(self) -> None:
+        """Keep the queue's length up to date. Counting a long queue is slow, so it takes a tenth of the time."""
+        while True:
+            await self._is_count_stale.wait()
+            self._is_count_stale, started = trio.Event(), trio.current_time()
+            with suppress(StoreError):  # The pass reports it.
+                self._queued = await trio.to_thread.run_sync(self._queue.count)
+            await trio.sleep(max(self._limits.batch_delay, 9 * (trio.current_time() - started)))
+
+    async def _run_passes(self) -> None:
+        recheck_at = trio.current_time()
+        while True:
+            self._changed, self._is_resting, errors = trio.Event(), False, self._errors
+            if is_recheck := trio.current_time() >= recheck_at:
+                recheck_at = trio.current_time() + self._limits.recheck_interval
+            try:
+                await self._run_pass(is_recheck=is_recheck)
+            except _FAILURES as error:
+                self._record_failure(error)
+            if self._errors > errors:
+                await trio.sleep(self._retry.failed(str(self._problem).replace("\nhint: ", "; ")))
+                continue
+            self._retry.succeeded()
+            self._problem, self._is_resting = None, True
+            with trio.move_on_at(recheck_at):
+                await self._changed.wait()
+            await trio.sleep(self._limits.batch_delay)
+
+    async def _run_pass(self, *, is_recheck: bool) -> None:
+        """Try each queued version once. Give up after several failures in a row, and resume there the next time."""
+        if await trio.to_thread.run_sync(self._queue.select_bucket, self._bucket.url) or is_recheck:
+            await trio.to_thread.run_sync(self._queue.requeue_skipped)
+            self._is_count_stale.set()
+        await self._wait_idle()
+        await self._check_bucket_id()
+        await self._start_repairs()
+        if self._position is not None:
+            self._changed.set()  # The next pass covers the versions before that position.
+        self._failures_in_a_row = 0
+        while page := await trio.to_thread.run_sync(self._queue.page, self._position, self._limits.page_size):
+            modules = (list(group) for _, group in itertools.groupby(page, lambda queued: queued.module.path))
+            async with trio.open_nursery() as nursery:
+                for _ in range(self._bucket.limits.max_writes):
+                    nursery.start_soon(self._work, modules)
+            if self._has_given_up:
+                return
+            await self._wait_idle()
+        self._position = None
+        if self._checksums is not None:
+            await self._checksums.link_heads()
+
+    @property
+    def _has_given_up(self) -> bool:
+        return self._failures_in_a_row >= self._limits.max_failures_in_a_row
+
+    async def _check_bucket_id(self) -> None:
+        """Queue everything again if the bucket is new. If two writers both give it an ID, one queues twice."""
+        if not (bucket_id := await read_or_empty(self._bucket, ID_KEY, ID_SIZE)):
+            await self._bucket.put(ID_KEY, bucket_id := secrets.token_hex(ID_SIZE // 2).encode())
+        if await trio.to_thread.run_sync(self._queue.select_bucket, self._bucket.url, bucket_id):
+            self._position = None
+            self._is_count_stale.set()
+            if self._checksums is not None:
+                self._checksums.forget()
+
+    async def _start_repairs(self) -> None:
+        """Replace damaged tiles, and queue the versions of damaged files in case they are cached already."""
+        while self._reported:
+            key = self._reported[0]
+            path, is_module_file, name = key.partition("/@v/")
+            if is_module_file:
+                modules = [file.module for file, _ in parse_names(path, [name])]
+                await trio.to_thread.run_sync(self._queue.requeue, modules)
+            else:
+                if self._checksums is not None:
+                    await self._checksums.repair(key)
+                self._files.damaged.pop(key, None)
+            del self._reported[0]
+
+    async def _work(self, modules: Iterator[list[QueuedVersion]]) -> None:
+        while not self._has_given_up and (versions := next(modules, None)):
+            self._position = versions[-1].module  # Set first, so that a module that keeps failing blocks no other.
+            with error_boundary("an upload to the bucket", module=versions[0].module.path) as boundary:
+                try:
+                    await self._upload_module(versions)
+                except _FAILURES as error:
+                    self._record_failure(error)
+            if boundary.internal_error is not None:
+                self._record_failure(StoreError(internal_error_message(boundary.internal_error)))
+
+    async def _upload_module(self, versions: list[QueuedVersion]) -> None:
+        """Upload versions of one module path and its list, and then dequeue those that succeeded."""
+        path = versions[0].module.path
+        is_wanted = any(self._files.may_upload(queued.module) for queued in versions)
+        sizes = await self._files.object_sizes(path) if is_wanted else {}
+        done: list[tuple[QueuedVersion, set[FileKind]]] = []
+        for queued in itertools.takewhile(lambda _: not self._has_given_up, versions):
+            try:
+                done.append((queued, await self._files.upload(queued.module, sizes)))
+                if done[-1][1]:
+                    self._failures_in_a_row = 0
+            except _FAILURES as error:
+                self._record_failure(error)
+        if any(kinds for _, kinds in done):
+            await self._files.update_list(path)
+        await trio.to_thread.run_sync(self._queue.finish, done)
+        self._is_count_stale.set()
+
+    def _record_failure(self, error: Exception) -> None:
+        self._errors += 1
+        self._failures_in_a_row += 1
+        self._problem = str(error)
+        if isinstance(error, SourceError):
+            reason = error.reason if error.source == BUCKET else f"{error.source}: {error.reason}"
+            self._problem = f"{reason}\nhint: {error.advice}" if error.advice else reason
