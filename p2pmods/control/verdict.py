@@ -115,6 +115,14 @@ def _problems(report: StatusReport, go: GoReport, *, is_available: bool) -> Iter
         yield _item("`go` cannot download modules, because the node is its only proxy")
     if go["set_up"] and not go["uses_node"]:
         yield _item("GOPROXY no longer points to the node", f"run `{suggest('doctor')}` to find out why")
+    if rules := report.get("rules"):
+        if rules["problem"]:
+            yield _item(rules["problem"], "correct config.toml")
+        if (rules["deny"] or rules["allow"]) and go["set_up"] and go["uses_node"] and not go["strict"]:
+            yield _item(
+                "`go` can bypass the deny and allow rules, because it falls back to the next proxy after a refusal",
+                f"run `{suggest('setup --strict')}`",
+            )
     if trouble := report["trouble"]:
         yield _item(trouble, DISK_HINT)
     if report["api"] is not None:

@@ -11,6 +11,7 @@ from p2pmods.reports.alarms import AlarmSummary
 from p2pmods.reports.build_cache import BuildCacheReport, BuildCacheTraffic
 from p2pmods.reports.common import TrafficReport
 from p2pmods.reports.mesh import MeshReport, PeerSummary, SwarmReport
+from p2pmods.reports.modules import RulesReport
 from p2pmods.reports.sessions import CommandReport
 
 
@@ -192,4 +193,5 @@ class StatusReport(TypedDict):
     health: NotRequired[HealthReport]
     sumdb: NotRequired[SumdbReport]
     compiled: NotRequired[BuildCacheTraffic]
+    rules: NotRequired[RulesReport]
     bucket: NotRequired[BucketReport]  # only if a bucket is configured

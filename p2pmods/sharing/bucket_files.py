@@ -76,9 +76,13 @@ class FileUploader:
         self.damaged: BoundedDict[str, None] = BoundedDict(MAX_REMEMBERED_KEYS)  # keys to overwrite regardless
         self.uploaded_files = self.uploaded_bytes = 0
 
-    def may_upload(self, module: ModuleVersion) -> bool:
-        """Return False if the bucket must not even see the version's name, or the version is blocked."""
-        return not self._store.marks(module) and (self._signer is not None or not self._is_private(module.path))
+    def may_upload(self, module: ModuleVersion, kind: FileKind = FileKind.MOD) -> bool:
+        """Return False if the bucket must not even see the version's name, or this file must not be served.
+
+        The `.mod` of a denied version is still served, because `go` needs it for the module graph.
+        """
+        is_hidden = self._signer is None and self._is_private(module.path)
+        return not is_hidden and not self._store.marks(FileKey(module, kind))
 
     async def object_sizes(self, path: str) -> dict[str, int]:
         """Return the key and size of each object of the module `path`."""
@@ -97,8 +101,9 @@ class FileUploader:
         await self._upload_info(FileKey(module, FileKind.INFO), sizes)
         uploaded = {FileKind.INFO}
         for file in files:
-            if file.key.kind not in uploaded and self.may_upload(module) and await self._upload_file(file, sizes):
-                uploaded.add(file.key.kind)
+            kind = file.key.kind
+            if kind not in uploaded and self.may_upload(module, kind) and await self._upload_file(file, sizes):
+                uploaded.add(kind)
         return uploaded
 
     async def update_list(self, path: str) -> None:

@@ -128,11 +128,11 @@ class BucketWriter:
             await trio.sleep(max(self._limits.batch_delay, 9 * (trio.current_time() - started)))
 
     async def _run_passes(self) -> None:
-        recheck_at = trio.current_time()
+        recheck_at, rules = trio.current_time(), self._store.rules
         while True:
             self._changed, self._is_resting, errors = trio.Event(), False, self._errors
-            if is_recheck := trio.current_time() >= recheck_at:
-                recheck_at = trio.current_time() + self._limits.recheck_interval
+            if is_recheck := trio.current_time() >= recheck_at or self._store.rules is not rules:
+                recheck_at, rules = trio.current_time() + self._limits.recheck_interval, self._store.rules
             try:
                 await self._run_pass(is_recheck=is_recheck)
             except _FAILURES as error:

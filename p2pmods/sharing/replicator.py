@@ -216,9 +216,9 @@ class Replicator:
 
     async def _copy_from(self, mesh: Mesh, copy: Copy) -> None:
         """Copy the files of one version that are still missing."""
-        if not mesh.policy.may_look_up(copy.module.path) or self._store.marks(copy.module):
+        if not mesh.policy.may_look_up(copy.module.path):
             return
-        missing = [key for key in copy.file_keys if not self._is_cached(mesh, key)]
+        missing = [key for key in copy.file_keys if not self._store.marks(key) and not self._is_cached(mesh, key)]
         if not missing:
             return
         found = await mesh.lookups.locate_all(copy.file_keys)

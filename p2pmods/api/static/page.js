@@ -571,6 +571,7 @@ const MARK_TEXTS = {
   poisoned: "quarantined (checksum conflict)",
   malware: "withdrawn by the upstream as malware",
   blocked: "blocked by the upstream",
+  denied: "denied by this node's rules",
 };
 
 const EVIDENCE_TEXTS = {

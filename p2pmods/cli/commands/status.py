@@ -180,6 +180,8 @@ def _cache_rows(report: StatusReport) -> list[tuple[str, str]]:
         ("Disk usage", _disk_usage(held)),
         ("Unverified files", _unproven_text(held["unproven"])),
     ]
+    if (rules := report.get("rules")) and (rules["deny"] or rules["allow"]):
+        rows.append(("Rules", f"{rules['deny']:,} deny, {rules['allow']:,} allow"))
     if builds := report.get("build_cache"):
         compiled, received = builds["own"], builds["taken"]
         downloaded = f"{received['packages']:,} downloaded from teammates ({size(received['bytes'])})"

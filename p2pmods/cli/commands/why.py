@@ -54,6 +54,7 @@ _MARKS: Final = {
     "poisoned": "Quarantined because of a checksum conflict",
     "malware": "Withdrawn by the upstream as malware",
     "blocked": "Blocked by the upstream",
+    "denied": "Denied by this node's rules",
 }
 
 
@@ -150,12 +151,14 @@ def format_why(report: WhyReport) -> list[str]:
         lines += _block(FailureLine(f"Rejected {_file_name(refused)}{again}"), rows)
     for mark in report.get("marks", []):
         rows = [
-            ("Since", date(mark["at"])),
-            *([("Reason", printable(mark["reason"], 500))] if mark["reason"] else []),
+            *([("Since", date(mark["at"]))] if mark["at"] else []),  # A rule has no date.
+            *([("Reason", printable(mark["reason"], 600))] if mark["reason"] else []),
         ]
         lines += _block(FailureLine(_MARKS.get(mark["state"], printable(mark["state"]))), rows)
         if mark["state"] == "removed":
             advice.append(f"to unblock it, run `{suggest(f'get {name}')}`")
+        if mark["state"] == "denied":
+            advice.append(f"use another version, or change the rules that `{suggest('config')}` shows")
     if uploads := report.get("given"):
         lines += _block(
             "Uploads", [("TIME", "TEAMMATE"), *((date(upload["at"]), printable(upload["to"])) for upload in uploads)]

@@ -134,9 +134,7 @@ def check_bucket(bucket: BucketReport, report: StatusReport, config: Config) -> 
     if (problem := bucket_problem(bucket)) is not None:
         return failed("bucket", problem["text"], problem["hint"])
     if bucket["private"] and not config.signers:
-        advice = (
-            f"set `signers` to the IDs of the nodes that download them (this node is {report['node_id']})"
-        )
+        advice = f"set `signers` to the IDs of the nodes that download them (this node is {report['node_id']})"
         return failed("bucket", "`signers` is empty, so a new node would not trust its private modules", advice)
     if report["sumdb"]["state"] == "off":
         return skipped("bucket", "not used for public modules, because they cannot be verified")
