@@ -100,7 +100,9 @@ def _build_bucket_writer(
 
     queue.includes_unproven = config.bucket_private
     ingest.disk_limiter.bucket_zips = queue.zips
-    checksums = config.sumdb and ChecksumUploader(bucket, sumdb.client, config.sumdb.verifier_key, queue)
+    checksums = None
+    if config.sumdb is not None:
+        checksums = ChecksumUploader(bucket, sumdb.client, config.sumdb.verifier_key, queue)
     files = FileUploader(
         bucket, store, checksums, signer if config.bucket_private else None, core.signers, core.privacy.is_private
     )

@@ -155,10 +155,7 @@ def format_why(report: WhyReport) -> list[str]:
             *([("Reason", printable(mark["reason"], 600))] if mark["reason"] else []),
         ]
         lines += _block(FailureLine(_MARKS.get(mark["state"], printable(mark["state"]))), rows)
-        if mark["state"] == "removed":
-            advice.append(f"to unblock it, run `{suggest(f'get {name}')}`")
-        if mark["state"] == "denied":
-            advice.append(f"use another version, or change the rules that `{suggest('config')}` shows")
+        advice += _unblock_advice(mark["state"], name)
     if uploads := report.get("given"):
         lines += _block(
             "Uploads", [("TIME", "TEAMMATE"), *((date(upload["at"]), printable(upload["to"])) for upload in uploads)]
@@ -198,6 +195,12 @@ def _age_text(cooldown: CooldownReport) -> str:
     if cooldown["record"] is None:
         return f"published on {printable(cooldown['since'])}, according to its .info file"
     return f"first seen in the checksum database on {printable(cooldown['since'])} (record {cooldown['record']:,})"
+
+
+def _unblock_advice(state: str, name: str) -> list[str]:
+    if state == "denied":
+        return [f"use another version, or change the rules that `{suggest('config')}` shows"]
+    return [f"to unblock it, run `{suggest(f'get {name}')}`"] if state == "removed" else []
 
 
 def _group_rejections(refused: list[RefusalReport]) -> list[tuple[RefusalReport, int]]:
