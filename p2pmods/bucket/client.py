@@ -13,6 +13,7 @@ from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 import trio
 
 from p2pmods.bucket.limits import BucketLimits
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.errors import NotFound, Refused, SourceError, Unavailable, UserError, printable
 from p2pmods.upstream.sink import NULL_LISTENER, BytesSink
 
@@ -61,16 +62,21 @@ class TooLarge(Unavailable):
     """An object is larger than any valid file of its kind."""
 
 
+class NoPermission(Refused):
+    """The credentials are valid, but do not allow this request."""
+
+
 class Bucket:
     """Reads and writes the objects under `url`. The cloud's usual environment variables supply the credentials.
 
-    Creating it sends no request. It raises UserError if `obstore` is not installed or the endpoint is not a URL.
+    Creating it sends no request. It raises UserError if `obstore` is not installed or the endpoint is not a URL. The
+    directory of a `file://` URL is created by the first write, or with `may_create` by the first request.
 
     Methods raise NotFound for a missing object, Refused if the credentials are wrong or lack a permission, and
     Unavailable for any other failure. The errors contain no secrets.
     """
 
-    def __init__(self, url: str, limits: BucketLimits = DEFAULT_LIMITS) -> None:
+    def __init__(self, url: str, limits: BucketLimits = DEFAULT_LIMITS, *, may_create: bool = False) -> None:
         try:
             from obstore.store import from_url
         except ImportError as error:
@@ -83,6 +89,7 @@ class Bucket:
         # Called with the key of an object that failed verification, so that a writer can replace it.
         self.on_damaged: Callable[[str], None] = lambda _: None
         self._from_url: Callable[..., ObjectStore] = from_url
+        self._may_create = may_create
         self._is_plain_http = _endpoint(url).startswith("http://")
         self._stores: dict[bool, ObjectStore] = {}
         self._stores_lock = threading.Lock()
@@ -95,22 +102,25 @@ class Bucket:
         await self.download(key, sink, limit)
         return sink.getvalue()
 
-    async def download(self, key: str, sink: Sink, limit: int, listener: TransferListener = NULL_LISTENER) -> None:
-        """Write an object to `sink` as it arrives. Raises TooLarge if it has more than `limit` bytes."""
+    async def download(self, key: str, sink: Sink, limit: int, listener: TransferListener = NULL_LISTENER, *, timeout: float = 0.0) -> None:
+        """Write an object to `sink` as it arrives. Raises TooLarge if it has more than `limit` bytes.
+
+        `timeout`, if given, replaces `read_timeout` for each chunk.
+        """
 
         def start(store: ObjectStore) -> tuple[int, Iterator[bytes], bytes]:
             response = store.get(key)
             size, chunks = response.meta["size"], response.stream(_CHUNK_SIZE)
             return size, chunks, next(chunks, b"") if size <= limit else b""
 
-        size, chunks, chunk = await self._read(start)
+        size, chunks, chunk = await self._read(start, timeout)
         if size > limit:
             raise TooLarge(BUCKET, f"{printable(key)} has {size} bytes, which exceeds the limit of {limit}")
         listener.on_response(size)
         received = len(chunk)
         while chunk and received < size:
             sink.write(chunk)
-            chunk = await self._read(lambda _: next(chunks, b""))
+            chunk = await self._read(lambda _: next(chunks, b""), timeout)
             received += len(chunk)
         if received != size:
             raise Unavailable(BUCKET, f"received {received} of the {size} bytes of {printable(key)}")
@@ -123,10 +133,10 @@ class Bucket:
         except NotFound:
             return None
 
-    async def pages(self, prefix: str = "") -> AsyncIterator[list[ObjectInfo]]:
+    async def pages(self, prefix: str = "", *, timeout: float = 0.0) -> AsyncIterator[list[ObjectInfo]]:
         """Yield the objects under `prefix`, which is a whole number of path elements, in pages and in any order."""
-        stream = await self._read(lambda store: store.list(prefix or None, chunk_size=_PAGE_SIZE))
-        while page := await self._read(lambda _: next(stream, ())):
+        stream = await self._read(lambda store: store.list(prefix or None, chunk_size=_PAGE_SIZE), timeout)
+        while page := await self._read(lambda _: next(stream, ()), timeout):
             yield [ObjectInfo(found["path"], found["size"]) for found in page]
 
     async def put(self, key: str, content: bytes | IO[bytes], size: int = 0) -> None:
@@ -140,8 +150,8 @@ class Bucket:
         """Delete an object. Some stores raise NotFound if it does not exist."""
         await self._call(lambda store: store.delete(key), self.limits.write_timeout, is_write=True)
 
-    async def _read(self, call: Callable[[ObjectStore], T]) -> T:
-        return await self._call(call, self.limits.read_timeout, is_write=False)
+    async def _read(self, call: Callable[[ObjectStore], T], timeout: float = 0.0) -> T:
+        return await self._call(call, timeout or self.limits.read_timeout, is_write=False)
 
     async def _call(self, call: Callable[[ObjectStore], T], timeout: float, *, is_write: bool) -> T:
         def run() -> T:
@@ -151,9 +161,9 @@ class Bucket:
                 raise _translate(error) from None
 
         limiter = self._write_limiter if is_write else self._read_limiter
-        with trio.move_on_after(timeout):
+        with lag_tolerant_timeout(timeout):
             return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=limiter)
-        raise Unavailable(BUCKET, f"no response within {timeout:.0f} seconds")
+        raise Unavailable(BUCKET, f"no response within {timeout:g} s")
 
     def _store(self, *, is_write: bool) -> ObjectStore:
         """Return the store for reading or for writing. It is created on first use, which loads the root certificates.
@@ -167,7 +177,7 @@ class Bucket:
 
     def _options(self, *, is_write: bool) -> dict[str, Any]:
         if self.url.startswith("file:"):
-            return {"mkdir": is_write}
+            return {"mkdir": is_write or self._may_create}
         limits = self.limits
         client: ClientConfig = {"connect_timeout": timedelta(seconds=limits.connect_timeout)}
         if is_write:
@@ -209,6 +219,9 @@ def _translate(error: BaseException) -> SourceError:
         return NotFound(BUCKET, "not found")
     if status:
         reason = f"HTTP {status[1]}{f' ({code[1]})' if code else ''}"
+        if code and code[1] == "AccessDenied":
+            advice = "allow the credentials to list the bucket and to access its objects"
+            return NoPermission(BUCKET, f"access denied: {reason}", advice=advice)
         if int(status[1]) in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
             return Refused(BUCKET, f"access denied: {reason}", advice="check the credentials and their permissions")
         return Unavailable(BUCKET, reason)

@@ -18,5 +18,7 @@ class BucketLimits:
     stall_timeout: float = 10.0  # For a download that receives no bytes at all.
     read_timeout: float = 30.0  # For a response, a chunk of a download or a page of a listing, including retries.
     write_timeout: float = 120.0  # For a small upload, or one part of a large one.
-    head_start: float = 1.0  # A read that makes no progress for this long marks the bucket as slow.
-    trial_interval: Backoff = Backoff(1.0, 30.0)  # Between attempts to use a slow or failing bucket again.  # noqa: RUF009
+    list_timeout: float = 60.0  # For listing the versions of one module.
+    fail_fast_timeout: float = 1.0  # Replaces `read_timeout` while the upstream can deliver the file too.
+    miss_ttl: float = 30.0  # How long a version counts as missing, unless no other source has it.
+    probe_interval: Backoff = Backoff(0.5, 15.0)  # While the bucket is slow or failing, and needed.  # noqa: RUF009

@@ -10,7 +10,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.report import traffic_report
 from p2pmods.store.eviction_and_withdrawal import is_above_high_water
 from p2pmods.store.types import FileTraffic
-from p2pmods.trust.evidence import source_to_json
+from p2pmods.trust.evidence import source_report
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -95,11 +95,11 @@ def why_report(store: Store, module: ModuleVersion, cooldown: CooldownReport | N
     """
     files = [_file(stored) for kind in FileKind for stored in store.indexed_copies(FileKey(module, kind))[:1]]
     pinned: list[PinnedFileReport] = [
-        {"name": file.key.kind.value, "size": file.size, "h1": file.h1, "source": source_to_json(file.source)}
+        {"name": file.key.kind.value, "size": file.size, "h1": file.h1, "source": source_report(file.source)}
         for file in store.pinned.files_for(module)
     ]
     refusals: list[RefusalReport] = [
-        {"name": r.key.kind.value, "source": source_to_json(r.source), "reason": r.reason}
+        {"name": r.key.kind.value, "source": source_report(r.source), "reason": r.reason}
         for r in store.refusals(module)
     ]
     marks: list[MarkReport] = [
@@ -183,7 +183,7 @@ def refused_report(store: Store) -> RefusedReport:
                 "module": refusal.key.module.path,
                 "version": refusal.key.module.version,
                 "name": refusal.key.kind.value,
-                "source": source_to_json(refusal.source),
+                "source": source_report(refusal.source),
                 "reason": refusal.reason,
             }
             for refusal in refusals
@@ -203,7 +203,7 @@ def alarm_json(alarm: Alarm) -> AlarmSummary:
 
 
 def _file(stored: StoredFile) -> FileReport:
-    return {"name": stored.key.kind.value, "sha256": stored.sha256, **stored.to_json(), "proven": stored.proven}
+    return {"name": stored.key.kind.value, "sha256": stored.sha256, **stored.to_json(), "source": source_report(stored.source), "proven": stored.proven}
 
 
 def _usage(usage: Usage, zips: int | None) -> UsageReport:

@@ -9,7 +9,8 @@ when the previous one has failed, has nothing to offer or has used up its head s
 1. `local_sources` come first, because they need no network.
 2. A private module that a team shares then uses `team_sources`: teammates, then the module's origin.
 3. Any other module uses `default_sources`: the version's home, so that the LAN downloads each file only once, then
-   the upstream, then any peer that has the file. (A home is a node that indexes the version; see `sources.py`.)
+   the bucket, then the upstream, then any peer that has the file. (A home is a node that indexes the version; see
+   `sources.py`.) A home that lacks a metadata file downloads it, so for those the bucket comes before the home.
 
 The first pass through `default_sources` is fail-fast: it gives up on an unresponsive upstream early, so that peers
 can help during an outage. If no peer has the file, the connection may only be slow, so a second pass waits for the
@@ -90,10 +91,14 @@ def default_sources(search: Search) -> SourceTable:
     yield _source(search.neighbors_during_outage)
     yield _source(search.running_search)
     yield _source(search.metadata_cache, is_fail_fast=True, head_start=search.limits.upstream_head_start)
+    yield _source(search.providers_before_bucket)
+    yield _source(search.bucket_metadata)
     yield _source(search.home, is_fail_fast=True)
+    yield _source(search.bucket)
     yield _source(search.upstream, is_fail_fast=True, head_start=search.limits.upstream_head_start)
     yield _source(search.providers, is_fail_fast=True)
     yield _source(search.neighbors)
+    yield _source(search.bucket_as_last_resort)
     if search.retry_unresponsive_upstream():  # no peer has the file, and the connection may only be slow
         yield _source(search.home)
         yield _source(search.upstream, head_start=search.limits.upstream_head_start)
@@ -282,11 +287,14 @@ class Fetcher:
         if cached_only:
             tried.append(Unavailable("cache", CACHED_ONLY_MISS))
         else:
+            search = Search(self._sources, key, h1)
             try:
-                return await self._fetch_remote(key, h1)
+                return await self._fetch_remote(key, search)
             except SourceError as error:
                 if self._peers is not None:
                     tried.append(self._peers.fetcher.explain_miss(key))
+                if search.bucket_error is not None:
+                    tried.append(search.bucket_error)
                 tried.append(error)  # must be last, because the last error decides the verdict
         if key.kind is FileKind.INFO:
             await self._write_behind.wait_empty()
@@ -294,23 +302,23 @@ class Fetcher:
                 return synthesized_info(key)
         raise self._record_failure(key, tried, self._team_advice(key, h1))
 
-    async def _fetch_remote(self, key: FileKey, h1: str | None) -> FetchResult:
-        """Fetch the file from peers or the upstream, and remember the source of a prefetch. Raises SourceError."""
+    async def _fetch_remote(self, key: FileKey, search: Search) -> FetchResult:
+        """Fetch the file from another machine, and remember the source of a prefetch. Raises SourceError."""
         if has_waiting_client():
-            return await self._search_remote(key, h1)
+            return await self._search_remote(key, search)
         self._prefetching.add(key)
         try:
-            result = await self._search_remote(key, h1)
+            result = await self._search_remote(key, search)
         finally:
             self._prefetching.discard(key)
         if not has_waiting_client():
             self._prefetch_sources[key] = result.source, result.provider
         return result
 
-    async def _search_remote(self, key: FileKey, h1: str | None) -> FetchResult:
+    async def _search_remote(self, key: FileKey, search: Search) -> FetchResult:
         is_shared = self._peers is not None and self._peers.private_modules.mesh_for(key.module.path) is not None
         table = team_sources if is_shared else default_sources
-        search, result = Search(self._sources, key, h1), None
+        result = None
         try:
             result = await race(table(search), recoverable=SourceError)
         finally:

@@ -27,6 +27,8 @@ class SearchLimits:
     outage_duration: float = 30.0  # How long the outcome of one search during an outage influences later searches.
     # The timeout for verifying a zip that was downloaded under a lease. An unverified zip is not advertised.
     lease_proof_timeout: float = 20.0
+    # How long a file from the bucket waits for its checksum record before the upstream is tried, which needs none.
+    bucket_proof_timeout: float = 5.0
     # The timeout for checking a version list from peers against checksum records or manifests.
     version_list_timeout: float = 5.0
     # How many of the highest versions in a list from peers are checked. Each costs a lookup.

@@ -61,6 +61,8 @@ HEAD_START: Final = 0.1
 MAX_PLANNED: Final = 100_000  # The maximum number of files in a plan.
 # The size in bytes of the largest dependency go.mod that is parsed for further requirements.
 MAX_GO_MOD_SIZE: Final = 64 << 10
+# A go.mod from one of these sources was not cached, so its requirements probably are not either.
+_PREDICTIVE_SOURCES: Final = (SourceKind.UPSTREAM, SourceKind.PEER, SourceKind.BUCKET)
 SESSIONLESS_PLAN_TTL: Final = 30.0  # Seconds without a request after which clients without a session get a new plan.
 
 
@@ -253,7 +255,7 @@ class Prefetcher:
         self._resume(plan)
 
     def _learn(self, plan: PrefetchPlan, result: FetchResult) -> None:
-        if result.key.kind is FileKind.MOD and result.source in (SourceKind.UPSTREAM, SourceKind.PEER):
+        if result.key.kind is FileKind.MOD and result.source in _PREDICTIVE_SOURCES:
             plan.record_go_mod(result)
             self._resume(plan)
 

@@ -26,6 +26,7 @@ from p2pmods.concurrency.singleflight import SharedWork
 from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.concurrency.waiting_clients import current_waiters, has_waiting_client
 from p2pmods.errors import NotFound, P2pmodsError, Refused, SourceError, StoreError, Unavailable
+from p2pmods.fetch.bucket_modules import PlaceholderInfo
 from p2pmods.fetch.peers.by_hash import LocalByHash
 from p2pmods.fetch.peers.claim_chain import ClaimChain
 from p2pmods.fetch.peers.client import none_on_internal_error
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from collections.abc import Hashable
 
     from p2pmods.concurrency.supervision import Tasks
+    from p2pmods.fetch.bucket_modules import BucketModules
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.fetch.peers.client import PeerFetcher
     from p2pmods.fetch.peers.metadata_for_peers import PeerMetadataCache
@@ -76,6 +78,7 @@ class Sources:
     module_cache: ModuleCache | None
     upstream: Upstream
     peers: Peers | None  # None if the settings turn off all meshes
+    bucket: BucketModules | None = None
     prover: Prover
     ingester: Ingester
     write_behind: WriteBehind
@@ -125,6 +128,7 @@ class Search:
         self._has_asked_neighbors = False
         self._refusal: Refused | None = None  # why the teammates' copy was refused
         self._upstream_error: SourceError | None = None  # how the upstream failed, once it has been tried
+        self.bucket_error: SourceError | None = None  # how the bucket failed, once it has been tried
 
     # Sources on this machine
 
@@ -250,11 +254,39 @@ class Search:
             del self._sources.downloads[self._key]
         self._result.resolve(found)
 
+    async def providers_before_bucket(self) -> FetchResult | None:
+        """Request metadata from a peer that has it. A home that lacks it would download it from the upstream."""
+        bucket, peers = self._public_bucket(), self._sources.peers
+        if self._is_zip or bucket is None or peers is None or not bucket.is_promising(self._key.module):
+            return None
+        await peers.fetcher.wait_warmed_up()
+        return await none_on_internal_error(peers.fetcher.metadata_from_provider(self._key))
+
+    async def bucket_metadata(self) -> FetchResult | None:
+        """Download an `.info` or `.mod` file from the bucket."""
+        return None if self._is_zip else await self.bucket()
+
+    async def bucket(self, spool: Spool | None = None, incoming: IncomingFile | None = None) -> FetchResult | None:
+        """Download the file from the bucket, unless that has already failed in this search, or the bucket is slow."""
+        return None if self.bucket_error else await self._from_bucket(spool, incoming, is_last_resort=False)
+
+    async def bucket_as_last_resort(self) -> FetchResult | None:
+        """Wait for a bucket that was too slow or skipped, because no other source has the file.
+
+        An `.info` file that the upstream does not know is no reason to wait: `go` probes for many of those.
+        """
+        is_not_found = isinstance(self._upstream_error, NotFound) and not self._sources.upstream.is_offline
+        is_probe = is_not_found and self._key.kind is FileKind.INFO
+        found = None
+        if isinstance(self.bucket_error, Unavailable) and not is_probe:
+            found = await self._from_bucket(None, None, is_last_resort=True)
+        return synthesized_info(self._key) if isinstance(self.bucket_error, PlaceholderInfo) else found
+
     async def home(self) -> FetchResult | None:
         """Ask the version's home in each swarm, teams first.
 
         For metadata, the home sends the file. For a zip, it names peers that have it, or grants this node the lease
-        to download it from the upstream.
+        to download it from the bucket or else the upstream.
         """
         if self._sources.peers is not None:
             await self._sources.peers.fetcher.wait_warmed_up()
@@ -317,6 +349,35 @@ class Search:
         peers = self._sources.peers
         return peers.fetcher if peers is not None and peers.fetcher.directories(self._key.module.path) else None
 
+    def _public_bucket(self) -> BucketModules | None:
+        """Return the bucket, or None if there is none or the module is private."""
+        bucket = self._sources.bucket
+        return bucket if bucket is not None and bucket.covers(self._key.module.path) else None
+
+    async def _from_bucket(
+        self, spool: Spool | None, incoming: IncomingFile | None, *, is_last_resort: bool
+    ) -> FetchResult | None:
+        """Return the file from the bucket, or else None, because its failure must not decide the verdict."""
+        if (bucket := self._public_bucket()) is None:
+            return None
+        sink = spool or Spool(self._sources.store.temp)
+        try:
+            found = await bucket.fetch(self._key, sink, incoming, is_last_resort=is_last_resort)
+        except SourceError as error:
+            if spool is None:  # The caller's spool is used again, for the upstream.
+                sink.discard()
+            self.bucket_error = error
+            return None
+        except BaseException:
+            sink.discard()
+            raise
+        self.bucket_error = None
+        return found
+
+    async def _download_under_lease(self, spool: Spool, incoming: IncomingFile | None) -> FetchResult:
+        """Download the zip for the whole swarm, so that the LAN reads only one copy from the bucket too."""
+        return await self.bucket(spool, incoming) or await self._download(None, spool, incoming)
+
     async def _claim(self, peers: PeerFetcher) -> FetchResult | None:
         """Claim the zip in every swarm that has peers."""
         sources = self._sources
@@ -325,7 +386,7 @@ class Search:
             peers=peers,
             nursery=sources.nursery,
             new_spool=partial(Spool, sources.store.temp),
-            download=partial(self._download, None),
+            download=self._download_under_lease,
             upstream_error=lambda: self._upstream_error,
             on_peer_source=partial(sources.policy_check.start, self._key),
         )

@@ -163,11 +163,14 @@ class Prover:
                     log.debug("checksum database lookup failed during a download", file=str(key), reason=str(error))
         return _expected_hashes(key, proof)
 
+    def record_fetch(self) -> None:
+        """Record that a download is starting, so that background work yields to a burst of them."""
+        self._burst.record_fetch(now=trio.current_time())
+
     def on_fetch_started(self, key: FileKey) -> None:
         """Record that a download of `key` is starting, and look up its proof in parallel except during a burst."""
-        now = trio.current_time()
-        self._burst.record_fetch(now=now)
-        if self.needs_proof(key) and not self._burst.is_active(now=now):
+        self.record_fetch()
+        if self.needs_proof(key) and not self._burst.is_active(now=trio.current_time()):
             self.start(key.module)
 
     def store_record(self, key: FileKey) -> None:

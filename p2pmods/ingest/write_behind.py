@@ -275,7 +275,7 @@ class WriteBehind:
 
 def result_from(verified: VerifiedFile, content: Content) -> FetchResult:
     """Return a FetchResult that is backed by the received bytes, and so does not depend on their commit."""
-    checked, source = verified.file, verified.source.kind
+    checked, source = verified.file, verified.source.shown_kind
     body, opener = None, None
     match content:
         case bytes():

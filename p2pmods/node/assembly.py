@@ -63,10 +63,10 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     cleanup.callback(core.swarms.close)
     upstream = build_upstream(context, core)
     cleanup.callback(upstream.proxy.close)
-    bucket = build_bucket(context)
-    sumdb = build_sumdb(context, core, upstream)
+    bucket, reader = build_bucket(context)
+    sumdb = build_sumdb(context, core, upstream, reader)
     ingest = build_ingest(context, core, upstream, sumdb)
-    fetch = build_fetch(context, core, upstream, sumdb, ingest)
+    fetch = build_fetch(context, core, upstream, sumdb, ingest, reader)
     sharing = build_sharing(context, core, upstream, sumdb, ingest, fetch, bucket)
     control = build_control(context, core, upstream, sumdb, ingest, fetch, sharing)
     control.commands.bucket_url = context.config.bucket

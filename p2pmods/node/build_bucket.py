@@ -4,13 +4,26 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import structlog
+
 from p2pmods.bucket.client import Bucket
+from p2pmods.bucket.reader import BucketReader
 
 if TYPE_CHECKING:
     from p2pmods.node.build_core import NodeContext
 
+log = structlog.get_logger()
 
-def build_bucket(context: NodeContext) -> Bucket | None:
-    """Build the client without contacting the bucket, or return None if there is no bucket. Raises UserError."""
-    url = context.config.bucket
-    return None if url is None else Bucket(url, context.limits.bucket)
+
+def build_bucket(context: NodeContext) -> tuple[Bucket, BucketReader] | tuple[None, None]:
+    """Build the client and the reader for builds, which sends a first request in the background. Raises UserError."""
+    config = context.config
+    if config.bucket is None:
+        return None, None
+    if config.sumdb is None:
+        log.warning("the checksum database is off, so public modules in the bucket cannot be verified and are not used")
+    is_writer = config.seed if config.bucket_write is None else config.bucket_write
+    bucket = Bucket(config.bucket, context.limits.bucket, may_create=is_writer)
+    reader = BucketReader(bucket, context.background)
+    context.background.start_soon(reader.probe)
+    return bucket, reader

@@ -6,6 +6,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from p2pmods.fetch.bucket_modules import BucketModules
 from p2pmods.fetch.cache_contents import LocalFiles
 from p2pmods.fetch.fetcher import Fetcher
 from p2pmods.fetch.peers.client import PeerFetcher
@@ -21,6 +22,7 @@ from p2pmods.fetch.version_lists import VersionLists
 from p2pmods.fetch.withdrawals import Withdrawals
 
 if TYPE_CHECKING:
+    from p2pmods.bucket.reader import BucketReader
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_ingest import IngestParts
     from p2pmods.node.build_sumdb import SumdbParts
@@ -44,7 +46,7 @@ class FetchParts:
 
 
 def build_fetch(
-    context: NodeContext, core: CoreParts, upstream: UpstreamParts, sumdb: SumdbParts, ingest: IngestParts
+    context: NodeContext, core: CoreParts, upstream: UpstreamParts, sumdb: SumdbParts, ingest: IngestParts, bucket: BucketReader | None
 ) -> FetchParts:
     """Build the fetcher and the objects around it."""
     config, store, background, limits = context.config, context.store, context.background, context.limits
@@ -56,11 +58,17 @@ def build_fetch(
     policy_check = PolicyCheck(
         store, upstream.client, withdrawals, background, is_private=is_private, limits=limits.policy
     )
+    bucket_modules = None
+    if bucket is not None and config.sumdb is not None:
+        bucket_modules = BucketModules(
+            bucket, ingest.ingester, ingest.prover, policy_check, is_private=is_private, limits=limits.search
+        )
     sources = Sources(
         store=store,
         module_cache=ingest.module_cache,
         upstream=upstream.client,
         peers=_build_peers(context, core, upstream, sumdb, ingest),
+        bucket=bucket_modules,
         prover=ingest.prover,
         ingester=ingest.ingester,
         write_behind=ingest.write_behind,

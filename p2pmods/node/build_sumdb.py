@@ -12,6 +12,7 @@ from p2pmods.sumdb_client.client import CachingSumdbClient, SumdbPeering, SumdbS
 from p2pmods.sumdb_client.interface import NoSumdb
 
 if TYPE_CHECKING:
+    from p2pmods.bucket.reader import BucketReader
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_upstream import UpstreamParts
     from p2pmods.sumdb_client.interface import SumdbClient
@@ -25,7 +26,7 @@ class SumdbParts:
     for_peers: PeerSumdbClient | None  # looks up records anonymously on behalf of peers; None with GOSUMDB=off
 
 
-def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts) -> SumdbParts:
+def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts, bucket: BucketReader | None) -> SumdbParts:
     """Build the checksum database clients, or a stub if GOSUMDB is off."""
     config, setting = context.config, context.config.sumdb
     if setting is None:
@@ -45,6 +46,7 @@ def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts) 
             module_cache=config.module_cache,
             files=files,
             memory_cache=memory_cache,
+            bucket=bucket,
         ),
         source=upstream.client,
         url=setting.url,

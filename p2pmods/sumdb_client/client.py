@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from p2pmods.bucket.reader import BucketReader
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle, SumdbReply, SumdbRequest
@@ -56,6 +57,7 @@ class SumdbStorage:
     files: SumdbFiles | None = None  # replaces the files in `data`
     go_state: LocalGoState | None = None  # replaces the state in `gopath` and `module_cache`
     memory_cache: SumdbDirectory | None = None  # an extra cache, which is read and verified like the `go` command's
+    bucket: BucketReader | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,7 +108,7 @@ class CachingSumdbClient:
         if (memory_cache := storage.memory_cache) is not None:
             cache = memory_cache if cache is None else LayeredSumdbDirectory(memory_cache, cache)
         log = VerifiedLog(verifier, files, cache, nursery=nursery, on_alarm=on_alarm, limits=limits)
-        sources = LogSources(log, remote, peering.peers, may_share_path, nursery)
+        sources = LogSources(log, remote, peering.peers, may_share_path, nursery, storage.bucket)
         anonymous = sources
         if peering.source_for_heads is not None:
             anonymous = LogSources(

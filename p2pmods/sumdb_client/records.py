@@ -14,6 +14,7 @@ from p2pmods.errors import MalformedData, PeerError, SourceError, StoreError, Su
 from p2pmods.sumdb.consistency import check_record
 from p2pmods.sumdb.records import Record, RecordHashes, format_lookup, parse_lookup, record_hashes
 from p2pmods.sumdb.tlog import open_head
+from p2pmods.sumdb_client.bucket_source import BucketLog
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
@@ -146,12 +147,18 @@ class RecordCache:
         hashes = record_hashes(record, module)
         head = open_head(note, self._verifier)
         await self._heads.advance_to_record(record.id, head, source, local_only=local_only)
-        node_id = None if local_only else source.node_id
-        self._checker.start_check(head, node_id)
-        check_record(record, await self._log.tile((0, record.id >> 8), source))
-        await self._checker.check(head, node_id)
-        if node_id is None:  # A peer must not choose which heads are stored.
-            await self._heads.store_if_oldest(head, record.id)
+        if isinstance(source, BucketLog):
+            # A bucket collects thousands of old heads, and checking each would cost tiles from the upstream. The proof
+            # does not depend on `head`, so it is compared only with the stored tiles, which raises if it is a fork.
+            check_record(record, await self._log.tile((0, record.id >> 8), source))
+            self._log.is_known_consistent(head)
+        else:
+            node_id = None if local_only else source.node_id
+            self._checker.start_check(head, node_id)
+            check_record(record, await self._log.tile((0, record.id >> 8), source))
+            await self._checker.check(head, node_id)
+            if node_id is None:  # A peer must not choose which heads are stored.
+                await self._heads.store_if_oldest(head, record.id)
         await self._store(module, record)
         return self._remember(module, ProvenRecord(record, hashes))
 

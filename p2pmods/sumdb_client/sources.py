@@ -1,8 +1,12 @@
-"""The choice of source for missing checksum database data: the upstream, then peers if it fails or is slow."""
+"""The choice of source for missing checksum database data: the upstream, then peers if it fails or is slow.
+
+A bucket is asked for a record before the upstream, because a record never changes. For anything else it comes after.
+"""
 
 from __future__ import annotations
 
 import math
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
@@ -21,12 +25,14 @@ from p2pmods.errors import (
     SumdbSecurityError,
     Unavailable,
 )
+from p2pmods.sumdb_client.bucket_source import BucketLog
 from p2pmods.sumdb_client.peer_source import PeerLog
 from p2pmods.upstream.errors import Unresponsive
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from p2pmods.bucket.reader import BucketReader
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.gomod.module import ModuleVersion
     from p2pmods.protocol.wire.sumdb_messages import RecordBundle
@@ -41,7 +47,8 @@ T = TypeVar("T")
 class LogSources:
     """Runs an operation against one source after another, and bans a peer that sends invalid data.
 
-    `peers` returns the current mesh. `may_share_path` says whether a module path may be sent to peers.
+    `peers` returns the current mesh. `may_share_path` says whether a module path may be sent to peers and the
+    bucket.
     """
 
     def __init__(
@@ -51,7 +58,9 @@ class LogSources:
         peers: Callable[[], PeerSumdbSource],
         may_share_path: Callable[[str], bool],
         nursery: Tasks,
+        bucket: BucketReader | None = None,
     ) -> None:
+        self._bucket = bucket
         self._log = log
         self._limits = log.limits
         self._upstream = upstream
@@ -60,11 +69,21 @@ class LogSources:
         self._nursery = nursery
 
     async def fetch(self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None = None) -> T:
+        """Run `attempt`, which needs the record of `module` if that is given, against all sources in turn."""
+        bucket = self._bucket if module is None or self._may_share_path(module.path) else None
+        if bucket is not None and module is not None and not bucket.lacks(module):
+            with suppress(NoResult):
+                return await self._with_bucket(bucket, attempt, module, is_last_resort=False)
+        return await self._race(attempt, module, bucket)
+
+    async def _race(
+        self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, bucket: BucketReader | None
+    ) -> T:
         """Run `attempt` against the upstream and then against peers, and return the first successful result.
 
         This is a hedged request. Peers are tried once the upstream has failed or used up its head start, because a
         dead uplink can take a long time to fail. "Not found" from the upstream is final, and so is a database that
-        contradicts itself.
+        contradicts itself. `bucket` is tried together with peers.
 
         If no peer succeeds either, the upstream's error is raised, wrapped in Unavailable if any peer was tried. If
         the upstream was only unresponsive and a client is waiting, it is instead tried again without failing fast.
@@ -82,6 +101,9 @@ class LogSources:
             ),
             Attempt(partial(self._with_peers, attempt, module, tried_peers), final_errors=Exception),
         ]
+        if bucket is not None:
+            with_bucket = partial(self._with_bucket, bucket, attempt, module, is_last_resort=True)
+            attempts.insert(1, Attempt(with_bucket, 0.0, final_errors=Exception))
         try:
             return await race(attempts, recoverable=Exception)
         except NoResult:
@@ -94,6 +116,26 @@ class LogSources:
             raise Unavailable(
                 self._log.name, f"{failure} (also tried {len(tried_peers)} peer{'s' * (len(tried_peers) > 1)})"
             ) from failure
+
+    async def _with_bucket(
+        self,
+        bucket: BucketReader,
+        attempt: Callable[[LogSource], Awaitable[T]],
+        module: ModuleVersion | None,
+        *,
+        is_last_resort: bool,
+    ) -> T:
+        """Run `attempt` against the bucket. Raises NoResult if it cannot help, and SumdbSecurityError."""
+        source = BucketLog(bucket, self._log.name, is_last_resort)
+        try:
+            return await attempt(source)
+        except SumdbSecurityError:
+            raise
+        except (SumdbError, MalformedData) as error:
+            source.reject(module, str(error))
+        except SourceError:
+            pass
+        raise NoResult
 
     async def _with_peers(
         self, attempt: Callable[[LogSource], Awaitable[T]], module: ModuleVersion | None, tried_peers: list[str]

@@ -30,6 +30,7 @@ class SourceKind(StrEnum):
     VCS = "vcs"
     PUBLISHED = "published"
     IMPORT = "import"
+    BUCKET = "bucket"  # Only in reports; see `Source.shown_kind`.
 
     @property
     def is_untrusted(self) -> bool:
@@ -50,6 +51,19 @@ class Source:
     kind: SourceKind
     id: str
     at: float
+
+    def __post_init__(self) -> None:
+        if self.kind is SourceKind.BUCKET:
+            raise ValueError("a file from a bucket is recorded as an import from the bucket's URL")
+
+    @property
+    def shown_kind(self) -> SourceKind:
+        """The kind for reports.
+
+        A file from a bucket is recorded as an import from its URL. The two are equally untrusted, and an older release
+        would take an unknown kind in the index for corruption.
+        """
+        return SourceKind.BUCKET if self.kind is SourceKind.IMPORT and "://" in self.id else self.kind
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,8 +157,13 @@ def is_proven(evidence: tuple[Evidence, ...]) -> bool:
 
 
 def source_to_json(source: Source) -> SourceReport:
-    """Return `source` in the form used by `p2pmods why --json`, the audit log and evidence files."""
+    """Return `source` in the form used by the audit log and evidence files."""
     return {"kind": source.kind.value, "id": source.id, "at": source.at}
+
+
+def source_report(source: Source) -> SourceReport:
+    """Return `source` in the form used by `p2pmods why --json`."""
+    return {**source_to_json(source), "kind": source.shown_kind.value}
 
 
 def source_from_json(data: dict[str, Any]) -> Source:

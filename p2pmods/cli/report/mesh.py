@@ -36,8 +36,9 @@ _SOURCE_NAMES: Final = {
     "vcs": "version control",
     "published": "local publishing",
     "import": "imports",
+    "bucket": "the bucket",
 }
-_SINGLE_SOURCE_NAMES: Final = {"peer": "peer", "published": "published by", "import": "import of"}
+_SINGLE_SOURCE_NAMES: Final = {"peer": "peer", "bucket": "bucket", "published": "published by", "import": "import of"}
 
 
 def start_hint() -> str:

@@ -19,6 +19,7 @@ __all__ = ["missing_text", "sources_text", "summary", "summary_lines"]
 _SOURCES: Final = (
     (("peer",), "peers"),
     (("store", "module-cache"), "the local cache"),
+    (("bucket",), "the bucket"),
     (("upstream",), "upstream"),
     (("vcs",), "version control"),
 )

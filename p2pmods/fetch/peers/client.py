@@ -237,6 +237,14 @@ class PeerFetcher:
                 return result
         return None
 
+    async def metadata_from_provider(self, key: FileKey) -> FetchResult | None:
+        """Request an `.info` or `.mod` file from a peer that already has it, without causing a download."""
+        for mesh in self.directories(key.module.path):
+            found = await mesh.lookups.metadata_from_provider(key, self._limits.max_home_timeout)
+            if found is not None and (result := await self._ingest_metadata(mesh, key, *found)) is not None:
+                return result
+        return None
+
     def ban(self, node: str, reason: str) -> None:
         """Log a peer that sent wrong data, and ban it in every swarm."""
         log.info("rejected a file from a peer", peer=node, reason=reason)

@@ -1,0 +1,199 @@
+"""Downloads public modules from the bucket, and lists their versions.
+
+The bucket is as untrusted as a peer. A `.mod` file or zip must match its record in the checksum database. Of an `.info`
+file, only the version and the time are used, and only if that version has a record.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.bucket.client import BUCKET
+from p2pmods.bucket.layout import file_key, versions_prefix
+from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
+from p2pmods.errors import (
+    InvalidPath,
+    InvalidVersion,
+    MalformedData,
+    NotFound,
+    Refused,
+    SourceError,
+    StoreError,
+    SumdbError,
+    Unavailable,
+)
+from p2pmods.gomod.info import format_info, parse_info, version_and_time
+from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, unescape_version
+from p2pmods.gomod.version_list import latest, sort_versions
+from p2pmods.ingest.prover import REQUIRED_PROOF_TIMEOUT
+from p2pmods.upstream.limits import RESOURCE_KINDS
+from p2pmods.upstream.sink import TransferListener
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from p2pmods.bucket.reader import BucketReader
+    from p2pmods.fetch.limits import SearchLimits
+    from p2pmods.fetch.upstream_block_check import PolicyCheck
+    from p2pmods.ingest.fetch_result import FetchResult
+    from p2pmods.ingest.ingester import Ingester
+    from p2pmods.ingest.prover import Prover
+    from p2pmods.ingest.spool import Spool
+    from p2pmods.mesh.transfer.incoming_files import IncomingFile
+
+
+class PlaceholderInfo(Unavailable):
+    """The bucket has the version, but its `.info` file lacks the time, so another source's copy is better."""
+
+
+class _OnResponse(TransferListener):
+    """Calls `found` as soon as the object is known to exist."""
+
+    def __init__(self, found: Callable[[], None]) -> None:
+        self._found = found
+
+    def on_response(self, length: int | None) -> None:
+        self._found()
+
+
+class BucketModules:
+    """The bucket as a source of public modules. See BucketReader for `is_last_resort`."""
+
+    def __init__(
+        self,
+        reader: BucketReader,
+        ingester: Ingester,
+        prover: Prover,
+        policy_check: PolicyCheck,
+        *,
+        is_private: Callable[[str], bool],
+        limits: SearchLimits,
+    ) -> None:
+        self._reader = reader
+        self._ingester = ingester
+        self._prover = prover
+        self._policy_check = policy_check
+        self._is_private = is_private
+        self._limits = limits
+        self._had_last_file = False
+
+    def covers(self, path: str) -> bool:
+        """Return whether the module is public, so that its path may be sent to the bucket."""
+        return not self._is_private(path) and self._prover.is_public(path)
+
+    def is_promising(self, module: ModuleVersion) -> bool:
+        """Return whether the bucket works and is not known to lack the version."""
+        return self._reader.problem is None and not self._reader.lacks(module)
+
+    async def fetch(
+        self, key: FileKey, spool: Spool, incoming: IncomingFile | None = None, *, is_last_resort: bool
+    ) -> FetchResult:
+        """Download a file to the empty `spool` and verify it. Raises SourceError, and leaves `spool` to the caller.
+
+        Peers that read `incoming` get the file only after it has been verified.
+        """
+        if not is_last_resort and self._reader.lacks(key.module):
+            raise Unavailable(BUCKET, "did not have the version a moment ago")
+        try:
+            await self._download(key, incoming or spool, is_last_resort=is_last_resort)
+            await self._wait_for_record(key.module, is_last_resort=is_last_resort)
+            if incoming is not None:
+                incoming.finish()
+            return await self._ingest(key, spool)
+        except StoreError as error:
+            raise Unavailable("cache", str(error)) from error
+
+    async def _download(self, key: FileKey, sink: Spool | IncomingFile, *, is_last_resort: bool) -> None:
+        def start_checks() -> None:
+            self._prover.store_record(FileKey(key.module, FileKind.MOD))
+            self._policy_check.start(key)
+
+        # The checks run in parallel with the download, unless they would probably be wasted.
+        if self._had_last_file and self._reader.problem is None:
+            start_checks()
+        self._prover.record_fetch()
+        try:
+            limit, listener = RESOURCE_KINDS[key.kind].max_size, _OnResponse(start_checks)
+            await self._reader.download(file_key(key), sink, limit, listener, is_last_resort=is_last_resort)
+        except NotFound:
+            self._had_last_file = False
+            if key.kind is FileKind.MOD:  # Writers upload it before the other files.
+                self._reader.record_miss(key.module)
+            raise
+        self._had_last_file = True
+
+    async def _wait_for_record(self, module: ModuleVersion, *, is_last_resort: bool) -> None:
+        if self._prover.cached_hashes(FileKey(module, FileKind.MOD)):
+            return
+        reason = "timed out"
+        with lag_tolerant_timeout(REQUIRED_PROOF_TIMEOUT if is_last_resort else self._limits.bucket_proof_timeout):
+            try:
+                await self._prover.start(module).wait()
+            except (SourceError, SumdbError) as error:
+                reason = str(error)
+            else:
+                return
+        raise Unavailable(BUCKET, f"cannot verify the file against the checksum database: {reason}")
+
+    async def _ingest(self, key: FileKey, spool: Spool) -> FetchResult:
+        source = self._reader.source()
+        try:
+            if key.kind is FileKind.ZIP:
+                return await self._ingester.ingest_zip(key, spool.content(), source)
+            data = spool.read(0, spool.size)
+            spool.discard()
+            return await self._ingester.ingest_metadata(key, _trim_info(data) if key.kind is FileKind.INFO else data, source)
+        except (Refused, MalformedData) as error:
+            reason = error.reason if isinstance(error, Refused) else str(error)
+            if isinstance(error, MalformedData) or error.source == source.id:
+                self._reader.reject(file_key(key), reason)
+            raise Refused(BUCKET, reason) from error
+
+    async def versions(self, path: str, *, is_last_resort: bool) -> list[str]:
+        """Return the versions of a module whose zips are in the bucket, or none if it cannot be listed.
+
+        The highest versions, from which `go` picks the latest, are left out if they have no checksum record.
+        """
+        if not self.covers(path):
+            return []
+        try:
+            names = await self._reader.names(
+                versions_prefix(path), lambda key: key.endswith(".zip"), is_last_resort=is_last_resort
+            )
+        except SourceError:
+            return []
+        versions, highest = await trio.to_thread.run_sync(_parse_versions, path, names, self._limits.max_listed_versions)
+        unverifiable: set[str] = set()
+
+        async def prove(version: str) -> None:
+            try:
+                await self._prover.start(ModuleVersion(path, version)).wait()
+            except (SourceError, SumdbError, StoreError):
+                unverifiable.add(version)
+
+        # After a timeout a version stays in the list, or a slow lookup would make `go get` pick an older one.
+        with trio.move_on_after(self._limits.version_list_timeout):
+            async with trio.open_nursery() as nursery:
+                for version in highest:
+                    nursery.start_soon(prove, version)
+        return [version for version in versions if version not in unverifiable]
+
+
+def _trim_info(data: bytes) -> bytes:
+    """Return the version and time of an `.info` file. Raises MalformedData and PlaceholderInfo."""
+    info = version_and_time(parse_info(data))
+    if info.time is None:
+        raise PlaceholderInfo(BUCKET, "has only a placeholder")
+    return format_info(info)
+
+
+def _parse_versions(path: str, names: list[str], count: int) -> tuple[list[str], set[str]]:
+    """Return the valid versions among the zips' names, and the `count` highest and the latest of them. Blocks."""
+    versions = []
+    for name in names:
+        with suppress(InvalidPath, InvalidVersion):
+            versions.append(ModuleVersion(path, unescape_version(name.removesuffix(".zip"))).version)
+    return versions, {*sort_versions(versions)[-count:], *filter(None, [latest(versions)])}
