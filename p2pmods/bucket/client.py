@@ -102,7 +102,9 @@ class Bucket:
         await self.download(key, sink, limit)
         return sink.getvalue()
 
-    async def download(self, key: str, sink: Sink, limit: int, listener: TransferListener = NULL_LISTENER, *, timeout: float = 0.0) -> None:
+    async def download(
+        self, key: str, sink: Sink, limit: int, listener: TransferListener = NULL_LISTENER, *, timeout: float = 0.0
+    ) -> None:
         """Write an object to `sink` as it arrives. Raises TooLarge if it has more than `limit` bytes.
 
         `timeout`, if given, replaces `read_timeout` for each chunk.

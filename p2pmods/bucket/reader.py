@@ -151,4 +151,6 @@ class BucketReader:
             self._probes = 0
         self.problem = error
         self._is_unreachable |= now - waiting_since > self._limits.connect_timeout
-        self._outage_log.failed(error.reason, bucket=self._bucket.url, **({"hint": error.advice} if error.advice else {}))
+        self._outage_log.failed(
+            error.reason, bucket=self._bucket.url, **({"hint": error.advice} if error.advice else {})
+        )

@@ -203,7 +203,13 @@ def alarm_json(alarm: Alarm) -> AlarmSummary:
 
 
 def _file(stored: StoredFile) -> FileReport:
-    return {"name": stored.key.kind.value, "sha256": stored.sha256, **stored.to_json(), "source": source_report(stored.source), "proven": stored.proven}
+    return {
+        "name": stored.key.kind.value,
+        "sha256": stored.sha256,
+        **stored.to_json(),
+        "source": source_report(stored.source),
+        "proven": stored.proven,
+    }
 
 
 def _usage(usage: Usage, zips: int | None) -> UsageReport:

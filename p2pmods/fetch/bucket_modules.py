@@ -1,7 +1,7 @@
 """Downloads public modules from the bucket, and lists their versions.
 
-The bucket is as untrusted as a peer. A `.mod` file or zip must match its record in the checksum database. Of an `.info`
-file, only the version and the time are used, and only if that version has a record.
+The bucket is as untrusted as a peer. A `.mod` file or zip must match its record in the checksum database. Of an
+`.info` file, only the version and the time are used, and only if that version has a record.
 """
 
 from __future__ import annotations
@@ -145,7 +145,9 @@ class BucketModules:
                 return await self._ingester.ingest_zip(key, spool.content(), source)
             data = spool.read(0, spool.size)
             spool.discard()
-            return await self._ingester.ingest_metadata(key, _trim_info(data) if key.kind is FileKind.INFO else data, source)
+            return await self._ingester.ingest_metadata(
+                key, _trim_info(data) if key.kind is FileKind.INFO else data, source
+            )
         except (Refused, MalformedData) as error:
             reason = error.reason if isinstance(error, Refused) else str(error)
             if isinstance(error, MalformedData) or error.source == source.id:
@@ -165,7 +167,9 @@ class BucketModules:
             )
         except SourceError:
             return []
-        versions, highest = await trio.to_thread.run_sync(_parse_versions, path, names, self._limits.max_listed_versions)
+        versions, highest = await trio.to_thread.run_sync(
+            _parse_versions, path, names, self._limits.max_listed_versions
+        )
         unverifiable: set[str] = set()
 
         async def prove(version: str) -> None:

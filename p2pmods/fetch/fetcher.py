@@ -39,6 +39,7 @@ from p2pmods.concurrency.singleflight import ModuleSingleflight
 from p2pmods.concurrency.supervision import error_boundary
 from p2pmods.concurrency.waiting_clients import has_waiting_client
 from p2pmods.errors import (
+    Denied,
     P2pmodsError,
     Poisoned,
     Refused,
@@ -51,6 +52,7 @@ from p2pmods.errors import (
 )
 from p2pmods.fetch.peers.by_hash import download_by_hash
 from p2pmods.fetch.sources import Search, Sources, synthesized_info
+from p2pmods.fetch.withdrawals import denied_failure
 from p2pmods.gomod.module import FileKey, FileKind
 from p2pmods.ingest.fetch_result import CACHED_ONLY_MISS, FailureVerdict, FetchFailed, FetchResult, failure_verdict
 from p2pmods.store.index.marks_refusals_alarms import UPSTREAM_STATES
@@ -125,7 +127,9 @@ def _source(
 
 
 def _not_allowed(key: FileKey, error: Poisoned | Tombstoned) -> FetchFailed:
-    """Return the error for a file that the store has marked as poisoned, withdrawn or blocked."""
+    """Return the error for a file that the store has marked as poisoned, withdrawn, denied or blocked."""
+    if isinstance(error, Denied):
+        return denied_failure(str(key), error)
     if not isinstance(error, Withdrawn):
         advice = error.advice if isinstance(error, Tombstoned) else f"run `{suggest('alarms')}` for details"
         return FetchFailed(str(key), FailureVerdict.REFUSED, [Refused("cache", str(error))], str(error), advice)

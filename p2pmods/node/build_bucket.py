@@ -21,7 +21,9 @@ def build_bucket(context: NodeContext) -> tuple[Bucket, BucketReader] | tuple[No
     if config.bucket is None:
         return None, None
     if config.sumdb is None:
-        log.warning("the checksum database is off, so public modules in the bucket cannot be verified and are not used")
+        log.warning(
+            "the checksum database is off, so public modules in the bucket cannot be verified and are not used"
+        )
     is_writer = config.seed if config.bucket_write is None else config.bucket_write
     bucket = Bucket(config.bucket, context.limits.bucket, may_create=is_writer)
     reader = BucketReader(bucket, context.background)

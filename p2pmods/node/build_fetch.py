@@ -46,7 +46,12 @@ class FetchParts:
 
 
 def build_fetch(
-    context: NodeContext, core: CoreParts, upstream: UpstreamParts, sumdb: SumdbParts, ingest: IngestParts, bucket: BucketReader | None
+    context: NodeContext,
+    core: CoreParts,
+    upstream: UpstreamParts,
+    sumdb: SumdbParts,
+    ingest: IngestParts,
+    bucket: BucketReader | None,
 ) -> FetchParts:
     """Build the fetcher and the objects around it."""
     config, store, background, limits = context.config, context.store, context.background, context.limits

@@ -26,7 +26,9 @@ class SumdbParts:
     for_peers: PeerSumdbClient | None  # looks up records anonymously on behalf of peers; None with GOSUMDB=off
 
 
-def build_sumdb(context: NodeContext, core: CoreParts, upstream: UpstreamParts, bucket: BucketReader | None) -> SumdbParts:
+def build_sumdb(
+    context: NodeContext, core: CoreParts, upstream: UpstreamParts, bucket: BucketReader | None
+) -> SumdbParts:
     """Build the checksum database clients, or a stub if GOSUMDB is off."""
     config, setting = context.config, context.config.sumdb
     if setting is None:

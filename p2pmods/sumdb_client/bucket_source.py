@@ -1,4 +1,4 @@
-"""The bucket as a source of the checksum database's log. Its objects are verified before use, like a peer's replies."""
+"""The bucket as a source of the checksum database's log. Its objects are verified like a peer's replies."""
 
 from __future__ import annotations
 
@@ -53,7 +53,9 @@ class BucketLog:
 
     def reject(self, module: ModuleVersion | None, reason: str) -> None:
         """Report that the record of `module`, or else the tree head, or one of their tiles failed verification."""
-        self.reader.reject(sumdb_key(self.name, "latest" if module is None else f"lookup/{lookup_path(module)}"), reason)
+        self.reader.reject(
+            sumdb_key(self.name, "latest" if module is None else f"lookup/{lookup_path(module)}"), reason
+        )
 
     async def _read(self, endpoint: str, limit: int) -> bytes:
         try:

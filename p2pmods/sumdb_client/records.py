@@ -148,8 +148,8 @@ class RecordCache:
         head = open_head(note, self._verifier)
         await self._heads.advance_to_record(record.id, head, source, local_only=local_only)
         if isinstance(source, BucketLog):
-            # A bucket collects thousands of old heads, and checking each would cost tiles from the upstream. The proof
-            # does not depend on `head`, so it is compared only with the stored tiles, which raises if it is a fork.
+            # A bucket collects thousands of old heads, and checking each would cost tiles from the upstream. The
+            # proof does not depend on `head`, so it is compared only with the stored tiles. A fork raises an error.
             check_record(record, await self._log.tile((0, record.id >> 8), source))
             self._log.is_known_consistent(head)
         else:

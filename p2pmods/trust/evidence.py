@@ -60,8 +60,8 @@ class Source:
     def shown_kind(self) -> SourceKind:
         """The kind for reports.
 
-        A file from a bucket is recorded as an import from its URL. The two are equally untrusted, and an older release
-        would take an unknown kind in the index for corruption.
+        A file from a bucket is recorded as an import from its URL. The two are equally untrusted, and an older
+        release would take an unknown kind in the index for corruption.
         """
         return SourceKind.BUCKET if self.kind is SourceKind.IMPORT and "://" in self.id else self.kind
 
