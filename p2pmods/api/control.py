@@ -1,4 +1,4 @@
-"""Authenticates and dispatches the requests under `/-/`: the health check, the metrics and the control API.
+"""Authenticates and dispatches the requests under `/-/`: the probes and the control API.
 
 The control API is what `p2pmods` commands and the dashboard call. Its handlers are in `p2pmods.api.endpoints`.
 """
@@ -7,24 +7,23 @@ from __future__ import annotations
 
 import hmac
 import time
-from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
-import trio
-
 from p2pmods.api.dashboard import DashboardKeys
-from p2pmods.api.endpoints.endpoint import NO_STORE, Endpoint, NoSuchSession, json_response
+from p2pmods.api.endpoints.endpoint import Endpoint, NoSuchSession, json_response
+from p2pmods.api.probes import is_probe
 from p2pmods.control.alarm_commands import NoSuchAlarm
 from p2pmods.control.commands import BadRequest, UnknownModule, parse_body
 from p2pmods.errors import StoreError, UserError, printable
-from p2pmods.httpd.browser_guard import is_read, is_same_origin
+from p2pmods.httpd.browser_guard import is_same_origin
 from p2pmods.httpd.message import Response, text
 from p2pmods.httpd.socket_table import client_socket
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
 
     from p2pmods.api.limits import ApiLimits
+    from p2pmods.api.probes import Probes
     from p2pmods.control.running_node_commands import NodeCommands
     from p2pmods.httpd.message import Headers, Request
 
@@ -38,10 +37,9 @@ _UNAUTHORIZED: Final = "missing or invalid control token\nhint: send the token f
 class ControlApi:
     """The dispatcher for `/-/…`.
 
-    The health check and the metrics are open to every client. The handlers in `endpoints` require `control_token`,
+    The probes are open to every client. The handlers in `endpoints` require `control_token`,
     which commands read from node.json, even from this machine. The dashboard instead exchanges a one-time link for a
-    key that can read DASHBOARD_ENDPOINTS. `url` is the node's own URL, and `metrics` returns the body of
-    `/-/metrics`.
+    key that can read DASHBOARD_ENDPOINTS. `url` is the node's own URL.
     """
 
     def __init__(
@@ -51,7 +49,7 @@ class ControlApi:
         *,
         control_token: str,
         url: str,
-        metrics: Callable[[], bytes],
+        probes: Probes,
         limits: ApiLimits,
     ) -> None:
         links = Endpoint("POST", "links", self._new_link, waits_for_writes=False)
@@ -60,17 +58,13 @@ class ControlApi:
         self._dashboard_keys = DashboardKeys(time.monotonic, limits)
         self._control_token = control_token
         self._url = url
-        self._metrics = metrics
+        self._probes = probes
         self._limits = limits
 
     async def respond(self, request: Request, path: str) -> Response:
         """Respond to a request for `path`, which starts with `/-`."""
-        if path == "/-/healthz" and is_read(request.method):
-            return text(200, "ok", [NO_STORE])
-        if path == "/-/metrics" and is_read(request.method):
-            await trio.to_thread.run_sync(import_module, "prometheus_client")  # The first import is slow.
-            await self._commands.count_held()
-            return Response(200, [("Content-Type", "text/plain; version=0.0.4; charset=utf-8")], self._metrics())
+        if is_probe(request.method, path):
+            return await self._probes.respond(path)
         if not path.startswith(API):
             return text(404, "not found")
         if not is_same_origin(request.headers):

@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
+from itertools import accumulate
+from shutil import disk_usage
 from typing import TYPE_CHECKING, Any, Final
 
+from p2pmods.api.response_counts import DURATION_BOUNDS
 from p2pmods.mesh.report import mesh_report, peer_reports
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from pathlib import Path
 
+    from p2pmods.api.access_log import AccessLog
+    from p2pmods.api.response_counts import ResponseCounts
     from p2pmods.fetch.recent_failures import RecentFailures
-    from p2pmods.httpd.server import ServerStatistics
+    from p2pmods.httpd.certificate import ServerCertificate
+    from p2pmods.httpd.server import Server
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.reports.build_cache import BuildCacheTraffic
     from p2pmods.reports.mesh import MeshReport
@@ -44,7 +52,7 @@ class Metrics:
     def __init__(
         self,
         store: Callable[[], StoreStatistics],
-        server: Callable[[], ServerStatistics],
+        servers: Mapping[str, tuple[Server, ResponseCounts]],
         upstream: Callable[[], UpstreamStatistics],
         sumdb: Callable[[], SumdbStatistics],
         unproven: Callable[[], int | None],
@@ -52,12 +60,21 @@ class Metrics:
         compiled: Callable[[], BuildCacheTraffic],
         failures: RecentFailures,
         unstored: Callable[[], int],
+        *,
+        data: Path,
+        certificate: ServerCertificate | None,
+        access_log: AccessLog | None,
     ) -> None:
-        """`meshes` returns the mesh of each swarm. `unstored` counts files served but not cached."""
+        """`servers` is keyed by scheme. `meshes` returns the mesh of each swarm. `unstored` counts files served but
+        not cached. `data` is the data directory.
+        """
+        self._data = data
+        self._certificate = certificate
+        self._access_log = access_log
         self._failures = failures
         self._unstored = unstored
         self._store = store
-        self._server = server
+        self._servers = servers
         self._upstream = upstream
         self._sumdb = sumdb
         self._unproven = unproven
@@ -80,7 +97,8 @@ class Metrics:
         """Yield the metric families. prometheus_client calls this."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-        store, server, upstream, sumdb = self._store(), self._server(), self._upstream(), self._sumdb()
+        store, upstream, sumdb = self._store(), self._upstream(), self._sumdb()
+        servers = [server.statistics() for server, _ in self._servers.values()]
         unproven = self._unproven()
         gauges = {
             "held_modules": ("Module versions in the cache, including those with only a go.mod file", store.modules),
@@ -95,7 +113,7 @@ class Metrics:
                 "1 when new files are cached, 0 when the disk is full, nearly full or failing",
                 int(store.disk_error is None),
             ),
-            "open_connections": ("Open HTTP client connections", server.open),
+            "open_connections": ("Open HTTP client connections", sum(server.open for server in servers)),
             "upstream_online": ("1 when the upstream is reachable", int(upstream.state == "online")),
             "sumdb_records": ("Cached checksum database records", sumdb.records),
             "sumdb_frozen": (
@@ -111,12 +129,63 @@ class Metrics:
             files.add_metric([source], traffic.files)
             size.add_metric([source], traffic.bytes)
         yield from (files, size)
-        yield CounterMetricFamily("p2pmods_requests", "HTTP requests handled", server.handled + server.prerendered)
         yield CounterMetricFamily(
-            "p2pmods_request_errors", "HTTP requests that failed with an internal error", server.errors
+            "p2pmods_requests",
+            "HTTP requests handled",
+            sum(server.handled + server.prerendered for server in servers),
         )
+        yield CounterMetricFamily(
+            "p2pmods_request_errors",
+            "HTTP requests that failed with an internal error",
+            sum(server.errors for server in servers),
+        )
+        yield from self._response_metrics()
+        yield from self._operating_metrics()
         yield from self._failure_metrics(upstream)
         yield from self._mesh_metrics(store)
+
+    def _response_metrics(self) -> Iterator[Any]:
+        from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
+        from prometheus_client.utils import floatToGoString
+
+        responses = CounterMetricFamily(
+            "p2pmods_http_responses", "HTTP responses, by listener and status code", labels=["listener", "code"]
+        )
+        durations = HistogramMetricFamily(
+            "p2pmods_http_request_duration_seconds",
+            "Time from a request to the last byte of its response, excluding requests under /-/",
+            labels=["listener"],
+        )
+        for scheme, (server, counts) in self._servers.items():
+            # Responses from the fast path are sent from memory, without waiting, and are not timed.
+            fast = server.statistics().prerendered
+            for status, count in sorted({**counts.statuses, 200: counts.statuses[200] + fast}.items()):
+                responses.add_metric([scheme, str(status)], count)
+            totals = zip(DURATION_BOUNDS, accumulate(counts.durations), strict=True)
+            buckets = [(floatToGoString(bound), total + fast) for bound, total in totals]  # type: ignore[no-untyped-call]
+            durations.add_metric([scheme], buckets, counts.total_duration)
+        yield from (responses, durations)
+
+    def _operating_metrics(self) -> Iterator[Any]:
+        """Yield the metrics of the disk, and of the certificate and the access log if the node has them."""
+        from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+        with suppress(OSError):
+            disk = disk_usage(self._data)
+            yield GaugeMetricFamily("p2pmods_disk_free_bytes", "Free space on the data directory's disk", disk.free)
+            yield GaugeMetricFamily("p2pmods_disk_size_bytes", "Size of the data directory's disk", disk.total)
+        if self._certificate is not None:
+            yield GaugeMetricFamily(
+                "p2pmods_tls_certificate_expiry_timestamp_seconds",
+                "Unix time at which the HTTPS certificate expires",
+                self._certificate.expires_at(),
+            )
+        if self._access_log is not None:
+            yield CounterMetricFamily(
+                "p2pmods_access_log_dropped_lines",
+                "Lines that could not be written to the access log",
+                self._access_log.dropped,
+            )
 
     def _failure_metrics(self, upstream: UpstreamStatistics) -> Iterator[Any]:
         from prometheus_client.core import CounterMetricFamily

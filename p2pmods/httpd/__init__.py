@@ -7,4 +7,5 @@ Start with `server.py`, then `connection.py`, which reads requests through `pars
 responses through `response_writer.py`. `server_context.py` has the state that the connections share, and
 `listening.py` opens the listening sockets, or `inherited.py` takes them from a service manager. `browser_guard.py`
 has the checks against requests from web pages, and `socket_table.py` finds the owner of a client socket.
+For HTTPS, `tls.py` encrypts a connection and `certificate.py` loads the certificate.
 """

@@ -5,6 +5,7 @@ These are pure functions, called by the server's `admit` hook and by handlers.
 
 from __future__ import annotations
 
+import ipaddress
 import re
 from typing import TYPE_CHECKING
 
@@ -35,6 +36,19 @@ def is_host_allowed(host: str | None, allowed: frozenset[str]) -> bool:
     This defeats DNS rebinding, because the browser still sends the host name of the page.
     """
     return host is not None and host.lower() in allowed
+
+
+_ADDRESS_AND_PORT = re.compile(r"(?:([0-9.]+)|\[([0-9A-Fa-f.]*:[0-9A-Fa-f:.]*)\])(?::[0-9]{1,5})?\Z")
+
+
+def is_ip_literal(host: str) -> bool:
+    """Return whether the Host value `host` is an IP address, with or without a port."""
+    match = _ADDRESS_AND_PORT.match(host)
+    try:
+        ipaddress.ip_address((match[1] or match[2]) if match else "")
+    except ValueError:
+        return False
+    return True
 
 
 def is_same_origin(headers: Headers) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import socket
+import time
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
@@ -12,16 +13,18 @@ import trio
 
 from p2pmods.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.httpd.fast_path import FastPath, is_plain
-from p2pmods.httpd.message import CONTINUE, Request, closing_response
-from p2pmods.httpd.parser import RECEIVE_SIZE, RequestParser
+from p2pmods.httpd.message import CONTINUE, Exchange, FileBody, Request, closing_response
+from p2pmods.httpd.parser import RECEIVE_SIZE, Refusal, RequestParser
 from p2pmods.httpd.response_writer import send_all, send_response
 from p2pmods.httpd.socket_table import SocketAddress, SocketEndpoints
+from p2pmods.httpd.tls import TlsAcceptor, TlsSocket
 
 if TYPE_CHECKING:
     from p2pmods.httpd.server_context import ServerContext
 
 _DISCARD_SIZE = 64 << 10
-_REQUEST_TIMEOUT_RESPONSE = closing_response(408, "timed out reading the request")
+_REQUEST_TIMEOUT = Refusal(408, "timed out reading the request")
+_NOT_TLS = Refusal(400, "plain HTTP request sent to an HTTPS port\nhint: use https:// in the URL")
 _OVERLOADED_RESPONSE = closing_response(503, "too many connections")
 
 
@@ -35,6 +38,10 @@ class Connection:
         self.is_reserved = is_reserved
         self.deadline = math.inf
         self.is_fresh = True  # nothing has been received yet
+        # When a full HTTPS server may close the connection to admit another one, unless a handler is running.
+        self.evictable_at = context.clock + context.limits.eviction_delay
+        self.exchange: Exchange | None = None  # of the request that is being handled or responded to
+        self._client = client
         self._is_receiving = False
         self._is_sending = False
         self._is_evicted = False
@@ -60,10 +67,26 @@ class Connection:
 
     def _has_unread(self) -> bool:
         """Return whether the socket has unread bytes, which can happen under load."""
+        if isinstance(self._sock, TlsSocket) and self._sock.has_buffered:
+            return True
         try:
-            return bool(self._sock.recv(1, socket.MSG_PEEK))
+            # This bypasses TLS. Decrypting would take the bytes from under the task that is waiting for them.
+            return bool(socket.socket.recv(self._sock, 1, socket.MSG_PEEK))
         except OSError:
             return False
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the connection is waiting for its client, and `evictable_at` has passed."""
+        if self._running_handler is not None or self.evictable_at > self._context.clock:
+            return False
+        return not (self._is_receiving and self._has_unread())
+
+    def abort(self) -> None:
+        """Close the connection, whatever it is doing."""
+        with contextlib.suppress(OSError):
+            socket.socket.shutdown(self._sock, socket.SHUT_RDWR)
+        self.expire()
 
     def expire(self) -> None:
         """Close the connection if it is waiting for its client.
@@ -101,7 +124,8 @@ class Connection:
         try:
             with error_boundary("an HTTP connection", self._context.report_error) as boundary:
                 try:
-                    await self._serve()
+                    if self._context.tls is None or await self._start_tls(self._context.tls):
+                        await self._serve()
                     await self._linger()
                 except (trio.ClosedResourceError, ConnectionError, TimeoutError):
                     pass  # the client disconnected, or the deadline has passed
@@ -111,6 +135,25 @@ class Connection:
         finally:
             self._parser.close()
             self._sock.close()
+
+    async def _start_tls(self, acceptor: TlsAcceptor) -> bool:
+        """Switch to TLS and return True, or refuse a client that sent something else and return False."""
+        self.deadline = self._context.clock + self._context.limits.handshake_timeout
+        self._is_receiving = True
+        sock = await acceptor.wrap(self._sock)
+        self._is_receiving = False
+        if sock is None:
+            await self._send(self._refusal_response(_NOT_TLS))
+            return False
+        self._sock = sock
+        await acceptor.handshake(sock, self._client)
+        return True
+
+    def _refusal_response(self, refusal: Refusal) -> bytes:
+        """Report the refusal of the request that is being read, and return the response."""
+        size = len(refusal.reason.encode()) + 1
+        self._context.on_exchange(Exchange(self._parser.partial_request(), refusal.status, size))
+        return closing_response(refusal.status, refusal.reason)
 
     async def _serve(self) -> None:
         parser = self._parser
@@ -124,7 +167,7 @@ class Connection:
             if data and not self._is_closing:
                 await self._parse_and_serve(data)
         if parser.refusal:
-            await self._send(closing_response(parser.refusal.status, parser.refusal.reason))
+            await self._send(self._refusal_response(parser.refusal))
 
     def _set_read_deadline(self) -> None:
         """Set the deadline once at the start of each stage, so that a slow trickle of bytes does not extend it.
@@ -140,23 +183,29 @@ class Connection:
             limits.head_timeout if parser.in_head else limits.body_timeout if parser.in_body else limits.idle_timeout
         )
         self.deadline = self._context.clock + limit
+        if parser.requests_started > int(parser.in_head):  # The head of the first request is complete.
+            # A client repeats a request if a connection that it has used before is closed, so that needs no delay.
+            self.evictable_at = self._context.clock + (limits.eviction_delay if parser.in_body else 0)
 
     async def _receive(self) -> bytes:
         self._is_receiving = True
         try:
             while True:
-                await trio.lowlevel.wait_readable(self._sock)
+                if isinstance(self._sock, TlsSocket) and self._sock.has_buffered:
+                    await trio.lowlevel.checkpoint()
+                else:
+                    await trio.lowlevel.wait_readable(self._sock)
                 with contextlib.suppress(BlockingIOError):
                     data = self._sock.recv(RECEIVE_SIZE)
                     self.is_fresh = False
                     return data
         except trio.ClosedResourceError:
-            if self._is_evicted and self.is_fresh:
+            if self._is_evicted and self.is_fresh and self._context.tls is None:
                 await reject_connection(self._sock, self._context)
             if not (self._parser.in_head or self._parser.in_body):
                 raise
             with contextlib.suppress(OSError):
-                self._sock.send(_REQUEST_TIMEOUT_RESPONSE)
+                self._sock.send(self._refusal_response(_REQUEST_TIMEOUT))
             return b""  # go on to linger, because the client is still sending
         finally:
             self._is_receiving = False
@@ -196,8 +245,17 @@ class Connection:
             await self._send(CONTINUE)
 
     async def _handle(self, request: Request) -> None:
+        exchange = self.exchange = Exchange(request)
+        started_at = time.monotonic()
+        try:
+            await self._respond(exchange)
+        finally:
+            self.exchange, exchange.duration = None, time.monotonic() - started_at
+            self._context.on_exchange(exchange)
+
+    async def _respond(self, exchange: Exchange) -> None:
         self._stage = None
-        response = None
+        request, response = exchange.request, None
         with trio.CancelScope() as scope:
             self._running_handler = scope, self._context.clock
             try:
@@ -211,15 +269,22 @@ class Connection:
         keep_alive &= request.http11 or not isinstance(response.body, AsyncIterator)
         self._is_closing = not keep_alive
         self._is_sending = True
-        await send_response(self._sock, request, response, keep_alive=keep_alive, progress=self._record_progress)
+        await send_response(self._sock, exchange, response, keep_alive=keep_alive, progress=self._record_progress)
         self._is_sending = False
 
     async def _send(self, data: bytes) -> None:
         await send_all(self._sock, data, self._record_progress)
 
     def _record_progress(self) -> None:
+        limits = self._context.limits
         self._context.progress_at = self._context.clock
-        self.deadline = self._context.clock + self._context.limits.stall_timeout
+        self.deadline = self._context.clock + limits.stall_timeout
+        # Only an authorized client gets a file, and `go` does not repeat a download that is cut off.
+        response = None if self.exchange is None else self.exchange.response
+        is_download = response is not None and isinstance(response.body, FileBody)
+        self.evictable_at = self._context.clock + (
+            limits.download_eviction_delay if is_download else limits.eviction_delay
+        )
 
     async def _linger(self) -> None:
         """Drain the input so that the client can read the last response.

@@ -51,10 +51,15 @@ def address(host: str, port: int) -> str:
 async def listen(host: str, port: int, *, backlog: int = 512) -> list[socket.socket]:
     """Return one listening socket for each address of `host`, all on the same port. Port 0 picks a free one.
 
-    `host` is a name, or an IPv4 or IPv6 address without brackets. Raises CannotListen.
+    `host` is a name, or an IPv4 or IPv6 address without brackets, or empty for all interfaces. Raises CannotListen.
     """
     try:
-        address_infos = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        address_infos = await trio.socket.getaddrinfo(
+            host or "0.0.0.0",  # noqa: S104  # all interfaces, as requested
+            port,
+            type=socket.SOCK_STREAM,
+            flags=socket.AI_PASSIVE,
+        )
     except (OSError, UnicodeError) as error:
         raise CannotListen(host, port, "unknown host name") from error
     listeners: list[socket.socket] = []
@@ -62,6 +67,8 @@ async def listen(host: str, port: int, *, backlog: int = 512) -> list[socket.soc
         for family, _, _, _, sockaddr in dict.fromkeys(address_infos):
             listeners.append(_bind(family, (sockaddr[0], port, *sockaddr[2:]), backlog))
             port = listeners[0].getsockname()[1]
+        if not host and socket.has_dualstack_ipv6():  # Many containers have no IPv6.
+            listeners.append(_bind(socket.AF_INET6, ("::", port), backlog))
     except OSError as error:
         for listener in listeners:
             listener.close()
@@ -84,18 +91,24 @@ async def accept_from(
     *,
     free_resources: Callable[[], object],
     retry_delay: float,
+    make_room: Callable[[], int] = lambda: _ACCEPTS_PER_TURN,
 ) -> None:
     """Accept connections forever, and call `on_connection` with each socket and its client's host.
 
     The sockets are non-blocking and have TCP_NODELAY set. If accepting fails, usually because the process has run out
     of file descriptors or memory, call `free_resources` and try again after `retry_delay` seconds. Raises OSError if
     the listener is no longer usable.
+
+    `make_room` is called when a connection is waiting, and returns how many may be accepted. If that is none, they
+    stay in the listener's backlog until the next try.
     """
     failure_log = FailureLog("failed to accept a connection; will retry")
     while True:
         await trio.lowlevel.wait_readable(listener)
+        if (room := make_room()) <= 0:
+            await trio.sleep(retry_delay)
         try:
-            for _ in range(_ACCEPTS_PER_TURN):
+            for _ in range(min(room, _ACCEPTS_PER_TURN)):
                 sock, sockaddr = listener.accept()
                 sock.setblocking(False)
                 with contextlib.suppress(OSError):
@@ -116,10 +129,10 @@ async def accept_from(
             await trio.sleep(retry_delay)
 
 
-def listener_url(listener: socket.socket) -> str:
+def listener_url(listener: socket.socket, scheme: str = "http") -> str:
     """Return the `http://host:port` at which this machine reaches `listener`: loopback if it is on all interfaces."""
     host, port = listener.getsockname()[:2]
-    return f"http://{address(_LOOPBACK_FOR_WILDCARD.get(host, host), port)}"
+    return f"{scheme}://{address(_LOOPBACK_FOR_WILDCARD.get(host, host), port)}"
 
 
 def _bind(family: int, sockaddr: tuple[object, ...], backlog: int) -> socket.socket:

@@ -148,6 +148,20 @@ class Response:
             self.body.close()
 
 
+CLIENT_CLOSED = 499  # nginx's status for a request whose client disconnected before there was a response
+
+
+@dataclass(slots=True)
+class Exchange:
+    """A request and what was sent in response. The connection fills it in, and reports it when the response ends."""
+
+    request: Request  # if it was malformed, the part that could be parsed
+    status: int = CLIENT_CLOSED
+    size: int = 0  # bytes of the body that were sent
+    duration: float = 0.0  # seconds from the end of the request to the end of the response
+    response: Response | None = None  # None unless the handler responded
+
+
 def text(status: int, message: str, headers: list[tuple[str, str]] | None = None) -> Response:
     """Return a plain-text response that ends in a newline.
 

@@ -34,6 +34,10 @@ class ServerLimits:
     max_connections_per_client: int | None = None  # per IP address; None means no separate limit
     # Connections beyond the limit that may wait for their request before they are closed with a 503.
     max_surplus_connections: int = 1024
+    handshake_timeout: float = 10.0  # from accepting an HTTPS connection to the end of the TLS handshake
+    # A full HTTPS server closes connections whose clients have made no progress for this long, to admit others.
+    eviction_delay: float = 4.0  # less than the 10 s that `go` waits for a handshake
+    download_eviction_delay: float = 20.0  # the same, while a file is being sent
     head_timeout: float = 15.0  # from the first byte of a request to the end of its headers
     body_timeout: float = 60.0  # for each MiB of the body
     idle_timeout: float = 120.0  # between two requests; `go` keeps two idle connections per host
@@ -43,6 +47,8 @@ class ServerLimits:
     linger_timeout: float = 2.0  # how long a refused client may keep sending before the connection is closed
     shutdown_timeout: float = 300.0  # the longest that a stopping server waits for responses in progress
     shutdown_stall_timeout: float = 20.0  # the longest that a stopping server waits while no response makes progress
+    # The longest that a stopping server on the network keeps accepting requests while it finishes earlier ones.
+    drain_notice_timeout: float = 10.0
     # Extra connections for urgent requests, which are served even when the server is full.
     reserved_connections: int = 8
     accept_retry_delay: float = 0.1  # after the process has run out of file descriptors
@@ -51,7 +57,12 @@ class ServerLimits:
     def check_interval(self) -> float:
         """The seconds between checks of all connections' deadlines."""
         shortest = min(
-            self.head_timeout, self.body_timeout, self.idle_timeout, self.stall_timeout, self.linger_timeout
+            self.handshake_timeout,
+            self.head_timeout,
+            self.body_timeout,
+            self.idle_timeout,
+            self.stall_timeout,
+            self.linger_timeout,
         )
         return min(1.0, shortest / 4)
 
@@ -131,6 +142,12 @@ class RequestParser:
         """Return the requests completed since the last call."""
         requests, self._requests = self._requests, []
         return requests
+
+    def partial_request(self) -> Request:
+        """Return what is known of the request that is being read or was refused, for logging."""
+        path = self._target.decode("latin-1").partition("?")[0] if self._target.startswith(b"/") else ""
+        method = self._parser.get_method().decode("latin-1") if self._target else ""
+        return Request(method=method, path=path, query="", headers=self._headers, client=self._client)
 
     def close(self) -> None:
         """Release the upload, and break the reference cycle with httptools' parser."""

@@ -11,12 +11,14 @@ import os
 import re
 import socket
 import sys
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import trio
 
-from p2pmods.httpd.message import NO_BODY, FileBody, Headers, Request, Response, encode_head
+from p2pmods.httpd.message import NO_BODY, Exchange, FileBody, Headers, Request, Response, encode_head
+from p2pmods.httpd.tls import TlsSocket
 from p2pmods.system.files import pread
 
 if TYPE_CHECKING:
@@ -129,43 +131,47 @@ async def send_all(sock: socket.socket, data: bytes, progress: Progress, flags: 
         progress()
 
 
-async def send_file(sock: socket.socket, head: bytes, fd: int, offset: int, length: int, progress: Progress) -> None:
-    """Send `head`, followed by `length` bytes of `fd` starting at `offset`.
+async def send_file(
+    sock: socket.socket, head: bytes, fd: int, part: Part, exchange: Exchange, progress: Progress
+) -> None:
+    """Send `head`, followed by `part` of `fd`, and count the bytes of the file in `exchange.size`.
 
     Raises FileTooShort, OSError or trio.ClosedResourceError.
     """
-    if length <= SMALL_FILE_SIZE:
-        await send_all(sock, head + _read(fd, offset, length), progress)
+    if part.length <= SMALL_FILE_SIZE:
+        await send_all(sock, head + _read(fd, part.offset, part.length), progress)
+        exchange.size = part.length
         return
     progress()
-    await send_all(sock, head, progress, _MORE)
-    sent = await _sendfile(sock, fd, offset, length, progress) if CAN_SENDFILE else 0
-    while sent < length:
-        piece = _read(fd, offset + sent, min(_READ_CHUNK_SIZE, length - sent))
-        await send_all(sock, piece, progress)
-        sent += len(piece)
-        await trio.lowlevel.checkpoint()
+    with sock.corked() if isinstance(sock, TlsSocket) else nullcontext():
+        await send_all(sock, head, progress, _MORE)
+        await _send_part(sock, fd, part, exchange, progress)
 
 
-async def _sendfile(sock: socket.socket, fd: int, offset: int, length: int, progress: Progress) -> int:
-    """Send the bytes with sendfile and return `length`, or return 0 if sendfile does not support this file."""
-    sent = 0
-    while sent < length:
+async def _send_part(sock: socket.socket, fd: int, part: Part, exchange: Exchange, progress: Progress) -> None:
+    uses_sendfile = CAN_SENDFILE and not isinstance(sock, TlsSocket)
+    while remaining := part.length - exchange.size:
+        offset = part.offset + exchange.size
         try:
-            count = os.sendfile(sock.fileno(), fd, offset + sent, min(_SENDFILE_CHUNK_SIZE, length - sent))
+            if uses_sendfile:
+                count = os.sendfile(sock.fileno(), fd, offset, min(_SENDFILE_CHUNK_SIZE, remaining))
+            else:
+                # The bytes are read again after a wait, so that slow clients take no memory.
+                count = sock.send(_read(fd, offset, min(_READ_CHUNK_SIZE, MAX_SEND_SIZE, remaining)))
         except BlockingIOError:
             await trio.lowlevel.wait_writable(sock)
             continue
         except OSError as error:
-            if sent == 0 and error.errno in _NO_SENDFILE:
-                return 0
+            if uses_sendfile and exchange.size == 0 and error.errno in _NO_SENDFILE:
+                uses_sendfile = False
+                continue
             raise
         if count == 0:
             raise FileTooShort
-        sent += count
+        exchange.size += count
         progress()
-        await trio.lowlevel.checkpoint()
-    return sent
+        if count < remaining:
+            await trio.lowlevel.checkpoint()
 
 
 def _read(fd: int, offset: int, length: int) -> bytes:
@@ -177,28 +183,32 @@ def _read(fd: int, offset: int, length: int) -> bytes:
 
 
 async def send_response(
-    sock: socket.socket, request: Request, response: Response, *, keep_alive: bool, progress: Progress
+    sock: socket.socket, exchange: Exchange, response: Response, *, keep_alive: bool, progress: Progress
 ) -> None:
     """Send the response, and close its file in any case. With `keep_alive`, the connection stays open afterward.
 
-    Raises OSError, trio.ClosedResourceError, FileTooShort, or whatever a body iterator raises.
+    `exchange` records what is sent. Raises OSError, trio.ClosedResourceError, FileTooShort, or whatever a body
+    iterator raises.
     """
+    request, exchange.response, exchange.status = exchange.request, response, response.status
     try:
         body = response.body
         if body is None or isinstance(body, bytes):
             part = _part(request, response, len(body or b""))
-            content = (body or b"")[part.offset : part.offset + part.length]
-            start = _head(request, response, part, keep_alive=keep_alive)
-            await send_all(sock, start if request.method == "HEAD" else start + content, progress)
+            exchange.status = part.status
+            content = b"" if request.method == "HEAD" else (body or b"")[part.offset : part.offset + part.length]
+            await send_all(sock, _head(request, response, part, keep_alive=keep_alive) + content, progress)
+            exchange.size = len(content)
         elif isinstance(body, FileBody):
             part = _part(request, response, body.size)
+            exchange.status = part.status
             start = _head(request, response, part, keep_alive=keep_alive)
             if request.method == "HEAD" or not part.length:
                 await send_all(sock, start, progress)
             else:
-                await send_file(sock, start, body.fd, part.offset, part.length, progress)
+                await send_file(sock, start, body.fd, part, exchange, progress)
         else:
-            await _send_stream(sock, request, response, body, keep_alive, progress)
+            await _send_stream(sock, exchange, response, body, keep_alive, progress)
     finally:
         response.close()
 
@@ -225,13 +235,14 @@ def _connection_header(request: Request, *, keep_alive: bool) -> list[tuple[str,
 
 async def _send_stream(
     sock: socket.socket,
-    request: Request,
+    exchange: Exchange,
     response: Response,
     body: AsyncIterator[bytes],
     keep_alive: bool,
     progress: Progress,
 ) -> None:
     """Send a streamed body: chunked for an HTTP/1.1 client, and delimited by closing the connection for HTTP/1.0."""
+    request = exchange.request
     try:
         coding = [("Transfer-Encoding", "chunked")] if request.http11 else []
         fields = [*response.headers, *coding, *_connection_header(request, keep_alive=keep_alive)]
@@ -242,6 +253,7 @@ async def _send_stream(
             if piece:
                 framed = b"%x\r\n%b\r\n" % (len(piece), piece) if request.http11 else piece
                 await send_all(sock, framed, progress)
+                exchange.size += len(piece)
         if request.http11:
             await send_all(sock, b"0\r\n\r\n", progress)
     finally:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING
 
 import structlog
@@ -14,16 +15,22 @@ from p2pmods.concurrency.supervision import error_boundary, open_tasks
 from p2pmods.httpd.connection import Connection, peek_head, reject_connection
 from p2pmods.httpd.listening import accept_from
 from p2pmods.httpd.server_context import Admit, Handler, OnError, ServerContext
+from p2pmods.httpd.tls import TlsAcceptor
 
 if TYPE_CHECKING:
     import socket
+    import ssl
     from collections.abc import Callable, Iterable
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.httpd.fast_path import FastHandler
+    from p2pmods.httpd.message import Exchange, Request
     from p2pmods.httpd.parser import BodyLimit, ServerLimits
 
 log = structlog.get_logger()
+
+_EVICTIONS_PER_TURN = 16  # Finding a connection to evict means sorting all of them, so several go at once.
+_DRAIN_POLL_INTERVAL = 0.02  # seconds
 
 
 def shield(scope: trio.CancelScope) -> None:
@@ -56,6 +63,7 @@ class Server:
 
     - `admit` can refuse a request based on its headers alone. For pre-rendered responses, it is called only once per
       connection and set of headers.
+    - `is_exempt` selects the requests that go to `handler` even though `admit` refuses them.
     - `fast` is the fast path's handler (see `fast_path.py`). It is tried before `handler` for plain GET requests,
       returns a pre-rendered response or None, and must not block.
     - `body_limit` returns, for a method, path and headers, the maximum body size (by default, zero), an Upload to
@@ -65,6 +73,11 @@ class Server:
       a reserved connection.
     - `downloaded` returns the number of bytes that handlers have downloaded so far, which tells a stopping server
       that they are still making progress.
+    - `on_exchange` is called when a response has ended, except for a pre-rendered one. It must not block.
+    - `tls` returns the context for a new connection, and makes this an HTTPS server.
+
+    A full HTTP server responds with 503. A full HTTPS server cannot do that without a handshake, and anyone on the
+    network can fill it. It closes the connections that have stalled the longest, or else lets new ones wait.
     """
 
     def __init__(
@@ -78,12 +91,25 @@ class Server:
         on_error: OnError = lambda _request, _error: None,
         is_urgent: Callable[[bytes], bool] | None = None,
         downloaded: Callable[[], int] = lambda: 0,
+        is_exempt: Callable[[Request], bool] = lambda _request: False,
+        on_exchange: Callable[[Exchange], None] = lambda _exchange: None,
+        tls: Callable[[], ssl.SSLContext] | None = None,
     ) -> None:
         self._is_urgent = is_urgent
         self._downloaded = downloaded
         self._aborted = False
         self._limits = limits
-        self._context = ServerContext(handler, self._limits, fast, admit, body_limit, on_error)
+        self._context = ServerContext(
+            handler,
+            self._limits,
+            fast,
+            admit,
+            body_limit,
+            on_error,
+            is_exempt=is_exempt,
+            on_exchange=on_exchange,
+            tls=None if tls is None else TlsAcceptor(tls),
+        )
         self._connections: dict[Connection, str] = {}  # each with its client's host, oldest first
         self._stopped = trio.Event()
         self._all_closed = trio.lowlevel.ParkingLot()
@@ -129,6 +155,15 @@ class Server:
         """Wait until every connection has ended and released its resources."""
         while self._connections:
             await self._all_closed.park()
+
+    async def wait_for_current_responses(self) -> None:
+        """Wait for the responses that are in progress now, for at most `limits.drain_notice_timeout`."""
+        current = [(connection, connection.exchange) for connection in self._connections if connection.exchange]
+        if current:
+            log.info("shutting down; still serving while requests are in progress", requests=len(current))
+        with trio.move_on_after(self._limits.drain_notice_timeout):
+            while not self._aborted and any(connection.exchange is exchange for connection, exchange in current):  # noqa: ASYNC110
+                await trio.sleep(_DRAIN_POLL_INTERVAL)
 
     # Connection lifetimes
 
@@ -184,12 +219,25 @@ class Server:
             await trio.sleep(self._limits.check_interval)
 
     async def _accept(self, listener: socket.socket, nursery: Tasks) -> None:
-        await accept_from(
+        accept = partial(
+            accept_from,
             listener,
             partial(self._on_connection, nursery),
             free_resources=self._evict_idle_connection,
             retry_delay=self._limits.accept_retry_delay,
         )
+        await (accept() if self._context.tls is None else accept(make_room=self._make_room))
+
+    def _make_room(self) -> int:
+        """Return the number of free slots. If there is none, first close the connections that stalled earliest."""
+        if len(self._connections) >= self._limits.max_connections:
+            by_age = sorted(self._connections, key=lambda connection: connection.evictable_at)
+            for stalled in islice(
+                (connection for connection in by_age if connection.is_stalled), _EVICTIONS_PER_TURN
+            ):
+                stalled.abort()
+                del self._connections[stalled]
+        return self._limits.max_connections - len(self._connections)
 
     def _on_connection(self, nursery: Tasks, sock: socket.socket, host: str) -> None:
         self._accepted += 1

@@ -7,11 +7,12 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.concurrency.supervision import error_boundary, internal_error_message
-from p2pmods.httpd.message import Headers, Request, Response, text
+from p2pmods.httpd.message import Exchange, Headers, Request, Response, text
 
 if TYPE_CHECKING:
     from p2pmods.httpd.fast_path import FastHandler
     from p2pmods.httpd.parser import BodyLimit, ServerLimits
+    from p2pmods.httpd.tls import TlsAcceptor
 
 
 Handler = Callable[[Request], Awaitable[Response]]
@@ -30,7 +31,14 @@ class ServerContext:
         admit: Admit,
         body_limit: BodyLimit,
         on_error: OnError,
+        *,
+        is_exempt: Callable[[Request], bool],
+        on_exchange: Callable[[Exchange], None],
+        tls: TlsAcceptor | None,
     ) -> None:
+        self.on_exchange = on_exchange
+        self.tls = tls
+        self._is_exempt = is_exempt
         self.limits = limits
         self.fast_handler = fast_handler
         self.body_limit = body_limit
@@ -60,7 +68,7 @@ class ServerContext:
         """
         with error_boundary("an HTTP request handler", partial(self.report_error, request=request)) as boundary:
             refusal = self._admit(request.headers)
-            response = refusal if refusal is not None else await self._handler(request)
+            response = await self._handler(request) if refusal is None or self._is_exempt(request) else refusal
             self.handled += 1
             return response
         assert boundary.internal_error is not None

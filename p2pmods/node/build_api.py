@@ -5,8 +5,12 @@ from __future__ import annotations
 import signal
 from dataclasses import dataclass
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING
 
+import trio
+
+from p2pmods.api.access_log import AccessLog
 from p2pmods.api.app import App
 from p2pmods.api.authentication import Authenticator
 from p2pmods.api.build_watcher import BuildWatcher
@@ -18,21 +22,26 @@ from p2pmods.api.endpoints.sessions import SessionEndpoints
 from p2pmods.api.endpoints.sharing import SharingEndpoints
 from p2pmods.api.metrics import Metrics
 from p2pmods.api.module_proxy import ModuleProxyApi
+from p2pmods.api.probes import Probes, is_probe, is_probe_by_address
 from p2pmods.api.public_modules import PublicModulesApi
 from p2pmods.api.publishing import PublishApi
+from p2pmods.api.response_counts import ResponseCounts
 from p2pmods.api.sumdb import SumdbApi
 from p2pmods.concurrency.supervision import log_internal_error
 from p2pmods.config.self_address import SelfAddresses
 from p2pmods.config.tokens import tokens_path
 from p2pmods.httpd.browser_guard import allowed_hosts
+from p2pmods.httpd.certificate import ServerCertificate
 from p2pmods.httpd.server import Server
 from p2pmods.node import open_files
+from p2pmods.node.http_servers import Https, HttpServers
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from p2pmods.api.endpoints.endpoint import Endpoint
-    from p2pmods.httpd.message import Request
+    from p2pmods.httpd.message import Exchange, Request, Response
+    from p2pmods.httpd.parser import ServerLimits
     from p2pmods.node.build_control import ControlParts
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
@@ -46,7 +55,7 @@ if TYPE_CHECKING:
 class ApiParts:
     """The result of `build_api`."""
 
-    server: Server
+    server: HttpServers
     build_watcher: BuildWatcher
 
 
@@ -60,7 +69,14 @@ def build_api(
     sharing: SharingParts,
     control: ControlParts,
 ) -> ApiParts:
-    """Build the HTTP server. It accepts no connections until it is run."""
+    """Build the HTTP servers, which accept no connections until they are run. Raises UserError."""
+
+    async def scrape() -> bytes:
+        await trio.to_thread.run_sync(import_module, "prometheus_client")  # The first import is slow.
+        await control.commands.count_held()
+        return metrics.text()  # a cycle: the metrics include the servers' statistics
+
+    config, probes = context.config, Probes(scrape)
     own_addresses = SelfAddresses(context.config.listen, context.url)
     build_watcher = BuildWatcher(
         sharing.build_cache, control.go_sessions, core.privacy, own_addresses, context.environ
@@ -71,15 +87,24 @@ def build_api(
         control.commands,
         control_token=context.control_token,
         url=context.url,
-        metrics=lambda: metrics.text(),  # a cycle: the metrics include the server's statistics
+        probes=probes,
         limits=context.limits.api,
     )
     build_app = _app_builder(context, core, sumdb, ingest, fetch, control, module_proxy, control_api)
-    app = build_app(False)
-    server = _build_server(core, upstream, ingest, app)
+    access_log = None if config.access_log is None else AccessLog(config.access_log)
+    certificate = None if config.tls_cert is None else ServerCertificate(config.tls_cert, config.tls_key)
+    # Each listener has its own share of the file descriptors, so that remote clients cannot starve local ones.
+    https_files = 0 if certificate is None else ingest.max_open_files * 2 // 3
+    limits = open_files.server_limits(ingest.max_open_files - https_files)
+    servers = {"http": _build_server(core, upstream, build_app(False), probes, access_log, limits)}
+    https = None
+    if certificate is not None:
+        limits = open_files.https_server_limits(https_files)
+        servers["https"] = _build_server(core, upstream, build_app(True), probes, access_log, limits, certificate)
+        https = Https(servers["https"][0], config.tls_listen, certificate)
     metrics = Metrics(
         context.store.statistics,
-        server.statistics,
+        servers,
         upstream.client.statistics,
         sumdb.client.statistics,
         control.commands.unproven,
@@ -87,8 +112,11 @@ def build_api(
         sharing.build_cache.traffic,
         fetch.failures,
         lambda: ingest.write_behind.unstored,
+        data=config.data,
+        certificate=certificate,
+        access_log=access_log,
     )
-    return ApiParts(server=server, build_watcher=build_watcher)
+    return ApiParts(server=HttpServers(servers["http"][0], https, probes, access_log), build_watcher=build_watcher)
 
 
 def _build_endpoints(
@@ -205,23 +233,46 @@ def _app_builder(
     return build
 
 
-def _build_server(core: CoreParts, upstream: UpstreamParts, ingest: IngestParts, app: App) -> Server:
+def _build_server(
+    core: CoreParts,
+    upstream: UpstreamParts,
+    app: App,
+    probes: Probes,
+    access_log: AccessLog | None,
+    limits: ServerLimits,
+    certificate: ServerCertificate | None = None,
+) -> tuple[Server, ResponseCounts]:
+    """Build the server of one listener, which uses HTTPS if there is a `certificate`."""
+    counts = ResponseCounts()
+
+    def handle(request: Request) -> Awaitable[Response]:
+        return probes.respond(request.path) if is_probe(request.method, request.path) else app.handle(request)
+
+    def record(exchange: Exchange) -> None:
+        counts.record(exchange)
+        if access_log is not None:
+            access_log.record(exchange, app.describe)
+
+    def log_error(request: Request | None, error: BaseException) -> None:
+        log_internal_error("request handler", error, target=request and app.describe(request.path, {})[0])
+
     def bytes_downloaded() -> int:
         """Return the bytes received from upstream hosts and peers so far."""
         from_peers = sum(mesh.receiver.by_peer.total.bytes for mesh in core.swarms.meshes())
         return from_peers + sum(host.received for host in upstream.client.statistics().hosts)
 
-    return Server(
-        app.handle,
-        limits=open_files.server_limits(ingest.max_open_files),
-        fast=app.cached_response,
-        admit=app.admit,
+    server = Server(
+        handle,
+        limits=limits,
+        fast=app.cached_response if access_log is None else access_log.recording(app.cached_response, app.describe),
+        # HTTPS needs no check against DNS rebinding: the certificate is not valid for the attacker's host name.
+        admit=app.admit if certificate is None else lambda _headers: None,
+        is_exempt=is_probe_by_address,
         body_limit=app.body_limit,
-        on_error=_log_error,
-        is_urgent=app.is_urgent,
+        on_error=log_error,
+        on_exchange=record,
+        is_urgent=app.is_urgent if certificate is None else None,
         downloaded=bytes_downloaded,
+        tls=None if certificate is None else certificate.context,
     )
-
-
-def _log_error(request: Request | None, error: BaseException) -> None:
-    log_internal_error("request handler", error, target=request and request.target)
+    return server, counts

@@ -26,6 +26,8 @@ class NodeFile:
     peer: str | None
     node_id: str
     token: str
+    # The URL at which this machine reaches the HTTPS listener, or None if there is none.
+    https: str | None = None
 
 
 def write_node_file(data: Path, content: NodeFile) -> None:
@@ -53,6 +55,7 @@ def _write(data: Path, content: NodeFile) -> None:
     table = {
         "pid": os.getpid(),
         "api": content.api,
+        "https": content.https,
         "peer": content.peer,
         "node_id": content.node_id,
         "token": content.token,

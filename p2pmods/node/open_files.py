@@ -13,6 +13,8 @@ RESERVED_FILES: Final = 64  # Descriptors reserved for the index, the mesh, list
 # Descriptors for one request: the client's connection, the connection to the source, and the temporary file.
 FILES_PER_REQUEST: Final = 3
 FILES_PER_COMMIT: Final = 2  # Descriptors for one temporary file that is waiting to be committed.
+# Over HTTP/1.1, `go` opens a connection for each of its cores. This is enough for 100 clients with 16 cores each.
+MAX_HTTPS_CONNECTIONS: Final = 1600
 
 
 def raise_limit() -> int:
@@ -41,6 +43,11 @@ def server_limits(max_files: int) -> ServerLimits:
         max_connections=max(8, connections),
         max_surplus_connections=max(4, min(defaults.max_surplus_connections, max_files // 16)),
     )
+
+
+def https_server_limits(max_files: int) -> ServerLimits:
+    """Return the HTTPS server's limits, given the number of descriptors that it may use."""
+    return ServerLimits(max_connections=max(8, min(MAX_HTTPS_CONNECTIONS, max_files // FILES_PER_REQUEST)))
 
 
 def max_pending_commits(max_files: int, ceiling: int) -> int:

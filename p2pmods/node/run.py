@@ -37,8 +37,8 @@ async def run_node(
 ) -> None:
     """Run a node until canceled.
 
-    Passes the Node to `task_status` once it accepts requests and node.json is written. Raises StoreError or
-    CannotListen, with a message that tells the user what to do.
+    Passes the Node to `task_status` once it accepts requests and node.json is written. Raises StoreError,
+    CannotListen or UserError, with a message that tells the user what to do.
 
     `inherited` are listening sockets from a service manager, which stay open. The node serves them, and also the
     `listen` address if that has another port.
@@ -67,7 +67,11 @@ async def run_node(
                 host=host,
                 port=port,
             )
-            await serve(build_node(context, cleanup), listeners, task_status)
+            parts = build_node(context, cleanup)
+            # A service manager keeps new connections waiting for the next node, which is better than serving them.
+            is_server = config.seed or config.tls_cert is not None or not config.listen.is_loopback
+            parts.api.server.announces_drain = is_server and not inherited
+            await serve(parts, listeners, task_status)
 
 
 @asynccontextmanager

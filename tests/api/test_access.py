@@ -30,7 +30,7 @@ async def test_dns_rebinding_host_is_rejected(world: World, host: str) -> None:
     world.publish()
     async with world.node() as node:
         assert (await node.get(MOD)).status_code == 200
-        for path in (MOD, MOD, "/-/healthz", "/-/api/v1/status"):
+        for path in (MOD, MOD, "/", "/-/api/v1/status"):
             response = await node.get(path, Host=host)
             assert response.status_code in (400, 421)
             assert "module " not in response.text

@@ -32,6 +32,7 @@ from p2pmods.config.settings import LOG_VARIABLE
 from p2pmods.config.setup_record import read_setup_record
 from p2pmods.config.values import Address
 from p2pmods.errors import StoreInUse, UserError, leaf_exceptions, printable
+from p2pmods.httpd.certificate import format_time
 from p2pmods.httpd.listening import CannotListen
 from p2pmods.logs import configure_logs, may_rewrite_lines
 from p2pmods.mesh.discovery.interfaces import InterfaceKind
@@ -149,6 +150,8 @@ async def _main(
             nursery.start_soon(supervised, "parent process watcher", _stop_with_parent, config, nursery.cancel_scope)
         elif is_service:
             log.info("node started", version=installed_version(), pid=os.getpid(), data=str(config.data))
+            if node.server.https_url is not None:
+                log.info("serving HTTPS", url=node.server.https_url)
         else:
             await _wait_for_scan(node)
             await node.commands.count_held()
@@ -222,11 +225,28 @@ def introduction(node: Node) -> list[str]:
             ("Checksum database", config.sumdb.name if config.sumdb else "disabled (modules cannot be verified)"),
             ("Private patterns", printable(str(config.private)) or "none"),
         ],
+        **_https_section(node),
         "Peers": _mesh_rows(node, status),
         "Next steps": _next_steps(config, has_mesh=mesh["state"] != "off"),
     }
     advice = hint_lines(split_hint(mesh["problem"] or "")[1])
     return ["p2pmods is running. Press Ctrl-C to stop it.", *sections(groups), "", *advice]
+
+
+def _https_section(node: Node) -> dict[str, list[tuple[str, str]]]:
+    https, url = node.server.https, node.server.https_url
+    if https is None or url is None:
+        return {}
+    expires_at = https.certificate.expires_at()
+    expiry = f"{'expires' if expires_at > time.time() else 'EXPIRED'} {format_time(expires_at)}"
+    is_everywhere = https.address.host in ("", "0.0.0.0", "::")  # noqa: S104  # a comparison, not a bind address
+    anonymous = ", except for verified public modules" if node.config.allow_anonymous else ""
+    rows = [
+        ("Address", f"{url} (and on all other interfaces)" if is_everywhere else url),
+        ("Certificate", f"{node.config.tls_cert} ({expiry})"),
+        ("Clients", f"need a token{anonymous}; create one with `{suggest('token create NAME')}`"),
+    ]
+    return {"HTTPS": rows}
 
 
 def _module_cache(config: Config, held: CacheReport) -> str:

@@ -1,0 +1,50 @@
+"""The routes that monitoring systems call without a token: `/-/healthz`, `/-/readyz` and `/-/metrics`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Literal
+
+from p2pmods.api.endpoints.endpoint import NO_STORE
+from p2pmods.httpd.browser_guard import is_ip_literal, is_read
+from p2pmods.httpd.message import Response, text
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from p2pmods.httpd.message import Request
+
+PROBE_PATHS: Final = frozenset({"/-/healthz", "/-/readyz", "/-/metrics"})
+
+
+def is_probe(method: str, path: str) -> bool:
+    return path in PROBE_PATHS and is_read(method)
+
+
+def is_probe_by_address(request: Request) -> bool:
+    """Report whether the request is a probe whose Host is an IP address, as from Kubernetes or Prometheus.
+
+    Such a request needs no entry in `allowed_hosts`. DNS rebinding cannot produce it, because the browser sends the
+    attacker's host name.
+    """
+    return is_probe(request.method, request.path) and is_ip_literal(request.headers.get("host", ""))
+
+
+class Probes:
+    """Responds to probes. `metrics` returns the body of `/-/metrics`.
+
+    Readiness depends only on `state`. All replicas share the bucket, the upstream and the certificate, so a check of
+    those would take all of them out of service at once, although they can still serve their caches.
+    """
+
+    def __init__(self, metrics: Callable[[], Awaitable[bytes]]) -> None:
+        self.state: Literal["starting", "ready", "draining"] = "starting"
+        self._metrics = metrics
+
+    async def respond(self, path: str) -> Response:
+        """Respond to a request for one of PROBE_PATHS."""
+        if path == "/-/metrics":
+            content_type = "Content-Type", "text/plain; version=0.0.4; charset=utf-8"
+            return Response(200, [content_type], await self._metrics())
+        if path == "/-/readyz" and self.state != "ready":
+            return text(503, self.state, [NO_STORE])
+        return text(200, "ok", [NO_STORE])

@@ -1,0 +1,109 @@
+"""Runs the node's HTTP server and its optional HTTPS server, and stops them in order."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import trio
+
+from p2pmods.concurrency.supervision import supervised
+from p2pmods.errors import UserError
+from p2pmods.httpd.listening import CannotListen, listen, listener_url
+from p2pmods.httpd.server import shield
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Sequence
+
+    from p2pmods.api.access_log import AccessLog
+    from p2pmods.api.probes import Probes
+    from p2pmods.config.values import Address
+    from p2pmods.httpd.certificate import ServerCertificate
+    from p2pmods.httpd.server import Server
+
+
+@dataclass(frozen=True, slots=True)
+class Https:
+    """The HTTPS server, with the address on which it is to listen."""
+
+    server: Server
+    address: Address
+    certificate: ServerCertificate
+
+
+class HttpServers:
+    """The servers of a node.
+
+    If `announces_drain` is set, a stopping node keeps serving new requests for a short time as it finishes the
+    earlier ones, while `/-/readyz` tells load balancers to stop sending more. Otherwise it closes its listeners at
+    once.
+    """
+
+    def __init__(self, http: Server, https: Https | None, probes: Probes, access_log: AccessLog | None) -> None:
+        self.https = https
+        self.https_url: str | None = None  # at which this machine reaches the HTTPS server, once that is running
+        self._http = http
+        self._servers = [http] if https is None else [http, https.server]
+        self._probes = probes
+        self._access_log = access_log
+        self.announces_drain = False
+
+    async def run(
+        self, listeners: Sequence[socket.socket], *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Serve HTTP on `listeners` until canceled, and then finish the responses in progress. Raises UserError."""
+        if self._access_log is None:
+            await self._serve(listeners, task_status)
+            return
+        async with trio.open_nursery() as nursery:
+            logging = await nursery.start(_run_shielded_nursery)
+            try:
+                logging.start_soon(supervised, "access log", self._access_log.run)
+                await self._serve(listeners, task_status)
+            finally:
+                with trio.CancelScope(shield=True):
+                    await self._access_log.flush()
+                logging.cancel_scope.cancel()
+
+    def abort(self) -> None:
+        """Make a stopping node drop its remaining connections instead of waiting for them."""
+        for server in self._servers:
+            server.abort()
+
+    async def _serve(self, listeners: Sequence[socket.socket], task_status: trio.TaskStatus[None]) -> None:
+        async with trio.open_nursery() as outer:
+            serving: trio.Nursery = await outer.start(_run_shielded_nursery)
+            try:
+                await serving.start(self._http.run, listeners)
+                if self.https is not None:
+                    tls_listeners = await _listen_for_https(self.https.address)
+                    self.https_url = listener_url(tls_listeners[0], "https")
+                    await serving.start(self.https.server.run, tls_listeners)
+                self._probes.state = "ready"
+                task_status.started()
+                await trio.sleep_forever()
+            finally:
+                self._probes.state = "draining"
+                if self.announces_drain:
+                    with trio.CancelScope(shield=True):
+                        async with trio.open_nursery() as waiting:
+                            for server in self._servers:
+                                waiting.start_soon(server.wait_for_current_responses)
+                serving.cancel_scope.cancel()
+
+
+async def _run_shielded_nursery(*, task_status: trio.TaskStatus[trio.Nursery]) -> None:
+    """Run a nursery whose tasks continue when the node is canceled. The caller must cancel it."""
+    async with trio.open_nursery() as nursery:
+        shield(nursery.cancel_scope)
+        task_status.started(nursery)
+        await trio.sleep_forever()
+
+
+async def _listen_for_https(address: Address) -> list[socket.socket]:
+    try:
+        # The backlog is long because a full HTTPS server lets new connections wait in it.
+        return await listen(address.host, address.port, backlog=4096)
+    except CannotListen as error:
+        raise UserError(f"{error}\nhint: set tls_listen to another address") from error
