@@ -67,7 +67,7 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     sumdb = build_sumdb(context, core, upstream, reader)
     ingest = build_ingest(context, core, upstream, sumdb)
     fetch = build_fetch(context, core, upstream, sumdb, ingest, reader)
-    sharing = build_sharing(context, core, upstream, sumdb, ingest, fetch, bucket)
+    sharing = build_sharing(context, core, upstream, sumdb, ingest, fetch, bucket, reader)
     control = build_control(context, core, upstream, sumdb, ingest, fetch, sharing)
     control.commands.bucket_url = context.config.bucket
     api = build_api(context, core, upstream, sumdb, ingest, fetch, sharing, control)

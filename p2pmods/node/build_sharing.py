@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.api.build_processes import caches_in_use
@@ -18,12 +19,17 @@ from p2pmods.sharing.withdrawal_reports import WithdrawalReports
 from p2pmods.store.datadir.seed_progress import SeedFile
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from p2pmods.bucket.client import Bucket
+    from p2pmods.bucket.reader import BucketReader
+    from p2pmods.config import Config
     from p2pmods.node.build_core import CoreParts, NodeContext
     from p2pmods.node.build_fetch import FetchParts
     from p2pmods.node.build_ingest import IngestParts
     from p2pmods.node.build_sumdb import SumdbParts
     from p2pmods.node.build_upstream import UpstreamParts
+    from p2pmods.reports.status import BucketReport
     from p2pmods.sharing.bucket_writer import BucketWriter
 
 
@@ -34,6 +40,7 @@ class SharingParts:
     build_cache: BuildCache
     share: Share | None  # the server of `p2pmods share`; None with GOSUMDB=off
     bucket_writer: BucketWriter | None  # None unless the node writes to a bucket
+    bucket_report: Callable[[], BucketReport | None]  # returns None if there is no bucket
 
 
 def build_sharing(
@@ -44,6 +51,7 @@ def build_sharing(
     ingest: IngestParts,
     fetch: FetchParts,
     bucket: Bucket | None,
+    reader: BucketReader | None,
 ) -> SharingParts:
     """Build the services for peers and guests, and bind the peer port. Raises CannotListenForPeers."""
     store, background, limits, swarms = context.store, context.background, context.limits, core.swarms
@@ -55,8 +63,9 @@ def build_sharing(
     )
     fetch.withdrawals.report = reports.send  # a cycle: a received report can lead to a withdrawal, which is reported
     writer = _build_bucket_writer(context, core, sumdb, ingest, signer, bucket)
+    bucket_report = partial(_bucket_report, context.config, reader, writer)
     if peer_sumdb is None:
-        return SharingParts(build_cache=build_cache, share=None, bucket_writer=writer)
+        return SharingParts(build_cache=build_cache, share=None, bucket_writer=writer, bucket_report=bucket_report)
     if fetch.peers is not None:
         relay = RelayFetcher(
             store, peer_sumdb, core.alarms, ingest.disk_limiter, ingest.write_behind, background, limits.proofs
@@ -79,7 +88,19 @@ def build_sharing(
         upstream.client.on_online(swarms.unban_all)  # peers that failed during the outage had nothing to send
     files = public_files(store, peer_sumdb, core.privacy.is_private, fetch.local_files, fetch.fetcher, signer)
     share = Share(files, fetch.policy_check, sumdb.client, peer_sumdb, background, key.node_id, limits.api)
-    return SharingParts(build_cache=build_cache, share=share, bucket_writer=writer)
+    return SharingParts(build_cache=build_cache, share=share, bucket_writer=writer, bucket_report=bucket_report)
+
+
+def _bucket_report(config: Config, reader: BucketReader | None, writer: BucketWriter | None) -> BucketReport | None:
+    if config.bucket is None or reader is None:
+        return None
+    error = reader.problem
+    return {
+        "url": config.bucket,
+        "private": config.bucket_private,
+        "problem": None if error is None else error.reason + f"\nhint: {error.advice}" * bool(error.advice),
+        "uploads": None if writer is None else writer.report(),
+    }
 
 
 def _build_bucket_writer(

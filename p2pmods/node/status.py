@@ -84,14 +84,8 @@ class StatusReporter:
                 "problem": sumdb.problem,
             },
         }
-        if config.bucket is not None:
-            writer = self.sharing.bucket_writer
-            report["bucket"] = {
-                "url": config.bucket,
-                "private": config.bucket_private,
-                "problem": None,
-                "uploads": None if writer is None else writer.report(),
-            }
+        if (bucket := self.sharing.bucket_report()) is not None:
+            report["bucket"] = bucket
         report["go"] = go_report(config.data, self._saved_go_settings.get("GOPROXY"), self.context.url)
         report["verdict"] = verdict(report, report["go"])
         return report

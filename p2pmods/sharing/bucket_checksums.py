@@ -21,12 +21,12 @@ from p2pmods.bucket.layout import sumdb_key
 from p2pmods.errors import MalformedData, NotFound, SourceError, SumdbError
 from p2pmods.sumdb.note import MAX_NOTE, parse_verifier
 from p2pmods.sumdb.records import MAX_LOOKUP, format_lookup, lookup_path, parse_lookup
-from p2pmods.sumdb.tiles import chain, parse_tile_path, right_edge
+from p2pmods.sumdb.tiles import chain, right_edge
 from p2pmods.sumdb.tlog import open_head
 from p2pmods.util.bounded_dict import BoundedDict
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, MutableMapping
 
     from p2pmods.bucket.client import Bucket
     from p2pmods.gomod.module import ModuleVersion
@@ -60,15 +60,19 @@ class ChecksumUploader:
         self._queue = queue
         self._head: TreeHead | None = None  # the head that new records are stored with
         self._uploaded: BoundedDict[Tile, None] = BoundedDict(MAX_REMEMBERED_TILES)
+        self._is_suspect = False  # whether a tile that another writer has uploaded may be damaged
         self._lock = trio.Lock()
 
     def forget(self) -> None:
-        """Forget what was uploaded, because the bucket has been emptied or replaced."""
+        """Forget what was uploaded, because the bucket may no longer have it."""
         self._head = None
         self._uploaded.clear()
 
-    async def upload(self, module: ModuleVersion) -> None:
-        """Upload the tiles that prove the record of `module`, and then the record, unless the bucket has them."""
+    async def upload(self, module: ModuleVersion, damaged: MutableMapping[str, None]) -> None:
+        """Upload the tiles that prove the record of `module`, and then the record, unless the bucket has them.
+
+        A record whose key is in `damaged` is uploaded regardless, because the fault may be in the tiles of its head.
+        """
         record, _ = parse_lookup(await self._sumdb.lookup(module))
         async with self._lock:
             head = self._head if self._head is not None and record.id < self._head.size else await self._link()
@@ -76,9 +80,10 @@ class ChecksumUploader:
         key = sumdb_key(self.name, f"lookup/{lookup_path(module)}")
         with suppress(MalformedData):
             existing, note = parse_lookup(await read_or_empty(self._bucket, key, MAX_LOOKUP))
-            if existing == record and record.id < open_head(note, self._verifier).size:
+            if key not in damaged and existing == record and record.id < open_head(note, self._verifier).size:
                 return
         await self._bucket.put(key, format_lookup(record, head.note))
+        damaged.pop(key, None)
 
     async def link_heads(self) -> None:
         """Link this node's head, if it has one, to the head that is now the bucket's `latest`."""
@@ -86,13 +91,10 @@ class ChecksumUploader:
             async with self._lock:
                 await self._link()
 
-    async def repair(self, key: str) -> None:
-        """Replace the object `key` if it is a tile that this node can get. `upload` replaces a damaged record."""
-        try:
-            data = await self._sumdb.tile(parse_tile_path(key.removeprefix(sumdb_key(self.name, "tile/"))).path)
-        except (MalformedData, SourceError, SumdbError):
-            return
-        await self._bucket.put(key, data)
+    def report_damage(self) -> None:
+        """Compare all tiles again before relying on them, because a reader could not verify a record or a head."""
+        self._is_suspect = True
+        self.forget()
 
     async def _link(self) -> TreeHead:
         """Upload the current head's tiles and links, and return that head."""
@@ -104,7 +106,8 @@ class ChecksumUploader:
         await self._upload_tiles(right_edge(head.size))
         newest = max(latest, head.size)
         links = [tile for size in {previous, latest, head.size} if 0 < size < newest for tile in chain(size, newest)]
-        is_linked = await self._upload_tiles(links, is_optional=True)
+        is_linked = await self._upload_links([*links, *right_edge(latest)] if self._is_suspect else links)
+        self._is_suspect = False
         if self._head is None and await self._bucket.head(supported := sumdb_key(self.name, "supported")) is None:
             await self._bucket.put(supported, b"")
         if is_linked:  # Otherwise the old sizes stay, so that the next call tries again.
@@ -115,17 +118,33 @@ class ChecksumUploader:
         self._head = head
         return head
 
-    async def _upload_tiles(self, tiles: Iterable[Tile], *, is_optional: bool = False) -> bool:
-        """Upload the tiles that the bucket lacks. If they are optional, return False if this node cannot get one."""
+    async def _upload_tiles(self, tiles: Iterable[Tile]) -> None:
         for tile in tiles:
-            key = sumdb_key(self.name, f"tile/{tile.path}")
-            if tile not in self._uploaded and await self._bucket.head(key) != tile.size:
-                try:
-                    data = await self._sumdb.tile(tile.path)
-                except (SourceError, SumdbError):
-                    if is_optional:
-                        return False
-                    raise
-                await self._bucket.put(key, data)
-            self._uploaded[tile] = None
+            if tile not in self._uploaded:
+                await self._upload_tile(tile, await self._sumdb.tile(tile.path))
+
+    async def _upload_links(self, tiles: Iterable[Tile]) -> bool:
+        """Upload tiles that this node may have to fetch first. Return False if it cannot get one.
+
+        Fetching a tile of a newer tree advances this node's head, and the other writers would then follow, endlessly.
+        So a tile that the bucket has is normally not compared.
+        """
+        for tile in tiles:
+            if tile in self._uploaded or (
+                not self._is_suspect and await self._bucket.head(self._tile_key(tile)) == tile.size
+            ):
+                continue
+            try:
+                data = await self._sumdb.tile(tile.path)
+            except (SourceError, SumdbError):
+                return False
+            await self._upload_tile(tile, data)
         return True
+
+    async def _upload_tile(self, tile: Tile, data: bytes) -> None:
+        if await read_or_empty(self._bucket, self._tile_key(tile), tile.size) != data:
+            await self._bucket.put(self._tile_key(tile), data)
+        self._uploaded[tile] = None
+
+    def _tile_key(self, tile: Tile) -> str:
+        return sumdb_key(self.name, f"tile/{tile.path}")

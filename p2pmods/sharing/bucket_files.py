@@ -98,12 +98,12 @@ class FileUploader:
         files = await self._upload_evidence(module) if self.may_upload(module) else []
         if not files:
             return set()
-        await self._upload_info(FileKey(module, FileKind.INFO), sizes)
         uploaded = {FileKind.INFO}
         for file in files:
             kind = file.key.kind
             if kind not in uploaded and self.may_upload(module, kind) and await self._upload_file(file, sizes):
                 uploaded.add(kind)
+        await self._upload_info(FileKey(module, FileKind.INFO), sizes)
         return uploaded
 
     async def update_list(self, path: str) -> None:
@@ -133,7 +133,7 @@ class FileUploader:
             if any(isinstance(item, SumdbProof) and item.database == checksums.name for item in file.evidence)
         ]
         if files:
-            await checksums.upload(module)
+            await checksums.upload(module, self.damaged)
         return files
 
     def _copies(self, module: ModuleVersion) -> list[StoredFile]:

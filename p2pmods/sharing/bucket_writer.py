@@ -68,7 +68,7 @@ class BucketWriter:
         self._changed = trio.Event()  # whether another pass is needed
         self._is_count_stale = trio.Event()
         self._is_resting = False  # whether the last pass has ended
-        self._reported: list[str] = []  # keys of damaged objects that no pass has looked at yet
+        self._to_repair: set[ModuleVersion] = set()  # to queue again, in case the verified copy came first
         self._position: ModuleVersion | None = None  # where the next pass starts, if the last one gave up
         self._queued: int | None = None
         self._errors = 0
@@ -112,11 +112,14 @@ class BucketWriter:
         self._is_count_stale.set()
 
     def _on_damaged(self, key: str) -> None:
-        if key not in self._files.damaged:
-            self._files.damaged[key] = None
-            if len(self._reported) < self._limits.max_pending_repairs:
-                self._reported.append(key)
-            self._wake()
+        """Overwrite the object once this node has a verified copy, which is usually on its way from the upstream."""
+        self._files.damaged[key] = None
+        path, is_module_file, name = key.partition("/@v/")
+        if is_module_file and len(self._to_repair) < self._limits.max_pending_repairs:
+            self._to_repair.update(file.module for file, _ in parse_names(path, [name]))
+        elif not is_module_file and self._checksums is not None:
+            self._checksums.report_damage()
+        self._wake()
 
     async def _count_queue(self) -> None:
         """Keep the queue's length up to date. Counting a long queue is slow, so it takes a tenth of the time."""
@@ -153,7 +156,8 @@ class BucketWriter:
             self._is_count_stale.set()
         await self._wait_idle()
         await self._check_bucket_id()
-        await self._start_repairs()
+        to_repair, self._to_repair = self._to_repair, set()
+        await trio.to_thread.run_sync(self._queue.requeue, to_repair)
         if self._position is not None:
             self._changed.set()  # The next pass covers the versions before that position.
         self._failures_in_a_row = 0
@@ -182,20 +186,6 @@ class BucketWriter:
             self._is_count_stale.set()
             if self._checksums is not None:
                 self._checksums.forget()
-
-    async def _start_repairs(self) -> None:
-        """Replace damaged tiles, and queue the versions of damaged files in case they are cached already."""
-        while self._reported:
-            key = self._reported[0]
-            path, is_module_file, name = key.partition("/@v/")
-            if is_module_file:
-                modules = [file.module for file, _ in parse_names(path, [name])]
-                await trio.to_thread.run_sync(self._queue.requeue, modules)
-            else:
-                if self._checksums is not None:
-                    await self._checksums.repair(key)
-                self._files.damaged.pop(key, None)
-            del self._reported[0]
 
     async def _work(self, modules: Iterator[list[QueuedVersion]]) -> None:
         while not self._has_given_up and (versions := next(modules, None)):

@@ -241,7 +241,8 @@ def _evidence(item: EvidenceReport) -> str:
         case "upstream":
             return f"downloaded directly from {printable(item['upstream'])}"
         case "peer":
-            return f"version and timestamp as reported by peer {printable(item['peer'])}"
+            source = "the bucket" if "://" in item["peer"] else "peer"
+            return f"version and timestamp as reported by {source} {printable(item['peer'])}"
         case "published":
             return f"published on this node by {printable(item['publisher'])}"
         case "module-cache":
