@@ -10,7 +10,6 @@ No refusal here is a 404, because `go` would then send the module path, which ma
 from __future__ import annotations
 
 import binascii
-import time
 from base64 import b64decode
 from typing import TYPE_CHECKING, Final
 
@@ -25,7 +24,6 @@ from p2pmods.httpd.message import Response, text
 from p2pmods.system.file_watch import FileWatch
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from pathlib import Path
 
     from p2pmods.config.tokens import Token
@@ -68,20 +66,12 @@ class Authenticator:
     to revoke one.
     """
 
-    def __init__(
-        self,
-        file: Path,
-        audit: AuditLog,
-        *,
-        api_token: str | None,
-        allow_anonymous: bool,
-        clock: Callable[[], float] = time.monotonic,
-    ) -> None:
+    def __init__(self, file: Path, audit: AuditLog, *, api_token: str | None, allow_anonymous: bool) -> None:
         self._file = file
         self._audit = audit
         self._allow_anonymous = allow_anonymous
         self._api = {hash_secret(api_token): _access(API_TOKEN_NAME, "private")} if api_token else {}
-        self._watch = FileWatch(file, clock=clock)
+        self._watch = FileWatch(file)
         self._set_tokens(read_tokens(file))
         self._is_damaged = False
         self._rejections = FailureLog("rejected a request with an invalid or revoked token")

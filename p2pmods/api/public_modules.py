@@ -36,7 +36,7 @@ from p2pmods.fetch.version_lists import VersionResponse
 from p2pmods.gomod.info import parse_info
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.gomod.paths import module_path_prefixes
-from p2pmods.gomod.version_list import latest, sort_versions
+from p2pmods.gomod.version_list import latest, parse_list, sort_versions
 from p2pmods.httpd.message import Response, text
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
 from p2pmods.trust.evidence import SourceKind
@@ -177,6 +177,8 @@ class PublicModulesApi:
         """Return the response to a list or query, or None if no version in it is public. Raises FetchFailed."""
         if isinstance(route, QueryRoute):
             info = await self._query(route.path, route.query, cached_only)
+            if info is None and route.query is None:
+                info = await self._latest_public(route.path, cached_only)
             return None if info is None else listing_response(info, "application/json")
         listing = await self._version_lists.versions(route.path, cached_only=cached_only)
         if not self._is_from_mirror(listing):
@@ -190,6 +192,13 @@ class PublicModulesApi:
         info = await self._version_lists.query(path, query, cached_only=cached_only)
         module = ModuleVersion(path, parse_info(info.body).version)
         return info if self._is_from_mirror(info) or await self._proof(module, cached_only) else None
+
+    async def _latest_public(self, path: str, cached_only: bool) -> VersionResponse | None:
+        """Answer `@latest` for a module whose latest version is not public."""
+        listing = await self._version_lists.versions(path, cached_only=cached_only)
+        public = parse_list(await self._public_lines(path, listing.body, cached_only), path)
+        version = latest(item.version for item in public)
+        return None if version is None else await self._query(path, version, cached_only)
 
     def _is_from_mirror(self, response: VersionResponse) -> bool:
         return response.source is SourceKind.UPSTREAM and self._proxies == {_PUBLIC_MIRROR}
