@@ -19,18 +19,27 @@ or if the node has no upstream proxy.
 from __future__ import annotations
 
 import math
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from p2pmods.api.authentication import NETRC_HINT, unauthorized
-from p2pmods.api.module_proxy_responses import NO_STORE, listing_response
+from p2pmods.api.module_proxy_responses import NO_STORE, failure_response, listing_response
 from p2pmods.api.routes import FileRoute, ListRoute, QueryRoute, SumdbRoute
 from p2pmods.api.sumdb import parse_lookup_name
 from p2pmods.concurrency.request_context import version_control
 from p2pmods.concurrency.singleflight import gather
-from p2pmods.errors import NotFound, Refused, SourceError, StoreError, SumdbError, Unavailable
+from p2pmods.errors import (
+    InvalidVersion,
+    MalformedData,
+    NotFound,
+    SourceError,
+    StoreError,
+    SumdbError,
+    Unavailable,
+)
 from p2pmods.fetch.prefetch import MAX_PLANNED, SESSIONLESS_PLAN_TTL, PrefetchPlan
 from p2pmods.fetch.version_lists import VersionResponse
 from p2pmods.gomod.info import parse_info
@@ -39,25 +48,24 @@ from p2pmods.gomod.paths import module_path_prefixes
 from p2pmods.gomod.version_list import latest, parse_list, sort_versions
 from p2pmods.httpd.message import Response, text
 from p2pmods.ingest.fetch_result import FailureVerdict, FetchFailed
-from p2pmods.trust.evidence import SourceKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Collection
 
     from p2pmods.api.module_proxy import ModuleProxyApi
     from p2pmods.api.sessions import Access
     from p2pmods.api.sumdb import SumdbApi
-    from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.fetch.recent_failures import RecentFailures
     from p2pmods.fetch.version_lists import VersionLists
-    from p2pmods.gomod.goproxy import ProxyStep
     from p2pmods.ingest.fetch_result import FetchResult
     from p2pmods.ingest.prover import Prover
+    from p2pmods.store.store import Store
     from p2pmods.sumdb_client.interface import Proof, SumdbClient
+    from p2pmods.upstream.goproxy_list import Upstream
 
-# How many of a list's newest versions are looked up. If one of them is public, the older ones are listed too.
-MAX_LIST_LOOKUPS: Final = 16
-_PUBLIC_MIRROR: Final = "https://proxy.golang.org"  # has no private modules, so its lists need no lookups
+# How many of a list's newest versions are looked up: normally the first number, and the second if one of those has no
+# record. Looking up all would take minutes for some modules, so older versions are listed if a newer one is public.
+LIST_LOOKUPS: Final = (4, 16)
 _NOT_PUBLIC: Final = "no such public module or version"
 _PRIVATE_SCOPE_HINT: Final = (
     "hint: for a private module, ask the server's operator for a token with the private scope"
@@ -65,29 +73,31 @@ _PRIVATE_SCOPE_HINT: Final = (
 
 
 class PublicModulesApi:
-    """The handler for all requests of public-only clients. `upstream` is the node's GOPROXY list."""
+    """The handler for all requests of public-only clients. `has_proxy` says whether `upstream` lists a proxy."""
 
     def __init__(
         self,
         module_proxy: ModuleProxyApi,
         sumdb_api: SumdbApi,
         version_lists: VersionLists,
-        local_files: LocalFiles,
+        store: Store,
         sumdb: SumdbClient,
         prover: Prover,
         failures: RecentFailures,
+        upstream: Upstream,
         *,
-        upstream: Sequence[ProxyStep],
+        has_proxy: bool,
         is_private: Callable[[str], bool],
     ) -> None:
         self._module_proxy = module_proxy
         self._sumdb_api = sumdb_api
         self._version_lists = version_lists
-        self._local_files = local_files
+        self._store = store
         self._sumdb = sumdb
         self._prover = prover
         self._failures = failures
-        self._proxies = {step.url.rstrip("/") for step in upstream if step.url is not None}
+        self._upstream = upstream
+        self._has_proxy = has_proxy
         self._is_private = is_private
         self._has_no_sumdb = sumdb.statistics().state == "off"
         # Prefetch plans and their expiry, by whether their clients are anonymous. A prefetch has the rights of the
@@ -124,8 +134,8 @@ class PublicModulesApi:
                         return _not_found(access)
                     return await self._sumdb_api.respond(route, access, cached_only=cached_only)
                 case _:
-                    with version_control(is_allowed=access.token_name is not None and not self._proxies):
-                        return await self._versions(route, cached_only) or _not_found(access)
+                    with version_control(is_allowed=access.token_name is not None and not self._has_proxy):
+                        return await self._versions(route, access, cached_only)
         except (FetchFailed, StoreError) as error:
             return await self._failure(route, access, error, cached_only)
 
@@ -167,49 +177,60 @@ class PublicModulesApi:
             return proof
         try:
             return await self._prover.start(module).wait()
-        except (NotFound, Refused):
+        except NotFound:
             return None
         except (SourceError, SumdbError) as error:
             cause = Unavailable(self._sumdb.name, str(error))
             raise FetchFailed(str(module), FailureVerdict.UNAVAILABLE, [cause]) from error
 
-    async def _versions(self, route: ListRoute | QueryRoute, cached_only: bool) -> Response | None:
-        """Return the response to a list or query, or None if no version in it is public. Raises FetchFailed."""
-        if isinstance(route, QueryRoute):
-            info = await self._query(route.path, route.query, cached_only)
-            if info is None and route.query is None:
-                info = await self._latest_public(route.path, cached_only)
-            return None if info is None else listing_response(info, "application/json")
-        listing = await self._version_lists.versions(route.path, cached_only=cached_only)
-        if not self._is_from_mirror(listing):
-            body = await self._public_lines(route.path, listing.body, cached_only)
-            if not body and (listing.body or not await self._query(route.path, None, cached_only)):
-                return None
-            listing = VersionResponse(body, listing.source)
-        return listing_response(listing, "text/plain; charset=utf-8")
+    async def _versions(self, route: ListRoute | QueryRoute, access: Access, cached_only: bool) -> Response:
+        """Respond to a list or query. Raises FetchFailed."""
+        path = route.path
+        try:
+            if isinstance(route, ListRoute):
+                found, content_type = await self._list(path, cached_only), "text/plain; charset=utf-8"
+            else:
+                found, content_type = await self._query(path, route.query, cached_only), "application/json"
+                if found is None and route.query is None and (listing := await self._list(path, cached_only)):
+                    version = latest(item.version for item in parse_list(listing.body, path))
+                    found = await self._query(path, version, cached_only)
+        except FetchFailed as failure:
+            if not failure.summary or failure.verdict is FailureVerdict.UNAVAILABLE or cached_only:
+                raise
+            # A rule or the cooldown hides versions. That proves that the module exists, so it must be public.
+            return failure_response(failure, strict=True) if await self._has_records(path) else _not_found(access)
+        return _not_found(access) if found is None else listing_response(found, content_type)
+
+    async def _list(self, path: str, cached_only: bool) -> VersionResponse | None:
+        listing = await self._version_lists.versions(path, cached_only=cached_only)
+        if not listing.body:  # The module has no tags.
+            return listing if await self._query(path, None, cached_only) else None
+        lines = {line.partition(" ")[0]: line for line in listing.body.decode().splitlines()}
+        public = await self._public_versions(path, lines, cached_only)
+        body = "".join(f"{line}\n" for version, line in lines.items() if version in public).encode()
+        return VersionResponse(body, listing.source) if body else None
 
     async def _query(self, path: str, query: str | None, cached_only: bool) -> VersionResponse | None:
         info = await self._version_lists.query(path, query, cached_only=cached_only)
-        module = ModuleVersion(path, parse_info(info.body).version)
-        return info if self._is_from_mirror(info) or await self._proof(module, cached_only) else None
+        return info if await self._proof(ModuleVersion(path, parse_info(info.body).version), cached_only) else None
 
-    async def _latest_public(self, path: str, cached_only: bool) -> VersionResponse | None:
-        """Answer `@latest` for a module whose latest version is not public."""
-        listing = await self._version_lists.versions(path, cached_only=cached_only)
-        public = parse_list(await self._public_lines(path, listing.body, cached_only), path)
-        version = latest(item.version for item in public)
-        return None if version is None else await self._query(path, version, cached_only)
+    async def _has_records(self, path: str) -> bool:
+        """Report whether any version of the module is public, even one that is hidden. Raises FetchFailed."""
+        versions = [held.version for held in await trio.to_thread.run_sync(self._store.versions, path)]
+        with suppress(SourceError, MalformedData, InvalidVersion):
+            listed = await trio.to_thread.run_sync(parse_list, (await self._upstream.fetch_list(path))[0], path)
+            versions += [item.version for item in listed]
+            if not listed:
+                info = parse_info((await self._upstream.fetch_latest(path))[0])
+                versions.append(ModuleVersion(path, info.version).version)
+        return bool(await self._public_versions(path, set(versions), cached_only=False))
 
-    def _is_from_mirror(self, response: VersionResponse) -> bool:
-        return response.source is SourceKind.UPSTREAM and self._proxies == {_PUBLIC_MIRROR}
+    async def _public_versions(self, path: str, versions: Collection[str], cached_only: bool) -> set[str]:
+        """Return those of `versions` that may be listed.
 
-    async def _public_lines(self, path: str, body: bytes, cached_only: bool) -> bytes:
-        """Return the lines of a version list that are public.
-
-        Raises FetchFailed if the latest version cannot be looked up, since a shorter list would downgrade silently.
+        Raises FetchFailed if the latest one cannot be looked up, because a shorter list would downgrade silently.
         """
-        lines = {line.partition(" ")[0]: line for line in body.decode().splitlines()}
-        newest = (await trio.to_thread.run_sync(sort_versions, lines))[-MAX_LIST_LOOKUPS:]
+        ordered, newest = await trio.to_thread.run_sync(lambda: (sort_versions(versions), latest(versions)))
         failures: dict[str, FetchFailed] = {}
 
         async def has_record(version: str) -> bool:
@@ -219,11 +240,16 @@ class PublicModulesApi:
                 failures[version] = failure
                 return False
 
-        found = await gather({version: partial(has_record, version) for version in newest})
-        public = [version for version in newest if found[version]]
+        found: dict[str, bool] = {}
+        for count in LIST_LOOKUPS:
+            wanted = {*ordered[-count:], *filter(None, [newest])} - found.keys()
+            found |= await gather({version: partial(has_record, version) for version in wanted})
+            if failures or all(found.values()):
+                break
+        public = [version for version, is_recorded in found.items() if is_recorded]
         if (highest := latest([*public, *failures])) in failures:
             raise failures[highest]
-        return "".join(f"{line}\n" for version, line in lines.items() if found.get(version, bool(public))).encode()
+        return {version for version in versions if found.get(version, bool(public))}
 
     async def _failure(
         self,
@@ -250,8 +276,8 @@ class PublicModulesApi:
         if not await self._module_proxy.is_package_path(route):
             return False
         for parent in module_path_prefixes(_module_path(route) or ""):
-            if versions := await trio.to_thread.run_sync(self._local_files.complete_versions, parent):
-                return any(self._sumdb.cached_proof(ModuleVersion(parent, version)) for version in versions)
+            if cached := await trio.to_thread.run_sync(self._store.versions, parent):
+                return any(self._sumdb.cached_proof(ModuleVersion(parent, held.version)) for held in cached)
         return False
 
 

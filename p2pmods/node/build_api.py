@@ -90,7 +90,7 @@ def build_api(
         probes=probes,
         limits=context.limits.api,
     )
-    build_app = _app_builder(context, core, sumdb, ingest, fetch, control, module_proxy, control_api)
+    build_app = _app_builder(context, core, upstream, sumdb, ingest, fetch, control, module_proxy, control_api)
     access_log = None if config.access_log is None else AccessLog(config.access_log)
     certificate = None if config.tls_cert is None else ServerCertificate(config.tls_cert, config.tls_key)
     # Each listener has its own share of the file descriptors, so that remote clients cannot starve local ones.
@@ -173,6 +173,7 @@ def _build_module_proxy(
 def _app_builder(
     context: NodeContext,
     core: CoreParts,
+    upstream: UpstreamParts,
     sumdb: SumdbParts,
     ingest: IngestParts,
     fetch: FetchParts,
@@ -193,11 +194,12 @@ def _app_builder(
         module_proxy,
         sumdb_api,
         fetch.version_lists,
-        fetch.local_files,
+        context.store,
         sumdb.client,
         ingest.prover,
         fetch.failures,
-        upstream=config.upstream,
+        upstream.client,
+        has_proxy=any(step.kind == "url" for step in config.upstream),
         is_private=privacy.is_private,
     )
     authenticator = Authenticator(

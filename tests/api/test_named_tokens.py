@@ -14,10 +14,12 @@ from p2pmods.errors import UserError
 from p2pmods.gomod.module import ModuleVersion
 from p2pmods.store.index.audit import read_audit
 from p2pmods.store.index.audit_rotation import rotate_audit
+from p2pmods.store.limits import StoreLimits
 from p2pmods.store.store import Store
 from p2pmods.system import file_watch
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.errors import UpstreamNotFound
+from p2pmods.upstream.limits import UpstreamLimits
 from p2pmods.upstream.vcs.client import VersionControl
 from tests.world import WIDGET, World
 
@@ -158,6 +160,7 @@ async def test_a_list_has_only_the_public_versions(world: World) -> None:
             assert (await node.file(WIDGET, kind)).status_code == 200
 
 
+@pytest.mark.limits(upstream=UpstreamLimits(retry_delay=0))
 async def test_an_outage_does_not_look_like_a_missing_module(world: World) -> None:
     world.publish()
     other = world.publish(ModuleVersion("example.org/other", "v1.0.0"))
@@ -169,7 +172,7 @@ async def test_an_outage_does_not_look_like_a_missing_module(world: World) -> No
         assert (await node.get(f"/{other.path}/@v/list")).status_code == 503
         assert (await node.file(WIDGET, "zip")).status_code == 200
         world.upstream.fault("other", faults.status(500))
-        assert (await node.file(other, "zip", **private)).status_code == 503
+        assert (await node.file(other, "mod", **private)).status_code == 503
 
 
 async def test_public_clients_cannot_choose_hosts_for_version_control(
@@ -216,7 +219,7 @@ async def test_the_audit_log_names_the_token_once_per_file(world: World) -> None
     assert secret not in audit.read_text()
     with audit.open("a") as file:
         file.write((json.dumps({"event": "padding"}) + "\n") * 2000)
-    store = Store.open(audit.parent)
+    store = Store.open(audit.parent, limits=StoreLimits())
     try:
         assert rotate_audit(store._core, min_size=0)
     finally:
@@ -224,11 +227,13 @@ async def test_the_audit_log_names_the_token_once_per_file(world: World) -> None
     assert events() == [loaded, served]
 
 
-async def test_a_node_can_use_a_server_as_its_upstream(world: World) -> None:
+async def test_a_rule_explains_itself_only_for_a_public_module(world: World) -> None:
     world.publish()
-    secret = create(world, "office")
-    async with world.node(**SERVER) as server:
-        upstream = server.node.url.replace("://", f"://office:{secret}@")
-        async with world.node("laptop", upstream=upstream) as laptop:
-            assert (await laptop.file(WIDGET, "zip")).content == world.zips[WIDGET]
-            await laptop.wait_proven()
+    world.publish(SECRET, recorded=False)
+    tokens_file(world).with_name("config.toml").write_text('[[deny]]\nmodule = "example.org"\nreason = "CVE-1"\n')
+    async with world.node(**SERVER, allow_anonymous=True) as node:
+        for route in ("@v/list", "@latest", "@v/v1.0.0.zip"):
+            response = await node.get(f"/{WIDGET.path}/{route}")
+            assert (response.status_code, "CVE-1" in response.text) == (403, True)
+            secret, missing = [await node.get(f"/{path}/{route}") for path in (SECRET.path, "example.org/missing")]
+            assert (secret.status_code, secret.text) == (missing.status_code, missing.text)

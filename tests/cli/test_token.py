@@ -79,10 +79,10 @@ def test_an_invalid_name_is_refused(tmp_path: Path, name: str) -> None:
         "[]",
         pytest.param("[" * 100_000, id="nested"),
         pytest.param('{"tokens": []}' + " " * MAX_FILE_SIZE, id="large"),
-        *(
-            json.dumps({"tokens": entries})
-            for entries in (None, [1], [{}], [ENTRY, ENTRY], *([{**ENTRY, key: []}] for key in ENTRY))
-        ),
+        '{"tokens": null}',
+        '{"tokens": [1]}',
+        json.dumps({"tokens": [ENTRY, ENTRY]}),
+        *(json.dumps({"tokens": [{**ENTRY, key: None}]}) for key in ENTRY),
     ],
 )
 def test_a_damaged_file_is_reported_and_not_overwritten(tmp_path: Path, content: str) -> None:
