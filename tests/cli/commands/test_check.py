@@ -318,3 +318,16 @@ def test_a_toolchain_on_the_path_is_not_downloaded(
     assert find_required_files(files, environ).toolchain == "go1.99.1"
     script(home / "go1.99.1", "")
     assert find_required_files(files, environ).toolchain is None
+
+
+@pytest.mark.go
+def test_a_project_that_needs_a_denied_version_is_not_ready(
+    project: Project, check: Any, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("P2PMODS_DENY", '[{module = "example.com/a", reason = "too old"}, "example.com/c"]')
+    project.require(A, B, sums=(A, B, C))
+    report = check()
+    assert [(item["module"], item["version"]) for item in report["denied"]] == [("example.com/a", "v1.0.0")]
+    assert (report["builds"], report["nowhere"]) == (False, [f"{A}.zip"])
+    assert check_command.check(project.root, None, as_json=False) == 1
+    assert re.search(f"1 denied version.*\n  {A} +too old", capsys.readouterr().out)

@@ -1,0 +1,99 @@
+"""The `deny` and `allow` settings: what they match, and how a malformed rule is reported."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from p2pmods.config import load_config
+from p2pmods.config.rules import Rules, parse_rules
+from p2pmods.errors import UsageError
+from p2pmods.gomod import patterns
+from p2pmods.gomod.module import ModuleVersion
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from p2pmods.config import Config
+
+
+def load(data: Path, text: str, **environ: str) -> Config:
+    (data / "config.toml").write_text(text)
+    return load_config({"data": str(data)}, environ, lambda: None)
+
+
+def denial(rules: Rules, name: str) -> str | None:
+    return rules.denial(ModuleVersion(*name.split("@")))
+
+
+def test_deny_wins_and_an_allow_list_denies_everything_else() -> None:
+    rules = Rules(
+        parse_rules([{"module": "example.com/Acme/m", "versions": ">=v1.2.0", "reason": "a\n\x1b[0m bug"}]),
+        parse_rules(["example.com/acme", {"module": "*.org/x", "versions": "v1", "reason": "reviewed"}]),
+    )
+    assert denial(rules, "example.com/acme/m@v1.1.0") is None
+    assert denial(rules, "example.com/acme/more@v1.2.0") is None
+    assert denial(rules, "example.com/acme/m@v1.2.0") == r"a \x1b[0m bug (deny rule 1: example.com/Acme/m >=v1.2.0)"
+    assert "deny rule 1" in str(denial(rules, "example.com/acme/m/v2@v2.0.0"))
+    assert denial(rules, "example.com/ACME/other@v1.0.0") == "no allow rule matches this module"
+    assert denial(rules, "golang.org/x/text@v1.0.0") is None
+    assert denial(rules, "golang.org/x/text@v0.9.0") == "reviewed (allow rule 2 allows only v1)"
+
+
+@pytest.mark.parametrize(
+    ("rule", "message"),
+    [
+        ('module = "a.org/m"\nversion = "v1.0.0"', r"rule 2 \(a.org/m\): unknown key 'version'.*mean versions"),
+        ('module = "a.org/m"\ncooldown = "7d"', "rule 2.*\nhint: .*above the first rule"),
+        ('versions = "v1.0.0"', "rule 2: module is missing"),
+        ('module = "a.org/m@v1.0.0"', "rule 2.*must not contain a version"),
+        ('module = "a.org/m/..."', "rule 2.*matches no module path"),
+        ('module = "https://a.org/m"', "rule 2.*matches no module path"),
+        ('module = "a.org/[m"', "rule 2.*matches no module path"),
+        ('module = "a.org/m"\nversions = ""', "rule 2.*missing version"),
+        ('module = "a.org/m"\nversions = 1.2', "rule 2.*versions must be a string"),
+        ('module = "a.org/m"\nversions = "<1.2.0"', "rule 2.*did you mean <v1.2.0"),
+    ],
+)
+def test_a_malformed_rule_is_named(tmp_path: Path, rule: str, message: str) -> None:
+    with pytest.raises(UsageError, match=rf"for deny \(.*config.toml\): {message}"):
+        load(tmp_path, f'[[deny]]\nmodule = "a.org/good"\n[[deny]]\n{rule}\n')
+
+
+def test_a_single_table_is_rejected_with_the_right_syntax(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match=r"hint: use one \[\[allow\]\] table"):
+        load(tmp_path, '[allow]\nmodule = "a.org/m"\n')
+
+
+def test_the_environment_accepts_patterns_and_what_config_prints(tmp_path: Path) -> None:
+    config = load(tmp_path, '[[deny]]\nmodule = "a.org/m"\nversions = "v1"\nreason = \'é "x"\'\n')
+    again = load(tmp_path, "", P2PMODS_DENY=config.to_json()["deny"]["value"], P2PMODS_ALLOW="a.org, b.org/*")
+    assert again.deny == config.deny
+    assert [rule.patterns for rule in again.allow] == [("a.org", "b.org/*")]
+
+
+def paths(hosts: list[str], elements: list[str]) -> st.SearchStrategy[str]:
+    rest = st.lists(st.sampled_from(elements), max_size=3)
+    return st.builds(lambda host, parts: "/".join([host, *parts]), st.sampled_from(hosts), rest)
+
+
+@settings(derandomize=True, max_examples=200, deadline=None)
+@given(
+    st.lists(paths(["a.org", "*.org", "a*", "*"], ["a", "ab", "*", "a*", "*b", "a?", "[ab]", r"\a"]), min_size=1),
+    paths(["a.org", "b.org", "a.com"], ["a", "b", "ab", "abb"]),
+)
+def test_patterns_match_as_in_goprivate(globs: list[str], path: str) -> None:
+    is_denied = denial(Rules(parse_rules(globs)), f"{path}@v1.0.0") is not None
+    assert is_denied is patterns.Patterns(",".join(globs)).matches(path)
+
+
+def test_a_lookup_does_not_try_unrelated_rules(monkeypatch: pytest.MonkeyPatch) -> None:
+    shapes = ("github.com/*/m{}", "github.com/user{}-*", "github.com/acme/tool{}")
+    rules = Rules(parse_rules([shape.format(number) for shape in shapes for number in range(300)]))
+    tried: list[str] = []
+    monkeypatch.setattr(patterns.Patterns, "matches", lambda glob, _path: not tried.append(glob.text))
+    assert denial(rules, "github.com/acme/m77@v1.0.0")
+    assert tried == ["github.com/*/m77"]
