@@ -3,7 +3,7 @@
 An archive reveals much of its source, and of the source of everything it imports: constants, embedded files and the
 bodies of inlinable functions. So a teammate gets it only if they could also get the zip of each of those modules.
 That is the case if the checksum database lists the zip, if the team shares the module's private path, or if the
-teammate knows the zip's hash. Nobody gets it if one of those versions has been withdrawn, for example as malware.
+teammate knows the zip's hash. Nobody gets it if one of those versions is denied or has been withdrawn as malware.
 """
 
 from __future__ import annotations
@@ -116,9 +116,9 @@ class BuildCacheServer:
 
         @cache
         def may_have(source: SourceModule) -> bool:
-            if source.module in withdrawn or not mesh.policy.may_ask(source.path):
+            if source.module in withdrawn or mesh.is_denied(source.path, source.version):
                 return False
-            return (
+            return mesh.policy.may_ask(source.path) and (
                 mesh.policy.is_team_module(source.path)
                 or self._knows_hash(peer, source, tags)
                 or _is_verified(mesh, source)

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from p2pmods.concurrency.supervision import open_tasks, supervised
-from p2pmods.errors import MalformedData
+from p2pmods.errors import InvalidPath, InvalidVersion, MalformedData
+from p2pmods.gomod.module import ModuleVersion
 from p2pmods.mesh.builders import (
     MeshContext,
     MeshInputs,
@@ -163,6 +164,13 @@ class Mesh:
     def blocked_versions(self) -> set[str]:
         """Return the versions (PATH@VERSION) whose zips must not be served. May be called in any thread."""
         return {str(mark.module) for mark in self._store.all_marks()}
+
+    def is_denied(self, path: str, version: str) -> bool:
+        """Return whether the node's rules deny this version. May be called in any thread."""
+        try:
+            return self._store.rules.denial(ModuleVersion(path, version)) is not None
+        except (InvalidPath, InvalidVersion):  # No rule can match an invalid name.
+            return bool(self._store.rules.allow)
 
     def unban_all(self) -> None:
         """Lift all bans except those for bad data, and let this home grant leases again. See `PeerBans.unban_all`."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
+from p2pmods.config.rules import Rules, parse_rules
 from p2pmods.errors import PeerRefused
 from p2pmods.protocol.buildcache import GetCompiled, ListCompiled, make_tag, source_tag, unpack_attestations
 from p2pmods.store.index.marks_refusals_alarms import MarkState
@@ -57,6 +58,10 @@ async def test_verified_modules_go_to_any_teammate_until_one_is_withdrawn(team, 
     bob = await team.machine("bob")
     for module in (LOW, HIGH):
         await ann.client.http.get(f"/sumdb/{team.cluster.world.log.name}/lookup/{module}")
+    store, rules = ann.client.node.store, Rules(parse_rules([LOW.path]))
+    store.set_rules(lambda: rules)
+    assert await obtainable(bob, ann) == {"unicode/utf8"}
+    rules = Rules()
     assert await obtainable(bob, ann) == SHARED
     withdraw(ann, LOW)
     assert await obtainable(bob, ann) == {"unicode/utf8"}
