@@ -13,7 +13,7 @@ import json
 import re
 import tomllib
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from p2pmods.errors import printable
@@ -31,8 +31,8 @@ MAX_CACHED_PATHS: Final = 1 << 14
 _CONTROL_PATH: Final = "p2pmods.invalid/control"
 _KEYS: Final = ("module", "versions", "reason")
 _WILDCARD: Final = re.compile(r"[*?\[\\]")
-# Most patterns are ordinary paths, for which this is a much quicker test than `can_match`.
-_PLAIN_PATH: Final = re.compile(r"[a-z0-9-]+(?:\.[a-z0-9-]+)+(?:/[\w~-]+(?:\.[\w~-]+)*)*", re.ASCII)
+# Most patterns have no wildcard other than `*`. For them, this is a much quicker test than `can_match`.
+_SIMPLE_PATTERN: Final = re.compile(r"[a-z0-9*-]+(?:\.[a-z0-9*-]+)+(?:/[\w~*-]+(?:\.[\w~*-]+)*)*", re.ASCII)
 
 # For each element of a pattern, the number of characters before its first wildcard, or None if it has none.
 _Shape: TypeAlias = tuple[int | None, ...]
@@ -105,7 +105,7 @@ def _parse_rule(number: int, table: dict[str, object]) -> Rule:
     for pattern in patterns:
         if "@" in pattern:
             raise ValueError("module must not contain a version\nhint: put the version in the rule's versions key")
-        if not _PLAIN_PATH.fullmatch(pattern) and not can_match(pattern):
+        if not _SIMPLE_PATTERN.fullmatch(pattern) and not can_match(pattern):
             raise ValueError(
                 f"{pattern!r} matches no module path\nhint: write a pattern as in GOPRIVATE, such as "
                 "github.com/acme or *.corp.example; it matches all paths below it too"
@@ -123,13 +123,13 @@ class _RuleIndex:
 
     def __init__(self, rules: Sequence[Rule], *, ignore_case: bool) -> None:
         self._fold = str.lower if ignore_case else str
-        self._groups: dict[_Shape, dict[tuple[str, ...], list[tuple[Patterns | None, Rule]]]] = {}
+        self._groups: dict[_Shape, dict[tuple[str, ...], list[tuple[str, Rule]]]] = {}
         for rule in rules:
             for pattern in map(self._fold, rule.patterns):
                 elements = pattern.split("/")
                 shape = tuple(found.start() if (found := _WILDCARD.search(part)) else None for part in elements)
-                glob = Patterns(pattern) if _WILDCARD.search(pattern) else None
-                self._groups.setdefault(shape, {}).setdefault(_literals(elements, shape), []).append((glob, rule))
+                self._groups.setdefault(shape, {}).setdefault(_literals(elements, shape), []).append((pattern, rule))
+        self._compile = cache(Patterns)  # on first use, because most patterns are never needed
         self.find = lru_cache(MAX_CACHED_PATHS)(self._find)
 
     def _find(self, path: str) -> list[Rule]:
@@ -139,8 +139,8 @@ class _RuleIndex:
         matching = (
             rule
             for shape, group in self._groups.items()
-            for glob, rule in group.get(_literals(elements, shape), ())
-            if glob is None or glob.matches(path)
+            for pattern, rule in group.get(_literals(elements, shape), ())
+            if self._compile(pattern).matches(path)
         )
         return sorted(matching, key=lambda rule: rule.number)
 

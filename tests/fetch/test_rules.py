@@ -11,10 +11,11 @@ import structlog.testing
 import trio
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.system import file_watch
 from tests.fetch.test_version_cooldown import LATEST, LIST, listed, publish, run_go, widget
 from tests.polling import wait_until
-from tests.world import WIDGET, World, open_cluster, wait_met, wait_offered
+from tests.world import WIDGET, World, open_cluster, wait_met, wait_offered, zip_h1
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -78,6 +79,28 @@ async def test_a_malformed_change_keeps_the_previous_rules_and_is_reported_once(
         assert (await node.status())["rules"] == {"deny": 1, "allow": 0, "problem": None}
 
 
+async def test_a_zip_in_the_module_cache_is_refused_and_left_alone(world: World) -> None:
+    world.publish()
+    file = world.directory / "mod" / "cache" / "download" / ZIP.url_path
+    file.parent.mkdir(parents=True)
+    file.write_bytes(world.zips[WIDGET])
+    file.with_suffix(".ziphash").write_text(zip_h1(WIDGET, world.zips[WIDGET]))
+    configure(world, deny())
+    async with world.node(module_cache=str(world.directory / "mod")) as node:
+        assert (await node.get(ZIP)).status_code == 403
+        configure(world, "")
+        assert (await node.get(ZIP)).headers["p2pmods-source"] == "module-cache"
+
+
+async def test_the_cooldown_applies_to_the_newest_allowed_version(world: World) -> None:
+    publish(world, "v1.0.0", "v1.0.2", "v1.0.3", "v1.0.4")
+    publish(world, "v1.0.1", days=1)
+    configure(world, deny(">v1.0.1"))
+    async with world.node(cooldown="7d") as node:
+        assert await listed(node) == "v1.0.0"
+        assert (await node.get(LATEST)).json()["Version"] == "v1.0.0"
+
+
 async def test_rules_from_the_environment_survive_a_reload(world: World) -> None:
     world.publish()
     async with world.node(environ={"P2PMODS_DENY": WIDGET.path}) as node:
@@ -108,6 +131,7 @@ async def test_lists_and_queries_skip_denied_versions_online_and_offline(world: 
             assert (refusal.status_code, REASON in refusal.text) == (403, True)
 
 
+@pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(private_poll_interval=0.05)))
 async def test_a_denied_zip_is_not_offered_to_peers_or_taken_from_them(world: World) -> None:
     world.publish()
     configure(world, deny(), "second")
