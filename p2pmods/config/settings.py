@@ -199,9 +199,9 @@ class Config:
         default=False,
         option=Flag("--offline", "", "Use only the cache and peers.", "detect outages automatically"),
         unset="`false` (the node detects outages automatically)",
-        meaning="If true, the node uses only its cache and its peers, and never contacts an upstream proxy, version "
-        "control or the checksum database. With `p2pmods run`, it also keeps that command's `go` from using version "
-        "control. See [working offline](../guides/offline.md).",
+        meaning="If true, the node uses only its cache, its peers and its `bucket`, and never contacts an upstream "
+        "proxy, version control or the checksum database. With `p2pmods run`, it also keeps that command's `go` from "
+        "using version control. See [working offline](../guides/offline.md).",
     )
     vcs_credentials: bool = setting(
         values.parse_bool,

@@ -4,9 +4,10 @@ These responses can change, so the node requests them from the upstream every ti
 just pushed shows up at once. If the request fails while the upstream still counts as online, the node uses the last
 response.
 
-Offline, the node builds a list from the versions that it or its neighbors (the peers that it asks directly) can
-deliver. If the highest version that it has ever seen is not among them, the request fails with an error that names
-both that version and the newest available one. With a shortened list, `go get x@latest` would silently downgrade.
+Offline, the node builds a list from the versions that it, its bucket or its neighbors (the peers that it asks
+directly) can deliver. If the highest version that it has ever seen is not among them, the request fails with an error
+that names both that version and the newest available one. With a shortened list, `go get x@latest` would silently
+downgrade.
 
 Lists and `@latest` include only the versions that the `deny` and `allow` rules permit and that are old enough for the
 `cooldown` setting. If the rules leave no version, the request is refused, so that `go` shows the reason and does not
@@ -109,6 +110,7 @@ class VersionLists:
         self._store = sources.store
         self._upstream = sources.upstream
         self._peers = sources.peers
+        self._bucket = sources.bucket
         self._write_behind = sources.write_behind
         self._local_files = local_files
         self._fetcher = fetcher
@@ -251,7 +253,7 @@ class VersionLists:
             allowed = await self._apply_rules(path, query_key, saved.body)
             return VersionResponse(await self._apply_cooldown(path, query_key, allowed), SourceKind.STORE)
         try:
-            peer_versions = await self._peer_versions(path, tried[-1])
+            peer_versions = await self._peer_versions(path, tried[-1]) + await self._bucket_versions(path, tried[-1])
             return await self._from_cache(path, query_key, tried, peer_versions=peer_versions)
         except FetchFailed as failure:
             self._failures.add(failure)
@@ -268,6 +270,13 @@ class VersionLists:
         if (shared := await self._peers.private_modules.versions(path)) is not None:
             return shared
         return await self._peers.fetcher.versions(path) if isinstance(failure, Unavailable) else []
+
+    async def _bucket_versions(self, path: str, failure: SourceError) -> list[str]:
+        """Return the versions that the bucket can deliver. They count as cached, because the disk is only a cache."""
+        if self._bucket is None:
+            return []
+        is_outage = isinstance(failure, Unavailable) or self._upstream.is_offline
+        return await self._bucket.versions(path, is_last_resort=is_outage)
 
     async def _apply_rules(self, path: str, query_key: str, body: bytes) -> bytes:
         """Return the response without the versions that the rules deny. Raises FetchFailed if none is left."""

@@ -183,8 +183,7 @@ async def test_go_shows_the_reason_and_builds_around_denied_versions(world: Worl
         assert f"added {WIDGET.path} v1.1.0" in await go("get", f"{WIDGET.path}@latest")
         assert REASON in await go("get", f"{WIDGET.path}@v1.2.0")
         assert "no allow rule matches" in await go("get", f"{other.path}/package")
-        assert await go("mod", "tidy") == f"go: finding module for package {lib.path}\n" + (
-            f"go: downloading {lib.path} v1.0.0\ngo: found {lib.path} in {lib.path} v1.0.0\n"
-        )
+        await go("mod", "tidy")  # The denied version is only in the module graph.
+        assert await go("list", "-deps", "./...") == f"{lib.path}\nexample.com/main\n"
         assert f"{WIDGET.path} v1.2.0" in (await go("list", "-m", "all")).splitlines()
     assert world.asked("v1.2.0.zip") == 0
