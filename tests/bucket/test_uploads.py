@@ -217,3 +217,30 @@ async def test_eviction_takes_uploaded_zips_and_spares_queued_ones(world, local,
     async with writer(world, local.as_uri(), disk_limit=DiskLimit(int(size * 1.1), None)) as seed:
         await wait_until(lambda: len(seed.node.store.bucket_queue.zips()) == 1)
     assert [path.parent.parent.name for path in (world.directory / "seed/modules").rglob("*.zip")] == ["gadget"]
+
+
+async def test_a_seed_uploads_nothing_that_it_read_from_the_bucket(world, bucket, puts):
+    world.publish()
+    async with writer(world, bucket.url, "lost") as seed:
+        await download(seed, WIDGET)
+        await wait_uploaded(seed, WIDGET)
+    puts.clear()
+    async with writer(world, bucket.url, offline=True) as seed:
+        await download(seed, WIDGET)
+        await wait_uploaded(seed, WIDGET)
+    assert not puts
+
+
+@pytest.mark.parametrize("pattern", ["*.zip", "*.mod", "*.info", "widget@*", "000", "45"])
+async def test_a_damaged_object_is_replaced_after_a_reader_rejects_it(world, local, pattern):
+    world.publish()
+    world.log.grow(300)
+    async with writer(world, local.as_uri(), "lost") as seed:
+        await download(seed, WIDGET)
+        await wait_uploaded(seed, WIDGET)
+    (path,) = local.rglob(pattern)
+    original = path.read_bytes()
+    path.write_bytes(b"x" * len(original))
+    async with writer(world, local.as_uri()) as seed:
+        await download(seed, WIDGET)
+        await wait_until(lambda: path.read_bytes() == original)
