@@ -127,7 +127,8 @@ def _node_handle(parts: NodeParts) -> Node:
 
 def _save_node_file(parts: NodeParts) -> None:
     context, core = parts.context, parts.core
-    content = NodeFile(context.url, core.swarms.address, core.key.node_id, context.control_token)
+    https_url = parts.api.server.https_url
+    content = NodeFile(context.url, core.swarms.address, core.key.node_id, context.control_token, https_url)
     try:
         write_node_file(context.config.data, content)
     except OSError as error:

@@ -9,9 +9,9 @@ if TYPE_CHECKING:
     from p2pmods.config import Config
     from p2pmods.control.running_node_commands import NodeCommands
     from p2pmods.fetch.fetcher import Fetcher
-    from p2pmods.httpd.server import Server
     from p2pmods.ingest.prover import Prover
     from p2pmods.mesh.mesh import Mesh
+    from p2pmods.node.http_servers import HttpServers
     from p2pmods.node.swarm_runner import NodeKey
     from p2pmods.node.swarms import Swarms
     from p2pmods.store.store import Store
@@ -33,7 +33,7 @@ class Node:
     commands: NodeCommands
     swarms: Swarms
     key: NodeKey
-    server: Server
+    server: HttpServers
 
     @property
     def node_id(self) -> str:
