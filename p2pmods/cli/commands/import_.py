@@ -67,7 +67,7 @@ async def _import_all(node: RunningNode, source: ImportSource, options: Mapping[
     if is_empty:
         raise UserError(
             f"no modules found in {printable(source.name, 500)}"
-            f"\nhint: specify what `{suggest('export')}` or a seed wrote, or the root of Athens' storage"
+            f"\nhint: specify the root of Athens' storage, a seed's bucket, or the result of `{suggest('export')}`"
         )
 
 

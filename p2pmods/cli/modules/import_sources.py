@@ -146,9 +146,12 @@ class BucketSource:
             raise self._failure(error) from error
 
     def _failure(self, error: SourceError) -> UserError:
+        # The client library ends a listing at a key such as `a//b` or `a/../b`, and cannot skip it.
+        is_bad_key = "invalid path" in error.reason
+        advice = "delete that object" if is_bad_key else "check the URL, the endpoint and the credentials"
         return UserError(
-            f"cannot read {printable(self.name, 500)}: {error.reason}\nhint: check the URL, the endpoint and the "
-            "credentials, then run the command again (modules already imported are kept)"
+            f"cannot read {printable(self.name, 500)}: {error.reason}"
+            f"\nhint: {advice}, then run the command again (modules already imported are kept)"
         )
 
 
