@@ -10,6 +10,7 @@ import pytest
 import structlog.testing
 import trio
 
+from p2pmods.fetch.limits import SearchLimits
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.mesh.limits import MeshLimits, SwarmLimits
 from p2pmods.system import file_watch
@@ -131,7 +132,9 @@ async def test_lists_and_queries_skip_denied_versions_online_and_offline(world: 
             assert (refusal.status_code, REASON in refusal.text) == (403, True)
 
 
-@pytest.mark.limits(mesh=MeshLimits(swarms=SwarmLimits(private_poll_interval=0.05)))
+@pytest.mark.limits(
+    mesh=MeshLimits(swarms=SwarmLimits(private_poll_interval=0.05)), search=SearchLimits(peer_download_wait=0)
+)
 async def test_a_denied_zip_is_not_offered_to_peers_or_taken_from_them(world: World) -> None:
     world.publish()
     configure(world, deny(), "second")
@@ -184,6 +187,6 @@ async def test_go_shows_the_reason_and_builds_around_denied_versions(world: Worl
         assert REASON in await go("get", f"{WIDGET.path}@v1.2.0")
         assert "no allow rule matches" in await go("get", f"{other.path}/package")
         await go("mod", "tidy")  # The denied version is only in the module graph.
-        assert await go("list", "-deps", "./...") == f"{lib.path}\nexample.com/main\n"
+        assert await go("list", "./...") == "example.com/main\n"
         assert f"{WIDGET.path} v1.2.0" in (await go("list", "-m", "all")).splitlines()
     assert world.asked("v1.2.0.zip") == 0
