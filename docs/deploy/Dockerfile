@@ -8,7 +8,7 @@ WORKDIR /src
 COPY . .
 # The lock file supplies the versions that the project's CI has tested.
 RUN python -m venv /opt/p2pmods \
-    && sed -n 's/^\([a-z].*==[^ ]*\).*/\1/p' requirements.lock > constraints.txt \
+    && grep -o '^[a-z][^ ]*==[^ ]*' requirements.lock > constraints.txt \
     && /opt/p2pmods/bin/pip install --no-cache-dir --constraint constraints.txt '.[bucket]'
 
 FROM python:3.11-slim-trixie
