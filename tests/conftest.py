@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 import signal
@@ -79,6 +80,14 @@ def _unset_ci(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(autouse=True)
+def _isolate_s3(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep S3 clients away from the developer's account, and from the metadata address that they use without keys."""
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "unused")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "unused-secret")
+
+
+@pytest.fixture(autouse=True)
 def _reset_hints() -> None:
     """Reset the node that hints refer to. A command that an earlier test ran in this process may have selected
     one.
@@ -118,13 +127,18 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     return (os.cpu_count() or 1) + 1
 
 
-def pytest_collection_modifyitems(items: list[pytest.NewsItem]) -> None:
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         parts = item.path.relative_to(TESTS).parts
         if parts[0] in QUICK and parts[-1] not in SIMULATED and not item.get_closest_marker("go"):
             item.add_marker(pytest.mark.quick)
         for mark in item.iter_markers("posix" if os.name == "nt" else "windows"):
             item.add_marker(pytest.mark.skip(reason=f"{mark.name} only: {mark.args[0]}"))
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from scanning the thousands of collected tests over and over."""
+    gc.freeze()
 
 
 def _ensure_go_on_path() -> None:
