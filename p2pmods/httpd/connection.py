@@ -140,14 +140,15 @@ class Connection:
         """Switch to TLS and return True, or refuse a client that sent something else and return False."""
         self.deadline = self._context.clock + self._context.limits.handshake_timeout
         self._is_receiving = True
-        sock = await acceptor.wrap(self._sock)
-        self._is_receiving = False
-        if sock is None:
-            await self._send(self._refusal_response(_NOT_TLS))
-            return False
-        self._sock = sock
-        await acceptor.handshake(sock, self._client)
-        return True
+        try:
+            if (sock := await acceptor.wrap(self._sock)) is not None:
+                self._sock = sock
+                await acceptor.handshake(sock, self._client)
+                return True
+        finally:
+            self._is_receiving = False
+        await self._send(self._refusal_response(_NOT_TLS))
+        return False
 
     def _refusal_response(self, refusal: Refusal) -> bytes:
         """Report the refusal of the request that is being read, and return the response."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -11,6 +11,7 @@ from p2pmods.concurrency.supervision import supervised
 from p2pmods.errors import UserError
 from p2pmods.httpd.listening import CannotListen, listen, listener_url
 from p2pmods.httpd.server import shield
+from p2pmods.node.open_files import MAX_HTTPS_CONNECTIONS
 
 if TYPE_CHECKING:
     import socket
@@ -21,6 +22,10 @@ if TYPE_CHECKING:
     from p2pmods.config.values import Address
     from p2pmods.httpd.certificate import ServerCertificate
     from p2pmods.httpd.server import Server
+
+# New connections wait in the backlog while the server is full. Even if stalled clients fill both, the last one is
+# accepted after two rounds of evictions, before `go` gives up on its handshake.
+HTTPS_BACKLOG: Final = 2 * MAX_HTTPS_CONNECTIONS
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +108,6 @@ async def _run_shielded_nursery(*, task_status: trio.TaskStatus[trio.Nursery]) -
 
 async def _listen_for_https(address: Address) -> list[socket.socket]:
     try:
-        # The backlog is long because a full HTTPS server lets new connections wait in it.
-        return await listen(address.host, address.port, backlog=4096)
+        return await listen(address.host, address.port, backlog=HTTPS_BACKLOG)
     except CannotListen as error:
         raise UserError(f"{error}\nhint: set tls_listen to another address") from error
