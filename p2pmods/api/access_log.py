@@ -17,6 +17,7 @@ import trio
 
 from p2pmods.api.control import API
 from p2pmods.api.module_proxy_responses import SOURCE_HEADER
+from p2pmods.api.routes import CACHED_ONLY
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.errors import describe_error, printable
 from p2pmods.httpd.message import Exchange, Request, Response
@@ -44,6 +45,16 @@ _ATOMIC_PIPE_WRITE: Final = 4096  # bytes that a pipe does not mix with other wr
 _FROM_CACHE: Final = Response(200, [(SOURCE_HEADER, SourceKind.STORE.value)])
 
 
+def _without_misplaced_tokens(path: str) -> str:
+    """Remove every element before the module path, as in a mistyped GOPROXY such as `https://HOST//TOKEN`."""
+    elements = path.split("/")[1:]
+    start = next((i for i, name in enumerate(elements) if "." in name or name in ("-", "sumdb")), len(elements))
+    prefix = f"/{CACHED_ONLY}/" if CACHED_ONLY in elements[:start] else "/"
+    path = prefix + "/".join(elements[start:])
+    # In the control API, what follows the endpoint's name can be a session's token.
+    return API + path.removeprefix(API).partition("/")[0] if path.startswith(API) else path
+
+
 class AccessLog:
     """Appends lines to `target`, which is a file or `-` for standard output, while `run` is running."""
 
@@ -60,13 +71,11 @@ class AccessLog:
     def record(self, exchange: Exchange, describe: Describe) -> None:
         request, response = exchange.request, exchange.response
         path, token = describe(request.path, request.headers)
-        if path.startswith(API):  # What follows the endpoint's name can be a session's token.
-            path = API + path.removeprefix(API).partition("/")[0]
         entry: AccessLogEntry = {
             "time": datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "client": request.client,
             "method": request.method,
-            "path": printable(path, MAX_PATH_LENGTH),
+            "path": printable(_without_misplaced_tokens(path), MAX_PATH_LENGTH),
             "status": exchange.status,
             "bytes": exchange.size,
             "duration": round(exchange.duration, 6),

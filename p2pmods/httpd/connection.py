@@ -186,7 +186,7 @@ class Connection:
         self.deadline = self._context.clock + limit
         if parser.requests_started > int(parser.in_head):  # The head of the first request is complete.
             # A client repeats a request if a connection that it has used before is closed, so that needs no delay.
-            self.evictable_at = self._context.clock + (limits.eviction_delay if parser.in_body else 0)
+            self.evictable_at = self._context.clock + (limits.transfer_eviction_delay if parser.in_body else 0)
 
     async def _receive(self) -> bytes:
         self._is_receiving = True
@@ -284,7 +284,7 @@ class Connection:
         response = None if self.exchange is None else self.exchange.response
         is_download = response is not None and isinstance(response.body, FileBody)
         self.evictable_at = self._context.clock + (
-            limits.download_eviction_delay if is_download else limits.eviction_delay
+            limits.transfer_eviction_delay if is_download else limits.eviction_delay
         )
 
     async def _linger(self) -> None:

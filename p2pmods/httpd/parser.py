@@ -36,8 +36,8 @@ class ServerLimits:
     max_surplus_connections: int = 1024
     handshake_timeout: float = 10.0  # from accepting an HTTPS connection to the end of the TLS handshake
     # A full HTTPS server closes connections whose clients have made no progress for this long, to admit others.
-    eviction_delay: float = 4.0  # less than the 10 s that `go` waits for a handshake
-    download_eviction_delay: float = 20.0  # the same, while a file is being sent
+    eviction_delay: float = 2.0  # a fraction of the 10 s that `go` waits for a handshake
+    transfer_eviction_delay: float = 20.0  # the same, while a file is being downloaded or uploaded
     head_timeout: float = 15.0  # from the first byte of a request to the end of its headers
     body_timeout: float = 60.0  # for each MiB of the body
     idle_timeout: float = 120.0  # between two requests; `go` keeps two idle connections per host

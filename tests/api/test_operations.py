@@ -136,6 +136,7 @@ async def test_every_request_is_logged_and_counted_without_its_token(world, tls,
                 mod = await remote.get(f"/{SECRET}{MOD}", headers={"User-Agent": "go\t1"})
                 await node.wait_proven()
             await remote.get(f"/{SECRET}x{MOD}?key={SECRET}")
+            await remote.get(f"/proxy//{SECRET}{MOD}")
             await remote.get(ZIP, headers={**BEARER, "Range": "bytes=0-9"})
             await remote.post(f"/{SECRET}{MOD}", content=b"unwanted")
         await node.get(f"/-/api/v1/sessions/{SECRET}")
@@ -144,7 +145,7 @@ async def test_every_request_is_logged_and_counted_without_its_token(world, tls,
     logged = [entry for entry in entries(tmp_path / "log") if not entry["path"].startswith("/-/")]
     assert [(entry["method"], entry["path"], entry["status"], entry["token"]) for entry in logged] == [
         *[("GET", MOD, 200, "api_token")] * 4,
-        ("GET", MOD, 401, None),
+        *[("GET", MOD, 401, None)] * 2,
         ("GET", ZIP, 206, "api_token"),
         ("POST", MOD, 413, "api_token"),
     ]
@@ -152,10 +153,10 @@ async def test_every_request_is_logged_and_counted_without_its_token(world, tls,
     assert (first["source"], fast["source"]) == ("upstream", mod.headers["P2pmods-Source"])
     for entry in (first, fast):
         assert (entry["client"], entry["bytes"], entry["user_agent"]) == ("127.0.0.1", len(mod.content), "go\\t1")
-    assert logged[5]["bytes"] == 10
+    assert logged[6]["bytes"] == 10
     counts = {key[1]: value for key, value in metrics.items() if key[0] == "http_responses_total" and "https" in key}
-    assert counts == {"200": 4, "206": 1, "401": 1, "413": 1}
-    assert metrics["http_request_duration_seconds_count", "https"] == 7
+    assert counts == {"200": 4, "206": 1, "401": 2, "413": 1}
+    assert metrics["http_request_duration_seconds_count", "https"] == 8
     assert metrics["http_request_duration_seconds_count", "http"] == 0
     assert 0 < metrics["disk_free_bytes",] <= metrics["disk_size_bytes",]
     assert metrics["tls_certificate_expiry_timestamp_seconds",] > 0
