@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from p2pmods.mesh.mesh import Mesh
     from p2pmods.reports.build_cache import BuildCacheTraffic
     from p2pmods.reports.mesh import MeshReport
+    from p2pmods.reports.status import BucketReport
     from p2pmods.store.store import StoreStatistics
     from p2pmods.sumdb_client.interface import SumdbStatistics
     from p2pmods.upstream.goproxy_list import UpstreamStatistics
@@ -64,11 +65,13 @@ class Metrics:
         data: Path,
         certificate: ServerCertificate | None,
         access_log: AccessLog | None,
+        bucket: Callable[[], BucketReport | None],
     ) -> None:
         """`servers` is keyed by scheme. `meshes` returns the mesh of each swarm. `unstored` counts files served but
         not cached. `data` is the data directory.
         """
         self._data = data
+        self._bucket = bucket
         self._certificate = certificate
         self._access_log = access_log
         self._failures = failures
@@ -167,7 +170,7 @@ class Metrics:
         yield from (responses, durations)
 
     def _operating_metrics(self) -> Iterator[Any]:
-        """Yield the metrics of the disk, and of the certificate and the access log if the node has them."""
+        """Yield the metrics of the disk, and of the certificate, the access log and the bucket if the node has them."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
         with suppress(OSError):
@@ -186,6 +189,28 @@ class Metrics:
                 "Lines that could not be written to the access log",
                 self._access_log.dropped,
             )
+        if (bucket := self._bucket()) is not None:
+            yield from self._bucket_metrics(bucket)
+
+    def _bucket_metrics(self, bucket: BucketReport) -> Iterator[Any]:
+        from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+
+        yield GaugeMetricFamily("p2pmods_bucket_readable", "1 when reads from the bucket work", not bucket["problem"])
+        if (uploads := bucket["uploads"]) is None:
+            return
+        gauges = {
+            "writable": ("1 unless the last uploads to the bucket failed", not uploads["problem"]),
+            "queue_length": ("Module versions waiting to be uploaded to the bucket", uploads["queued"] or 0),
+        }
+        for name, (text, value) in gauges.items():
+            yield GaugeMetricFamily(f"p2pmods_bucket_{name}", text, value)
+        counters = {
+            "uploaded_files": ("Module files uploaded to the bucket", uploads["files"]),
+            "uploaded_bytes": ("Bytes of module files uploaded to the bucket", uploads["bytes"]),
+            "upload_errors": ("Failed uploads to the bucket", uploads["errors"]),
+        }
+        for name, (text, count) in counters.items():
+            yield CounterMetricFamily(f"p2pmods_bucket_{name}", text, count)
 
     def _failure_metrics(self, upstream: UpstreamStatistics) -> Iterator[Any]:
         from prometheus_client.core import CounterMetricFamily

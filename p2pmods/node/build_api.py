@@ -115,6 +115,7 @@ def build_api(
         data=config.data,
         certificate=certificate,
         access_log=access_log,
+        bucket=sharing.bucket_report,
     )
     return ApiParts(server=HttpServers(servers["http"][0], https, probes, access_log), build_watcher=build_watcher)
 

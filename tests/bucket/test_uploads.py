@@ -146,6 +146,9 @@ async def test_failed_uploads_are_reported_and_stay_queued_across_a_restart(worl
         await wait_until(is_reported, interval=0.02)
         problem = {"text": "cannot upload to the bucket: access denied: HTTP 403", "hint": "check the credentials"}
         assert problem in (await seed.status())["verdict"]["attention"]
+        metrics = (await seed.get("/-/metrics")).text
+        assert "p2pmods_bucket_queue_length 1.0" in metrics
+        assert "p2pmods_bucket_writable 0.0" in metrics
     puts.refused = None
     async with writer(world, local.as_uri()) as seed:
         await wait_uploaded(seed, GADGET)
