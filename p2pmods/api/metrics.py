@@ -170,7 +170,7 @@ class Metrics:
         yield from (responses, durations)
 
     def _operating_metrics(self) -> Iterator[Any]:
-        """Yield the metrics of the disk, and of the certificate, the access log and the bucket if the node has them."""
+        """Yield the metrics of the disk, and of the certificate, access log and bucket if the node has them."""
         from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
         with suppress(OSError):
