@@ -96,7 +96,7 @@ class BucketModules:
         Peers that read `incoming` get the file only after it has been verified.
         """
         if not is_last_resort and self._reader.lacks(key.module):
-            raise Unavailable(BUCKET, "did not have the version a moment ago")
+            raise Unavailable(BUCKET, "not found")
         try:
             await self._download(key, incoming or spool, is_last_resort=is_last_resort)
             await self._wait_for_record(key.module, is_last_resort=is_last_resort)

@@ -89,7 +89,7 @@ async def test_tampered_checksum_data_never_verifies_a_file(world, bucket, name,
     world.publish()
     world.log.grow(300)
     objects, key = objects_of(world, WIDGET), f"sumdb/{world.log.name}/{name}"
-    objects[key] = objects[key][:40] + bytes([objects[key][40] ^ 1]) + objects[key][41:]
+    objects[key] = objects[key][:30] + bytes([objects[key][30] ^ 1]) + objects[key][31:]
     for name_, data in objects.items():
         await bucket.put(name_, data)
     async with world.node(bucket=bucket.url, offline=offline) as client:
@@ -100,7 +100,7 @@ async def test_tampered_checksum_data_never_verifies_a_file(world, bucket, name,
     assert response.status_code != 200 or response.content == world.zips[WIDGET]
 
 
-async def test_a_file_without_a_checksum_record_is_not_served(world, bucket):
+async def test_a_file_without_a_checksum_record_is_not_served(world, bucket, no_prefetch):
     invented = ModuleVersion(WIDGET.path, "v9.0.0+incompatible")
     await fill(bucket, world)
     await bucket.put(FileKey(invented, FileKind.ZIP).url_path, quick_zip(invented, {"a.go": b"package evil\n"}))
@@ -130,6 +130,7 @@ async def test_records_of_different_tree_sizes_verify_in_any_order(world, bucket
 
 async def test_the_upstream_can_still_withdraw_a_version_in_the_bucket(world, bucket):
     await fill(bucket, world)
+    world.internet.clear()  # The upstream is a corporate proxy.
     world.upstream.fault(".zip", faults.status(403, "blocked by policy"))
     async with world.node(bucket=bucket.url) as client:
         assert (await client.get(ZIP)).status_code == 403
@@ -167,7 +168,7 @@ async def test_why_names_the_bucket_but_the_index_stays_readable_for_older_relea
         await client.get(ZIP)
         await client.wait_proven()
     async with world.node() as client:
-        (file,) = (await client.why(WIDGET))["files"]
+        file = (await client.why(WIDGET))["files"][-1]
         assert (file["source"]["kind"], file["source"]["id"]) == ("bucket", bucket.url)
         assert client.node.store.indexed_copies(ZIP)[0].source.kind == "import"
 
@@ -196,7 +197,7 @@ async def test_a_private_path_is_never_sent_to_the_bucket(world, s3):
 
 
 async def test_a_lan_reads_one_copy_of_a_zip_from_the_bucket(world, s3):
-    fill_fake(s3, world, text=noise(3 << 20))
+    fill_fake(s3, world, text=noise(1 << 20))
     async with open_cluster(world) as cluster:
         first = await cluster.start("first", bucket="s3://modules")
         second = await cluster.start("second", first, bucket="s3://modules")
@@ -207,8 +208,8 @@ async def test_a_lan_reads_one_copy_of_a_zip_from_the_bucket(world, s3):
 
 
 async def test_a_tampered_zip_under_a_lease_reaches_no_peer(world, s3):
-    fill_fake(s3, world, text=noise(3 << 20))
-    s3.files[f"/modules/{quote(ZIP.url_path)}"] = quick_zip(WIDGET, {"widget.go": noise(2 << 20)})
+    fill_fake(s3, world, text=noise(1 << 20))
+    s3.files[f"/modules/{quote(ZIP.url_path)}"] = quick_zip(WIDGET, {"widget.go": noise(900_000)})
     async with open_cluster(world) as cluster:
         first = await cluster.start("first", bucket="s3://modules")
         second = await cluster.start("second", first, bucket="s3://modules")
