@@ -146,7 +146,7 @@ class BucketModules:
             data = spool.read(0, spool.size)
             spool.discard()
             return await self._ingester.ingest_metadata(
-                key, _trim_info(data) if key.kind is FileKind.INFO else data, source
+                key, trim_info(data) if key.kind is FileKind.INFO else data, source
             )
         except (Refused, MalformedData) as error:
             reason = error.reason if isinstance(error, Refused) else str(error)
@@ -168,7 +168,7 @@ class BucketModules:
         except SourceError:
             return []
         versions, highest = await trio.to_thread.run_sync(
-            _parse_versions, path, names, self._limits.max_listed_versions
+            parse_versions, path, names, self._limits.max_listed_versions
         )
         unverifiable: set[str] = set()
 
@@ -186,7 +186,7 @@ class BucketModules:
         return [version for version in versions if version not in unverifiable]
 
 
-def _trim_info(data: bytes) -> bytes:
+def trim_info(data: bytes) -> bytes:
     """Return the version and time of an `.info` file. Raises MalformedData and PlaceholderInfo."""
     info = version_and_time(parse_info(data))
     if info.time is None:
@@ -194,7 +194,7 @@ def _trim_info(data: bytes) -> bytes:
     return format_info(info)
 
 
-def _parse_versions(path: str, names: list[str], count: int) -> tuple[list[str], set[str]]:
+def parse_versions(path: str, names: list[str], count: int) -> tuple[list[str], set[str]]:
     """Return the valid versions among the zips' names, and the `count` highest and the latest of them. Blocks."""
     versions = []
     for name in names:

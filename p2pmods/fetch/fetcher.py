@@ -7,7 +7,7 @@ The order is therefore written as three tables below, each a generator of attemp
 when the previous one has failed, has nothing to offer or has used up its head start. The first valid file wins.
 
 1. `local_sources` come first, because they need no network.
-2. A private module that a team shares then uses `team_sources`: teammates, then the module's origin.
+2. A private module that a team shares then uses `team_sources`: teammates, the bucket, then the module's origin.
 3. Any other module uses `default_sources`: the version's home, so that the LAN downloads each file only once, then
    the bucket, then the upstream, then any peer that has the file. (A home is a node that indexes the version; see
    `sources.py`.) A home that lacks a metadata file downloads it, so for those the bucket comes before the home.
@@ -85,7 +85,9 @@ def team_sources(search: Search) -> SourceTable:
     """Yield the sources of a private module that a team shares."""
     yield _source(search.running_search)
     yield _source(search.teammates)
+    yield _source(search.bucket)
     yield _source(search.origin)
+    yield _source(search.bucket_as_last_resort)
 
 
 def default_sources(search: Search) -> SourceTable:

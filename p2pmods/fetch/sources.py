@@ -41,10 +41,11 @@ from p2pmods.upstream.sink import NULL_LISTENER, BytesSink
 from p2pmods.util.moving_average import MovingAverage
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable
+    from collections.abc import Awaitable, Callable, Hashable
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.bucket_modules import BucketModules
+    from p2pmods.fetch.bucket_private_modules import BucketPrivateModules
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.fetch.peers.client import PeerFetcher
     from p2pmods.fetch.peers.metadata_for_peers import PeerMetadataCache
@@ -79,6 +80,7 @@ class Sources:
     upstream: Upstream
     peers: Peers | None  # None if the settings turn off all meshes
     bucket: BucketModules | None = None
+    private_bucket: BucketPrivateModules | None = None  # None without `bucket_private`
     prover: Prover
     ingester: Ingester
     write_behind: WriteBehind
@@ -358,11 +360,16 @@ class Search:
         self, spool: Spool | None, incoming: IncomingFile | None, *, is_last_resort: bool
     ) -> FetchResult | None:
         """Return the file from the bucket, or else None, because its failure must not decide the verdict."""
-        if (bucket := self._public_bucket()) is None:
+        fetch: Callable[..., Awaitable[FetchResult]]
+        if (bucket := self._public_bucket()) is not None:
+            fetch = partial(bucket.fetch, incoming=incoming)
+        elif (private := self._sources.private_bucket) is not None and private.covers(self._key.module.path):
+            fetch = partial(private.fetch, h1=self._h1)
+        else:
             return None
         sink = spool or Spool(self._sources.store.temp)
         try:
-            found = await bucket.fetch(self._key, sink, incoming, is_last_resort=is_last_resort)
+            found = await fetch(self._key, sink, is_last_resort=is_last_resort)
         except SourceError as error:
             if spool is None:  # The caller's spool is used again, for the upstream.
                 sink.discard()

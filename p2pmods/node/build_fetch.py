@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from p2pmods.fetch.bucket_modules import BucketModules
+from p2pmods.fetch.bucket_private_modules import BucketPrivateModules
 from p2pmods.fetch.cache_contents import LocalFiles
 from p2pmods.fetch.fetcher import Fetcher
 from p2pmods.fetch.peers.client import PeerFetcher
@@ -68,12 +69,18 @@ def build_fetch(
         bucket_modules = BucketModules(
             bucket, ingest.ingester, ingest.prover, policy_check, is_private=is_private, limits=limits.search
         )
+    private_bucket = None
+    if bucket is not None and config.bucket_private:
+        private_bucket = BucketPrivateModules(
+            bucket, ingest.ingester, ingest.manifests, core.signers, is_private=is_private, limits=limits.search
+        )
     sources = Sources(
         store=store,
         module_cache=ingest.module_cache,
         upstream=upstream.client,
         peers=_build_peers(context, core, upstream, sumdb, ingest),
         bucket=bucket_modules,
+        private_bucket=private_bucket,
         prover=ingest.prover,
         ingester=ingest.ingester,
         write_behind=ingest.write_behind,
