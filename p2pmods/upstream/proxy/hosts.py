@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Final
 
@@ -13,6 +14,7 @@ import trio
 from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.concurrency.waiting_clients import waiting_client_check
 from p2pmods.errors import NotFound
+from p2pmods.upstream.errors import UpstreamFailed
 from p2pmods.upstream.net.streams import TCP_DEAD_TIMEOUT
 
 if TYPE_CHECKING:
@@ -33,6 +35,7 @@ class HostStatistics:
 
     - `requests` counts files, `received` counts bytes, and `retries` counts attempts after the first.
     - `errors` counts the requests that failed with anything but "not found".
+    - `error_statuses` counts those errors by HTTP status. The key is None if there was no usable response.
     - `last_failure` is the reason why the most recent request failed, or None if it succeeded.
     - `last_success` is a Unix time.
     - `clock_error` is the number of seconds by which this machine's clock is ahead of the host's, or None if the host
@@ -47,6 +50,7 @@ class HostStatistics:
     last_success: float | None
     clock_error: float | None = None
     errors: int = 0
+    error_statuses: dict[int | None, int] = field(default_factory=dict)
 
 
 class RequestSlots:
@@ -182,7 +186,7 @@ class UpstreamHost:
         self._authority = authority
         self._successes = 0
         self._failures = 0
-        self._errors = 0
+        self._errors: Counter[int | None] = Counter()
         self._log = FailureLog("upstream request failed", "upstream recovered")
         self._last_failure: str | None = None
         self._last_success: float | None = None
@@ -220,7 +224,7 @@ class UpstreamHost:
         self._failures += 1
         self._last_failure = error.reason
         if not isinstance(error, NotFound):
-            self._errors += 1
+            self._errors[error.attempts[-1].status if isinstance(error, UpstreamFailed) else None] += 1
             self._log.failed(error.reason, upstream=self._authority)
 
     def statistics(self) -> HostStatistics:
@@ -233,5 +237,6 @@ class UpstreamHost:
             self._last_failure,
             self._last_success,
             self._clock_error,
-            self._errors,
+            self._errors.total(),
+            dict(self._errors),
         )
