@@ -102,6 +102,8 @@ class RelayFetcher:
 
     async def _relay_by_hash(self, mesh: Mesh, key: FileKey, h1: str) -> None:
         """Fetch a file by hash for a teammate. It is evicted before the files that this machine's builds use."""
+        if self._store.marks(key):
+            return
         if self._disk_limiter.full_reason() is not None or not self._rate_limit.has_token(now=trio.current_time()):
             return
         accept = partial(self._ingest_pinned, key, h1)
@@ -115,6 +117,8 @@ class RelayFetcher:
 
     async def _relay(self, mesh: Mesh, key: FileKey, source: Holder | ActiveDownload, job: RelayJob) -> None:
         """Download a zip and stream it to the requesting peer. Raises PeerError, SourceError and StoreError."""
+        if self._store.marks(key):  # The zip would be streamed before the store could refuse it.
+            raise PeerError(mesh.node_id, "this node does not serve that version")
         if self._disk_limiter.full_reason() is not None or not self._rate_limit.take(now=trio.current_time()):
             raise PeerError(mesh.node_id, "this node has reached its limit for relayed downloads")
         await self._disk_limiter.evict_peer_only()
