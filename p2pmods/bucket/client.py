@@ -15,6 +15,7 @@ import trio
 from p2pmods.bucket.limits import BucketLimits
 from p2pmods.concurrency.lag_timeout import lag_tolerant_timeout
 from p2pmods.errors import NotFound, Refused, SourceError, Unavailable, UserError, printable
+from p2pmods.system.onefile import standalone_binary
 from p2pmods.upstream.sink import NULL_LISTENER, BytesSink
 
 if TYPE_CHECKING:
@@ -80,9 +81,10 @@ class Bucket:
         try:
             from obstore.store import from_url
         except ImportError as error:
+            what = "it" if standalone_binary() is None else "p2pmods, instead of the standalone binary,"
             raise UserError(
                 f"cannot use the bucket {printable(url)}: the obstore package is not installed\n"
-                "hint: install it with `pip install 'p2pmods[bucket]'`"
+                f"hint: install {what} with `pip install 'p2pmods[bucket]'`"
             ) from error
         self.url = url
         self.limits = limits

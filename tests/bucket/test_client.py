@@ -33,14 +33,14 @@ async def test_a_missing_or_oversized_object_is_not_returned(bucket):
         await bucket.get(KEY, 10)
 
 
-async def test_wrong_credentials_are_reported_without_the_keys(s3_url, monkeypatch):
+async def test_wrong_s3_credentials_are_reported_without_the_keys(s3_url, monkeypatch):
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong-secret")
     with pytest.raises(Refused) as refused:
         await Bucket(s3_url).get(KEY, 10)
     assert str(refused.value) == "bucket: access denied: HTTP 403 (SignatureDoesNotMatch)"
 
 
-async def test_a_missing_bucket_is_not_mistaken_for_a_missing_object(s3_url):
+async def test_a_missing_s3_bucket_is_not_mistaken_for_a_missing_object(s3_url):
     with pytest.raises(Unavailable, match="the bucket does not exist"):
         await Bucket("s3://no-such-bucket").get(KEY, 10)
 
