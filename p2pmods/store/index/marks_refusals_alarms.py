@@ -246,9 +246,11 @@ class SideTables:
 def _pinned_source(name: str, at: float) -> Source:
     """Return the source of a pinned file, inferring its kind from `name`.
 
-    The name is an upstream's URL, an imported directory, a description of version control, or a node ID, which has
-    only letters and digits.
+    The name is an upstream's URL, an imported directory or bucket, a description of version control, or a node ID,
+    which has only letters and digits.
     """
+    if name.startswith(("s3://", "gs://", "az://")):
+        return Source(SourceKind.IMPORT, name, at)
     kinds = (("://", SourceKind.UPSTREAM), ("/", SourceKind.IMPORT), ("\\", SourceKind.IMPORT), (" ", SourceKind.VCS))
     return Source(next((kind for marker, kind in kinds if marker in name), SourceKind.PEER), name, at)
 
