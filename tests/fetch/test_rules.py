@@ -174,6 +174,7 @@ async def test_go_shows_the_reason_and_builds_around_denied_versions(world: Worl
     requires = f"module example.org/acme/lib\n\nrequire {WIDGET.path} v1.2.0\n"
     lib = world.publish(ModuleVersion("example.org/acme/lib", "v1.0.0"), mod=requires.encode())
     other = world.publish(ModuleVersion("example.org/other", "v1.0.0"))
+    world.publish(ModuleVersion("example.org/acme", "v1.0.0"))  # a denied module on the search path of `go`
     configure(world, f'allow = ["{lib.path}", "{WIDGET.path}"]\n{deny(">=v1.2.0 <v1.2.5")}')
     project = world.directory / "project"
     project.mkdir()

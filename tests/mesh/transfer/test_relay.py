@@ -10,6 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from p2pmods.config.rules import Rules, parse_rules
 from p2pmods.errors import MalformedData, PeerError, PeerNotReached, PeerRefused
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
 from p2pmods.ingest.spool import Spool
@@ -366,6 +367,18 @@ async def test_relayed_zip_is_verified_before_it_is_stored(scene: Scene) -> None
     assert len(scene.mesh.incoming_files) == 0
     assert scene.mesh.bans.is_banned(scene.eve.node_id)
     await scene.check_store()
+
+
+async def test_denied_zip_is_not_relayed(scene: Scene) -> None:
+    module = scene.next_version()
+    data, rules = scene.world.zips[module], Rules(parse_rules([module.path]))
+    scene.ann.node.store.set_rules(lambda: rules)
+    scene.eve.handlers[GetFile] = sending(FileHead(len(data), digest(data)), data, length=len(data))
+    download, job = scene.mesh.relay.download, RelayJob(bytes(16))
+    assert download is not None
+    with pytest.raises(PeerError):
+        await download(FileKey(module, FileKind.ZIP), scene.eve.holder(data, digest(data)), job)
+    assert scene.eve.count(GetFile) == 0
 
 
 async def test_concurrent_requests_by_hash_share_one_download(case: RelayHarness) -> None:
