@@ -136,7 +136,8 @@ class Config:
         unset="`127.0.0.1:3070`. If that port is in use, `up`, `setup` and `service install` pick a free port and "
         "save it in `DATA/listen.port`. A temporary node that `run` or `get` starts uses any free port",
         meaning="The node serves the module proxy and the dashboard on this `HOST:PORT`. Port 0 picks a free port. "
-        "An address other than loopback requires `allow_remote` and `api_token`.",
+        "An address other than loopback requires `allow_remote`, and clients then need a token unless "
+        "`allow_anonymous` is set.",
     )
     data: Path = setting(
         values.parse_path,
@@ -230,8 +231,8 @@ class Config:
         _BOOL,
         default=False,
         unset="`false`",
-        meaning="If true, and `api_token` is set, `listen` may be an address other than loopback. The traffic is not "
-        "encrypted. See [Docker](../guides/docker.md).",
+        meaning="If true, `listen` may be an address other than loopback, provided that there are named tokens, "
+        "`api_token` or `allow_anonymous`. The traffic is not encrypted. See [Docker](../guides/docker.md).",
     )
     api_token: str | None = setting(
         values.parse_token,
@@ -239,8 +240,9 @@ class Config:
         default=None,
         secret=True,
         unset="none",
-        meaning="If set, clients need this token for every [HTTP path](http.md) except `/`, `/-/healthz` and "
-        "`/-/metrics`. It consists of 8 to 128 letters, digits, hyphens or underscores.",
+        meaning="If set, clients need this token or a named one for every [HTTP path](http.md) except `/`, "
+        "`/-/healthz`, `/-/readyz` and `/-/metrics`. They send it in the path, as a Bearer token or as a Basic "
+        "password. It consists of 8 to 128 letters, digits, hyphens or underscores.",
     )
     allowed_hosts: tuple[str, ...] = setting(
         values.parse_hosts,
