@@ -10,6 +10,8 @@ No refusal here is a 404, because `go` would then send the module path, which ma
 from __future__ import annotations
 
 import binascii
+import math
+import time
 from base64 import b64decode
 from typing import TYPE_CHECKING, Final
 
@@ -21,7 +23,7 @@ from p2pmods.concurrency.backoff import FailureLog
 from p2pmods.config.tokens import API_TOKEN_NAME, PREFIX, hash_secret, read_tokens
 from p2pmods.errors import UserError
 from p2pmods.httpd.message import Response, text
-from p2pmods.system.file_watch import FileWatch
+from p2pmods.system import file_watch
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -71,16 +73,17 @@ class Authenticator:
         self._audit = audit
         self._allow_anonymous = allow_anonymous
         self._api = {hash_secret(api_token): _access(API_TOKEN_NAME, "private")} if api_token else {}
-        self._watch = FileWatch(file)
+        self._watch = file_watch.FileWatch(file)
         self._set_tokens(read_tokens(file))
-        self._is_damaged = False
+        self._problem = ""  # why the file cannot be read
+        self._retry_at = math.inf
         self._rejections = FailureLog("rejected a request with an invalid or revoked token")
 
     def find(self, secret: str) -> Access | None:
         """Return the access that `secret` grants. The lookup is by hash, so its timing reveals nothing useful."""
         self._reload()
         digest = hash_secret(secret)
-        return self._api.get(digest) or (None if self._is_damaged else self._named.get(digest))
+        return self._api.get(digest) or (None if self._problem else self._named.get(digest))
 
     def access(self, headers: Headers, default: Access | None) -> Access | None:
         """Return the request's access, or None if it is refused.
@@ -97,23 +100,25 @@ class Authenticator:
         """Return the response to a request for which `access` returned None."""
         self._reload()
         if "authorization" not in headers:
-            if self._api and not (is_tls or self._named or self._is_damaged):  # Clients use the token in the path.
+            if self._api and not (is_tls or self._named or self._problem):  # Clients use the token in the path.
                 return text(404, "not found: missing or invalid token\nhint: set GOPROXY to http://HOST:PORT/TOKEN")
             return unauthorized(f"this server requires a token\n{NETRC_HINT}")
-        if self._is_damaged and sent_secret(headers).startswith(PREFIX):
+        if self._problem and sent_secret(headers).startswith(PREFIX):
             message = "p2pmods: the server cannot read its tokens file\nhint: ask its operator to check the log"
             return text(503, message, [NO_STORE])
         self._rejections.failed("no such token", client=client)
         return unauthorized("the token is invalid or has been revoked\nhint: ask the server's operator for a new one")
 
     def _reload(self) -> None:
-        if not self._watch.has_changed():
+        # A read may also fail for a passing reason, such as too many open files, so it is retried without a change.
+        if not self._watch.has_changed() and time.monotonic() < self._retry_at:
             return
         try:
             tokens = read_tokens(self._file)
         except UserError as error:
-            self._is_damaged = True
-            log.warning("failed to reload the tokens file; rejecting all named tokens", reason=str(error))
+            if str(error) != self._problem:
+                log.warning("failed to reload the tokens file; rejecting all named tokens", reason=str(error))
+            self._problem, self._retry_at = str(error), time.monotonic() + file_watch.CHECK_INTERVAL
             return
         for event, changed in (
             ("token_removed", self._tokens.difference(tokens)),
@@ -122,7 +127,7 @@ class Authenticator:
             for token in changed:
                 self._audit.token_changed(event, token.name, token.scope)
         self._set_tokens(tokens)
-        self._is_damaged = False
+        self._problem, self._retry_at = "", math.inf
         log.info("reloaded the tokens file", tokens=len(tokens))
 
     def _set_tokens(self, tokens: list[Token]) -> None:

@@ -120,7 +120,9 @@ class ModuleProxyApi:
             is_reported = False
             if access.session is not None:
                 is_reported = access.session.record_failure(failure)
-            elif isinstance(route, FileRoute) and not cached_only and not access.is_remote:
+            elif access.is_remote:
+                failure = _with_remote_advice(failure)
+            elif isinstance(route, FileRoute) and not cached_only:
                 failure = self._fetcher.with_run_advice(route.key, failure)
                 # After a `|` in GOPROXY, `go` prints only the next proxy's error. Record this one for `status`.
                 if failure.advice:
@@ -222,7 +224,7 @@ class ModuleProxyApi:
         if access.token_name is None and not access.is_remote:
             return
         key = result.key
-        if result.source is not SourceKind.STORE:
+        if result.source not in (SourceKind.STORE, SourceKind.MODULE_CACHE):
             self._store.audit.token_used("downloaded", key, access.token_name)
         is_unverified = not result.proven and key.kind is not FileKind.INFO
         if not access.is_public_only and (is_unverified or self._is_private(key.module.path)):
@@ -255,3 +257,11 @@ class ModuleProxyApi:
         self._failures.record_success(name)
         if session is not None:
             session.stats.record_listing(name, withheld)
+
+
+def _with_remote_advice(failure: FetchFailed) -> FetchFailed:
+    """Replace the advice for a temporary failure, whose commands a client on another machine cannot run."""
+    if failure.verdict is not FailureVerdict.UNAVAILABLE or failure.summary:
+        return failure
+    advice = "try again, or ask the server's operator to check its log"
+    return FetchFailed(failure.name, failure.verdict, failure.tried, advice=advice)

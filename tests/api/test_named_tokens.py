@@ -110,6 +110,21 @@ async def test_revocation_damage_and_deletion_take_effect_on_an_open_connection(
         assert await statuses(kept) == {401}
 
 
+async def test_a_read_error_passes_without_a_change_to_the_file(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(_file: Path) -> None:
+        raise OSError("too many open files")
+
+    world.publish()
+    async with world.node(**SERVER) as node:
+        headers = bearer(create(world, "ci"))
+        with monkeypatch.context() as patch:
+            patch.setattr("p2pmods.config.tokens.open_for_reading", fail)
+            assert (await node.file(WIDGET, "mod", **headers)).status_code == 503
+        assert (await node.file(WIDGET, "mod", **headers)).status_code == 200
+
+
 async def test_a_damaged_tokens_file_stops_the_start(world: World) -> None:
     tokens_file(world).write_text("{")
     with pytest.RaisesGroup(pytest.RaisesExc(UserError, match="tokens.json is damaged"), flatten_subgroups=True):
