@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal
 
+import trio
+
 from p2pmods.api.endpoints.endpoint import NO_STORE
 from p2pmods.httpd.browser_guard import is_ip_literal, is_read
 from p2pmods.httpd.message import Response, text
@@ -39,12 +41,24 @@ class Probes:
     def __init__(self, metrics: Callable[[], Awaitable[bytes]]) -> None:
         self.state: Literal["starting", "ready", "draining"] = "starting"
         self._metrics = metrics
+        self._scrape_lock = trio.Lock()
+        self._scrapes = 0  # the number of scrapes started so far
+        self._last_scrape = 0, b""  # the number and the body of the last one that finished
 
     async def respond(self, path: str) -> Response:
         """Respond to a request for one of PROBE_PATHS."""
         if path == "/-/metrics":
             content_type = "Content-Type", "text/plain; version=0.0.4; charset=utf-8"
-            return Response(200, [content_type], await self._metrics())
+            return Response(200, [content_type], await self._scrape())
         if path == "/-/readyz" and self.state != "ready":
             return text(503, self.state, [NO_STORE])
         return text(200, "ok", [NO_STORE])
+
+    async def _scrape(self) -> bytes:
+        """Return metrics that are newer than this call. Waiting requests share a scrape, as anyone may send them."""
+        earlier = self._scrapes
+        async with self._scrape_lock:
+            if self._last_scrape[0] <= earlier:
+                self._scrapes += 1
+                self._last_scrape = self._scrapes, await self._metrics()
+            return self._last_scrape[1]

@@ -223,6 +223,8 @@ class Connection:
                 await self._send(responses[0] if len(responses) == 1 else b"".join(responses))
             if request is not None:
                 await self._handle(request)
+                if data:
+                    await trio.lowlevel.checkpoint()
         return data
 
     async def _parse_and_serve(self, data: bytes) -> None:
@@ -241,6 +243,8 @@ class Connection:
                 await self._send(prerendered)
             if self._is_closing:
                 return  # later pipelined requests get no response
+            if request is not requests[-1]:  # A client that pipelines hundreds of requests must not hold up others.
+                await trio.lowlevel.checkpoint()
         if parser.wants_continue and parser.refusal is None:
             parser.wants_continue = False
             await self._send(CONTINUE)

@@ -28,6 +28,8 @@ _HANDSHAKES_PER_TURN: Final = 16
 # Bytes per send call. A call reports no progress until all of them are sent, so a slow client needs a limit.
 _MAX_SEND_SIZE: Final = 256 << 10
 _CORK: Final = getattr(socket, "TCP_CORK", None)
+_WOULD_BLOCK: Final = (ssl.SSLWantReadError, ssl.SSLWantWriteError, BlockingIOError)
+_DISCONNECTS: Final = (ssl.SSLEOFError, ssl.SSLSyscallError, ssl.SSLZeroReturnError)
 
 
 class TlsSocket(ssl.SSLSocket):
@@ -47,9 +49,9 @@ class TlsSocket(ssl.SSLSocket):
         """Return decrypted bytes. The only supported flag is MSG_PEEK."""
         try:
             data = self._peeked or super().recv(buflen)
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except _WOULD_BLOCK:
             raise BlockingIOError from None
-        except ssl.SSLError as error:
+        except OSError as error:
             raise ConnectionAbortedError from error
         self._peeked = data if flags & socket.MSG_PEEK else data[buflen:]
         return data[:buflen]
@@ -57,9 +59,9 @@ class TlsSocket(ssl.SSLSocket):
     def send(self, data: ReadableBuffer, flags: int = 0) -> int:  # MSG_MORE is only a hint
         try:
             return super().send(memoryview(data)[:_MAX_SEND_SIZE])
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except _WOULD_BLOCK:
             raise BlockingIOError from None
-        except ssl.SSLError as error:
+        except OSError as error:
             raise ConnectionAbortedError from error
 
     @contextlib.contextmanager
@@ -126,9 +128,6 @@ class TlsAcceptor:
                         self._failure_log.failed(_describe(error), client=client)
                     raise ConnectionAbortedError from error
             await wait(sock)
-
-
-_DISCONNECTS: Final = (ssl.SSLEOFError, ssl.SSLSyscallError, ssl.SSLZeroReturnError)
 
 
 def _describe(error: ssl.SSLError) -> str:

@@ -15,6 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from structlog.testing import capture_logs
 
 from p2pmods.api import access_log
+from p2pmods.api.probes import Probes
 from p2pmods.errors import UserError
 from p2pmods.fetch.fetcher import Fetcher
 from tests.httpd.test_tls import client_context, issue
@@ -87,6 +88,22 @@ async def test_only_probes_answer_to_an_ip_address_and_nothing_answers_to_a_rebi
                 assert (await node.get(path, Host=host)).status_code == 421
         for host in ("evil.example", "10.1.2.3.evil.example", "10.1.2.3:80@evil.example", "[cafe]", "10.1.2"):
             assert [(await node.get(path, Host=host)).status_code for path in PROBES] == [421, 421, 421]
+
+
+async def test_a_burst_of_requests_for_metrics_shares_the_work_but_is_never_stale():
+    scrapes = 0
+
+    async def scrape() -> bytes:
+        nonlocal scrapes
+        scrapes += 1
+        await trio.lowlevel.checkpoint()
+        return b"%d" % scrapes
+
+    probes = Probes(scrape)
+    async with trio.open_nursery() as nursery:
+        for _ in range(100):
+            nursery.start_soon(probes.respond, "/-/metrics")
+    assert (await probes.respond("/-/metrics")).body == b"2"
 
 
 async def test_a_node_stays_ready_when_its_upstream_is_gone(world):
