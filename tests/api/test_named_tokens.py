@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal
 import pytest
 import structlog
 
+from p2pmods.api.client_process import GoProcesses
 from p2pmods.config.tokens import Token, editing_tokens, hash_secret, new_secret
 from p2pmods.errors import UserError
 from p2pmods.gomod.module import ModuleVersion
@@ -21,6 +22,8 @@ from p2pmods.testing import upstream_faults as faults
 from p2pmods.upstream.errors import UpstreamNotFound
 from p2pmods.upstream.limits import UpstreamLimits
 from p2pmods.upstream.vcs.client import VersionControl
+from tests.api.test_operations import https
+from tests.httpd.test_tls import issue
 from tests.world import WIDGET, World
 
 if TYPE_CHECKING:
@@ -252,3 +255,30 @@ async def test_a_rule_explains_itself_only_for_a_public_module(world: World) -> 
             assert (response.status_code, "CVE-1" in response.text) == (403, True)
             secret, missing = [await node.get(f"/{path}/{route}") for path in (SECRET.path, "example.org/missing")]
             assert (secret.status_code, secret.text) == (missing.status_code, missing.text)
+
+
+async def test_local_secrets_do_not_work_over_https_and_no_process_is_identified(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    searches: list[object] = []
+    monkeypatch.setattr(GoProcesses, "find", lambda *arguments: searches.append(arguments))
+    world.publish()
+    cert, key = issue(tmp_path)
+    settings: dict[str, Any] = {"tls_cert": str(cert), "tls_key": str(key), "tls_listen": "127.0.0.1:0"}
+    mod, secret = f"/{WIDGET.path}/@v/v1.0.0.mod", create(world, "ci", "private")
+    async with world.node(**SERVER, **settings) as node, https(node) as remote:
+        session = (await node.control("POST", "sessions", {}))["token"]
+        for token, status in ((session, 401), (secret, 401), (API_TOKEN, 200)):
+            assert (await remote.get(f"/{token}{mod}")).status_code == status
+        upload = await remote.put("/api/packages/me/go/upload", content=b"zip", headers=basic("me", node.secret))
+        assert upload.status_code == 401
+        assert (await node.get(mod, **bearer(secret))).status_code == 200
+        assert searches == []
+        assert (await node.get(f"/{session}{mod}")).status_code == 200
+
+
+async def test_a_file_that_contradicts_its_record_is_not_served_to_a_public_client(world: World) -> None:
+    world.publish()
+    world.publish(text=b"package secret\n", recorded=False)
+    async with world.node(**SERVER, allow_anonymous=True) as node:
+        assert (await node.file(WIDGET, "zip")).status_code == 403
