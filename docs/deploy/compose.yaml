@@ -34,14 +34,20 @@ services:
     stop_grace_period: 30s
     restart: unless-stopped
     depends_on:
-      - s3
+      s3: {condition: service_healthy}
 
-  # Publish none of its ports: only the S3 port asks for the keys.
+  # Only its S3 port asks for the keys, so the others stay on loopback.
   s3:
     image: chrislusf/seaweedfs:4.18
     entrypoint: [weed]
-    command: [mini, -dir=/data, -bucket=modules]
+    command: [server, -dir=/data, -s3, -ip=127.0.0.1, -ip.bind=127.0.0.1, -s3.ip.bind=0.0.0.0]
     environment: *keys
+    healthcheck: # The first check creates the bucket.
+      test: >-
+        echo s3.bucket.list | weed shell | grep -qw modules
+        || { echo s3.bucket.create -name modules | weed shell; exit 1; }
+      interval: 10s
+      retries: 12
     volumes:
       - bucket:/data
     restart: unless-stopped
