@@ -74,6 +74,7 @@ spec:
         app.kubernetes.io/name: p2pmods
     spec:
       serviceAccountName: p2pmods
+      terminationGracePeriodSeconds: 60 # for the downloads in progress
       enableServiceLinks: false # They would add variables such as P2PMODS_PORT, which are not settings.
       securityContext:
         runAsNonRoot: true
