@@ -110,7 +110,7 @@ class VersionLists:
         self._store = sources.store
         self._upstream = sources.upstream
         self._peers = sources.peers
-        self._bucket = sources.bucket
+        self._buckets = [bucket for bucket in (sources.bucket, sources.private_bucket) if bucket is not None]
         self._write_behind = sources.write_behind
         self._local_files = local_files
         self._fetcher = fetcher
@@ -273,10 +273,11 @@ class VersionLists:
 
     async def _bucket_versions(self, path: str, failure: SourceError) -> list[str]:
         """Return the versions that the bucket can deliver. They count as cached, because the disk is only a cache."""
-        if self._bucket is None:
+        bucket = next((bucket for bucket in self._buckets if bucket.covers(path)), None)
+        if bucket is None:
             return []
         is_outage = isinstance(failure, Unavailable) or self._upstream.is_offline
-        return await self._bucket.versions(path, is_last_resort=is_outage)
+        return await bucket.versions(path, is_last_resort=is_outage)
 
     async def _apply_rules(self, path: str, query_key: str, body: bytes) -> bytes:
         """Return the response without the versions that the rules deny. Raises FetchFailed if none is left."""
