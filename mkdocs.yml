@@ -27,6 +27,11 @@ nav:
       - guides/cooldown.md
       - guides/running-a-node.md
       - guides/seed.md
+      - guides/team-server.md
+      - guides/bucket.md
+      - guides/rules.md
+      - guides/athens.md
+      - deploy/index.md
       - guides/disk-space.md
       - guides/alarms.md
       - guides/windows-macos.md
