@@ -10,6 +10,7 @@ README.md explains the results. Start with `__main__.py`, which lists the parts 
 - `mesh`, `peer`: `mesh_overhead.py`.
 - `held`: `large_cache.py`, which runs `event_loop_pauses.py`.
 - `far`: `remote_downloads.py` and `remote_upstream.py`.
+- `bucket`, `https`: `bucket.py` and `https_clients.py`, with `team_server.py` and `minio.py`.
 
 `plan.py` sets the rounds and sizes, and `table.py` formats the results. `workspace.py`, `children.py`, `nodes.py` and
 `process_usage.py` run and measure the processes.

@@ -13,18 +13,22 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.errors import P2pmodsError
+from simulations.bench.bucket import bucket_rows
 from simulations.bench.children import BenchFailed
 from simulations.bench.downloads import cold_rows, cold_run, warm_rows
 from simulations.bench.graphs import KNOWN_GRAPHS, built_in_upstream, fetch_graph
 from simulations.bench.hashing import hash_rows
+from simulations.bench.https_clients import https_rows
 from simulations.bench.large_cache import large_cache_rows
 from simulations.bench.link_throughput import link_rows
 from simulations.bench.mesh_overhead import cold_mesh_row, small_mesh_rows, warm_mesh_row
 from simulations.bench.plan import FULL, QUICK
 from simulations.bench.remote_downloads import far_rows, format_far
+from simulations.bench.remote_upstream import DEFAULT_CACHE
 from simulations.bench.serving import huge_rows, small_rows, zip_rows
 from simulations.bench.startup import start_rows
 from simulations.bench.table import Row, format_table
+from simulations.bench.team_server import caddy_mirror
 from simulations.bench.workspace import Workspace, open_workspace, users_proxy
 from simulations.lab.netns import unavailable_reason
 
@@ -35,12 +39,14 @@ if TYPE_CHECKING:
     from simulations.bench.remote_downloads import FarRow
     from simulations.bench.workspace import Proxy
 
-PARTS: Final = ("cold", "warm", "small", "hash", "start", "mesh", "link", "peer", "zip", "huge", "held", "far")
+DEFAULT_PARTS: Final = ("cold", "warm", "small", "hash", "start", "mesh", "link", "peer", "zip", "huge")
+# The parts that measure a team server, in network namespaces.
+SERVER_PARTS: Final = ("bucket", "https")
+PARTS: Final = (*DEFAULT_PARTS, "held", "far", *SERVER_PARTS)  # The others take long, or need root.
 # The parts that download a project's dependencies.
 GRAPH_PARTS: Final = frozenset(PARTS[:6])
 # The parts that always use the built-in upstream.
 BUILT_IN_PARTS: Final = frozenset(PARTS[7:10])
-DEFAULT_PARTS: Final = PARTS[:-2]  # `held` takes minutes to set up, and `far` takes longer still.
 
 
 def main(arguments: list[str]) -> int:
@@ -52,7 +58,7 @@ def main(arguments: list[str]) -> int:
     try:
         with open_workspace(QUICK if options.quick else FULL) as workspace:
             info = _machine_info()
-            rows = _measure(workspace, options)
+            rows = _measure(workspace, options) + _measure_server(workspace, options)
             far = _measure_far(workspace, options) if "far" in options.only else []
     except (BenchFailed, P2pmodsError) as error:
         print(f"bench: {error}", file=sys.stderr)
@@ -81,10 +87,17 @@ def _parser() -> argparse.ArgumentParser:
         "--graph",
         metavar="NAME",
         help=f"download this project's dependencies: {known}, or a MODULE@VERSION that has a go.sum "
-        "(default: prometheus; `far` runs both named projects)",
+        "(default: prometheus; `far` runs both named projects; `bucket` and `https` always use caddy)",
     )
     parser.add_argument(
         "--upstream", metavar="LIST", help="use this upstream, in GOPROXY syntax (default: `go env GOPROXY`)"
+    )
+    parser.add_argument(
+        "--cache",
+        type=Path,
+        default=DEFAULT_CACHE,
+        metavar="DIR",
+        help="keep the copy of Caddy's modules for `bucket` and `https` in DIR (default: %(default)s)",
     )
     parser.add_argument(
         "--peer-proxy",
@@ -99,7 +112,7 @@ def _parser() -> argparse.ArgumentParser:
         type=_parts,
         default=DEFAULT_PARTS,
         metavar="PART,…",
-        help=f"run only these parts: {', '.join(PARTS)} (default: all except held and far)",
+        help=f"run only these parts: {', '.join(PARTS)} (default: all except held, far, bucket and https)",
     )
     return parser
 
@@ -114,7 +127,7 @@ def _parts(text: str) -> tuple[str, ...]:
 
 def _measure(workspace: Workspace, options: argparse.Namespace) -> list[Row]:
     only: frozenset[str] = frozenset(options.only)
-    if not only - {"far"}:
+    if not only - {"far", *SERVER_PARTS}:
         return []
     if options.quick:
         with built_in_upstream(workspace) as built_in:
@@ -141,6 +154,17 @@ def _measure_far(workspace: Workspace, options: argparse.Namespace) -> list[FarR
     proxy = users_proxy(workspace.go, os.environ, options.upstream)
     graphs = [fetch_graph(workspace, name, proxy) for name in ([options.graph] if options.graph else KNOWN_GRAPHS)]
     return far_rows(workspace, graphs, proxy, options.peer_proxy)
+
+
+def _measure_server(workspace: Workspace, options: argparse.Namespace) -> list[Row]:
+    only = frozenset(options.only).intersection(SERVER_PARTS)
+    if not only:
+        return []
+    if reason := unavailable_reason():
+        raise BenchFailed(reason)
+    mirror = caddy_mirror(workspace, options.upstream, options.cache)
+    parts = {"bucket": lambda: bucket_rows(workspace, mirror), "https": lambda: https_rows(workspace, mirror)}
+    return _rows(parts, only)
 
 
 def _graph_rows(workspace: Workspace, graph: Graph, proxy: Proxy, only: frozenset[str]) -> list[Row]:

@@ -43,7 +43,7 @@ class Child:
     ) -> None:
         self.arguments = list(arguments)
         self.deadline = deadline
-        self._stderr = tempfile.TemporaryFile()  # noqa: SIM115 - closed with the child
+        self._stderr = tempfile.TemporaryFile("a+b")  # noqa: SIM115 - closed with the child
         with pinned(cores):
             self.started = time.monotonic()
             self._process = subprocess.Popen(
@@ -73,6 +73,11 @@ class Child:
 
     def usage(self) -> ProcessUsage | None:
         return read_usage(self.pid)
+
+    def error_output(self) -> str:
+        """Return what the child has written to its standard error so far."""
+        self._stderr.seek(0)
+        return self._stderr.read().decode("utf-8", "replace")
 
     def write_line(self, text: str) -> None:
         """Write a line to the child's input. Raises BenchFailed if it has exited."""
@@ -137,8 +142,7 @@ class Child:
         name = " ".join(self.arguments)[:120]
         if time.monotonic() - self.started >= self.deadline:
             return f"{name}: timed out after {self.deadline:.0f} s"
-        self._stderr.seek(0)
-        lines = self._stderr.read().decode("utf-8", "replace").strip().splitlines()
+        lines = self.error_output().strip().splitlines()
         return f"{name}: {printable(lines[-1]) if lines else f'exit status {self._process.returncode}'}"
 
 

@@ -14,7 +14,7 @@ from simulations.bench.children import BenchFailed, Child
 from simulations.bench.workspace import ROOT, Proxy, Workspace, python
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
     from pathlib import Path
 
     from p2pmods.cli.client.control_api import RunningNode
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from simulations.bench.process_usage import ProcessUsage
 
 NODE_TIMEOUT: Final = 3600.0  # Seconds.
+COMMAND_TIMEOUT: Final = 60.0
 SECRET: Final = "be" * 32  # The secret of the nodes' swarm, if they are in one.
 JOIN_TIMEOUT: Final = 10.0  # Seconds from `ready` until the node has joined its swarm.
 POLL_INTERVAL: Final = 0.1  # Seconds between status checks.
@@ -36,6 +37,7 @@ class BenchNode:
     url: str
     child: Child
     ready_after: float
+    environ: Mapping[str, str]
 
     @property
     def modules(self) -> Path:
@@ -44,6 +46,12 @@ class BenchNode:
 
     def usage(self) -> ProcessUsage | None:
         return self.child.usage()
+
+    def command(self, *arguments: str) -> str:
+        """Run a p2pmods command on the node's data directory, and return its output."""
+        line = python("-m", "p2pmods", *arguments, "--data", str(self.data))
+        with Child(line, directory=ROOT, environ=self.environ, deadline=COMMAND_TIMEOUT) as child:
+            return child.finish()
 
     def status(self) -> StatusReport:
         return self._running().get("status")
@@ -89,18 +97,20 @@ def running_node(
     cores: frozenset[int] = frozenset(),
     peers: tuple[str, ...] | None = None,
     program: tuple[str, ...] = ("-m", "p2pmods"),
+    environ: Mapping[str, str] | None = None,
 ) -> Iterator[BenchNode]:
     """Run a node with this upstream and no module cache. It gets GOPATH and similar settings from `go env`.
 
-    If `peers` is None, the node has no mesh. Otherwise it joins a swarm through these addresses.
+    If `peers` is None, the node has no mesh. Otherwise it joins a swarm through these addresses. `environ` has
+    further environment variables, such as settings.
     """
     settings = ["--data", str(data), "--listen", "127.0.0.1:0", "--module-cache", "off"]
     settings += ["--no-mesh"] if peers is None else ["--mesh", "--no-mdns", "--peer-listen", "127.0.0.1:0"]
     for peer in peers or ():
         settings += ["--peer", peer]
-    settings += ["--upstream", proxy.goproxy, "--sumdb", proxy.gosumdb, "--private", ""]
+    settings += ["--upstream", proxy.goproxy, "--sumdb", proxy.gosumdb]
     arguments = python(*program, "up", *settings)
-    environ = workspace.environ(CI="", P2PMODS_SWARM=f"bench:{SECRET}")
+    environ = {**workspace.environ(CI="", P2PMODS_SWARM=f"bench:{SECRET}"), **(environ or {})}
     with Child(arguments, directory=ROOT, environ=environ, deadline=NODE_TIMEOUT, cores=cores) as child:
         url = child.read_line("ready ")
-        yield BenchNode(data, url, child, time.monotonic() - child.started)
+        yield BenchNode(data, url, child, time.monotonic() - child.started, environ)

@@ -33,6 +33,8 @@ class BenchPlan:
     download_deadline: float = 600.0
     proof_deadline: float = 180.0  # For all files to be verified.
     cache_sizes: tuple[int, ...] = (1_000, 10_000, 100_000)  # Cache sizes, in module versions.
+    bucket_versions: int = 100_000  # Module versions in the large bucket.
+    server_rounds: int = 3  # For `bucket` and `https`.
     far: tuple[Distance, ...] = (
         Distance(0, 500, rounds=5),
         Distance(20, 500, rounds=5),
@@ -59,5 +61,7 @@ QUICK: Final = BenchPlan(
     download_deadline=60.0,
     proof_deadline=30.0,
     cache_sizes=(1_000,),
+    bucket_versions=1_000,
+    server_rounds=1,
     far=(Distance(20, 500, rounds=1),),
 )

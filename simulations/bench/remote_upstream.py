@@ -11,28 +11,42 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from contextlib import ExitStack, contextmanager
-from dataclasses import replace
+from collections import Counter
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trustme
 
 from simulations.bench.children import Child
-from simulations.bench.workspace import ROOT
+from simulations.bench.graphs import KNOWN_GRAPHS, Graph, fetch_graph
+from simulations.bench.workspace import ROOT, Proxy
 from simulations.lab.netns import UPSTREAM, Host, in_namespace, network_namespaces
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from simulations.bench.graphs import Graph
     from simulations.bench.plan import Distance
-    from simulations.bench.workspace import Proxy, Workspace
+    from simulations.bench.workspace import Workspace
 
 URL: Final = f"https://{UPSTREAM}"
 TOOLS: Final = ("gonetem", "gomodserver")
 TOOL_TIMEOUT: Final = 3600.0  # Seconds that the tools may run.
+FAR_BUCKET: Final = "10.80.0.9"
+DEFAULT_CACHE: Final = Path(tempfile.gettempdir()) / "p2pmods-lab-cache"
 _CLIENT: Final = "192.31.196.10"
+_BUCKET_CLIENT: Final = "10.80.0.10"
+_REQUEST_LOG: Final = "upstream-requests"
+
+
+@dataclass(frozen=True, slots=True)
+class Mirror:
+    """A graph, a copy of its files and checksum data, and the settings that reach the copy within `far_upstream`."""
+
+    graph: Graph
+    modules: Path
+    proxy: Proxy
 
 
 def copy_upstream(workspace: Workspace, graph: Graph, proxy: Proxy, *, has_all_zips: bool) -> Path:
@@ -63,30 +77,87 @@ def copy_upstream(workspace: Workspace, graph: Graph, proxy: Proxy, *, has_all_z
     return modules
 
 
+def cached_mirror(workspace: Workspace, name: str, proxy: Proxy, cache: Path) -> Mirror:
+    """Return the mirror of the project `name` in `cache`. It is downloaded from `proxy` only the first time."""
+    directory = cache / f"{name}-mirror"
+    if not directory.exists():
+        graph = fetch_graph(workspace, name, proxy)
+        modules = copy_upstream(workspace, graph, proxy, has_all_zips=False)
+        directory.parent.mkdir(parents=True, exist_ok=True)
+        partial = Path(tempfile.mkdtemp(dir=directory.parent))
+        shutil.move(graph.directory, partial / "source")
+        shutil.move(modules, partial / "modules")
+        partial.rename(directory)
+    graph = Graph(KNOWN_GRAPHS.get(name, name), directory / "source")
+    return Mirror(graph, directory / "modules", Proxy(URL, proxy.gosumdb))
+
+
 @contextmanager
 def far_upstream(workspace: Workspace, modules: Path, distance: Distance) -> Iterator[Workspace]:
     """Within the block, let this thread and its children reach only URL, which serves `modules`.
 
-    Yields a workspace whose children trust the server's certificate.
+    Yields a workspace whose children trust `certificate(workspace)`, which is valid for the upstream, FAR_BUCKET and
+    loopback.
     """
-    near, far = (f"p2pbench-{os.getpid()}-{end}" for end in ("near", "far"))
-    client, server = Host(near, _CLIENT), Host(far, UPSTREAM)
-    authority, certificate = workspace.disk / "authority.pem", workspace.disk / "upstream.pem"
+    client, server = _host("near", _CLIENT), _host("far", UPSTREAM)
+    authority, log = workspace.disk / "authority.pem", workspace.disk / _REQUEST_LOG
     issuer = trustme.CA()
     issuer.cert_pem.write_to_path(str(authority))
-    issuer.issue_cert(UPSTREAM).private_key_and_cert_chain_pem.write_to_path(str(certificate))
-    with ExitStack() as stack:
-        stack.enter_context(network_namespaces((near, far)))
-        delay = ("-delay", f"{distance.round_trip / 2}ms", "-mbit", str(distance.mbit))
-        stack.enter_context(running_tool(workspace, client, "gonetem", *delay, "near", "far"))
-        client.run("ip", "link", "set", "far", "netns", far)
-        for host, device in ((client, "near"), (server, "far")):
+    issued = issuer.issue_cert(UPSTREAM, FAR_BUCKET, "127.0.0.1")
+    issued.private_key_and_cert_chain_pem.write_to_path(str(certificate(workspace)))
+    log.unlink(missing_ok=True)
+    serving = ("-dir", str(modules), "-tls", str(certificate(workspace)), "-listen", f"{UPSTREAM}:443")
+    with (
+        network_namespaces([client.namespace]),
+        _link(workspace, client, server, distance),
+        running_tool(workspace, server, "gomodserver", *serving, "-log", str(log)),
+        in_namespace(client.namespace),
+    ):
+        yield replace(workspace, authority=authority)
+
+
+@contextmanager
+def far_bucket_host(workspace: Workspace, distance: Distance) -> Iterator[Host]:
+    """Within `far_upstream`, add a second host at FAR_BUCKET, behind a link of its own."""
+    server = _host("bucket", FAR_BUCKET)
+    with _link(workspace, _host("near", _BUCKET_CLIENT), server, distance):
+        yield server
+
+
+def certificate(workspace: Workspace) -> Path:
+    """Return the PEM file with the key and the certificate of the servers within `far_upstream`."""
+    return workspace.disk / "server.pem"
+
+
+def upstream_requests(workspace: Workspace) -> Counter[str]:
+    """Return how often each path has been requested from the upstream of `far_upstream`."""
+    return Counter((workspace.disk / _REQUEST_LOG).read_text().splitlines())
+
+
+@contextmanager
+def upstream_cut_off() -> Iterator[None]:
+    """Within `far_upstream`, silently drop all packets to the upstream for the duration of the block."""
+    server = _host("far", UPSTREAM)
+    server.run("ip", "addr", "del", f"{UPSTREAM}/24", "dev", "eth0")
+    yield
+    server.run("ip", "addr", "add", f"{UPSTREAM}/24", "dev", "eth0")
+
+
+def _host(name: str, address: str) -> Host:
+    return Host(f"p2pbench-{os.getpid()}-{name}", address)
+
+
+@contextmanager
+def _link(workspace: Workspace, client: Host, server: Host, distance: Distance) -> Iterator[None]:
+    """Create the namespace of `server`, and connect `client` to it."""
+    near = f"to-{server.namespace.rpartition('-')[2]}"
+    delay = ("-delay", f"{distance.round_trip / 2}ms", "-mbit", str(distance.mbit))
+    with network_namespaces([server.namespace]), running_tool(workspace, client, "gonetem", *delay, near, "eth0"):
+        client.run("ip", "link", "set", "eth0", "netns", server.namespace)
+        for host, device in ((client, near), (server, "eth0")):
             host.run("ip", "addr", "add", f"{host.address}/24", "dev", device)
             host.run("ip", "link", "set", device, "up")
-        serving = ("-dir", str(modules), "-tls", str(certificate), "-listen", f"{UPSTREAM}:443")
-        stack.enter_context(running_tool(workspace, server, "gomodserver", *serving))
-        stack.enter_context(in_namespace(near))
-        yield replace(workspace, authority=authority)
+        yield
 
 
 @contextmanager

@@ -42,10 +42,11 @@ _CHUNK: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class BenchServer:
-    """A server under load: its URL and its process."""
+    """A server under load: its URL, its process, and the token that it requires, if any."""
 
     url: str
     child: Child
+    token: str = ""
 
 
 def small_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
@@ -56,7 +57,7 @@ def small_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
     ):
         node.wait_proven(workspace.plan.proof_deadline)
         targets = small_targets(node.modules)
-        node_results, baseline_results, cpu = _compare_under_load(
+        node_results, baseline_results, cpu = compare_under_load(
             workspace, BenchServer(node.url, node.child), server, targets, ("-connections", str(SMALL_CONNECTIONS))
         )
     rates = [[result["requests_per_s"] for result in results] for results in (node_results, baseline_results)]
@@ -65,7 +66,7 @@ def small_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
 
 def zip_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
     """Let 64 clients request one large uncached zip, then measure the throughput for that zip."""
-    target = _target(LARGE)
+    target = zip_target(LARGE)
     with (
         running_node(workspace, workspace.disk / "zips", proxy, cores=workspace.server_cores) as node,
         file_server(workspace, node.modules) as server,
@@ -73,7 +74,7 @@ def zip_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
         rows = [_concurrent_miss_row(node, proxy, target)]
         node.wait_proven(workspace.plan.proof_deadline)
         arguments = ("-discard", "-connections", str(ZIP_CONNECTIONS))
-        node_results, baseline_results, cpu = _compare_under_load(
+        node_results, baseline_results, cpu = compare_under_load(
             workspace, BenchServer(node.url, node.child), server, [target], arguments
         )
     rates = [[result["bytes_per_s"] for result in results] for results in (node_results, baseline_results)]
@@ -99,9 +100,9 @@ def huge_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
     name, target = f"memory, {workspace.plan.huge_mb} MB zip", Target("≤", 130e6)
     with running_node(workspace, workspace.disk / "huge", proxy) as node:
         start = time.monotonic()
-        size = read_all(node.url + _target(HUGE))
+        size = read_all(node.url + zip_target(HUGE))
         duration = time.monotonic() - start
-        if read_all(node.url + _target(HUGE)) != size:
+        if read_all(node.url + zip_target(HUGE)) != size:
             raise BenchFailed("the huge zip had a different length the second time")
         node.wait_proven(workspace.plan.proof_deadline)
         usage = node.usage()
@@ -112,9 +113,9 @@ def huge_rows(workspace: Workspace, proxy: Proxy) -> list[Row]:
 
 
 @contextmanager
-def file_server(workspace: Workspace, directory: Path) -> Iterator[BenchServer]:
+def file_server(workspace: Workspace, directory: Path, *flags: str) -> Iterator[BenchServer]:
     """Run Go's net/http file server on `directory`."""
-    arguments = [workspace.tool("gofileserver"), "-dir", str(directory)]
+    arguments = [workspace.tool("gofileserver"), "-dir", str(directory), *flags]
     environ, cores = workspace.environ(), workspace.server_cores
     with Child(arguments, directory=ROOT, environ=environ, deadline=SERVER_TIMEOUT, cores=cores) as child:
         yield BenchServer(child.read_line("ready "), child)
@@ -129,11 +130,12 @@ def small_targets(modules: Path) -> list[str]:
     return [quote(f"/{path.relative_to(modules).as_posix()}", safe="/@") for path in files[::step]]
 
 
-def _target(module: ModuleVersion) -> str:
+def zip_target(module: ModuleVersion) -> str:
+    """Return the URL path of a module's zip."""
     return quote(f"/{FileKey(module, FileKind.ZIP).url_path}", safe="/@")
 
 
-def _compare_under_load(
+def compare_under_load(
     workspace: Workspace, node: BenchServer, other: BenchServer, targets: Sequence[str], arguments: Sequence[str]
 ) -> tuple[_Results, _Results, tuple[str, ...]]:
     """Run goload against both servers. Return each one's results per round, and notes on their CPU use."""
@@ -164,7 +166,7 @@ def _load(
 ) -> dict[str, float]:
     command = [workspace.tool("goload"), *arguments, *(server.url + target for target in targets)]
     deadline = workspace.plan.load_seconds + 60
-    environ, cores = workspace.environ(), workspace.load_cores
+    environ, cores = workspace.environ(GOLOAD_TOKEN=server.token), workspace.load_cores
     with Child(command, directory=ROOT, environ=environ, deadline=deadline, cores=cores) as child:
         result: dict[str, float] = json.loads(child.finish())
     return result

@@ -52,7 +52,7 @@ class Workspace:
 
     def environ(self, proxy: Proxy | None = None, **extra: str) -> dict[str, str]:
         """Return the user's environment with its Go and p2pmods settings overridden, plus `extra`."""
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("P2PMODS_")}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("P2PMODS_", "AWS_"))}
         return {
             **inherited,
             "PATH": f"{self.go.parent}{os.pathsep}{inherited.get('PATH', os.defpath)}",

@@ -8,6 +8,7 @@ Start with README.md, and then `__main__.py`. The scenarios are:
 - `breakages`: `origin_failures.py`.
 - `canary`: `privacy_canary.py` and `team_privacy.py`, with `capture.py` and `leak_search.py`.
 - `team`: `team_setup.py`, with `office.py` and `workstation.py`.
+- `server`: `server.py`, on the network of the `bucket` benchmark.
 - `compiled`: `build_cache.py`.
 - `arrival`: `simultaneous_start.py`.
 - `quiet`: `idle.py`.

@@ -17,12 +17,16 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from p2pmods.gocmd.run_go import find_go
 from simulations.bench.children import BenchFailed
-from simulations.bench.workspace import ROOT
+from simulations.bench.plan import FULL
+from simulations.bench.remote_upstream import DEFAULT_CACHE
+from simulations.bench.team_server import caddy_mirror
+from simulations.bench.workspace import ROOT, open_workspace
 from simulations.lab import (
     build_cache,
     idle,
     origin_failures,
     privacy_canary,
+    server,
     simultaneous_start,
     suspend_resume,
     team_privacy,
@@ -175,6 +179,19 @@ def _team_setup(options: argparse.Namespace, base: Path) -> int:
     return 0 if all(check.passed for check in checks) else 1
 
 
+def _server(options: argparse.Namespace, base: Path) -> int:
+    checks = []
+    with open_workspace(FULL) as workspace:
+        mirror = caddy_mirror(workspace, options.upstream, options.cache)
+        for name, case in _chosen(options.only, {name: (name, case) for name, case in server.CASES.items()}):
+            with server.open_site(workspace, mirror, base / name) as site:
+                case(site)
+            print(f"{name}\n{_aligned(team_setup.table(site.checks))}\n", flush=True)
+            checks += site.checks
+    _write(options, [asdict(check) for check in checks])
+    return 0 if all(check.passed for check in checks) else 1
+
+
 def _suspend_resume(options: argparse.Namespace, base: Path) -> int:
     with open_lab(2, uplink_mbit=options.uplink) as lab:
         rows = suspend_resume.measure_recoveries(lab, base, _go(), base_environ(_go()))
@@ -224,6 +241,7 @@ _SCENARIOS: Final = {
     "breakages": _origin_failures,
     "canary": _canary,
     "team": _team_setup,
+    "server": _server,
     "sleeper": _suspend_resume,
     "quiet": _idle,
 }
@@ -299,12 +317,14 @@ def _parser() -> argparse.ArgumentParser:
     add(
         "--cache",
         type=Path,
-        default=Path(tempfile.gettempdir()) / "p2pmods-lab-cache",
+        default=DEFAULT_CACHE,
         metavar="DIR",
         help="cache downloaded projects in DIR (default: %(default)s)",
     )
     add(
-        "--only", metavar="NAME,…", help="run only these cases of `room`, `faults`, `canary` or `team` (default: all)"
+        "--only",
+        metavar="NAME,…",
+        help="run only these cases of `room`, `faults`, `canary`, `team` or `server` (default: all)",
     )
     add(
         "--mirror",

@@ -167,6 +167,16 @@ def _limit_rate(namespace: str, device: str, mbit: float) -> None:
         _run("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", "tbf", *rate)
 
 
+@contextmanager
+def limited_loopback(mbit: float) -> Iterator[None]:
+    """Within `in_namespace`, limit the total rate of the loopback interface for the duration of the block."""
+    _run("tc", "qdisc", "add", "dev", "lo", "root", "tbf", "rate", f"{mbit}mbit", "burst", "1mb", "latency", "100ms")
+    try:
+        yield
+    finally:
+        _run("tc", "qdisc", "del", "dev", "lo", "root")
+
+
 def unavailable_reason() -> str | None:
     """Return the reason why no lab can run on this machine, or None if one can."""
     if os.name != "posix" or not hasattr(os, "geteuid") or os.geteuid() != 0:

@@ -52,6 +52,13 @@ class Check:
     target: str
     passed: bool
 
+    @classmethod
+    def of(cls, name: str, result: object, target: object, *, passed: bool | None = None) -> Check:
+        """Judge a result and print it. Unless `passed` is given, it must equal the target."""
+        check = cls(name, str(result), str(target), result == target if passed is None else passed)
+        print(f"lab: {'ok' if check.passed else 'FAILED'}: {name}: {result}", file=sys.stderr, flush=True)
+        return check
+
 
 @dataclass(frozen=True, slots=True)
 class Program:
@@ -80,9 +87,7 @@ class Office:
 
     def record(self, name: str, result: object, target: object, *, passed: bool | None = None) -> None:
         """Add a result. Unless `passed` is given, it must equal the target."""
-        check = Check(name, str(result), str(target), result == target if passed is None else passed)
-        print(f"lab: {'ok' if check.passed else 'FAILED'}: {name}: {result}", file=sys.stderr, flush=True)
-        self.checks.append(check)
+        self.checks.append(Check.of(name, result, target, passed=passed))
 
     def zip_copies(self, program: Program) -> float:
         """Return the bytes of the program's zips that the upstream has sent, divided by their size."""

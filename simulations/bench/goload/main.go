@@ -7,10 +7,12 @@
 // Content-Length is an error and ends the run with status 1. It implements HTTP/1.1 itself, with the headers of the
 // go command, because net/http's client would cost more than the servers under test. With -discard, the kernel drops
 // the bodies instead of copying them (Linux only), so that a large file measures the server and not this client.
+// The URLs may be https, though not with -discard. GOLOAD_TOKEN, if set, is sent as a bearer token.
 package main
 
 import (
 	"bufio"
+	"crypto/tls"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -40,7 +42,7 @@ type result struct {
 }
 
 type worker struct {
-	host      string
+	server    *url.URL
 	discard   bool
 	requests  [][]byte
 	latencies []time.Duration
@@ -54,7 +56,7 @@ func main() {
 	limit := flag.Int64("requests", 0, "stop after so many requests in all; 0: when the time is over")
 	discard := flag.Bool("discard", false, "let the kernel throw bodies away (Linux)")
 	flag.Parse()
-	host, requests, err := prepare(flag.Args())
+	server, requests, err := prepare(flag.Args())
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "goload:", err)
 		os.Exit(2)
@@ -65,7 +67,7 @@ func main() {
 	var running sync.WaitGroup
 	start := time.Now()
 	for i := range workers {
-		w := &worker{host: host, discard: *discard, requests: slices.Concat(requests[i%len(requests):], requests[:i%len(requests)])}
+		w := &worker{server: server, discard: *discard, requests: slices.Concat(requests[i%len(requests):], requests[:i%len(requests)])}
 		workers[i] = w
 		running.Add(1)
 		go func() {
@@ -82,29 +84,36 @@ func main() {
 }
 
 // prepare turns URLs of one host into the bytes of their requests.
-func prepare(urls []string) (host string, requests [][]byte, err error) {
+func prepare(urls []string) (server *url.URL, requests [][]byte, err error) {
 	if len(urls) == 0 {
-		return "", nil, fmt.Errorf("no URL given")
+		return nil, nil, fmt.Errorf("no URL given")
+	}
+	authorization := ""
+	if token := os.Getenv("GOLOAD_TOKEN"); token != "" {
+		authorization = "Authorization: Bearer " + token + "\r\n"
 	}
 	for _, text := range urls {
 		u, err := url.Parse(text)
 		if err != nil {
-			return "", nil, err
+			return nil, nil, err
 		}
-		if u.Scheme != "http" || (host != "" && host != u.Host) {
-			return "", nil, fmt.Errorf("%s: only http URLs of one host", text)
+		if (u.Scheme != "http" && u.Scheme != "https") || (server != nil && server.Host != u.Host) {
+			return nil, nil, fmt.Errorf("%s: only http or https URLs of one host", text)
 		}
-		host = u.Host
+		server = u
 		requests = append(requests, []byte("GET "+u.RequestURI()+" HTTP/1.1\r\nHost: "+u.Host+
-			"\r\nUser-Agent: Go-http-client/1.1\r\nAccept-Encoding: gzip\r\n\r\n"))
+			"\r\nUser-Agent: Go-http-client/1.1\r\nAccept-Encoding: gzip\r\n"+authorization+"\r\n"))
 	}
-	return host, requests, nil
+	return server, requests, nil
 }
 
 func (w *worker) run(end time.Time, left *atomic.Int64, limited bool) error {
-	conn, err := net.Dial("tcp", w.host)
+	conn, err := net.Dial("tcp", w.server.Host)
 	if err != nil {
 		return err
+	}
+	if w.server.Scheme == "https" {
+		conn = tls.Client(conn, &tls.Config{ServerName: w.server.Hostname()})
 	}
 	defer conn.Close()
 	reader := bufio.NewReaderSize(conn, 64<<10)
