@@ -81,7 +81,9 @@ def wait_uploaded(workspace: Workspace, node: BenchNode) -> None:
     deadline = workspace.plan.proof_deadline
     if node.wait_proven(deadline) > deadline:
         raise BenchFailed(f"some files were still unverified after {deadline:.0f} s")
-    wait_until(lambda: (bucket := node.status()["bucket"]) is not None and not bucket["queued"], deadline, 0.5)
+    wait_until(
+        lambda: (queue := node.status()["bucket"]["uploads"]) is not None and queue["queued"] == 0, deadline, 0.5
+    )
 
 
 @dataclass(frozen=True, slots=True)

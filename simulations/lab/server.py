@@ -6,7 +6,6 @@ in the real checksum database.
 
 from __future__ import annotations
 
-import json
 import shutil
 import ssl
 import time
@@ -234,7 +233,7 @@ def _expect_soon(site: Site, name: str, graph: Graph, token: str, *words: str) -
 
 def _publish(site: Site, seed: BenchNode) -> None:
     """Upload the private module over HTTPS, as a CI job would."""
-    password = json.loads(seed.command("publish", "--token", "--json"))["token"]
+    password = seed.command("publish", "--token").strip()
     headers = {"Authorization": "Basic " + b64encode(f"ci:{password}".encode()).decode()}
     context = ssl.create_default_context(cafile=site.workspace.authority)
     with closing(HTTPSConnection("127.0.0.1", FIRST, timeout=RELOAD_TIMEOUT, context=context)) as connection:
