@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import tempfile
 from contextlib import contextmanager
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from simulations.bench.remote_upstream import Mirror
     from simulations.bench.workspace import Proxy, Workspace
 
+_GO_ERROR: Final = re.compile(r"^(?!# get |go: downloading ).+(\n\t.*)*", re.MULTILINE)  # With its indented lines.
 PRIVATE_PATTERN: Final = "corp.example"
 LARGE: Final = ModuleVersion("github.com/klauspost/compress", "v1.18.0")  # 39 MB
 # The modules that many clients download at once: three of Caddy's four largest zips, and nine ordinary ones. The
@@ -94,14 +96,12 @@ class GoClient:
     downloads: Path
 
     def failure(self) -> str:
-        """Wait for the command. Return its error message, or an empty string if it succeeded."""
+        """Wait for the command. Return its first error message, or an empty string if it succeeded."""
         try:
             self.child.finish()
         except BenchFailed as error:
-            lines = [line.strip() for line in self.child.error_output().splitlines()]
-            return " ".join(line for line in lines if not line.startswith(("# get ", "go: downloading"))) or str(
-                error
-            )
+            first = _GO_ERROR.search(self.child.error_output())
+            return " ".join(first.group().split()) if first else str(error)
         return ""
 
 

@@ -57,6 +57,7 @@ FIRST: Final = 3443  # The seeds' HTTPS ports.
 SECOND: Final = 3444
 BUILDS: Final = 8  # That list both seeds with a pipe while one is killed.
 LAN_MBIT: Final = 800  # During the kill. It keeps the large zip in transit for long enough.
+KILL_TIMEOUT: Final = 120.0  # Seconds for the builds to reach the moment of the kill.
 RELOAD_TIMEOUT: Final = 10.0  # Seconds for a changed file to take effect.
 PRIVATE: Final = ModuleVersion(f"{PRIVATE_PATTERN}/billing", "v1.0.0")
 DENIED: Final = ModuleVersion("github.com/google/uuid", "v1.6.0")
@@ -172,10 +173,11 @@ def fail_over(site: Site) -> None:
         wait_uploaded(site.workspace, first)
         stack.enter_context(upstream_cut_off())
         stack.enter_context(limited_loopback(LAN_MBIT))
-        builds = [stack.enter_context(site.go(graph, piped, token, "-x")) for _ in range(BUILDS)]
         with_comma = stack.enter_context(site.go(graph, f"{first_url},{second_url}", token))
         without_sum = stack.enter_context(site.go(graph, piped, token, go_sum=False))
-        wait_until(lambda: sum(0 < _received(build, large) < half for build in builds) >= BUILDS // 2, 120, 0.01)
+        wait_until((without_sum.downloads / "sumdb").exists, KILL_TIMEOUT, 0.01)
+        builds = [stack.enter_context(site.go(graph, piped, token, "-x")) for _ in range(BUILDS)]
+        wait_until(lambda: sum(0 < _received(b, large) < half for b in builds) >= BUILDS // 2, KILL_TIMEOUT, 0.01)
         first.child.kill()
         failures = [failure for build in builds if (failure := build.failure())]
         site.expect(f"{BUILDS} builds with `a|b` during the kill of a", "".join(failures[:1]))
