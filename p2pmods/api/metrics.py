@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from p2pmods.upstream.goproxy_list import UpstreamStatistics
 
 ONLINE_STATES: Final = ("alive", "suspect", "leaf", "linked")  # peer states that count as online
+_FAILURE_REASONS: Final = {401: "refused", 403: "refused", 451: "refused", 429: "rate_limited"}
 
 
 @dataclass(slots=True)
@@ -45,6 +46,13 @@ class _MeshTotals:
         self.files += report["received"]["files"]
         self.bytes += report["received"]["bytes"]
         self.claims.update(report["claims"])
+
+
+def _failure_reason(status: int | None) -> str:
+    """Return the label for an upstream's HTTP status. The status itself is no label, since the upstream picks it."""
+    if status is None:
+        return "no_response"
+    return _FAILURE_REASONS.get(status, "server_error" if status >= 500 else "other")
 
 
 class Metrics:
@@ -235,6 +243,16 @@ class Metrics:
         for verdict, count in self._failures.totals.items():
             failed.add_metric([verdict.name.lower()], count)
         yield failed
+        reasons = Counter(dict.fromkeys(("no_response", "server_error", *_FAILURE_REASONS.values(), "other"), 0))
+        for host in upstream.hosts:
+            for status, count in host.error_statuses.items():
+                reasons[_failure_reason(status)] += count
+        failures = CounterMetricFamily(
+            "p2pmods_upstream_failures", "The requests in p2pmods_upstream_errors_total, by reason", labels=["reason"]
+        )
+        for reason, count in reasons.items():
+            failures.add_metric([reason], count)
+        yield failures
 
     def _mesh_metrics(self, store: StoreStatistics) -> Iterator[Any]:
         """Yield the metrics of all swarms together. A machine that is in several swarms counts as one peer."""

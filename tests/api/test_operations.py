@@ -18,6 +18,8 @@ from p2pmods.api import access_log
 from p2pmods.api.probes import Probes
 from p2pmods.errors import UserError
 from p2pmods.fetch.fetcher import Fetcher
+from p2pmods.testing import upstream_faults as faults
+from p2pmods.upstream.limits import UpstreamLimits
 from tests.httpd.test_tls import client_context, issue
 from tests.polling import wait_until
 from tests.world import WIDGET
@@ -106,10 +108,16 @@ async def test_a_burst_of_requests_for_metrics_shares_the_work_but_is_never_stal
     assert (await probes.respond("/-/metrics")).body == b"2"
 
 
-async def test_a_node_stays_ready_when_its_upstream_is_gone(world):
-    async with world.node(upstream="http://127.0.0.1:1") as node:
+@pytest.mark.limits(upstream=UpstreamLimits(max_attempts=1))
+@pytest.mark.parametrize(("status", "reason"), [(502, "server_error"), (403, "refused"), (418, "other")])
+async def test_a_failing_upstream_shows_in_the_metrics_but_the_node_stays_ready(world, status, reason):
+    world.publish()
+    world.upstream.fault(WIDGET.path, faults.status(status))
+    async with world.node(sumdb="off") as node:
         assert (await node.get(MOD)).status_code != 200
         assert (await node.get("/-/readyz")).status_code == 200
+        metrics = await samples(node)
+    assert metrics["upstream_failures_total", reason] == metrics["upstream_errors_total",] > 0
 
 
 async def test_a_stopping_server_is_not_ready_but_finishes_and_logs_its_responses(world, tls, tmp_path, monkeypatch):
