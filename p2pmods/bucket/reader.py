@@ -77,6 +77,8 @@ class BucketReader:
         except TooLarge as error:
             self.reject(key, error.reason)
             raise
+        if not is_last_resort:  # A probe is not enough to announce a recovery, because it downloads nothing.
+            self._outage_log.succeeded(bucket=self._bucket.url)
 
     async def names(self, prefix: str, is_wanted: Callable[[str], bool], *, is_last_resort: bool) -> list[str]:
         """Return the rest of each key under `prefix` for which `is_wanted` is true."""
@@ -116,7 +118,6 @@ class BucketReader:
             self._is_unreachable = False
             if self.problem is not None and trio.current_time() - started < self._limits.fail_fast_timeout:
                 self.problem = None
-                self._outage_log.succeeded(bucket=self._bucket.url)
         finally:
             self._probes += 1
             self._probe_at = trio.current_time() + self._limits.probe_interval.delay(self._probes)

@@ -30,7 +30,7 @@ from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, unescape_vers
 from p2pmods.gomod.version_list import latest, sort_versions
 from p2pmods.ingest.prover import REQUIRED_PROOF_TIMEOUT
 from p2pmods.upstream.limits import RESOURCE_KINDS
-from p2pmods.upstream.sink import TransferListener
+from p2pmods.upstream.sink import NULL_LISTENER, TransferListener
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -112,11 +112,13 @@ class BucketModules:
             self._policy_check.start(key)
 
         # The checks run in parallel with the download, unless they would probably be wasted.
+        listener: TransferListener = _OnResponse(start_checks)
         if self._had_last_file and self._reader.problem is None:
+            listener = NULL_LISTENER
             start_checks()
         self._prover.record_fetch()
         try:
-            limit, listener = RESOURCE_KINDS[key.kind].max_size, _OnResponse(start_checks)
+            limit = RESOURCE_KINDS[key.kind].max_size
             await self._reader.download(file_key(key), sink, limit, listener, is_last_resort=is_last_resort)
         except NotFound:
             self._had_last_file = False
