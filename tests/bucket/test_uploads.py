@@ -213,7 +213,8 @@ async def test_eviction_takes_uploaded_zips_and_spares_queued_ones(world, local,
     puts.refused = "gadget"
     size = len(world.zips[WIDGET])
     async with writer(world, local.as_uri()) as seed:
-        await download(seed, GADGET, WIDGET, NEWER)  # GADGET is the least recently used.
+        for module in (GADGET, WIDGET, NEWER):  # GADGET is the least recently used.
+            await seed.file(module, "zip")
         await wait_uploaded(seed, WIDGET, NEWER)
     eager = replace(QUICK, first_check_delay=0.05)
     world.limits = replace(world.limits, maintenance=eager, store=StoreLimits(in_use_duration=0))
