@@ -87,10 +87,9 @@ class BucketPrivateModules:
         """Return the highest versions whose zips are in the bucket with a trusted manifest."""
         names, trusted = list[str](), list[str]()
         with suppress(SourceError):
-            if self.covers(path):
-                names = await self._reader.names(
-                    versions_prefix(path), lambda key: key.endswith(".zip"), is_last_resort=is_last_resort
-                )
+            names = await self._reader.names(
+                versions_prefix(path), lambda key: key.endswith(".zip"), is_last_resort=is_last_resort
+            )
         _, highest = await trio.to_thread.run_sync(parse_versions, path, names, self._limits.max_listed_versions)
 
         async def check(version: str) -> None:
@@ -143,7 +142,7 @@ class BucketPrivateModules:
             return Refused(BUCKET, f"its copy of {key.module} differs from the one that this node accepted first")
         return Refused(
             BUCKET,
-            f"{key.module} is not signed by {self._signers.required} of the nodes in `signers`",
+            f"{key.module} is not signed by enough of the nodes in `signers` (need {self._signers.required})",
             advice="list your own nodes in `signers`, including those that no longer exist",
         )
 

@@ -12,11 +12,12 @@ class UploadLimits:
     """Limits for the queue of uploads to the bucket."""
 
     batch_delay: float = 0.25  # Between a change in the cache and its upload, so that a version's files go together.
-    recheck_interval: float = 300.0  # Between checks of the bucket's ID and tree head, and of the skipped versions.
+    recheck_interval: float = 300.0  # Between checks of the bucket's ID and tree head while the queue is empty.
+    skipped_interval: float = 3600.0  # Between checks of whether the skipped versions may be uploaded now.
     backoff: Backoff = Backoff(1.0, 60.0)  # Short, because the queued files may have no other copy.  # noqa: RUF009
     drain_timeout: float = 5.0  # For the uploads that are still queued when the node stops.
     page_size: int = 128  # Versions read from the queue at a time.
-    max_failures_in_a_row: int = 8  # After this many, the bucket itself is assumed to be the problem.
+    max_failures: int = 8  # After this many in one pass, the bucket itself is assumed to be the problem.
     max_pending_repairs: int = 1000  # Damaged objects that wait for the next pass.
 
 

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator
 
     from p2pmods.bucket.client import Bucket
+    from p2pmods.config.rules import Rules
     from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
     from p2pmods.maintenance.limits import UploadLimits
     from p2pmods.reports.status import BucketUploadsReport
@@ -69,10 +70,12 @@ class BucketWriter:
         self._is_count_stale = trio.Event()
         self._is_resting = False  # whether the last pass has ended
         self._to_repair: set[ModuleVersion] = set()  # to queue again, in case the verified copy came first
-        self._position: ModuleVersion | None = None  # where the next pass starts, if the last one gave up
+        self._position: ModuleVersion | None = None  # where the next pass starts, if the last one failed
         self._queued: int | None = None
         self._errors = 0
-        self._failures_in_a_row = 0
+        self._failures = 0  # in the current pass
+        self._skipped_due_at = 0.0  # when to look at the skipped versions again, on the trio clock
+        self._rules: Rules | None = None  # the rules under which they were skipped
         self._problem: str | None = None
         bucket.on_damaged = self._on_damaged
 
@@ -131,51 +134,54 @@ class BucketWriter:
             await trio.sleep(max(self._limits.batch_delay, 9 * (trio.current_time() - started)))
 
     async def _run_passes(self) -> None:
-        recheck_at, rules = trio.current_time(), self._store.rules
         while True:
-            self._changed, self._is_resting, errors = trio.Event(), False, self._errors
-            if is_recheck := trio.current_time() >= recheck_at or self._store.rules is not rules:
-                recheck_at, rules = trio.current_time() + self._limits.recheck_interval, self._store.rules
+            self._changed, self._is_resting, self._failures = trio.Event(), False, 0
             try:
-                await self._run_pass(is_recheck=is_recheck)
+                await self._run_pass()
             except _FAILURES as error:
                 self._record_failure(error)
-            if self._errors > errors:
+            if self._failures:
                 await trio.sleep(self._retry.failed(str(self._problem).replace("\nhint: ", "; ")))
                 continue
-            self._retry.succeeded()
-            self._problem, self._is_resting = None, True
-            with trio.move_on_at(recheck_at):
+            self._record_success()
+            self._is_resting = True
+            with trio.move_on_after(self._limits.recheck_interval):
                 await self._changed.wait()
             await trio.sleep(self._limits.batch_delay)
 
-    async def _run_pass(self, *, is_recheck: bool) -> None:
-        """Try each queued version once. Give up after several failures in a row, and resume there the next time."""
-        if await trio.to_thread.run_sync(self._queue.select_bucket, self._bucket.url) or is_recheck:
-            await trio.to_thread.run_sync(self._queue.requeue_skipped)
-            self._is_count_stale.set()
+    async def _run_pass(self) -> None:
+        """Upload the queue. Stop after a page in which anything has failed; the next pass resumes there."""
+        await self._update_queue()
         await self._wait_idle()
         await self._check_bucket_id()
-        to_repair, self._to_repair = self._to_repair, set()
-        await trio.to_thread.run_sync(self._queue.requeue, to_repair)
-        if self._position is not None:
-            self._changed.set()  # The next pass covers the versions before that position.
-        self._failures_in_a_row = 0
-        while page := await trio.to_thread.run_sync(self._queue.page, self._position, self._limits.page_size):
-            modules = (list(group) for _, group in itertools.groupby(page, lambda queued: queued.module.path))
-            async with trio.open_nursery() as nursery:
-                for _ in range(self._bucket.limits.max_writes):
-                    nursery.start_soon(self._work, modules)
-            if self._has_given_up:
-                return
-            await self._wait_idle()
-        self._position = None
+        for _ in range(1 if self._position is None else 2):  # A resumed pass wraps around.
+            while page := await trio.to_thread.run_sync(self._queue.page, self._position, self._limits.page_size):
+                modules = (list(group) for _, group in itertools.groupby(page, lambda queued: queued.module.path))
+                async with trio.open_nursery() as nursery:
+                    for _ in range(self._bucket.limits.max_writes):
+                        nursery.start_soon(self._work, modules)
+                if self._failures:
+                    return
+                if len(page) == self._limits.page_size:  # A long queue may take hours to end.
+                    self._record_success()
+                    await self._wait_idle()
+            self._position = None
         if self._checksums is not None:
             await self._checksums.link_heads()
 
     @property
     def _has_given_up(self) -> bool:
-        return self._failures_in_a_row >= self._limits.max_failures_in_a_row
+        return self._failures >= self._limits.max_failures
+
+    async def _update_queue(self) -> None:
+        """Queue the versions that are due although their rows have not changed."""
+        await trio.to_thread.run_sync(self._queue.select_bucket, self._bucket.url)
+        if trio.current_time() >= self._skipped_due_at or self._store.rules is not self._rules:
+            self._skipped_due_at, self._rules = trio.current_time() + self._limits.skipped_interval, self._store.rules
+            await trio.to_thread.run_sync(self._queue.requeue_skipped)
+        to_repair, self._to_repair = self._to_repair, set()
+        await trio.to_thread.run_sync(self._queue.requeue, to_repair)
+        self._is_count_stale.set()
 
     async def _check_bucket_id(self) -> None:
         """Queue everything again if the bucket is new. If two writers both give it an ID, one queues twice."""
@@ -207,8 +213,6 @@ class BucketWriter:
         for queued in itertools.takewhile(lambda _: not self._has_given_up, versions):
             try:
                 done.append((queued, await self._files.upload(queued.module, sizes)))
-                if done[-1][1]:
-                    self._failures_in_a_row = 0
             except _FAILURES as error:
                 self._record_failure(error)
         if any(kinds for _, kinds in done):
@@ -216,9 +220,13 @@ class BucketWriter:
         await trio.to_thread.run_sync(self._queue.finish, done)
         self._is_count_stale.set()
 
+    def _record_success(self) -> None:
+        self._retry.succeeded()
+        self._problem = None
+
     def _record_failure(self, error: Exception) -> None:
         self._errors += 1
-        self._failures_in_a_row += 1
+        self._failures += 1
         self._problem = str(error)
         if isinstance(error, SourceError):
             reason = error.reason if error.source == BUCKET else f"{error.source}: {error.reason}"

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
+import trio
+from structlog.testing import capture_logs
 
 from p2pmods.bucket.client import Bucket
 from p2pmods.concurrency.backoff import Backoff
@@ -248,3 +251,66 @@ async def test_a_damaged_object_is_replaced_after_a_reader_rejects_it(world, loc
     async with writer(world, local.as_uri()) as seed:
         await download(seed, WIDGET)
         await wait_until(lambda: path.read_bytes() == original)
+
+
+async def test_a_read_only_bucket_is_logged_once_and_filled_when_it_recovers(world, local, puts):
+    modules = [world.publish(ModuleVersion(f"example.org/m{number}", "v1.0.0")) for number in range(9)]
+    async with world.node("seed") as seed:
+        for module in modules:
+            await seed.file(module, "zip")
+        await seed.wait_proven()
+    puts.refused = "/@v/"
+    with capture_logs() as logs:
+        async with writer(world, local.as_uri()) as seed:
+
+            async def has_retried():
+                return (await uploads(seed))["errors"] > 3 * len(modules)
+
+            await wait_until(has_retried, interval=0.02)
+            assert [entry["event"] for entry in logs if "bucket" in entry["event"]] == [
+                "failed to upload to the bucket; will retry"
+            ]
+            puts.refused = None
+            await wait_uploaded(seed, *modules)
+
+
+async def test_the_zip_of_a_denied_version_is_uploaded_only_after_the_rule_is_lifted(world, local):
+    world.publish()
+    async with world.node("seed") as seed:
+        await download(seed, WIDGET)
+    rules = world.directory / "seed/config.toml"
+    rules.write_text(f'[[deny]]\nmodule = "{WIDGET.path}"\nreason = "test"\n')
+    async with writer(world, local.as_uri()) as seed:
+        await wait_until((local / key(WIDGET, "info")).exists)
+        assert (local / key(WIDGET, "mod")).exists()
+        assert not (local / key(WIDGET)).exists()
+        rules.write_text("")
+        await wait_uploaded(seed, WIDGET)
+
+
+@pytest.mark.go
+async def test_go_uses_the_bucket_of_several_seeds_as_a_static_proxy(world, local, tmp_path):
+    modules = [WIDGET, GADGET, NEWER]
+    for name, module in zip("abc", modules, strict=True):
+        world.log.grow(300)
+        async with world.node(name) as seed:
+            await download(seed, world.publish(module))
+            await seed.wait_proven()
+    for name, module in zip("bac", (GADGET, WIDGET, NEWER), strict=True):
+        async with writer(world, local.as_uri(), name) as seed:
+            await wait_uploaded(seed, module)
+    environment = {
+        **os.environ,
+        **{name: str(tmp_path / name) for name in ("HOME", "GOPATH", "GOMODCACHE", "GOCACHE")},
+        "GOENV": "off",
+        "GOFLAGS": "-modcacherw",
+        "GOPRIVATE": "",
+        "GONOSUMDB": "",
+        "GONOPROXY": "",
+        "GOPROXY": local.as_uri(),
+        "GOSUMDB": world.log.verifier_key,
+        "GOTOOLCHAIN": "local",
+    }
+    for target in (str(WIDGET), f"{WIDGET.path}@latest", str(GADGET)):
+        await trio.run_process(["go", "mod", "download", target], env=environment, cwd=tmp_path)
+    assert (tmp_path / "GOMODCACHE" / str(NEWER)).is_dir()
