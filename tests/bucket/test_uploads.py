@@ -215,9 +215,10 @@ async def test_eviction_takes_uploaded_zips_and_spares_queued_ones(world, local,
         world.publish(module, noise(200_000))
     puts.refused = "gadget"
     size = len(world.zips[WIDGET])
-    async with writer(world, local.as_uri()) as seed:
+    async with world.node("seed") as seed:
         for module in (GADGET, WIDGET, NEWER):  # GADGET is the least recently used.
             await seed.file(module, "zip")
+    async with writer(world, local.as_uri()) as seed:
         await wait_uploaded(seed, WIDGET, NEWER)
     eager = replace(QUICK, first_check_delay=0.05)
     world.limits = replace(world.limits, maintenance=eager, store=StoreLimits(in_use_duration=0))
@@ -255,10 +256,10 @@ async def test_a_damaged_object_is_replaced_after_a_reader_rejects_it(world, loc
 
 async def test_a_read_only_bucket_is_logged_once_and_filled_when_it_recovers(world, local, puts):
     modules = [world.publish(ModuleVersion(f"example.org/m{number}", "v1.0.0")) for number in range(9)]
-    async with world.node("seed") as seed:
-        for module in modules:
-            await seed.file(module, "zip")
-        await seed.wait_proven()
+    for start in range(0, len(modules), 3):  # More fetches at once would be a burst, which delays the proofs.
+        async with world.node("seed") as seed:
+            for module in modules[start : start + 3]:
+                await seed.file(module, "zip")
     puts.refused = "/@v/"
     with capture_logs() as logs:
         async with writer(world, local.as_uri()) as seed:
