@@ -21,4 +21,4 @@ class BucketLimits:
     list_timeout: float = 60.0  # For listing the versions of one module.
     fail_fast_timeout: float = 1.0  # Replaces `read_timeout` while the upstream can deliver the file too.
     miss_ttl: float = 30.0  # How long a version counts as missing, unless no other source has it.
-    probe_interval: Backoff = Backoff(0.5, 15.0)  # While the bucket is slow or failing, and needed.  # noqa: RUF009
+    probe_interval: Backoff = Backoff(0.5, 10.0)  # While the bucket is slow or failing.  # noqa: RUF009

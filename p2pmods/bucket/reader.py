@@ -51,7 +51,7 @@ class BucketReader:
         self._nursery = nursery
         self._is_unreachable = False  # whether a last-resort read or a probe has waited in vain
         self._probes = 0  # probes since the bucket was last stable
-        self._probe_at = -math.inf  # when the next probe is due; infinite while one is running
+        self._recovered_at = -math.inf
         self._misses: BoundedDict[ModuleVersion, float] = BoundedDict(MAX_MISSES)
         self._outage_log = FailureLog("failed to read from the bucket; using other sources", "the bucket works again")
         self._permission_log = FailureLog("the bucket denied a read; treating the object as missing")
@@ -107,20 +107,30 @@ class BucketReader:
         return trio.current_time() < self._misses.get(module, -math.inf)
 
     async def probe(self) -> None:
-        """Send one request, which logs a wrong setting early and gets credentials, or closes the circuit breaker."""
-        started, self._probe_at = trio.current_time(), math.inf
+        """Send one request, which logs a wrong setting early and gets credentials."""
+        await self._is_responsive()
+
+    async def _is_responsive(self) -> bool:
+        started = trio.current_time()
         try:
             with suppress(NotFound, NoPermission, TooLarge):
                 await self._bucket.get(_PROBE_KEY, 0)
         except SourceError as error:
             self._failed(error, started)
-        else:
-            self._is_unreachable = False
-            if self.problem is not None and trio.current_time() - started < self._limits.fail_fast_timeout:
-                self.problem = None
-        finally:
+            return False
+        self._is_unreachable = False
+        return trio.current_time() - started < self._limits.fail_fast_timeout
+
+    async def _wait_for_recovery(self) -> None:
+        """Probe until the bucket responds promptly, and close the breaker. A relapse continues the backoff."""
+        backoff = self._limits.probe_interval
+        if trio.current_time() > self._recovered_at + backoff.max_delay:
+            self._probes = 0
+        while self.problem is not None:
             self._probes += 1
-            self._probe_at = trio.current_time() + self._limits.probe_interval.delay(self._probes)
+            await trio.sleep(backoff.delay(self._probes))
+            if await self._is_responsive():
+                self.problem, self._recovered_at = None, trio.current_time()
 
     @contextmanager
     def _attempt(self, *, is_last_resort: bool) -> Iterator[float]:
@@ -128,12 +138,8 @@ class BucketReader:
         if is_command_offline():
             raise Unavailable(BUCKET, "skipped because this command is in offline mode")
         started = trio.current_time()
-        if (problem := self.problem) is not None:
-            if started >= self._probe_at:
-                self._probe_at = math.inf
-                self._nursery.start_soon(self.probe)
-            if self._is_unreachable or not is_last_resort:
-                raise Unavailable(BUCKET, problem.reason, advice=problem.advice)
+        if self.problem is not None and (self._is_unreachable or not is_last_resort):
+            raise Unavailable(BUCKET, self.problem.reason, advice=self.problem.advice)
         try:
             yield self._limits.read_timeout if is_last_resort else self._limits.fail_fast_timeout
         except (NotFound, TooLarge):
@@ -147,11 +153,10 @@ class BucketReader:
             raise
 
     def _failed(self, error: SourceError, waiting_since: float) -> None:
-        now = trio.current_time()
-        if self.problem is None and now > self._probe_at + self._limits.probe_interval.max_delay:
-            self._probes = 0
+        if self.problem is None:
+            self._nursery.start_soon(self._wait_for_recovery)
         self.problem = error
-        self._is_unreachable |= now - waiting_since > self._limits.connect_timeout
+        self._is_unreachable |= trio.current_time() - waiting_since > self._limits.connect_timeout
         self._outage_log.failed(
             error.reason, bucket=self._bucket.url, **({"hint": error.advice} if error.advice else {})
         )

@@ -242,7 +242,7 @@ async def test_a_slow_bucket_is_waited_for_if_no_other_source_has_the_file(world
         assert (await client.get(ZIP)).content == world.zips[WIDGET]
 
 
-@pytest.mark.limits(bucket=BucketLimits(retries=0, probe_interval=Backoff(0.0)))
+@pytest.mark.limits(bucket=BucketLimits(retries=0, probe_interval=Backoff(0.01)))
 async def test_the_bucket_is_used_again_after_an_outage(world, s3):
     modules = (ModuleVersion(WIDGET.path, f"v1.0.{patch}") for patch in itertools.count())
     async with world.node(bucket="s3://modules") as client:
