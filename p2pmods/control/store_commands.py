@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from p2pmods.fetch.cache_contents import LocalFiles
     from p2pmods.reports.modules import CooldownReport, DamagedFile
-    from p2pmods.reports.status import StatusReport
+    from p2pmods.reports.status import HttpsReport, StatusReport
     from p2pmods.store.store import Store
     from p2pmods.store.types import StoredFile, Usage
 
@@ -55,6 +55,7 @@ class StoreCommands:
         self.is_scanned = is_scanned
         self.cooldown_report = cooldown_report
         self.bucket_url: str | None = None  # set by a running node that has a bucket
+        self.https_report: Callable[[], HttpsReport | None] = lambda: None  # likewise, once its servers are built
         self._counted: tuple[int | None] | None = None  # the result of `count_held`, kept for the next `unproven`
         self._private: int | None = None  # the number of private modules at the last `count_held`
 

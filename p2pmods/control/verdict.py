@@ -23,12 +23,13 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pmods.reports.mesh import SwarmReport
-    from p2pmods.reports.status import AttentionItem, BucketReport, GoReport, StatusReport, VerdictReport
+    from p2pmods.reports.status import AttentionItem, BucketReport, GoReport, HttpsReport, StatusReport, VerdictReport
 
 PUBLIC: Final = "public"
 DISK_HINT: Final = "free up disk space, or set P2PMODS_DATA to a directory on another disk"
 DELIBERATELY_OFF: Final = (MESH_OFF, NO_SWARM, SUMDB_OFF)  # reasons why a node has no mesh that the user chose
 RECENT_FAILURE_AGE: Final = 600.0  # Seconds for which a failed download needs attention.
+CERTIFICATE_WARNING_PERIOD: Final = 24 * 3600.0  # Seconds. Short, because some certificates last only a few days.
 _OTHER_SWARM: Final = "different swarm"  # in the reason why a connection to a node with another secret failed
 
 
@@ -64,13 +65,14 @@ def verdict(report: StatusReport, go: GoReport) -> VerdictReport:
         text = "p2pmods is not set up yet." if is_untouched(report, go) else "p2pmods is not running."
         return {"ok": False, "text": text, "attention": attention}
     state = "is running" if report["api"] else "starts on demand"
-    if not go["uses_node"]:
+    is_used = go["uses_node"] or "https" in report  # A server's clients are on other machines.
+    if not is_used:
         text = f"p2pmods {state}, but `go` does not use it."
     elif count := len(attention):
         text = f"p2pmods {state}, but {count} {'thing needs' if count == 1 else 'things need'} attention."
     else:
-        text = f"p2pmods {state}, and `go` uses it."
-    return {"ok": go["uses_node"] and not attention, "text": text, "attention": attention}
+        text = f"p2pmods {state}, and {'`go` uses it' if go['uses_node'] else 'serves clients over HTTPS'}."
+    return {"ok": is_used and not attention, "text": text, "attention": attention}
 
 
 def team_problem(team: SwarmReport) -> AttentionItem | None:
@@ -106,6 +108,14 @@ def bucket_problem(bucket: BucketReport) -> AttentionItem | None:
     return _item(f"cannot read from the bucket: {bucket['problem']}", hint) if bucket["problem"] else None
 
 
+def certificate_problem(https: HttpsReport) -> AttentionItem | None:
+    """Return a warning if the HTTPS certificate has expired or is about to."""
+    if (remaining := https["expires"] - time.time()) > CERTIFICATE_WARNING_PERIOD:
+        return None
+    state = "has expired" if remaining < 0 else "expires within a day"
+    return _item(f"the HTTPS certificate {state}", "replace the files of `tls_cert` and `tls_key`")
+
+
 def _problems(report: StatusReport, go: GoReport, *, is_available: bool) -> Iterator[AttentionItem]:
     """Yield the problems in `report`, the most important first."""
     if count := len(report["alarms"]):
@@ -131,6 +141,8 @@ def _problems(report: StatusReport, go: GoReport, *, is_available: bool) -> Iter
 
 def _node_problems(report: StatusReport) -> Iterator[AttentionItem]:
     mesh, diagnose = report["mesh"], f"run `{suggest('doctor')}` for details"
+    if (https := report.get("https")) and (expiry := certificate_problem(https)):
+        yield expiry
     if (sumdb := report.get("sumdb")) and sumdb["problem"]:
         yield _item(f"checksum database: {sumdb['problem']}")
     if private := report.get("private"):

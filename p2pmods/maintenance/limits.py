@@ -15,7 +15,7 @@ class UploadLimits:
     recheck_interval: float = 300.0  # Between checks of the bucket's ID and tree head while the queue is empty.
     skipped_interval: float = 3600.0  # Between checks of whether the skipped versions may be uploaded now.
     backoff: Backoff = Backoff(1.0, 60.0)  # Short, because the queued files may have no other copy.  # noqa: RUF009
-    drain_timeout: float = 5.0  # For the uploads that are still queued when the node stops.
+    drain_timeout: float = 3.0  # For the uploads that are still queued when the node stops.
     page_size: int = 128  # Versions read from the queue at a time.
     max_failures: int = 8  # After this many in one pass, the bucket itself is assumed to be the problem.
     max_pending_repairs: int = 1000  # Damaged objects that wait for the next pass.

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from contextlib import ExitStack
 
     from p2pmods.bucket.client import Bucket
+    from p2pmods.reports.status import HttpsReport
 
 log = structlog.get_logger()
 
@@ -71,7 +72,13 @@ def build_node(context: NodeContext, cleanup: ExitStack) -> NodeParts:
     control = build_control(context, core, upstream, sumdb, ingest, fetch, sharing)
     control.commands.bucket_url = context.config.bucket
     api = build_api(context, core, upstream, sumdb, ingest, fetch, sharing, control)
+    control.commands.https_report = partial(_https_report, api)
     return NodeParts(context, core, upstream, bucket, sumdb, ingest, fetch, sharing, control, api)
+
+
+def _https_report(api: ApiParts) -> HttpsReport | None:
+    https = api.server.https
+    return None if https is None else {"url": api.server.https_url, "expires": https.certificate.expires_at()}
 
 
 async def serve(parts: NodeParts, listeners: Sequence[socket.socket], task_status: trio.TaskStatus[Node]) -> None:

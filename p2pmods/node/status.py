@@ -86,6 +86,8 @@ class StatusReporter:
         }
         if (bucket := self.sharing.bucket_report()) is not None:
             report["bucket"] = bucket
+        if (https := commands.https_report()) is not None:
+            report["https"] = https
         report["go"] = go_report(config.data, self._saved_go_settings.get("GOPROXY"), self.context.url)
         report["verdict"] = verdict(report, report["go"])
         return report

@@ -72,6 +72,13 @@ class BucketReport(TypedDict):
     uploads: BucketUploadsReport | None  # None if the node only reads
 
 
+class HttpsReport(TypedDict):
+    """The HTTPS listener of a team server."""
+
+    url: str | None  # at which this machine reaches it
+    expires: float  # the Unix time at which its certificate expires
+
+
 class PrivacyReport(TypedDict):
     """The private patterns."""
 
@@ -153,7 +160,7 @@ class AttentionItem(TypedDict):
 class VerdictReport(TypedDict):
     """The summary with which `status` and the dashboard begin."""
 
-    ok: bool  # whether the node is running, `go` uses it and nothing needs attention
+    ok: bool  # whether the node is running, `go` uses it (or it serves HTTPS) and nothing needs attention
     text: str
     attention: list[AttentionItem]  # the most important first
 
@@ -193,5 +200,6 @@ class StatusReport(TypedDict):
     health: NotRequired[HealthReport]
     sumdb: NotRequired[SumdbReport]
     compiled: NotRequired[BuildCacheTraffic]
+    https: NotRequired[HttpsReport]  # only if `tls_cert` is set
     rules: NotRequired[RulesReport]
     bucket: NotRequired[BucketReport]  # only if a bucket is configured

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from p2pmods.bucket.client import BUCKET
+from p2pmods.bucket.client import BUCKET, NoPermission
 from p2pmods.concurrency.backoff import Retry
 from p2pmods.concurrency.supervision import error_boundary, internal_error_message
 from p2pmods.errors import SourceError, StoreError, SumdbError
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
 ID_KEY: Final = "p2pmods-bucket-id"
 ID_SIZE: Final = 32  # hex digits
+_PERMISSION_ADVICE: Final = "allow the credentials to list, read and write objects, or set `bucket_write = false`"
 _FAILURES: Final = (SourceError, SumdbError, StoreError)
 
 
@@ -68,6 +69,8 @@ class BucketWriter:
         self._token = trio.lowlevel.current_trio_token()
         self._changed = trio.Event()  # whether another pass is needed
         self._is_count_stale = trio.Event()
+        self._is_stopping = False
+        self._yielding = trio.CancelScope()  # of the current wait for a build
         self._is_resting = False  # whether the last pass has ended
         self._to_repair: set[ModuleVersion] = set()  # to queue again, in case the verified copy came first
         self._position: ModuleVersion | None = None  # where the next pass starts, if the last one failed
@@ -100,6 +103,8 @@ class BucketWriter:
 
     async def finish(self) -> None:
         """Give the queue a little time to drain before the node stops, because its disk may not outlive it."""
+        self._is_stopping = True
+        self._yielding.cancel()
         with trio.move_on_after(self._limits.drain_timeout):
             await trio.sleep(self._limits.batch_delay)  # The last commits may not have been announced yet.
             while self._problem is None and (self._changed.is_set() or not self._is_resting):  # noqa: ASYNC110
@@ -152,7 +157,7 @@ class BucketWriter:
     async def _run_pass(self) -> None:
         """Upload the queue. Stop after a page in which anything has failed; the next pass resumes there."""
         await self._update_queue()
-        await self._wait_idle()
+        await self._yield_to_builds()
         await self._check_bucket_id()
         for _ in range(1 if self._position is None else 2):  # A resumed pass wraps around.
             while page := await trio.to_thread.run_sync(self._queue.page, self._position, self._limits.page_size):
@@ -164,10 +169,15 @@ class BucketWriter:
                     return
                 if len(page) == self._limits.page_size:  # A long queue may take hours to end.
                     self._record_success()
-                    await self._wait_idle()
+                    await self._yield_to_builds()
             self._position = None
         if self._checksums is not None:
             await self._checksums.link_heads()
+
+    async def _yield_to_builds(self) -> None:
+        if not self._is_stopping:
+            with trio.CancelScope() as self._yielding:
+                await self._wait_idle()
 
     @property
     def _has_given_up(self) -> bool:
@@ -230,4 +240,5 @@ class BucketWriter:
         self._problem = str(error)
         if isinstance(error, SourceError):
             reason = error.reason if error.source == BUCKET else f"{error.source}: {error.reason}"
-            self._problem = f"{reason}\nhint: {error.advice}" if error.advice else reason
+            advice = _PERMISSION_ADVICE if isinstance(error, NoPermission) else error.advice
+            self._problem = f"{reason}\nhint: {advice}" if advice else reason

@@ -315,3 +315,11 @@ async def test_go_uses_the_bucket_of_several_seeds_as_a_static_proxy(world, loca
     for target in (str(WIDGET), f"{WIDGET.path}@latest", str(GADGET)):
         await trio.run_process(["go", "mod", "download", target], env=environment, cwd=tmp_path)
     assert (tmp_path / "GOMODCACHE" / str(NEWER)).is_dir()
+
+
+async def test_a_stopping_node_finishes_its_uploads(world, local):
+    world.publish()
+    async with writer(world, local.as_uri()) as seed:
+        await seed.get(f"/sumdb/{world.log.name}/lookup/{WIDGET}")
+        await seed.file(WIDGET, "zip")
+    assert (local / key(WIDGET)).exists()

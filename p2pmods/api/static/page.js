@@ -214,7 +214,7 @@ function drawVerdict({ ok, text, attention }) {
 /** Return the node's verdict, with the advice that `p2pmods status` gives on a machine that is not set up. */
 function verdict() {
   const { ok, text, attention } = status.verdict;
-  if (status.go.uses_node || status.go.set_up) return status.verdict;
+  if (status.go.uses_node || status.go.set_up || status.https) return status.verdict;
   const setup = hint(teams().some((team) => team.patterns) ? "setup --strict" : "setup");
   const advice = {
     text: "GOPROXY in Go's env file does not begin with this node",

@@ -19,6 +19,7 @@ from p2pmods.cli.report.session_summary import missing_text, sources_text
 from p2pmods.cli.report.status_summary import (
     bucket_text,
     go_text,
+    https_text,
     node_text,
     problem_lines,
     saved_text,
@@ -130,7 +131,7 @@ def next_step(report: StatusReport, data: Path) -> str:
         return f"run `{suggest('init')}` to set it up, or `{suggest('join INVITE')}` to join a team"
     if report["api"] is None and not report["starts_on_demand"]:
         return start_hint(data)
-    if go["uses_node"] or go["set_up"]:
+    if go["uses_node"] or go["set_up"] or "https" in report:
         return ""
     shares_private = any(team.get("patterns") for team in report["swarms"])
     return f"run `{suggest('setup' + ' --strict' * shares_private)}` to make `go` use it"
@@ -161,6 +162,7 @@ def format_status(report: StatusReport, data: Path, advice: str = "") -> list[st
 def _node_rows(report: StatusReport, data: Path) -> list[tuple[str, str]]:
     return [
         ("State", node_text(report)),
+        *([("HTTPS", https_text(report["https"]))] if "https" in report else []),
         *([("Name", printable(name))] if (name := report.get("name")) else []),
         ("ID", report["node_id"] or "not assigned yet"),
         ("Data directory", str(data)),

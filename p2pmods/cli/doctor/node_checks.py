@@ -25,10 +25,10 @@ from p2pmods.cli.report.mesh import (
     unreachable_lines,
     uploads_text,
 )
-from p2pmods.cli.report.status_summary import bucket_text
+from p2pmods.cli.report.status_summary import bucket_text, https_text
 from p2pmods.cli.terminal.output import duration, plural, split_hint, upstream_text
 from p2pmods.config.joined_swarms import read_memberships
-from p2pmods.control.verdict import DELIBERATELY_OFF, bucket_problem, team_problem, teams
+from p2pmods.control.verdict import DELIBERATELY_OFF, bucket_problem, certificate_problem, team_problem, teams
 from p2pmods.errors import UserError, printable
 from p2pmods.suggested_commands import suggest
 from p2pmods.system import macos
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     from p2pmods.config import Config
     from p2pmods.reports.mesh import MeshReport, PeerSummary, SwarmReport
-    from p2pmods.reports.status import BucketReport, HealthReport, StatusReport, UpstreamReport
+    from p2pmods.reports.status import BucketReport, HealthReport, HttpsReport, StatusReport, UpstreamReport
 
 MAX_CLOCK_ERROR: Final = 300.0  # Seconds. A larger error breaks certificate checks and file ages.
 FIREWALL_CHECK_DELAY: Final = 30.0  # Seconds of uptime after which a peer should have tried to connect to the node.
@@ -55,6 +55,8 @@ def node_findings(report: StatusReport, config: Config) -> Iterator[Finding]:
     yield check_upstream(report["upstream"], health)
     yield check_sumdb(report, config)
     yield check_clock(health["clock_error"])
+    if (https := report.get("https")) is not None:
+        yield check_https(https)
     if (bucket := report.get("bucket")) is not None:
         yield check_bucket(bucket, report, config)
     mesh = report["mesh"]
@@ -127,6 +129,12 @@ def sumdb_disabled(config: Config) -> Finding:
     if "GOSUMDB" in config.origins["sumdb"]:
         return fixable("checksums", text, go_reset_command("GOSUMDB", "off".__eq__))
     return failed("checksums", text, f"run `{suggest('config')}` to see where `sumdb` is set")
+
+
+def check_https(https: HttpsReport) -> Finding:
+    if (problem := certificate_problem(https)) is not None:
+        return failed("HTTPS", problem["text"], problem["hint"])
+    return passed("HTTPS", https_text(https))
 
 
 def check_bucket(bucket: BucketReport, report: StatusReport, config: Config) -> Finding:

@@ -9,6 +9,7 @@ from p2pmods.cli.terminal.module_counts import join_with_and
 from p2pmods.cli.terminal.output import (
     FailureLine,
     cached_text,
+    date,
     duration,
     hint_lines,
     labeled,
@@ -22,7 +23,7 @@ from p2pmods.errors import printable
 from p2pmods.suggested_commands import suggest
 
 if TYPE_CHECKING:
-    from p2pmods.reports.status import AttentionItem, BucketReport, GoReport, StatusReport
+    from p2pmods.reports.status import AttentionItem, BucketReport, GoReport, HttpsReport, StatusReport
 
 MAX_PROBLEMS: Final = 2  # `--verbose` lists all of them.
 MAX_PATTERNS_LENGTH: Final = 60
@@ -37,6 +38,7 @@ def summary_lines(report: StatusReport, next_step: str, *, bypasses_teams: bool)
     verdict = report["verdict"]
     rows = [
         ("Node", node_text(report)),
+        *([("HTTPS", https_text(report["https"]))] if "https" in report else []),
         ("Go", go_text(report["go"])),
         *labeled("Team", _team_texts(report)),
         *_private_rows(report, bypasses_teams=bypasses_teams),
@@ -63,6 +65,11 @@ def node_text(report: StatusReport) -> str:
     if report["api"] is None:
         return "stopped; the next request from `go` starts it" if report.get("starts_on_demand") else "stopped"
     return f"running at {report['api']} (uptime {duration(report['uptime_s'] or 0)})"
+
+
+def https_text(https: HttpsReport) -> str:
+    """Describe the HTTPS listener and its certificate."""
+    return f"{printable(https['url'] or 'starting')} (certificate valid until {date(https['expires'])})"
 
 
 def go_text(go: GoReport) -> str:
