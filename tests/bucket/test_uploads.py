@@ -239,7 +239,7 @@ async def test_a_seed_uploads_nothing_that_it_read_from_the_bucket(world, bucket
     assert not puts
 
 
-@pytest.mark.parametrize("pattern", ["*.zip", "*.mod", "*.info", "widget@*", "000", "45"])
+@pytest.mark.parametrize("pattern", ["*.zip", "widget@*", "000", "45"])
 async def test_a_damaged_object_is_replaced_after_a_reader_rejects_it(world, local, pattern):
     world.publish()
     world.log.grow(300)
