@@ -2,6 +2,7 @@
 
 The bucket is as untrusted as a peer. A `.mod` file or zip must match its record in the checksum database. Of an
 `.info` file, only the version and the time are used, and only if that version has a record.
+During a burst, the hash in the client's go.sum stands in for the record; see `ingest/deferred_proofs.py`.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from p2pmods.errors import (
 )
 from p2pmods.gomod.info import format_info, parse_info, version_and_time
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion, unescape_version
+from p2pmods.gomod.paths import is_toolchain
 from p2pmods.gomod.version_list import latest, sort_versions
 from p2pmods.ingest.prover import REQUIRED_PROOF_TIMEOUT
 from p2pmods.upstream.limits import RESOURCE_KINDS
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from p2pmods.bucket.reader import BucketReader
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.fetch.upstream_block_check import PolicyCheck
+    from p2pmods.ingest.deferred_proofs import DeferredProofs
     from p2pmods.ingest.fetch_result import FetchResult
     from p2pmods.ingest.ingester import Ingester
     from p2pmods.ingest.prover import Prover
@@ -67,6 +70,7 @@ class BucketModules:
         reader: BucketReader,
         ingester: Ingester,
         prover: Prover,
+        deferred: DeferredProofs,
         policy_check: PolicyCheck,
         *,
         is_private: Callable[[str], bool],
@@ -75,6 +79,7 @@ class BucketModules:
         self._reader = reader
         self._ingester = ingester
         self._prover = prover
+        self.deferred = deferred
         self._policy_check = policy_check
         self._is_private = is_private
         self._limits = limits
@@ -89,16 +94,28 @@ class BucketModules:
         return self._reader.problem is None and not self._reader.lacks(module)
 
     async def fetch(
-        self, key: FileKey, spool: Spool, incoming: IncomingFile | None = None, *, is_last_resort: bool
+        self,
+        key: FileKey,
+        spool: Spool,
+        incoming: IncomingFile | None = None,
+        *,
+        h1: str | None,
+        is_last_resort: bool,
     ) -> FetchResult:
         """Download a file to the empty `spool` and verify it. Raises SourceError, and leaves `spool` to the caller.
 
-        Peers that read `incoming` get the file only after it has been verified.
+        Peers that read `incoming` get the file only after it has been verified. If the client's go.sum has the hash
+        `h1`, the lookup of the record may be deferred.
         """
         if not is_last_resort and self._reader.lacks(key.module):
             raise Unavailable(BUCKET, "not found")
+        may_defer = h1 is not None and self.deferred.is_deferring and not is_toolchain(key.module.path)
         try:
-            await self._download(key, incoming or spool, is_last_resort=is_last_resort)
+            await self._download(key, incoming or spool, may_defer=may_defer, is_last_resort=is_last_resort)
+            if may_defer and key.kind is FileKind.INFO:  # The go.sum shows that the version exists.
+                return await self._ingest(key, spool)
+            if may_defer and (found := await self._defer(key, spool, h1)) is not None:
+                return found
             await self._wait_for_record(key.module, is_last_resort=is_last_resort)
             if incoming is not None:
                 incoming.finish()
@@ -106,9 +123,12 @@ class BucketModules:
         except StoreError as error:
             raise Unavailable("cache", str(error)) from error
 
-    async def _download(self, key: FileKey, sink: Spool | IncomingFile, *, is_last_resort: bool) -> None:
+    async def _download(
+        self, key: FileKey, sink: Spool | IncomingFile, *, may_defer: bool, is_last_resort: bool
+    ) -> None:
         def start_checks() -> None:
-            self._prover.store_record(FileKey(key.module, FileKind.MOD))
+            if not may_defer:
+                self._prover.store_record(FileKey(key.module, FileKind.MOD))
             self._policy_check.start(key)
 
         # The checks run in parallel with the download, unless they would probably be wasted.
@@ -126,6 +146,17 @@ class BucketModules:
                 self._reader.record_miss(key.module)
             raise
         self._had_last_file = True
+
+    async def _defer(self, key: FileKey, spool: Spool, h1: str | None) -> FetchResult | None:
+        """Return the file if it has the hash `h1` and its lookup can wait. Otherwise its record must decide now."""
+        content = spool.content()
+        if self._prover.cached_hashes(key) or not self.deferred.has_room(content):
+            return None
+        try:
+            pinned = await self._ingester.admit_pinned(key, content, self._reader.source(), h1)
+        except Refused:
+            return None
+        return self.deferred.add(pinned, content)
 
     async def _wait_for_record(self, module: ModuleVersion, *, is_last_resort: bool) -> None:
         if self._prover.cached_hashes(FileKey(module, FileKind.MOD)):

@@ -77,6 +77,7 @@ SourceTable = Iterator[Attempt[FetchResult]]
 
 def local_sources(search: Search) -> SourceTable:
     """Yield the sources on this machine, which are tried after a miss in the store."""
+    yield _source(search.awaiting_proof)
     yield _source(search.pinned)
     yield _source(search.module_cache)
 

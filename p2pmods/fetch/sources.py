@@ -138,6 +138,11 @@ class Search:
         """Return a file that was stored only because it matched a go.sum, if the client expects that hash."""
         return None if self._h1 is None else await self._sources.local_by_hash.find_pinned(self._key, self._h1)
 
+    async def awaiting_proof(self) -> FetchResult | None:
+        """Return a file from the bucket whose lookup was deferred, if the client expects its hash."""
+        bucket = self._sources.bucket
+        return None if bucket is None or self._h1 is None else bucket.deferred.get(self._key, self._h1)
+
     async def module_cache(self) -> FetchResult | None:
         """Return the file from Go's module cache, after verifying it."""
         sources, key = self._sources, self._key
@@ -362,7 +367,8 @@ class Search:
         """Return the file from the bucket, or else None, because its failure must not decide the verdict."""
         fetch: Callable[..., Awaitable[FetchResult]]
         if (bucket := self._public_bucket()) is not None:
-            fetch = partial(bucket.fetch, incoming=incoming)
+            # A claim, which passes its own spool, advertises the zip at once, so its lookup cannot be deferred.
+            fetch = partial(bucket.fetch, incoming=incoming, h1=self._h1 if spool is None else None)
         elif (private := self._sources.private_bucket) is not None and private.covers(self._key.module.path):
             fetch = partial(private.fetch, h1=self._h1)
         else:

@@ -143,12 +143,25 @@ class Ingester:
         The file is stored apart from verified files, and is served only to commands whose go.sum has the same hash.
         If `h1` is None, the file is pinned under its own hash.
         """
-        verified = await self._admit_with_hash(key, content, source, h1, Pin("go.sum"))
+        return await self.save_pinned(await self.admit_pinned(key, content, source, h1), content)
+
+    async def admit_pinned(
+        self, key: FileKey, content: TempFile | bytes, source: Source, h1: str | None
+    ) -> VerifiedFile:
+        """Do the checks of `ingest_pinned`. Pass the result to `save_pinned`, or its file to `ingest_checked`."""
+        return await self._admit_with_hash(key, content, source, h1, Pin("go.sum"))
+
+    async def ingest_checked(self, checked: CheckedFile, content: TempFile | bytes, source: Source) -> FetchResult:
+        """Verify and store a file whose hashes have already been computed."""
+        return await self._admit_and_commit(checked, source, content)
+
+    async def save_pinned(self, verified: VerifiedFile, content: TempFile | bytes) -> FetchResult:
+        """Store the result of `admit_pinned`. Takes ownership of a TempFile."""
         result = result_from(verified, content)
         try:
             await trio.to_thread.run_sync(self._store.pinned.save, verified, content)
         except (StoreError, OSError) as error:
-            self._write_behind.record_unstored(key, str(error))
+            self._write_behind.record_unstored(verified.key, str(error))
             if isinstance(content, TempFile):
                 content.discard()
         return replace(result, cacheable=False)

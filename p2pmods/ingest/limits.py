@@ -13,6 +13,7 @@ class ProofLimits:
     """
 
     client_wait: float = 0.25  # Longest time that a response to `go` waits for the file's proof.
+    deferred_timeout: float = 5.0  # For a deferred lookup. After that, the waiting files are pinned instead.
     home_timeout: float = 1.0  # Timeout for getting a record from the version's home (see `prover.py`).
     max_in_flight: int = 16  # Concurrent lookups. Verifying a build takes about (modules / this) round trips.
     batch_size: int = 256  # Module versions read from the queue at a time.

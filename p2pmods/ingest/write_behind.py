@@ -40,7 +40,7 @@ from p2pmods.trust.evidence import SourceKind
 from p2pmods.trust.file_verification import with_pin
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.gomod.module import FileKey
@@ -82,6 +82,7 @@ class WriteBehind:
         on_shortage: Callable[[], None] = lambda: None,
     ) -> None:
         self.unstored = 0
+        self.flush_deferred: Callable[[], Awaitable[None]] | None = None  # queues files that are held back elsewhere
         self._on_shortage = on_shortage
         self._had_shortage = False
         self._failure_log = FailureLog("served a file but did not cache it", "caching new files again")
@@ -156,6 +157,8 @@ class WriteBehind:
 
     async def wait_empty(self) -> None:
         """Wait until every file that is queued now has been committed or has failed, ignoring later files."""
+        if self.flush_deferred is not None:
+            await self.flush_deferred()
         self._flush_requested.set()
         queued = set(self._pending)
         while not queued.isdisjoint(self._pending):

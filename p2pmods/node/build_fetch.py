@@ -67,7 +67,13 @@ def build_fetch(
     bucket_modules = None
     if bucket is not None and config.sumdb is not None:
         bucket_modules = BucketModules(
-            bucket, ingest.ingester, ingest.prover, policy_check, is_private=is_private, limits=limits.search
+            bucket,
+            ingest.ingester,
+            ingest.prover,
+            ingest.deferred_proofs,
+            policy_check,
+            is_private=is_private,
+            limits=limits.search,
         )
     private_bucket = None
     if bucket is not None and config.bucket_private:

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pmods.ingest.burst_detector import BurstDetector
+from p2pmods.ingest.deferred_proofs import DeferredProofs
 from p2pmods.ingest.ingester import Ingester
 from p2pmods.ingest.private_module_verifier import ManifestVerifier
 from p2pmods.ingest.prover import Prover
@@ -29,6 +30,7 @@ class IngestParts:
     """The result of `build_ingest`."""
 
     ingester: Ingester
+    deferred_proofs: DeferredProofs
     prover: Prover
     stream_prover: StreamProver
     manifests: ManifestVerifier
@@ -75,8 +77,12 @@ def build_ingest(context: NodeContext, core: CoreParts, upstream: UpstreamParts,
         store, background, burst, prover.on_committed, limits=commits, on_shortage=disk_limiter.wake
     )
     manifests = ManifestVerifier(store.manifests, core.signers, core.alarms, background)
+    ingester = Ingester(store, prover, core.alarms, write_behind, manifests)
+    deferred_proofs = DeferredProofs(ingester, prover, burst, background, commits=commits, proofs=limits.proofs)
+    write_behind.flush_deferred = deferred_proofs.flush
     return IngestParts(
-        ingester=Ingester(store, prover, core.alarms, write_behind, manifests),
+        ingester=ingester,
+        deferred_proofs=deferred_proofs,
         prover=prover,
         stream_prover=StreamProver(prover, background, wait_idle=prover.wait_idle, limits=limits.proofs),
         manifests=manifests,

@@ -13,13 +13,15 @@ from p2pmods.bucket.limits import BucketLimits
 from p2pmods.concurrency.backoff import Backoff
 from p2pmods.concurrency.singleflight import gather
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
+from p2pmods.ingest.burst_detector import BurstDetector
 from p2pmods.sumdb.records import lookup_path
 from p2pmods.sumdb.tiles import chain, right_edge
 from p2pmods.testing import upstream_faults as faults
 from p2pmods.testing.upstream import FakeUpstream
 from tests.bucket.conftest import use_endpoint
+from tests.fetch.test_prefetch import sums
 from tests.polling import wait_until
-from tests.world import WIDGET, noise, open_cluster, quick_zip, wait_met
+from tests.world import WIDGET, noise, open_cluster, quick_zip, wait_met, zip_h1
 
 ZIP, MOD, INFO = (FileKey(WIDGET, kind) for kind in (FileKind.ZIP, FileKind.MOD, FileKind.INFO))
 
@@ -272,3 +274,41 @@ async def test_a_missing_version_costs_one_request(world, s3):
         for key in (MOD, INFO, ZIP):
             assert (await client.get(key)).status_code == 200
     assert len([path for path in s3.requests if "widget" in path]) == 1
+
+
+@pytest.fixture
+def burst(monkeypatch, no_prefetch):
+    """Make the node see a burst of downloads that never ends."""
+    monkeypatch.setattr(BurstDetector, "background_delay", lambda _self, now: 60.0)
+
+
+async def zip_for_go_sum(client, go_sum: str):
+    session = await client.control("POST", "sessions", {"go_sum": go_sum})
+    return await client.get(f"/{session['token']}/{ZIP.url_path}")
+
+
+async def test_a_burst_is_checked_against_go_sum_first_and_against_the_database_later(world, s3, burst):
+    fill_fake(s3, world, text=noise(700_000))
+    async with world.node(bucket="s3://modules", offline=True) as client:
+        for _ in range(2):
+            assert (await zip_for_go_sum(client, sums(world, [WIDGET]))).content == world.zips[WIDGET]
+        assert [path for path in s3.requests if "widget" in path] == [f"/modules/{quote(ZIP.url_path)}"]
+    async with world.node(offline=True) as client:
+        assert (await client.get(ZIP)).content == world.zips[WIDGET]
+        assert client.node.store.indexed_copies(ZIP)[0].proven
+
+
+@pytest.mark.parametrize("is_go_sum_tampered", [False, True])
+async def test_a_tampered_zip_in_a_burst_reaches_only_a_command_that_asks_for_its_hash(
+    world, s3, burst, is_go_sum_tampered
+):
+    fill_fake(s3, world)
+    evil = s3.files[f"/modules/{quote(ZIP.url_path)}"] = quick_zip(WIDGET, {"widget.go": b"package evil\n"})
+    honest = sums(world, [WIDGET])
+    go_sum = f"{WIDGET.path} {WIDGET.version} {zip_h1(WIDGET, evil)}\n" if is_go_sum_tampered else honest
+    async with world.node(bucket="s3://modules") as client:
+        assert (await zip_for_go_sum(client, go_sum)).content == (evil if is_go_sum_tampered else world.zips[WIDGET])
+        assert (await client.get(ZIP)).content == world.zips[WIDGET]
+    async with world.node(offline=True) as client:
+        assert (await zip_for_go_sum(client, honest)).content == world.zips[WIDGET]
+        assert (await client.get(ZIP)).content == world.zips[WIDGET]
