@@ -39,6 +39,12 @@ class TransferListener:
     def on_rate_limited(self) -> None:
         """Handle a pause in the transfer that the upstream demanded with Retry-After."""
 
+    def on_delta_progress(self) -> None:
+        """Handle the start of a delta download, or the arrival of more of its ranges.
+
+        Until the sink is restarted, its content is only a candidate, which is partly copied from a local file.
+        """
+
 
 NULL_LISTENER: Final = TransferListener()
 

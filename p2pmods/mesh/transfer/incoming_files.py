@@ -126,6 +126,13 @@ class IncomingFile(TransferListener):
         self._is_throttled = True
         self._report_progress()
 
+    def on_delta_progress(self) -> None:
+        """Withhold the file until it is verified, and tell the homes that peers should keep waiting.
+
+        A wrong candidate would get this node banned, and would disclose parts of its base.
+        """
+        self.gate.comes_from(None)
+
     async def is_large(self) -> bool:
         """Wait until it is known whether the file is large enough to be sent in pieces. Raise FetchStopped."""
         await trio.lowlevel.checkpoint()
@@ -133,7 +140,7 @@ class IncomingFile(TransferListener):
             self.gate.note_waiter()
             self._check()
             await self._changed.park()
-        return (self._expected_size or 0) >= PIECE_THRESHOLD
+        return (self._expected_size or self.size) >= PIECE_THRESHOLD
 
     def restart(self) -> None:
         """Start again from another source. Readers that have already read some bytes cannot continue."""
