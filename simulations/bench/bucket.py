@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+from collections import Counter
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -48,15 +49,15 @@ def bucket_rows(local: Workspace, mirror: Mirror) -> list[Row]:
 
 
 def _download_row(workspace: Workspace, mirror: Mirror, minio: Minio) -> Row:
-    direct, through_node, cpu, requests = [], [], 0.0, 0
+    direct, through_node, cpu = [], [], 0.0
     for _ in range(workspace.plan.server_rounds):
         direct.append(download(workspace, mirror.graph, mirror.proxy))
         before = upstream_requests(workspace)
         with _empty_node(workspace, mirror, minio.settings("caddy")) as node:
             through_node.append(download(workspace, mirror.graph, Proxy(node.url, mirror.proxy.gosumdb)))
             cpu = usage.cpu if (usage := node.usage()) else 0.0
-        requests += (upstream_requests(workspace) - before).total()
-    notes = (f"node CPU {cpu:.1f} s with its start", f"{requests} upstream requests in all rounds")
+        methods = Counter(request.split()[0] for request in (upstream_requests(workspace) - before).elements())
+    notes = (f"last round: node CPU {cpu:.1f} s, {methods['GET']} GET and {methods['HEAD']} HEAD to the upstream",)
     return Row("download from a bucket / direct", "s", tuple(through_node), tuple(direct), Target("≤", 0.33), notes)
 
 

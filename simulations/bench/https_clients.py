@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -59,7 +60,7 @@ def _client_rows(workspace: Workspace, mirror: Mirror, node: BenchNode, tokens: 
     graph = requiring(workspace, mirror, SUBSET)
     seconds, failures = _download_at_once(workspace, graph, Proxy(https_url(PORT), mirror.proxy.gosumdb), tokens)
     wait_uploaded(workspace, node)
-    copies = [count for path, count in upstream_requests(workspace).items() if "/@v/" in path]
+    copies = [count for line, count in upstream_requests(workspace).items() if re.match("GET .*/@v/", line)]
     megabytes = sum(file.stat().st_size for file in node.modules.rglob("*.zip")) / 1e6
     size = f"{len(SUBSET)} modules and {megabytes:.0f} MB each"
     rows = [

@@ -4,7 +4,7 @@
 //
 // It serves HTTPS and offers HTTP/2, as public proxies do, and prints "ready" once it is listening. A tile is served at
 // any width up to the stored one, because the width that a client requests depends on its tree head. With -log,
-// it appends the path of each request to FILE.
+// it appends the method and path of each request to FILE.
 package main
 
 import (
@@ -25,7 +25,7 @@ func main() {
 	dir := flag.String("dir", ".", "what to serve")
 	pem := flag.String("tls", "", "file with key and certificate")
 	listen := flag.String("listen", "", "host:port")
-	logFile := flag.String("log", os.DevNull, "file for the path of each request")
+	logFile := flag.String("log", os.DevNull, "file for the requests")
 	flag.Parse()
 	requests, err := os.OpenFile(*logFile, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
@@ -43,7 +43,7 @@ func main() {
 	fmt.Println("ready")
 	files := http.FileServer(http.Dir(*dir))
 	log.Fatal(http.Serve(listener, http.HandlerFunc(func(answer http.ResponseWriter, asked *http.Request) {
-		fmt.Fprintln(requests, asked.URL.Path)
+		fmt.Fprintln(requests, asked.Method, asked.URL.Path)
 		if tile, width, isPartial := strings.Cut(asked.URL.Path, ".p/"); isPartial {
 			servePartialTile(answer, asked, filepath.Join(*dir, filepath.Clean(tile)), width)
 			return
