@@ -56,8 +56,8 @@ def _download_row(workspace: Workspace, mirror: Mirror, minio: Minio) -> Row:
         with _empty_node(workspace, mirror, minio.settings("caddy")) as node:
             through_node.append(download(workspace, mirror.graph, Proxy(node.url, mirror.proxy.gosumdb)))
             cpu = usage.cpu if (usage := node.usage()) else 0.0
-        methods = Counter(request.split()[0] for request in (upstream_requests(workspace) - before).elements())
-    notes = (f"last round: node CPU {cpu:.1f} s, {methods['GET']} GET and {methods['HEAD']} HEAD to the upstream",)
+        kinds = Counter(request.split()[0] for request in (upstream_requests(workspace) - before).elements())
+    notes = (f"last round: node CPU {cpu:.1f} s, {kinds['GET']} upstream downloads, {kinds['PROBE']} probes",)
     return Row("download from a bucket / direct", "s", tuple(through_node), tuple(direct), Target("≤", 0.33), notes)
 
 

@@ -130,7 +130,7 @@ def certificate(workspace: Workspace) -> Path:
 
 
 def upstream_requests(workspace: Workspace) -> Counter[str]:
-    """Return how often the upstream of `far_upstream` has received each request, as `METHOD PATH`."""
+    """Return how often the upstream of `far_upstream` has received each `GET PATH` and `PROBE PATH`."""
     return Counter((workspace.disk / _REQUEST_LOG).read_text().splitlines())
 
 

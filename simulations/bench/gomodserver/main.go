@@ -4,7 +4,7 @@
 //
 // It serves HTTPS and offers HTTP/2, as public proxies do, and prints "ready" once it is listening. A tile is served at
 // any width up to the stored one, because the width that a client requests depends on its tree head. With -log,
-// it appends the method and path of each request to FILE.
+// it appends a line for each request to FILE: GET, or PROBE for a HEAD or a single byte, and the path.
 package main
 
 import (
@@ -43,7 +43,11 @@ func main() {
 	fmt.Println("ready")
 	files := http.FileServer(http.Dir(*dir))
 	log.Fatal(http.Serve(listener, http.HandlerFunc(func(answer http.ResponseWriter, asked *http.Request) {
-		fmt.Fprintln(requests, asked.Method, asked.URL.Path)
+		kind := asked.Method
+		if kind == http.MethodHead || asked.Header.Get("Range") == "bytes=0-0" {
+			kind = "PROBE"
+		}
+		fmt.Fprintln(requests, kind, asked.URL.Path)
 		if tile, width, isPartial := strings.Cut(asked.URL.Path, ".p/"); isPartial {
 			servePartialTile(answer, asked, filepath.Join(*dir, filepath.Clean(tile)), width)
 			return
