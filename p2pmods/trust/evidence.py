@@ -42,15 +42,25 @@ class SourceKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
+class Delta:
+    """How a zip was built from the cached zip of `base` (`path@version`), which saved downloading `saved` bytes."""
+
+    base: str
+    saved: int
+
+
+@dataclass(frozen=True, slots=True)
 class Source:
     """Where and when a file was obtained.
 
     `id` names the upstream (without credentials), peer, directory or publisher. `at` is a Unix time in seconds.
+    `delta` is set for a zip of which only the changes were downloaded.
     """
 
     kind: SourceKind
     id: str
     at: float
+    delta: Delta | None = None
 
     def __post_init__(self) -> None:
         if self.kind is SourceKind.BUCKET:
