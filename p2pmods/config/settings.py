@@ -396,6 +396,14 @@ class Config:
         meaning="If true, the node treats the connection as metered. It does not prefetch or download on behalf of "
         "peers, and it uploads only if `upload_limit` is set.",
     )
+    delta_downloads: bool = setting(
+        values.parse_bool,
+        _BOOL,
+        default=True,
+        unset="`true`",
+        meaning="If true, the node builds a large zip from a cached version of the same module where that is faster, "
+        "and downloads only the files that changed. If false, it always downloads whole zips.",
+    )
     seed: bool = setting(
         values.parse_bool,
         _BOOL,
