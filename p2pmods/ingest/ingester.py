@@ -151,9 +151,18 @@ class Ingester:
         """Do the checks of `ingest_pinned`. Pass the result to `save_pinned`, or its file to `ingest_checked`."""
         return await self._admit_with_hash(key, content, source, h1, Pin("go.sum"))
 
-    async def ingest_checked(self, checked: CheckedFile, content: TempFile | bytes, source: Source) -> FetchResult:
-        """Verify and store a file whose hashes have already been computed."""
-        return await self._admit_and_commit(checked, source, content)
+    async def check_candidate(self, key: FileKey, content: TempFile | bytes) -> CheckedFile:
+        """Check a zip that was built by delta as strictly as a peer's, without recording a rejection.
+
+        Pass the result to `ingest_checked`. Raises ZipRefused and StoreError.
+        """
+        return await trio.to_thread.run_sync(_check_received, key, content, True, limiter=self._hashing_limiter)
+
+    async def ingest_checked(
+        self, checked: CheckedFile, content: TempFile | bytes, source: Source, h1: str | None = None
+    ) -> FetchResult:
+        """Verify and store a file whose hashes have already been computed. `h1` is as for `ingest_zip`."""
+        return await self._admit_and_commit(checked, source, content, h1)
 
     async def save_pinned(self, verified: VerifiedFile, content: TempFile | bytes) -> FetchResult:
         """Store the result of `admit_pinned`. Takes ownership of a TempFile."""
