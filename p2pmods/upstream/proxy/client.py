@@ -309,6 +309,11 @@ class ProxyClient:
         else:
             self.reachability.succeeded(authority, now=trio.current_time())
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether any request is waiting for a response or receiving one."""
+        return bool(self._log_wait_at or self._active_bodies)
+
     def log_long_waits(self) -> None:
         """Log each request that has received nothing for SLOW_REQUEST_LOG_DELAY seconds."""
         now = trio.current_time()
