@@ -9,6 +9,7 @@ import platform
 import signal
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -24,12 +25,14 @@ from simulations.bench.link_throughput import link_rows
 from simulations.bench.mesh_overhead import cold_mesh_row, small_mesh_rows, warm_mesh_row
 from simulations.bench.plan import FULL, QUICK
 from simulations.bench.remote_downloads import far_rows, format_far
-from simulations.bench.remote_upstream import DEFAULT_CACHE
+from simulations.bench.remote_upstream import DEFAULT_CACHE, TOOLS
 from simulations.bench.serving import huge_rows, small_rows, zip_rows
 from simulations.bench.startup import start_rows
 from simulations.bench.table import Row, format_table
 from simulations.bench.team_server import caddy_mirror
-from simulations.bench.workspace import Workspace, open_workspace, users_proxy
+from simulations.bench.upgrade_mirrors import KNOWN_UPGRADES, huge_upgrade, project_upgrade
+from simulations.bench.upgrades import CASES, MEMORY_CASE, memory_rows, upgrade_rows
+from simulations.bench.workspace import Workspace, build_tool, open_workspace, users_proxy
 from simulations.lab.netns import unavailable_reason
 
 if TYPE_CHECKING:
@@ -42,11 +45,12 @@ if TYPE_CHECKING:
 DEFAULT_PARTS: Final = ("cold", "warm", "small", "hash", "start", "mesh", "link", "peer", "zip", "huge")
 # The parts that measure a team server, in network namespaces.
 SERVER_PARTS: Final = ("bucket", "https")
-PARTS: Final = (*DEFAULT_PARTS, "held", "far", *SERVER_PARTS)  # The others take long, or need root.
+PARTS: Final = (*DEFAULT_PARTS, "held", "far", "upgrade", *SERVER_PARTS)  # The others take long, or need root.
 # The parts that download a project's dependencies.
 GRAPH_PARTS: Final = frozenset(PARTS[:6])
 # The parts that always use the built-in upstream.
 BUILT_IN_PARTS: Final = frozenset(PARTS[7:10])
+UPGRADE_CASES: Final = (*CASES, MEMORY_CASE)
 
 
 def main(arguments: list[str]) -> int:
@@ -55,10 +59,12 @@ def main(arguments: list[str]) -> int:
     # Unwind normally, so that child processes and directories are cleaned up.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     started = time.monotonic()
+    plan = QUICK if options.quick else FULL
     try:
-        with open_workspace(QUICK if options.quick else FULL) as workspace:
+        with open_workspace(plan.with_rounds(options.rounds) if options.rounds else plan) as workspace:
             info = _machine_info()
             rows = _measure(workspace, options) + _measure_server(workspace, options)
+            rows += _measure_upgrades(workspace, options) if "upgrade" in options.only else []
             far = _measure_far(workspace, options) if "far" in options.only else []
     except (BenchFailed, P2pmodsError) as error:
         print(f"bench: {error}", file=sys.stderr)
@@ -97,7 +103,7 @@ def _parser() -> argparse.ArgumentParser:
         type=Path,
         default=DEFAULT_CACHE,
         metavar="DIR",
-        help="keep the copy of Caddy's modules for `bucket` and `https` in DIR (default: %(default)s)",
+        help="keep the modules for `upgrade`, `bucket` and `https` in DIR (default: %(default)s)",
     )
     parser.add_argument(
         "--peer-proxy",
@@ -109,25 +115,46 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--only",
-        type=_parts,
+        type=partial(_choices, PARTS),
         default=DEFAULT_PARTS,
         metavar="PART,…",
-        help=f"run only these parts: {', '.join(PARTS)} (default: all except held, far, bucket and https)",
+        help=f"run only these parts: {', '.join(PARTS)} (default: all except held, far, upgrade, bucket and https)",
+    )
+    parser.add_argument(
+        "--upgrade",
+        action="append",
+        metavar="NAME",
+        help=f"measure this upgrade in `upgrade`: {', '.join(KNOWN_UPGRADES)}, or MODULE@OLD..NEW; may be repeated "
+        "(default: both named upgrades)",
+    )
+    parser.add_argument(
+        "--cases",
+        type=partial(_choices, UPGRADE_CASES),
+        default=UPGRADE_CASES,
+        metavar="CASE,…",
+        help=f"run only these cases of `upgrade`: {', '.join(UPGRADE_CASES)} (default: all)",
+    )
+    parser.add_argument(
+        "--rounds",
+        type=int,
+        choices=range(1, 10),
+        metavar="N",
+        help="run N rounds of `upgrade`, `bucket` and `https`, and at most N of `far`",
     )
     return parser
 
 
-def _parts(text: str) -> tuple[str, ...]:
+def _choices(known: tuple[str, ...], text: str) -> tuple[str, ...]:
     wanted = tuple(text.split(","))
-    unknown = [part for part in wanted if part not in PARTS]
+    unknown = [name for name in wanted if name not in known]
     if unknown:
-        raise argparse.ArgumentTypeError(f"unknown part {unknown[0]!r} (choose from {', '.join(PARTS)})")
+        raise argparse.ArgumentTypeError(f"unknown name {unknown[0]!r} (choose from {', '.join(known)})")
     return wanted
 
 
 def _measure(workspace: Workspace, options: argparse.Namespace) -> list[Row]:
     only: frozenset[str] = frozenset(options.only)
-    if not only - {"far", *SERVER_PARTS}:
+    if not only - {"far", "upgrade", *SERVER_PARTS}:
         return []
     if options.quick:
         with built_in_upstream(workspace) as built_in:
@@ -165,6 +192,22 @@ def _measure_server(workspace: Workspace, options: argparse.Namespace) -> list[R
     mirror = caddy_mirror(workspace, options.upstream, options.cache)
     parts = {"bucket": lambda: bucket_rows(workspace, mirror), "https": lambda: https_rows(workspace, mirror)}
     return _rows(parts, only)
+
+
+def _measure_upgrades(workspace: Workspace, options: argparse.Namespace) -> list[Row]:
+    if reason := unavailable_reason():
+        raise BenchFailed(reason)
+    for tool in TOOLS:
+        build_tool(workspace, tool)
+    rows = []
+    if cases := [case for case in options.cases if case in CASES]:
+        proxy = users_proxy(workspace.go, os.environ, options.upstream)
+        for name in options.upgrade or KNOWN_UPGRADES:
+            upgrade = project_upgrade(workspace, name, proxy, options.cache)
+            rows += _run(f"upgrade of {name}", partial(upgrade_rows, workspace, upgrade, cases))
+    if MEMORY_CASE in options.cases:
+        rows += _run("upgrade of a huge zip", lambda: memory_rows(workspace, huge_upgrade(workspace)))
+    return rows
 
 
 def _graph_rows(workspace: Workspace, graph: Graph, proxy: Proxy, only: frozenset[str]) -> list[Row]:

@@ -55,7 +55,15 @@ def download(workspace: Workspace, graph: Graph, proxy: Proxy, wrapper: Sequence
 
     `wrapper` is a command that runs the `go` command. Its time is included.
     """
-    with workspace.module_cache() as cache, tempfile.TemporaryDirectory(dir=workspace.memory) as work:
+    with workspace.module_cache() as cache:
+        return download_into(cache, workspace, graph, proxy, wrapper)
+
+
+def download_into(
+    cache: Path, workspace: Workspace, graph: Graph, proxy: Proxy, wrapper: Sequence[str] = ()
+) -> float:
+    """Like `download`, but with an existing module cache."""
+    with tempfile.TemporaryDirectory(dir=workspace.memory) as work:
         for file in ("go.mod", "go.sum"):
             shutil.copyfile(graph.directory / file, Path(work) / file)
         environ = workspace.environ(proxy, GOMODCACHE=str(cache))

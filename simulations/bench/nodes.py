@@ -97,14 +97,15 @@ def running_node(
     cores: frozenset[int] = frozenset(),
     peers: tuple[str, ...] | None = None,
     program: tuple[str, ...] = ("-m", "p2pmods"),
+    module_cache: Path | None = None,
     environ: Mapping[str, str] | None = None,
 ) -> Iterator[BenchNode]:
-    """Run a node with this upstream and no module cache. It gets GOPATH and similar settings from `go env`.
+    """Run a node with this upstream and module cache, if any. It gets GOPATH and similar settings from `go env`.
 
     If `peers` is None, the node has no mesh. Otherwise it joins a swarm through these addresses. `environ` has
     further environment variables, such as settings.
     """
-    settings = ["--data", str(data), "--listen", "127.0.0.1:0", "--module-cache", "off"]
+    settings = ["--data", str(data), "--listen", "127.0.0.1:0", "--module-cache", str(module_cache or "off")]
     settings += ["--no-mesh"] if peers is None else ["--mesh", "--no-mdns", "--peer-listen", "127.0.0.1:0"]
     for peer in peers or ():
         settings += ["--peer", peer]

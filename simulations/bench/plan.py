@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 
@@ -35,6 +35,7 @@ class BenchPlan:
     cache_sizes: tuple[int, ...] = (1_000, 10_000, 100_000)  # Cache sizes, in module versions.
     bucket_versions: int = 100_000  # Module versions in the large bucket.
     server_rounds: int = 3  # For `bucket` and `https`.
+    upgrade_rounds: int = 5
     far: tuple[Distance, ...] = (
         Distance(0, 500, rounds=5),
         Distance(20, 500, rounds=5),
@@ -42,6 +43,11 @@ class BenchPlan:
         Distance(100, 500, rounds=1),
         Distance(20, 50, rounds=1),
     )
+
+    def with_rounds(self, rounds: int) -> BenchPlan:
+        """Return this plan with another number of rounds for the benchmarks that run in network namespaces."""
+        far = tuple(replace(distance, rounds=min(rounds, distance.rounds)) for distance in self.far)
+        return replace(self, server_rounds=rounds, upgrade_rounds=rounds, far=far)
 
 
 FULL: Final = BenchPlan(
@@ -63,5 +69,6 @@ QUICK: Final = BenchPlan(
     cache_sizes=(1_000,),
     bucket_versions=1_000,
     server_rounds=1,
+    upgrade_rounds=1,
     far=(Distance(20, 500, rounds=1),),
 )

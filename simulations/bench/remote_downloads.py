@@ -92,7 +92,7 @@ def far_rows(workspace: Workspace, graphs: Sequence[Graph], proxy: Proxy, others
     """
     for name in TOOLS:
         build_tool(workspace, name)
-    copies = {graph.name: copy_upstream(workspace, graph, proxy, has_all_zips=bool(others)) for graph in graphs}
+    copies = {graph.name: copy_upstream(workspace, [graph], proxy, has_all_zips=bool(others)) for graph in graphs}
     modes: dict[str, _Mode] = {DIRECT: _direct, NODE: _through_node, RUN: _through_run}
     modes |= {proxy_name(command): partial(_through_other, command) for command in others}
     far = Proxy(URL, proxy.gosumdb)

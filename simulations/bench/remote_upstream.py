@@ -22,10 +22,10 @@ import trustme
 from simulations.bench.children import Child
 from simulations.bench.graphs import KNOWN_GRAPHS, Graph, fetch_graph
 from simulations.bench.workspace import ROOT, Proxy
-from simulations.lab.netns import UPSTREAM, Host, in_namespace, network_namespaces
+from simulations.lab.netns import COMMAND_TIMEOUT, UPSTREAM, Host, in_namespace, network_namespaces
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping, Sequence
 
     from simulations.bench.plan import Distance
     from simulations.bench.workspace import Workspace
@@ -49,27 +49,19 @@ class Mirror:
     proxy: Proxy
 
 
-def copy_upstream(workspace: Workspace, graph: Graph, proxy: Proxy, *, has_all_zips: bool) -> Path:
-    """Copy from `proxy` all files that the graph's go.sum lists, with their checksum database records and tiles.
+def copy_upstream(workspace: Workspace, graphs: Sequence[Graph], proxy: Proxy, *, has_all_zips: bool) -> Path:
+    """Copy from `proxy` all files that a graph's go.sum lists, with their checksum database records and tiles.
 
     With `has_all_zips`, this includes the zips of versions for which only the go.mod is listed, because some proxies
     fetch all files of a version.
 
     The `go` command does the download, since its module cache has the layout of a proxy. It queries the database only
-    for files that no go.sum lists, so it is not given the graph's go.sum.
+    for files that no go.sum lists, so it is not given the go.sum.
     """
     modules = Path(tempfile.mkdtemp(prefix="upstream-", dir=workspace.disk)) / "modules"
-    lines = [line.split() for line in (graph.directory / "go.sum").read_text().splitlines()]
-    names = {version: version.removesuffix("/go.mod") for _, version, _ in lines}
-    zips = {f"{path}@{names[version]}" for path, version, _ in lines if has_all_zips or version == names[version]}
-    with workspace.module_cache() as cache, tempfile.TemporaryDirectory(dir=workspace.memory) as work:
-        shutil.copyfile(graph.directory / "go.mod", Path(work) / "go.mod")
-        environ = workspace.environ(proxy, GOMODCACHE=str(cache))
-        for wanted in ([], sorted(zips)):
-            arguments = [str(workspace.go), "mod", "download", *wanted]
-            deadline = workspace.plan.download_deadline
-            with Child(arguments, directory=Path(work), environ=environ, deadline=deadline) as child:
-                child.finish()
+    with workspace.module_cache() as cache:
+        for graph in graphs:
+            _download_listed(workspace, graph, workspace.environ(proxy, GOMODCACHE=str(cache)), has_all_zips)
         shutil.move(cache / "cache" / "download", modules)
     for database in (modules / "sumdb").iterdir():
         (database / "supported").touch()
@@ -77,12 +69,25 @@ def copy_upstream(workspace: Workspace, graph: Graph, proxy: Proxy, *, has_all_z
     return modules
 
 
+def _download_listed(workspace: Workspace, graph: Graph, environ: Mapping[str, str], has_all_zips: bool) -> None:
+    lines = [line.split() for line in (graph.directory / "go.sum").read_text().splitlines()]
+    names = {version: version.removesuffix("/go.mod") for _, version, _ in lines}
+    zips = {f"{path}@{names[version]}" for path, version, _ in lines if has_all_zips or version == names[version]}
+    with tempfile.TemporaryDirectory(dir=workspace.memory) as work:
+        shutil.copyfile(graph.directory / "go.mod", Path(work) / "go.mod")
+        for wanted in ([], sorted(zips)):
+            arguments = [str(workspace.go), "mod", "download", *wanted]
+            deadline = workspace.plan.download_deadline
+            with Child(arguments, directory=Path(work), environ=environ, deadline=deadline) as child:
+                child.finish()
+
+
 def cached_mirror(workspace: Workspace, name: str, proxy: Proxy, cache: Path) -> Mirror:
     """Return the mirror of the project `name` in `cache`. It is downloaded from `proxy` only the first time."""
     directory = cache / f"{name}-mirror"
     if not directory.exists():
         graph = fetch_graph(workspace, name, proxy)
-        modules = copy_upstream(workspace, graph, proxy, has_all_zips=False)
+        modules = copy_upstream(workspace, [graph], proxy, has_all_zips=False)
         directory.parent.mkdir(parents=True, exist_ok=True)
         partial = Path(tempfile.mkdtemp(dir=directory.parent))
         shutil.move(graph.directory, partial / "source")
@@ -93,11 +98,13 @@ def cached_mirror(workspace: Workspace, name: str, proxy: Proxy, cache: Path) ->
 
 
 @contextmanager
-def far_upstream(workspace: Workspace, modules: Path, distance: Distance) -> Iterator[Workspace]:
+def far_upstream(
+    workspace: Workspace, modules: Path, distance: Distance, flags: Sequence[str] = ()
+) -> Iterator[Workspace]:
     """Within the block, let this thread and its children reach only URL, which serves `modules`.
 
     Yields a workspace whose children trust `certificate(workspace)`, which is valid for the upstream, FAR_BUCKET and
-    loopback.
+    loopback. `flags` are passed to `gomodserver`.
     """
     client, server = _host("near", _CLIENT), _host("far", UPSTREAM)
     authority, log = workspace.disk / "authority.pem", workspace.disk / _REQUEST_LOG
@@ -110,7 +117,7 @@ def far_upstream(workspace: Workspace, modules: Path, distance: Distance) -> Ite
     with (
         network_namespaces([client.namespace]),
         _link(workspace, client, server, distance),
-        running_tool(workspace, server, "gomodserver", *serving, "-log", str(log)),
+        running_tool(workspace, server, "gomodserver", *serving, "-log", str(log), *flags),
         in_namespace(client.namespace),
     ):
         yield replace(workspace, authority=authority)
@@ -132,6 +139,13 @@ def certificate(workspace: Workspace) -> Path:
 def upstream_requests(workspace: Workspace) -> Counter[str]:
     """Return how often the upstream of `far_upstream` has received each `GET PATH` and `PROBE PATH`."""
     return Counter((workspace.disk / _REQUEST_LOG).read_text().splitlines())
+
+
+def upstream_bytes() -> int:
+    """Return the bytes that the upstream of `far_upstream` has sent, including TLS, TCP and IP overhead."""
+    command = _host("far", UPSTREAM).command("cat", "/sys/class/net/eth0/statistics/tx_bytes")
+    with Child(command, directory=ROOT, environ=os.environ, deadline=COMMAND_TIMEOUT) as child:
+        return int(child.finish())
 
 
 @contextmanager

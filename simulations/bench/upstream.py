@@ -53,9 +53,13 @@ class Publisher:
         self.sums: list[str] = []
 
     def publish(self, module: ModuleVersion, mod: bytes, data: bytes) -> None:
+        self.upstream.add(module, data, mod=mod)
+        self.record(module, mod, data)
+
+    def record(self, module: ModuleVersion, mod: bytes, data: bytes) -> None:
+        """Add the module's hashes to the checksum database and to `sums`."""
         zip_h1 = check_module_zip(module, len(data), lambda offset, length: data[offset : offset + length]).h1
         mod_h1 = hash_go_mod(mod)
-        self.upstream.add(module, data, mod=mod)
         self.log.add(module, zip_h1, mod_h1)
         self.sums += [f"{module.path} {module.version} {zip_h1}", f"{module.path} {module.version}/go.mod {mod_h1}"]
 

@@ -1,10 +1,13 @@
 // Command gomodserver serves a directory in the layout of go's module cache as a module proxy with checksum database.
 //
-//	gomodserver -dir DIR -tls FILE.pem -listen HOST:PORT [-log FILE]
+//	gomodserver -dir DIR -tls FILE.pem -listen HOST:PORT [-log FILE] [-ignore-ranges] [-redirect]
 //
 // It serves HTTPS and offers HTTP/2, as public proxies do, and prints "ready" once it is listening. A tile is served at
 // any width up to the stored one, because the width that a client requests depends on its tree head. With -log,
 // it appends a line for each request to FILE: GET, or PROBE for a HEAD or a single byte, and the path.
+//
+// With -ignore-ranges, it answers a range request with the whole file. With -redirect, it redirects each request for a
+// zip to a second port, as a proxy with separate storage does.
 package main
 
 import (
@@ -12,6 +15,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -26,6 +30,8 @@ func main() {
 	pem := flag.String("tls", "", "file with key and certificate")
 	listen := flag.String("listen", "", "host:port")
 	logFile := flag.String("log", os.DevNull, "file for the requests")
+	ignoreRanges := flag.Bool("ignore-ranges", false, "ignore the Range header")
+	redirect := flag.Bool("redirect", false, "serve zips from a second port")
 	flag.Parse()
 	requests, err := os.OpenFile(*logFile, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
@@ -36,24 +42,39 @@ func main() {
 		log.Fatal(err)
 	}
 	config := &tls.Config{Certificates: []tls.Certificate{certificate}, NextProtos: []string{"h2", "http/1.1"}}
-	listener, err := tls.Listen("tcp", *listen, config)
-	if err != nil {
-		log.Fatal(err)
-	}
+	host, _, _ := net.SplitHostPort(*listen)
+	listener, storage := mustListen(*listen, config), mustListen(net.JoinHostPort(host, "0"), config)
 	fmt.Println("ready")
 	files := http.FileServer(http.Dir(*dir))
-	log.Fatal(http.Serve(listener, http.HandlerFunc(func(answer http.ResponseWriter, asked *http.Request) {
+	handler := http.HandlerFunc(func(answer http.ResponseWriter, asked *http.Request) {
 		kind := asked.Method
 		if kind == http.MethodHead || asked.Header.Get("Range") == "bytes=0-0" {
 			kind = "PROBE"
 		}
 		fmt.Fprintln(requests, kind, asked.URL.Path)
+		if *ignoreRanges {
+			asked.Header.Del("Range")
+		}
+		if *redirect && strings.HasSuffix(asked.URL.Path, ".zip") && asked.Host != storage.Addr().String() {
+			http.Redirect(answer, asked, "https://"+storage.Addr().String()+asked.RequestURI, http.StatusFound)
+			return
+		}
 		if tile, width, isPartial := strings.Cut(asked.URL.Path, ".p/"); isPartial {
 			servePartialTile(answer, asked, filepath.Join(*dir, filepath.Clean(tile)), width)
 			return
 		}
 		files.ServeHTTP(answer, asked)
-	})))
+	})
+	go http.Serve(storage, handler)
+	log.Fatal(http.Serve(listener, handler))
+}
+
+func mustListen(address string, config *tls.Config) net.Listener {
+	listener, err := tls.Listen("tcp", address, config)
+	if err != nil {
+		log.Fatal(err)
+	}
+	return listener
 }
 
 func servePartialTile(answer http.ResponseWriter, asked *http.Request, tile, width string) {

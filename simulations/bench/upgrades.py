@@ -1,0 +1,191 @@
+"""The `upgrade` benchmark: `go mod download` for a project's new release, on a machine that has the old one."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import tempfile
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+from typing import TYPE_CHECKING, Final
+
+from simulations.bench.children import BenchFailed
+from simulations.bench.graphs import download_into
+from simulations.bench.nodes import running_node
+from simulations.bench.plan import Distance
+from simulations.bench.remote_upstream import far_upstream, upstream_bytes, upstream_requests
+from simulations.bench.table import Row, Target
+from simulations.bench.workspace import Proxy
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from simulations.bench.nodes import BenchNode
+    from simulations.bench.upgrade_mirrors import Upgrade
+    from simulations.bench.workspace import Workspace
+
+# The ways to download.
+GO_ALONE: Final = "go alone"
+DELTAS: Final = "deltas"
+DELTAS_OFF: Final = "deltas off"
+
+SLOW: Final = Distance(50, 10, rounds=1)
+FAST: Final = Distance(50, 500, rounds=1)
+HUGE_LINK: Final = Distance(20, 100, rounds=1)
+_PREPARATION: Final = Distance(0, 5000, rounds=1)
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """A link, the way to download that deltas are compared with, and the flags of `gomodserver`."""
+
+    distance: Distance
+    baseline: str
+    flags: tuple[str, ...] = ()
+
+
+CASES: Final = {
+    "slow": Case(SLOW, GO_ALONE),
+    "fast": Case(FAST, DELTAS_OFF),
+    "slow-no-ranges": Case(SLOW, DELTAS_OFF, ("-ignore-ranges",)),
+    "fast-no-ranges": Case(FAST, DELTAS_OFF, ("-ignore-ranges",)),
+    "redirect": Case(SLOW, GO_ALONE, ("-redirect",)),
+}
+MEMORY_CASE: Final = "memory"
+# The targets against `go` alone, by upgrade. Against deltas off, every upgrade has the same target.
+BYTES_TARGETS: Final = {"caddy": Target("≤", 0.30), "restic": Target("≤", 0.58)}
+TIME_TARGETS: Final = {"caddy": Target("≤", 0.35)}
+OVERHEAD_TARGET: Final = Target("≤", 1.05)
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """One download: its time, the upstream's bytes and zip requests, and the node's peak memory in bytes."""
+
+    seconds: float
+    sent: int
+    zip_requests: int
+    peak: int
+
+
+def upgrade_rows(workspace: Workspace, upgrade: Upgrade, cases: Sequence[str]) -> list[Row]:
+    """Measure the time and the upstream's bytes in each of these CASES."""
+    rows = []
+    with _machine_with_old_release(workspace, upgrade) as machine:
+        for name in cases:
+            case = CASES[name]
+            samples: dict[str, list[Sample]] = {DELTAS: [], case.baseline: []}
+            for number in range(workspace.plan.upgrade_rounds):
+                for mode in sorted(samples, reverse=number % 2 == 1):
+                    samples[mode].append(machine.measure(mode, case.distance, case.flags))
+            rows += case_rows(upgrade.name, name, samples[DELTAS], samples[case.baseline])
+    return rows
+
+
+def case_rows(upgrade: str, case: str, deltas: Sequence[Sample], baseline: Sequence[Sample]) -> list[Row]:
+    """Return the rows for the time and for the upstream's bytes."""
+    is_direct = CASES[case].baseline == GO_ALONE
+    targets = (TIME_TARGETS.get(upgrade), BYTES_TARGETS.get(upgrade)) if is_direct else (OVERHEAD_TARGET, None)
+    seconds = [tuple(sample.seconds for sample in samples) for samples in (deltas, baseline)]
+    sent = [tuple(sample.sent for sample in samples) for samples in (deltas, baseline)]
+    requests = " / ".join(
+        f"{median(sample.zip_requests for sample in samples):.0f}" for samples in (deltas, baseline)
+    )
+    name = f"{upgrade}, {case} / {CASES[case].baseline}"
+    return [
+        Row(f"{name}: time", "s", seconds[0], seconds[1], targets[0]),
+        Row(f"{name}: bytes", "MB", sent[0], sent[1], targets[1], (f"{requests} zip requests",)),
+    ]
+
+
+def memory_rows(workspace: Workspace, upgrade: Upgrade) -> list[Row]:
+    """Measure the node's peak memory while it builds, checks and serves a huge zip."""
+    with _machine_with_old_release(workspace, upgrade) as machine:
+        samples = [machine.measure(DELTAS, HUGE_LINK) for _ in range(workspace.plan.upgrade_rounds)]
+    sent = max(sample.sent for sample in samples) / 1e6
+    if sent > workspace.plan.huge_mb / 2:
+        raise BenchFailed(f"the node did not use a delta: the upstream sent {sent:.0f} MB")
+    notes = (f"peak RSS; the upstream sent {sent:.0f} MB",)
+    peaks = tuple(sample.peak for sample in samples)
+    return [Row(f"memory, delta of a {upgrade.name}", "MB", peaks, (), Target("≤", 130e6), notes)]
+
+
+class Snapshot:
+    """The state of a module cache or a data directory, which `restore` brings back.
+
+    Module files never change, so they stay in place. Copying them would be slow, and a copy or a hard link changes a
+    file's fingerprint, which would make the node verify it again.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._paths = set(self._walk())
+        self._contents = {
+            path: path.read_bytes() for path in self._paths if path.is_file() and "@v" not in path.parts
+        }
+
+    def restore(self) -> None:
+        for path in sorted(set(self._walk()) - self._paths, reverse=True):
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
+        for path, content in self._contents.items():
+            if not path.exists() or path.read_bytes() != content:
+                path.write_bytes(content)
+
+    def _walk(self) -> Iterator[Path]:
+        for parent, directories, files in os.walk(self._directory):
+            yield from (Path(parent, name) for name in directories + files)
+            directories[:] = [name for name in directories if "@" not in name[1:]]  # Skip extracted modules.
+
+
+@dataclass(frozen=True, slots=True)
+class _Machine:
+    """Go's module cache and a node's data directory."""
+
+    workspace: Workspace
+    upgrade: Upgrade
+    cache: Path
+    data: Path
+
+    def measure(self, mode: str, distance: Distance, flags: Sequence[str] = ()) -> Sample:
+        """Download the new release, and then undo that."""
+        mirror, snapshots = self.upgrade.mirror, (Snapshot(self.cache), Snapshot(self.data))
+        with far_upstream(self.workspace, mirror.modules, distance, flags) as remote, ExitStack() as stack:
+            node = None if mode == GO_ALONE else stack.enter_context(self.node(remote, mode))
+            proxy = Proxy(node.url, mirror.proxy.gosumdb) if node else mirror.proxy
+            seconds = download_into(self.cache, remote, mirror.graph, proxy)
+            if node:
+                node.wait_proven(remote.plan.proof_deadline)  # Deferred checksum lookups count as bytes.
+            usage = node.usage() if node else None
+            zips = [line for line in upstream_requests(remote).elements() if line.endswith(".zip")]
+            sample = Sample(seconds, upstream_bytes(), len(zips), usage.peak if usage else 0)
+        for snapshot in snapshots:
+            snapshot.restore()
+        where = " ".join([f"{self.upgrade.name}, {distance.mbit} Mbit/s", *flags])
+        print(f"bench: {where}, {mode}: {seconds:.2f} s, {sample.sent / 1e6:.2f} MB", file=sys.stderr, flush=True)
+        return sample
+
+    @contextmanager
+    def node(self, remote: Workspace, mode: str) -> Iterator[BenchNode]:
+        """Start a node, which has not measured the link yet, and wait for its first scan of the cache."""
+        settings = {"P2PMODS_DELTA_DOWNLOADS": "false"} if mode == DELTAS_OFF else {}
+        proxy = self.upgrade.mirror.proxy
+        with running_node(remote, self.data, proxy, module_cache=self.cache, environ=settings) as node:
+            node.wait_proven(remote.plan.proof_deadline)
+            yield node
+
+
+@contextmanager
+def _machine_with_old_release(workspace: Workspace, upgrade: Upgrade) -> Iterator[_Machine]:
+    """Yield a machine on which `go` has downloaded the old release through a node."""
+    with workspace.module_cache() as cache, tempfile.TemporaryDirectory(dir=workspace.disk) as data:
+        machine, mirror = _Machine(workspace, upgrade, cache, Path(data)), upgrade.mirror
+        with far_upstream(workspace, mirror.modules, _PREPARATION) as remote, machine.node(remote, DELTAS) as node:
+            download_into(cache, remote, upgrade.old, Proxy(node.url, mirror.proxy.gosumdb))
+            node.wait_proven(remote.plan.proof_deadline)
+        yield machine
