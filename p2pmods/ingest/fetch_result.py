@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from p2pmods.gomod.module import FileKey
-    from p2pmods.trust.evidence import SourceKind
+    from p2pmods.trust.evidence import Delta, SourceKind
 
 MAX_ERROR_LINES: Final = 8  # Lines of a text/plain error that the `go` command prints (see cmd/go/internal/web).
 MAX_ERROR_BYTES: Final = 640  # Approximate number of bytes of such an error that the `go` command prints.
@@ -44,6 +44,8 @@ class FetchResult:
     open: Callable[[], int] | None
     # Node ID of the peer that sent the file, if any.
     provider: str = ""
+    # Set if the zip came by delta download. It applies to this request only if `source` is the upstream.
+    delta: Delta | None = None
 
 
 class FailureVerdict(StrEnum):

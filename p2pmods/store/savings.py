@@ -17,19 +17,23 @@ from p2pmods.util.bounded_dict import BoundedDict
 if TYPE_CHECKING:
     from p2pmods.gomod.module import FileKey
     from p2pmods.store.index.counters import TrafficCounters
+    from p2pmods.trust.evidence import Delta
 
 MAX_UNDELIVERED: Final = 20_000  # files from `p2pmods get` that are remembered until a build requests them
+MAX_COUNTED_DELTAS: Final = 1_000  # delta downloads that are remembered, so that clients that share one count once
 _PEERS: Final = "saved-peers"
 _CACHE: Final = "saved-cache"
+_DELTAS: Final = "saved-deltas"
 _CACHES: Final = (SourceKind.STORE, SourceKind.MODULE_CACHE)
 
 
 @dataclass(frozen=True, slots=True)
 class DailySavings:
-    """The files from `peers` and from the `cache` on one day."""
+    """The files from `peers` and from the `cache` on one day, and the bytes that `deltas` did not download."""
 
     peers: FileTraffic = field(default_factory=FileTraffic)
     cache: FileTraffic = field(default_factory=FileTraffic)
+    deltas: FileTraffic = field(default_factory=FileTraffic)
 
 
 class Savings:
@@ -38,9 +42,12 @@ class Savings:
     def __init__(self, counters: TrafficCounters) -> None:
         self._counters = counters
         self._undelivered: BoundedDict[FileKey, bool] = BoundedDict(MAX_UNDELIVERED)
+        self._counted_deltas: BoundedDict[FileKey, Delta] = BoundedDict(MAX_COUNTED_DELTAS)
 
-    def count_file(self, key: FileKey, source: SourceKind, size: int, *, in_advance: bool = False) -> None:
-        """Count a file that a build would otherwise have downloaded, if it came from a peer or the cache.
+    def count_file(
+        self, key: FileKey, source: SourceKind, size: int, delta: Delta | None = None, *, in_advance: bool = False
+    ) -> None:
+        """Count a file that a build would otherwise have downloaded, if it came from a peer, the cache or a delta.
 
         `in_advance` means that `p2pmods get` requested it. That download and the first build that uses the file
         replace a single download by `go`, so they count once.
@@ -49,6 +56,9 @@ class Savings:
             return  # The node may have made it up, or received it with another file.
         if source is SourceKind.PEER:
             self._counters.add(_PEERS, 1, size)
+        elif source is SourceKind.UPSTREAM and delta is not None and self._counted_deltas.get(key) is not delta:
+            self._counted_deltas[key] = delta
+            self._counters.add(_DELTAS, 1, delta.saved)
         if source not in _CACHES:
             if in_advance:
                 self._undelivered[key] = True
@@ -57,4 +67,8 @@ class Savings:
 
     def today(self) -> DailySavings:
         """Return the savings since midnight, local time."""
-        return DailySavings(self._counters.today(_PEERS), self._counters.today(_CACHE))
+        return DailySavings(*map(self._counters.today, (_PEERS, _CACHE, _DELTAS)))
+
+    def deltas(self, *, since_start: bool) -> FileTraffic:
+        """Return the number of delta downloads and the bytes that they saved, in this run or in all runs."""
+        return (self._counters.since_start() if since_start else self._counters.total()).get(_DELTAS, FileTraffic())

@@ -168,7 +168,10 @@ def is_proven(evidence: tuple[Evidence, ...]) -> bool:
 
 def source_to_json(source: Source) -> SourceReport:
     """Return `source` in the form used by the audit log and evidence files."""
-    return {"kind": source.kind.value, "id": source.id, "at": source.at}
+    report: SourceReport = {"kind": source.kind.value, "id": source.id, "at": source.at}
+    if source.delta is not None:
+        report["delta"] = {"base": source.delta.base, "saved": source.delta.saved}
+    return report
 
 
 def source_report(source: Source) -> SourceReport:
@@ -178,7 +181,8 @@ def source_report(source: Source) -> SourceReport:
 
 def source_from_json(data: dict[str, Any]) -> Source:
     """Decode the output of `source_to_json`. Raises KeyError, TypeError or ValueError."""
-    return Source(SourceKind(data["kind"]), str(data["id"]), float(data["at"]))
+    delta = Delta(str(data["delta"]["base"]), int(data["delta"]["saved"])) if "delta" in data else None
+    return Source(SourceKind(data["kind"]), str(data["id"]), float(data["at"]), delta)
 
 
 def evidence_to_json(item: Evidence) -> EvidenceReport:

@@ -67,6 +67,16 @@ CREATE_VERDICTS_TABLE: Final = """CREATE TABLE IF NOT EXISTS verdicts (
         path TEXT NOT NULL, version TEXT NOT NULL, upstream TEXT NOT NULL, at REAL NOT NULL,
         PRIMARY KEY (path, version)
     ) WITHOUT ROWID"""
+# The zips that came by delta download. The table is created with its first row. It is separate because older releases
+# would reject a row of `files` whose seal covers more columns. The trigger also cleans up when such a release evicts.
+CREATE_DELTAS_TABLE: Final = (
+    """CREATE TABLE IF NOT EXISTS deltas (
+        path TEXT NOT NULL, version TEXT NOT NULL, at REAL NOT NULL, base TEXT NOT NULL, saved INTEGER NOT NULL,
+        PRIMARY KEY (path, version)
+    ) WITHOUT ROWID""",
+    """CREATE TRIGGER IF NOT EXISTS forget_delta AFTER DELETE ON files WHEN old.kind = 'zip' AND old.place = 0
+        BEGIN DELETE FROM deltas WHERE path = old.path AND version = old.version; END""",
+)
 SCHEMA: Final = (
     f"""CREATE TABLE files (
         {", ".join(f"{name} {kind}" for name, (kind, _) in FILE_COLUMNS.items())},

@@ -6,9 +6,9 @@ import itertools
 from typing import TYPE_CHECKING, Any, Final
 
 from p2pmods.gomod.module import FileKey, FileKind, ModuleVersion
-from p2pmods.store.index.database import CorruptIndex, Database, Row, decoding, row_checksum
+from p2pmods.store.index.database import CREATE_DELTAS_TABLE, CorruptIndex, Database, Row, decoding, row_checksum
 from p2pmods.store.types import FILE_COLUMNS, StoredFile, StoredZip, Usage
-from p2pmods.trust.evidence import SourceKind
+from p2pmods.trust.evidence import Delta, SourceKind
 
 if TYPE_CHECKING:
     import sqlite3
@@ -56,6 +56,11 @@ _WHERE_KEY: Final = " WHERE path = ? AND version = ? AND kind = ?"
 def put_row(connection: sqlite3.Connection, stored: StoredFile) -> None:
     """Insert or replace the row for `stored`. Call this inside a `Database.write` transaction."""
     connection.execute(_UPSERT, _encode_row(stored))
+    if (delta := stored.source.delta) is not None:
+        for statement in CREATE_DELTAS_TABLE:
+            connection.execute(statement)
+        values = (stored.key.module.path, stored.key.module.version, stored.source.at, delta.base, delta.saved)
+        connection.execute("INSERT OR REPLACE INTO deltas VALUES (?, ?, ?, ?, ?)", values)
 
 
 def _encode_row(stored: StoredFile) -> Row:
@@ -96,6 +101,15 @@ class FileRows:
             return None if row is None else self._decode_row(row, key)
 
         return self._database.query(query)
+
+    def delta(self, stored: StoredFile) -> Delta | None:
+        """Return how a zip was built, if it came by delta download. To keep lookups quick, `get` leaves this out."""
+        read, module = self._database.read, stored.key.module
+        if stored.key.kind is not FileKind.ZIP or not read("SELECT 1 FROM sqlite_master WHERE name = 'deltas'"):
+            return None
+        sql = "SELECT base, CAST(saved AS INTEGER) FROM deltas WHERE path = ? AND version = ? AND at = ?"
+        rows = read(sql, (module.path, module.version, stored.source.at))
+        return next((Delta(str(base), saved) for base, saved in rows), None)
 
     def filter_stored(self, keys: Sequence[FileKey]) -> set[FileKey]:
         """Return the keys that are in the store, excluding synthesized files."""
