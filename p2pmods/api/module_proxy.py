@@ -232,7 +232,7 @@ class ModuleProxyApi:
 
     def _count_saving(self, result: FetchResult, session: Session | None) -> None:
         in_advance = session is not None and session.is_in_advance
-        self._store.savings.count_file(result.key, result.source, result.size, in_advance=in_advance)
+        self._store.savings.count_file(result.key, result.source, result.size, result.delta, in_advance=in_advance)
 
     def _pin(self, result: FetchResult, pin: Pin) -> None:
         """Record the go.sum as evidence for the stored file, provided that it is the file that was served."""

@@ -159,7 +159,7 @@ class Fetcher:
         self._failures = failures
         self._prefetching: set[FileKey] = set()  # fetches in flight that began without a waiting client
         # The source and provider of each prefetched file that no client has requested yet.
-        self._prefetch_sources: BoundedDict[FileKey, tuple[SourceKind, str]] = BoundedDict(MAX_PREFETCH_SOURCES)
+        self._prefetch_sources: BoundedDict[FileKey, FetchResult] = BoundedDict(MAX_PREFETCH_SOURCES)
         self._singleflight: ModuleSingleflight[FetchResult] = ModuleSingleflight(
             sources.nursery, (FetchFailed, StoreError)
         )
@@ -213,8 +213,8 @@ class Fetcher:
             # We joined a prefetch that was already running. It ran at low priority among many others, so its failure
             # says little. Retry once, now that a client is waiting.
             result = await self._get(key, cached_only=cached_only, h1=h1)
-        if has_waiting_client() and (prefetched_from := self._prefetch_sources.pop(key, None)) is not None:
-            result = replace(result, source=prefetched_from[0], provider=prefetched_from[1])
+        if has_waiting_client() and (prefetched := self._prefetch_sources.pop(key, None)) is not None:
+            result = replace(result, source=prefetched.source, provider=prefetched.provider, delta=prefetched.delta)
         if h1 is None or result.h1 in (None, h1) or result.proven:
             return result
         flight_key = "named", key, cached_only, h1
@@ -319,7 +319,7 @@ class Fetcher:
         finally:
             self._prefetching.discard(key)
         if not has_waiting_client():
-            self._prefetch_sources[key] = result.source, result.provider
+            self._prefetch_sources[key] = replace(result, body=None, open=None)  # Do not keep the file open.
         return result
 
     async def _search_remote(self, key: FileKey, search: Search) -> FetchResult:

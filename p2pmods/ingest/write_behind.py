@@ -288,5 +288,5 @@ def result_from(verified: VerifiedFile, content: Content) -> FetchResult:
         case Path():
             opener = partial(open_file, content, os.O_RDONLY)
     provider = verified.source.id if source is SourceKind.PEER else ""
-    size, sha256, h1 = checked.size, checked.sha256, checked.h1
-    return FetchResult(checked.key, source, size, sha256, h1, verified.proven, True, body, opener, provider)
+    size, sha256, h1, delta = checked.size, checked.sha256, checked.h1, verified.source.delta
+    return FetchResult(checked.key, source, size, sha256, h1, verified.proven, True, body, opener, provider, delta)

@@ -109,6 +109,8 @@ class StoreStatistics:
     disk_error: str | None = None
     traffic_today: Mapping[str, FileTraffic] = field(default_factory=_no_traffic)
     saved_today: DailySavings = field(default_factory=DailySavings)
+    deltas: FileTraffic = field(default_factory=FileTraffic)  # the delta downloads and the bytes that they saved
+    deltas_since_start: FileTraffic = field(default_factory=FileTraffic)
 
 
 class Store:
@@ -143,6 +145,7 @@ class Store:
         self._limiter = trio.CapacityLimiter(core.limits.max_verify_threads)
         self.pinned = PinnedFiles(core.layout, core.side_tables, core.limits.max_pinned_bytes)
         self.savings = Savings(core.counters)
+        self.delta_of = core.rows.delta
         self.manifests = ManifestFiles(core.layout)
         self._logged_refusals: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
         self._logged_uploads: BoundedDict[tuple[FileKey, str], None] = BoundedDict(_MAX_LOGGED_EVENTS)
@@ -752,6 +755,8 @@ class Store:
             disk_error=core.disk_error or self.low_space_message(),
             traffic_today={name: core.counters.today(name) for name in _SOURCES},
             saved_today=self.savings.today(),
+            deltas=self.savings.deltas(since_start=False),
+            deltas_since_start=self.savings.deltas(since_start=True),
         )
 
     def module_cache_usage(self) -> Usage:
