@@ -141,6 +141,7 @@ class SessionRegistry:
         self._setup = setup
         self._sessions: dict[str, Access] = {}
         self._running: set[Session] = set()
+        self._added = trio.lowlevel.ParkingLot()
         self._strict = Access(strict=True)
         self.own_token = "run-" + secrets.token_urlsafe(16)
         self._fixed = {self.own_token: self._strict}
@@ -161,6 +162,7 @@ class SessionRegistry:
     def add(self, session: Session) -> None:
         """Register a session as running, until its command ends."""
         self._running.add(session)
+        self._added.unpark_all()
 
     def private(self) -> list[PrivateLists]:
         """Return the private patterns of all running commands. Thread-safe."""
@@ -170,6 +172,8 @@ class SessionRegistry:
         """End the sessions of commands that have exited or gone idle, until canceled."""
         task_status.started()
         while True:
+            if not self._running:
+                await self._added.park()
             await trio.sleep(self._limits.session_poll_interval)
             await self.end_finished()
             self._end_abandoned()

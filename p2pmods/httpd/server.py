@@ -113,6 +113,7 @@ class Server:
         self._connections: dict[Connection, str] = {}  # each with its client's host, oldest first
         self._stopped = trio.Event()
         self._all_closed = trio.lowlevel.ParkingLot()
+        self._first_opened = trio.lowlevel.ParkingLot()
         self._accepted = self._rejected = 0
 
     def statistics(self) -> ServerStatistics:
@@ -210,6 +211,8 @@ class Server:
 
     async def _watch_deadlines(self) -> None:
         while True:
+            if not self._connections:
+                await self._first_opened.park()
             now = self._context.clock = trio.current_time()
             for connection in self._connections:
                 with error_boundary("an HTTP connection", self._context.report_error):
@@ -269,6 +272,9 @@ class Server:
             await reject_connection(sock, self._context)
 
     def _start_connection(self, nursery: Tasks, sock: socket.socket, host: str, *, is_reserved: bool = False) -> None:
+        if not self._connections:  # The clock stands still while there is no deadline to watch.
+            self._context.clock = trio.current_time()
+            self._first_opened.unpark_all()
         try:
             connection = Connection(self._context, sock, host, is_reserved=is_reserved)
         except Exception as error:  # running out of memory for one connection must not end the others
