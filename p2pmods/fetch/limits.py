@@ -39,6 +39,18 @@ class SearchLimits:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class DeltaLimits:
+    """The limits of delta downloads, and the constants with which the node estimates whether one pays."""
+
+    max_ranges: int = 64  # Range requests for the changed files of one zip.
+    # The bounds of the wait for the checksum database if go.sum lacks the hash. Between them, it is the time to gain.
+    hash_timeout: tuple[float, float] = (0.25, 3.0)
+    expected_reuse: float = 0.6  # The share of a zip that is assumed to be unchanged before its directory is known.
+    request_cost: float = 0.002  # The time that a request costs besides its round trip: processing and headers.
+    splice_rate: float = 200e6  # Bytes per second for the extra work on a zip: copying, and the stricter inflater.
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class PolicyLimits:
     """How long a zip waits for the upstream's verdict, and how many withdrawal reports from peers cause a probe."""
 

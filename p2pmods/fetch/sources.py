@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from p2pmods.concurrency.supervision import Tasks
     from p2pmods.fetch.bucket_modules import BucketModules
     from p2pmods.fetch.bucket_private_modules import BucketPrivateModules
+    from p2pmods.fetch.delta import Deltas
     from p2pmods.fetch.limits import SearchLimits
     from p2pmods.fetch.peers.client import PeerFetcher
     from p2pmods.fetch.peers.metadata_for_peers import PeerMetadataCache
@@ -81,6 +82,7 @@ class Sources:
     peers: Peers | None  # None if the settings turn off all meshes
     bucket: BucketModules | None = None
     private_bucket: BucketPrivateModules | None = None  # None without `bucket_private`
+    deltas: Deltas | None = None  # None without `delta_downloads`
     prover: Prover
     ingester: Ingester
     write_behind: WriteBehind
@@ -432,14 +434,24 @@ class Search:
             raise
 
     async def _download_zip(self, h1: str | None, spool: Spool, incoming: IncomingFile | None) -> FetchResult:
+        deltas, ingester = self._sources.deltas, self._sources.ingester
+        delta = None if deltas is None else deltas.prepare(self._key, self._h1, spool, incoming)
+
         async def accept(source: Source) -> FetchResult:
+            if delta is not None and (checked := delta.checked) is not None:
+                delta.checked = None  # If it is rejected, the next GOPROXY entry delivers other bytes.
+                return await ingester.ingest_checked(
+                    checked, spool.content(), replace(source, delta=delta.savings), h1
+                )
             if incoming is not None:
                 incoming.finish()
-            return await self._sources.ingester.ingest_zip(self._key, spool.content(), source, h1)
+            return await ingester.ingest_zip(self._key, spool.content(), source, h1)
 
         try:
             sink, listener = incoming or spool, incoming or NULL_LISTENER
-            return await self._sources.upstream.fetch_file(self._key, sink, accept, listener=listener)
+            return await self._sources.upstream.fetch_file(
+                self._key, sink, accept, listener=listener, by_ranges=None if delta is None else delta.run
+            )
         except BaseException as error:
             spool.discard()
             if isinstance(error, StoreError):

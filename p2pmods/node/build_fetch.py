@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from p2pmods.fetch.bucket_modules import BucketModules
 from p2pmods.fetch.bucket_private_modules import BucketPrivateModules
 from p2pmods.fetch.cache_contents import LocalFiles
+from p2pmods.fetch.delta import Deltas
 from p2pmods.fetch.fetcher import Fetcher
 from p2pmods.fetch.peers.client import PeerFetcher
 from p2pmods.fetch.peers.metadata_for_peers import PeerMetadataCache
@@ -80,6 +81,10 @@ def build_fetch(
         private_bucket = BucketPrivateModules(
             bucket, ingest.ingester, ingest.manifests, core.signers, is_private=is_private, limits=limits.search
         )
+    deltas = None
+    if config.delta_downloads:
+        caches = [store.modules, *([] if ingest.module_cache is None else [ingest.module_cache.download])]
+        deltas = Deltas(caches=caches, prover=ingest.prover, ingester=ingest.ingester, limits=limits.delta)
     sources = Sources(
         store=store,
         module_cache=ingest.module_cache,
@@ -87,6 +92,7 @@ def build_fetch(
         peers=_build_peers(context, core, upstream, sumdb, ingest),
         bucket=bucket_modules,
         private_bucket=private_bucket,
+        deltas=deltas,
         prover=ingest.prover,
         ingester=ingest.ingester,
         write_behind=ingest.write_behind,

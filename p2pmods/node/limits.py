@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from p2pmods.api.limits import ApiLimits
 from p2pmods.bucket.limits import BucketLimits
 from p2pmods.buildcache.limits import BuildCacheLimits
-from p2pmods.fetch.limits import PolicyLimits, SearchLimits
+from p2pmods.fetch.limits import DeltaLimits, PolicyLimits, SearchLimits
 from p2pmods.ingest.limits import CommitLimits, PeerFetchLimits, ProofLimits
 from p2pmods.maintenance.limits import MaintenanceLimits
 from p2pmods.mesh.limits import MeshLimits
@@ -24,6 +24,7 @@ class NodeLimits:
     api: ApiLimits = field(default_factory=ApiLimits)
     store: StoreLimits = field(default_factory=StoreLimits)
     search: SearchLimits = field(default_factory=SearchLimits)
+    delta: DeltaLimits = field(default_factory=DeltaLimits)
     policy: PolicyLimits = field(default_factory=PolicyLimits)
     proofs: ProofLimits = field(default_factory=ProofLimits)
     sumdb: SumdbLimits = field(default_factory=SumdbLimits)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 SumdbHandler = Callable[[str], tuple[int, bytes]]
 
 _MAX_HEAD: Final = 16 << 10
-_RANGE: Final = re.compile(r"bytes=([0-9]+)-([0-9]*)")
+_RANGE: Final = re.compile(r"bytes=([0-9]+)-([0-9]*)|bytes=-([0-9]+)")
 FIRST_BYTE: Final = "bytes=0-0"
 
 
@@ -177,7 +177,7 @@ def _ranged(headers: Mapping[str, str], body: bytes) -> FakeResponse:
     match = _RANGE.fullmatch(headers.get("range", ""))
     if match is None or headers.get("if-range", etag) != etag:
         return response
-    start = int(match[1])
+    start = int(match[1]) if match[1] else max(len(body) - int(match[3]), 0)
     if start >= len(body):
         return text_response(416, "range not satisfiable")
     end = min(int(match[2] or len(body)), len(body) - 1)

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from p2pmods.upstream.net.circuit_breaker import HostReachability
     from p2pmods.upstream.proxy.client import ProxyClient
     from p2pmods.upstream.proxy.hosts import HostStatistics
+    from p2pmods.upstream.proxy.ranges import RemoteZip
     from p2pmods.upstream.vcs.client import VersionControl
 
 _VCS: Final = "version control"
@@ -107,20 +108,28 @@ class Upstream:
         *,
         anonymous: bool = False,
         listener: TransferListener = NULL_LISTENER,
+        by_ranges: Callable[[RemoteZip], Awaitable[bool]] | None = None,
     ) -> T:
         """Download one immutable file into an empty sink, and return the result of `accept`. Raises UpstreamFailed.
 
         If `accept` raises a SourceError, for example on a checksum mismatch, that counts as a failure of the entry
         that delivered the file. Set `anonymous` when downloading on behalf of a peer: the request then goes only to
         proxies that anyone may use, without the user's credentials. `listener` receives the progress of transfers
-        from a proxy.
+        from a proxy. `by_ranges` is tried before each plain download from a proxy, and returns whether it has put the
+        zip into the sink.
         """
 
         async def from_proxy(step: ProxyStep) -> T:
             sink.restart()
             client_env = None if anonymous else client_env_for(key.module.path)
-            kind = RESOURCE_KINDS[key.kind]
-            await self._fetch(step, key.url_path, kind, sink, listener, anonymous=anonymous, client_env=client_env)
+            kind, path = RESOURCE_KINDS[key.kind], key.url_path
+            if by_ranges is not None and step.url is not None and not step.url.startswith("file:"):
+                remote = self._client.remote_zip(
+                    step.url, path, sink, listener, has_fallback=self._has_fallback(step), client_env=client_env
+                )
+                if await by_ranges(remote):
+                    return await _run_accept(accept, self._source(step))
+            await self._fetch(step, path, kind, sink, listener, anonymous=anonymous, client_env=client_env)
             return await _run_accept(accept, self._source(step))
 
         async def from_vcs(vcs: VersionControl) -> T:
@@ -298,6 +307,10 @@ class Upstream:
         result = await fetch(self._vcs)
         return result, self._source(None)
 
+    def _has_fallback(self, step: ProxyStep) -> bool:
+        """Return whether another entry is tried after any failure of `step`."""
+        return step.fall_through_any and step is not self._steps[-1]
+
     def _source(self, step: ProxyStep | None) -> Source:
         """Return the `Source` of a file that just arrived from `step`, or from version control if `step` is None."""
         if step is None:
@@ -330,7 +343,6 @@ class Upstream:
     ) -> None:
         assert step.url is not None
         if not step.url.startswith("file:"):
-            has_next = step.fall_through_any and step is not self._steps[-1]
             try:
                 await self._client.fetch(
                     step.url,
@@ -339,7 +351,7 @@ class Upstream:
                     sink,
                     listener,
                     anonymous=anonymous,
-                    has_fallback=has_next,
+                    has_fallback=self._has_fallback(step),
                     client_env=client_env,
                 )
             except UpstreamRefused as error:

@@ -48,6 +48,7 @@ from p2pmods.upstream.proxy.goauth import GoAuth, Headers
 from p2pmods.upstream.proxy.host_liveness import HostChecker, unresponsive_error
 from p2pmods.upstream.proxy.hosts import HostStatistics, UpstreamHost
 from p2pmods.upstream.proxy.pool import ConnectionPool, proxy_authorization
+from p2pmods.upstream.proxy.ranges import RemoteZip
 from p2pmods.upstream.proxy.response_classification import (
     MAX_ERROR_BODY,
     REDIRECTS,
@@ -206,6 +207,23 @@ class ProxyClient:
         await self._request(
             base, path, kind, transfer, anonymous=anonymous, has_fallback=has_fallback, client_env=client_env
         )
+
+    def remote_zip(
+        self,
+        base: str,
+        path: str,
+        sink: Sink,
+        listener: TransferListener,
+        *,
+        has_fallback: bool,
+        client_env: ClientEnvironment | None,
+    ) -> RemoteZip:
+        """Return a reader for ranges of the zip at `path`. The arguments are those of `fetch`."""
+        url, kind = parse_request_url(base, path, {}), ResourceKind.ZIP
+        send = partial(
+            self._request, base, path, kind, anonymous=False, has_fallback=has_fallback, client_env=client_env
+        )
+        return RemoteZip(self._host(url.authority), send, Transfer(url.name, kind, sink, listener))
 
     async def probe_zip(
         self, base: str, path: str, method: bytes, client_env: ClientEnvironment | None
@@ -431,6 +449,10 @@ class ProxyClient:
             raise Retryable(UpstreamUnavailable(request.url.name, f"connection lost: {_describe(error)}")) from error
 
     async def _exchange_with_auth(self, request: UpstreamRequest) -> None:
+        shortcut, request.transfer.shortcut = request.transfer.shortcut, None
+        if shortcut is not None:
+            with suppress(UpstreamFailed):  # A signed URL expires, and the proxy then issues a new one.
+                return await self._exchange(request, shortcut)
         try:
             await self._exchange(request)
         except UpstreamFailed:
@@ -458,9 +480,9 @@ class ProxyClient:
         request.url = replace(request.url, credentials=credentials)
         return True
 
-    async def _exchange(self, request: UpstreamRequest) -> None:
-        """Send the request, follow redirects, and receive the final response."""
-        url, request.head = request.url, None
+    async def _exchange(self, request: UpstreamRequest, shortcut: RequestUrl | None = None) -> None:
+        """Send the request, to `shortcut` if given, follow redirects, and receive the final response."""
+        url, request.head = shortcut or request.url, None
         servers: list[str] = []
         is_public = request.is_public
         for _ in range(self.limits.max_redirects + 1):
@@ -472,6 +494,7 @@ class ProxyClient:
                 request.redirect_target = None if url is request.url else url.target
                 if head.status not in REDIRECTS:
                     request.servers = servers if is_public else None
+                    request.transfer.redirect = None if url is request.url else url
                     await self._receive_body(request, head, connection)
                     return
                 with self._deadline(request, self.limits.read_timeout):
@@ -527,8 +550,10 @@ class ProxyClient:
         data = request.encode(url, self._pool.forwarding_proxy_for(url))
         watchdog = self._watchdog(request, url)
         acquired = await self._pool.acquire(url, watchdog)
+        sent_at = trio.current_time()
         with self._deadline(request, self.limits.response_timeout):
             connection, request.head = await self._pool.send_request(acquired, url, data, watchdog, request.host)
+        request.host.link.record_response(trio.current_time() - sent_at, is_busy=self._active_bodies > 0)
         request.is_logged = False
         request.host.record_date(request.head.headers, at=self._clock())
         if request.head.status not in THROTTLING_STATUSES:
@@ -540,16 +565,22 @@ class ProxyClient:
     ) -> None:
         if head.status not in (200, 206):
             await self._raise_error_status(request, head, connection)
+        request.transfer = request.transfer.for_response(head)
         request.transfer.begin(head)
         request.transfer.on_servers(request.servers)
         rate_check = MinRateCheck(self.limits, now=trio.current_time())
         self._active_bodies += 1
         request.host.concurrency.bodies += 1
+        last_chunk_at = None  # The first chunk comes with the head, so it says nothing about the bandwidth.
         try:
             while data := await self._read(request, connection):
+                now = trio.current_time()
+                if request.kind is ResourceKind.ZIP and last_chunk_at is not None:
+                    request.host.link.record_chunk(len(data), since=last_chunk_at, now=now)
+                last_chunk_at = now
                 request.host.received += len(data)
                 request.transfer.receive(data)
-                if not rate_check.receive(len(data), concurrent_bodies=self._active_bodies, now=trio.current_time()):
+                if not rate_check.receive(len(data), concurrent_bodies=self._active_bodies, now=now):
                     self._on_slow_body(request)
         finally:
             self._active_bodies -= 1

@@ -16,6 +16,7 @@ from p2pmods.concurrency.waiting_clients import waiting_client_check
 from p2pmods.errors import NotFound
 from p2pmods.upstream.errors import UpstreamFailed
 from p2pmods.upstream.net.streams import TCP_DEAD_TIMEOUT
+from p2pmods.upstream.proxy.link import LinkEstimate
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -181,6 +182,8 @@ class UpstreamHost:
         )
         self.hedge_limiter = trio.CapacityLimiter(limits.max_hedged_requests)
         self.hedge_delay = limits.hedge_delay
+        self.link = LinkEstimate(limits.max_concurrent_zips)
+        self.no_ranges_until = -math.inf  # the trio time until which the host is assumed to ignore range requests
         self.received = 0
         self.retries = 0
         self._authority = authority
@@ -191,6 +194,11 @@ class UpstreamHost:
         self._last_failure: str | None = None
         self._last_success: float | None = None
         self._clock_error: float | None = None
+
+    @property
+    def zip_downloads(self) -> int:
+        """The number of zip downloads that would share the bandwidth if another one started now."""
+        return min(self.zip_slots.in_use + 1, self._limits.max_concurrent_zips)
 
     def update_hedge_delay(self, seconds: float, *, reused_won: bool) -> None:
         """Adapt `hedge_delay` after a request on a reused connection got a response in `seconds`.

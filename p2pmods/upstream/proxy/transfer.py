@@ -16,6 +16,7 @@ from p2pmods.upstream.sink import NULL_LISTENER, BytesSink
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from p2pmods.upstream.proxy.url import RequestUrl
     from p2pmods.upstream.sink import Sink, TransferListener
 
 _CONTENT_RANGE: Final = re.compile(r"bytes ([0-9]{1,15})-([0-9]{1,15})/([0-9]{1,15})")
@@ -36,6 +37,8 @@ class Transfer:
     """
 
     method = b"GET"
+    redirect: RequestUrl | None = None  # where the last response came from, if the proxy redirected the request
+    shortcut: RequestUrl | None = None  # the `redirect` of an earlier transfer of this file, to be tried first
 
     def __init__(
         self, source: str, kind: ResourceKind, sink: Sink, listener: TransferListener = NULL_LISTENER
@@ -73,6 +76,10 @@ class Transfer:
             headers.append((b"If-Range", self._validator.encode("latin-1")))
         return headers
 
+    def for_response(self, head: ResponseHead) -> Transfer:
+        """Return the transfer that receives this 200 or 206 response, and takes over the request."""
+        return self
+
     def begin(self, head: ResponseHead) -> None:
         """Process the head of a 200 or 206 response."""
         encoding = head.headers.get("content-encoding", "").strip().lower()
@@ -88,15 +95,14 @@ class Transfer:
         else:
             self._restart()
             self._total_size = head.length
-            self._validator = _validator(head)
+            self._validator = validator_of(head)
         self._has_ranges = head.has_ranges
         if (self._total_size or 0) > self._kind.max_size:
             raise self._too_large(self._total_size)
         self._listener.on_response(self._total_size)
 
     def _resume(self, head: ResponseHead) -> None:
-        match = _CONTENT_RANGE.fullmatch(head.headers.get("content-range", ""))
-        first, _, total = map(int, match.groups()) if match else (-1, -1, -1)
+        first, _, total = content_range(head)
         if not self._sink.size or first != self._sink.size or total != self._total_size:
             self._restart()
             raise Retryable(
@@ -165,7 +171,13 @@ class Transfer:
         return error_type(self.source, reason, status=200)
 
 
-def _validator(head: ResponseHead) -> str | None:
+def content_range(head: ResponseHead) -> tuple[int, int, int]:
+    """Return the first and last byte and the file's size from Content-Range, or -1 for each if it is invalid."""
+    match = _CONTENT_RANGE.fullmatch(head.headers.get("content-range", ""))
+    return (int(match[1]), int(match[2]), int(match[3])) if match else (-1, -1, -1)
+
+
+def validator_of(head: ResponseHead) -> str | None:
     """Return the value for If-Range: a strong ETag or a date (RFC 9110, section 13.1.5), or None if there is none."""
     etag = head.headers.get("etag", "")
     if etag.startswith('"'):
@@ -201,7 +213,7 @@ class Gunzip:
 
 
 class BodyStarted(Exception):
-    """The proxy has started to send a large body. The probe has succeeded, and its connection will be closed."""
+    """The proxy has started to send a body that is not wanted. The request ends without an error."""
 
 
 class RangeProbe(Transfer):
