@@ -66,6 +66,7 @@ class HostReachability:
         self._portal_seen_at = -math.inf
         self._last_request_at: dict[str, float] = {}
         self._last_probe_at: dict[str, float] = {}
+        self.on_request: Callable[[], None] = lambda: None  # called before each request to any host
         self.on_offline: Callable[[], None] = lambda: None  # called when the node goes offline
         self.on_online: Callable[[], None] = lambda: None  # called when a host responds after the node was offline
 
@@ -117,6 +118,7 @@ class HostReachability:
         The call counts as a recent request to `host` for `next_to_probe`.
         """
         self._last_request_at[host] = now
+        self.on_request()
         outage = self._outages.get(host)
         if outage is None:
             return 0.0
